@@ -13,7 +13,7 @@ stop = threading.Event()
 for number in signal.SIGTERM, signal.SIGINT:
     signal.signal(number, lambda *_: stop.set())
 
-# Every worker says so; only the first one starts the schedule. By the calendar: "CRON", "0 2 * * *".
+# Every worker sends this, but only the first starts the schedule. For a calendar schedule: "CRON", "0 2 * * *".
 do("TASK.PUT", "periodic", "", "ID", "report", "EVERY", EVERY_MS)
 print("ready", flush=True)
 while not stop.is_set():

@@ -19,7 +19,7 @@ def ask_provider(old=None):
 
 def login(user):
     access, deadline = ask_provider()
-    # If a refresher works on this user just now, its result is dropped: it was made of the old token.
+    # If a refresher is working on this user right now, its result is dropped, because it is based on the old token.
     do("TASK.PUT", "tokens", access, "ID", user, "DEADLINE", deadline)
     print(access)
 

@@ -1,6 +1,6 @@
-//! A transaction over two shards beside a durable `SET`: three nodes, which both shards are on, and a proxy.
+//! Compares a transaction over two shards with a durable `SET`, on three nodes that host both shards, and one proxy.
 //!
-//! `cargo bench --bench across`. The two take turns in each of `ROUNDS` (5), on the same processors as the load.
+//! `cargo bench --bench across`. The two alternate in each of `ROUNDS` (5), on the same CPUs as the load.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 

@@ -1,4 +1,5 @@
-//! The hit rate of a cache under Zipf load, for each policy: Pontoon (three shards of three replicas, through a proxy) beside redis-server.
+//! Cache hit rate under Zipf load for each policy: Pontoon (three shards of three replicas, through a proxy) compared
+//! with redis-server.
 //!
 //! ```text
 //! cargo bench --bench eviction [-- POLICY ...]

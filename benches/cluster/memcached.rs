@@ -1,7 +1,7 @@
-//! What memcached's protocol costs beside RESP: processor time for a `get` and a `set` at pipeline 1, with twemproxy beside it.
+//! CPU time of a `get` and a `set` at pipeline depth 1: the memcached protocol compared with RESP, and with twemproxy.
 //!
-//! `cargo bench --bench memcached` (Debian: `memcached`, `nutcracker`). `REQUESTS` (100,000) and `ROUNDS` (5) say for how long. The proxy
-//! has processor 0; the load and what is behind the proxy share the others.
+//! `cargo bench --bench memcached` (Debian: `memcached`, `nutcracker`). `REQUESTS` (100,000) and `ROUNDS` (5) set the
+//! length. The proxy has CPU 0, and the load and the backend share the others.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 #![allow(dead_code, reason = "of the load it takes what it needs")]

@@ -1,6 +1,6 @@
-//! `PUBLISH` to 100 subscribers on two proxies beside `redis-server`, and what `XADD` costs beside `RPUSH`.
+//! Compares `PUBLISH` to 100 subscribers on two proxies with `redis-server`, and `XADD` with `RPUSH`.
 //!
-//! `cargo bench --bench messages`. The two take turns in each of `ROUNDS` (5), on the same processors as the load.
+//! `cargo bench --bench messages`. The two alternate in each of `ROUNDS` (5), on the same CPUs as the load.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 

@@ -1,6 +1,8 @@
-//! What it costs to look at a cluster, and what processes take while nobody does: `cargo bench --bench page`.
+//! The cost of polling a cluster for the dashboard, and the processes' idle cost without it:
+//! `cargo bench --bench page`.
 //!
-//! Three nodes and one proxy, with 2 shards and with 1,000. `ROUNDS` is the number of looks, `SECONDS` how long processor time is taken.
+//! Three nodes and one proxy, with 2 shards and with 1,000. `ROUNDS` is the number of polls, and `SECONDS` is how long
+//! CPU time is measured.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time")]
 
@@ -32,7 +34,7 @@ fn look(port: u16) -> String {
     page
 }
 
-/// The percent of a processor that the busiest node, the proxy and the page take while this is done each second.
+/// The CPU percentage of the busiest node, the proxy and the dashboard while this runs once a second.
 fn shares(cluster: &Cluster, page: &Running, each_second: impl Fn()) -> String {
     let all: Vec<&Running> = cluster.nodes.iter().chain([&cluster.proxy, page]).collect();
     let (began, before) = (Instant::now(), all.iter().map(|process| process.cpu()).collect::<Vec<_>>());

@@ -1,5 +1,6 @@
 #!/bin/bash
-# What scripts cost, in processor time of a whole `pontoon dev`: its proxy and its nodes. Needs redis-cli and redis-benchmark.
+# Measures the CPU time of scripts in a whole `pontoon dev`, proxy and nodes included. Needs redis-cli and
+# redis-benchmark.
 #
 #   benches/cluster/scripts.sh cost     a lock and a rate limiter beside a durable SET: 64 clients, three replicas, rounds that alternate
 #   benches/cluster/scripts.sh budget   how long one replica takes to stop an endless loop over each kind of command

@@ -1,6 +1,6 @@
-//! What TLS costs, beside what it costs `redis-server`: processor time for a `GET`, under `redis-benchmark`.
+//! The cost of TLS compared with `redis-server`: CPU time per `GET`, under `redis-benchmark`.
 //!
-//! `cargo bench --bench tls`. `REQUESTS` (100,000; times 10 with a pipeline) and `ROUNDS` (5) say for how long.
+//! `cargo bench --bench tls`. `REQUESTS` (100,000; times 10 with a pipeline) and `ROUNDS` (5) set the length.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 
@@ -46,7 +46,7 @@ fn main() {
     measure(port, true, &[("proxy, TLS and secured links", &proxy), ("three nodes, secured links", &nodes)]);
 }
 
-/// Prints a row for each of the processor times.
+/// Prints a row for each of the CPU times.
 fn measure(port: u16, is_tls: bool, times: &[(&str, &dyn Fn() -> Duration)]) {
     let number = |name, default: u32| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let run = |load: String| {

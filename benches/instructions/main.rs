@@ -1,5 +1,5 @@
-//! Instructions per operation of codec, route and apply: a number that does not swing with the machine's load, so that a change
-//! of a hundredth shows and a change for the worse fails.
+//! Instructions per operation for codec, route and apply. The count is independent of machine load, so a 1% change is
+//! visible and a regression fails.
 //!
 //! ```text
 //! cargo bench --bench instructions [-- bless] [WORD...]

@@ -8,7 +8,7 @@ use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 const KEYS: u64 = 1_000_000;
-/// Prepared requests; more than any cache of the processor holds of their keys.
+/// Prepared requests, with more keys than any CPU cache holds.
 const REQUESTS: usize = 65_536;
 
 fn key(number: u64) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! What a look at the leaders of a large cluster costs: 100 hosts, 1,000 shards on three of them each.
+//! The cost of planning leader balance for a large cluster: 100 hosts, and 1,000 shards on three hosts each.
 
 use std::hint::black_box;
 

@@ -1,4 +1,4 @@
-//! What a request costs before anything is sent: finding it, knowing its command, knowing its slot.
+//! The cost of a request before it is forwarded: parsing, command lookup and slot computation.
 
 use std::hint::black_box;
 

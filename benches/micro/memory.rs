@@ -2,8 +2,8 @@
 //! an argument, the fields of one hash (`hash`), of as many hashes as have a hundred each (`hashes`), or of one hash in
 //! which all expire (`expiries`).
 //!
-//! `tasks`: what a task costs beside its data, and what taking one costs with ten thousand that wait and with ten million. A number behind
-//! it stands in the place of that; bytes are counted with a tenth of it.
+//! `tasks` measures a task's memory overhead, and the cost of taking one with ten thousand and with ten million
+//! waiting. A number after it replaces the ten million; memory is measured with a tenth of that number.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time")]
 

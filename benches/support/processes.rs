@@ -1,7 +1,7 @@
 //! Processes that a measurement starts, and what `/proc` says about them.
 //!
-//! Invariants: whatever was started is stopped by its own id when its owner goes, and by the kernel when the measurement itself is
-//! killed; ports are free when they are given out, and below those that outgoing connections get.
+//! Invariants: each process is stopped by its ID when its owner is dropped, and by the kernel if the benchmark is
+//! killed. Ports are free when allocated, and below the ephemeral range.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// Two looks at what is waited for.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(10);
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -27,12 +27,12 @@ impl Drop for Running {
 }
 
 impl Running {
-    /// Starts a program on some processors (`taskset`'s list; all if it is empty); its output goes to `log`.
+    /// Starts a program on the CPUs in `cores` (a `taskset` list; empty means all). Its output goes to `log`.
     pub fn start(cores: &str, log: &Path, program: &str, args: &[&str]) -> std::io::Result<Self> {
         let program = find(program).ok_or(std::io::ErrorKind::NotFound)?;
         let out = std::fs::File::options().create(true).append(true).open(log)?;
         let mut command = Command::new("setpriv");
-        // Each of these becomes the next, under one process id.
+        // Each of these execs the next, so they share one process ID.
         command.args(["--pdeathsig", "KILL"]);
         if !cores.is_empty() {
             command.args(["taskset", "-c", cores]);
@@ -61,7 +61,7 @@ impl Running {
         let _ = self.child.wait();
     }
 
-    /// The processor time of all its threads.
+    /// The CPU time of all its threads.
     pub fn cpu(&self) -> Duration {
         const TICK: Duration = Duration::from_millis(10);
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
@@ -77,7 +77,7 @@ impl Running {
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap_or(0) * 1024
     }
 
-    /// The end of its output, for who must say why it did not do what it should.
+    /// The end of its output, for failure messages.
     pub fn last_words(&self) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing").chars().take(300).collect()
@@ -92,8 +92,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
     folders.map(|folder| folder.join(program)).find(|path| path.is_file())
 }
 
-/// A port of this machine on which nobody listens; 10,000 above it, where a Redis Cluster gossips, is below those too that
-/// outgoing connections get.
+/// A free local port. The Redis Cluster bus port, 10,000 above it, is also below the ephemeral range.
 pub fn free_port() -> u16 {
     const FIRST: u16 = 16_000;
     const COUNT: u16 = 6_000;

@@ -3,7 +3,7 @@ kind: Job
 metadata:
   name: pontoon-init
 spec:
-  # A Job cannot be changed, so it goes before the next `apply`. Run again, it finds the cluster and does nothing.
+  # A Job is immutable, so it is deleted before the next `apply`. A rerun finds the existing cluster and does nothing.
   ttlSecondsAfterFinished: 10
   template:
     metadata:
@@ -11,7 +11,7 @@ spec:
     spec:
       restartPolicy: OnFailure
       automountServiceAccountToken: false
-      # They would be variables that begin with PONTOON_, as flags are.
+      # Service links would add variables that begin with PONTOON_, which are read as flags.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true

@@ -27,7 +27,7 @@ spec:
       labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
     spec:
       automountServiceAccountToken: false
-      # They would be variables that begin with PONTOON_, as flags are.
+      # Service links would add variables that begin with PONTOON_, which are read as flags.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -67,7 +67,8 @@ spec:
             httpGet: {path: /healthz, port: admin}
             timeoutSeconds: 5
             failureThreshold: 6
-          # In step for 30 s: so long name servers may tell proxies its old address. Only then does the next pod go.
+          # The next pod restarts only after this one has been caught up for 30 s, which is how long DNS may give
+          # proxies its old address.
           readinessProbe:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2

@@ -22,7 +22,7 @@ spec:
       labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
     spec:
       automountServiceAccountToken: false
-      # They would be variables that begin with PONTOON_, as flags are.
+      # Service links would add variables that begin with PONTOON_, which are read as flags.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true

@@ -1,6 +1,6 @@
-# Pontoon's alerts. Each has the name of its page in docs/alerts/, which says what to do. prometheus.yml shows what they need.
+# Pontoon's alerts. Each is named after its runbook in docs/alerts/. prometheus.yml shows the setup that they need.
 #
-# What is about a shard is summed up by `cluster` and `shard`, so that a change of leaders neither ends an alert nor begins it anew.
+# Shard alerts aggregate by `cluster` and `shard`, so that a leader change neither resolves nor restarts an alert.
 
 groups:
   - name: pontoon-critical
@@ -68,7 +68,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of all requests fail"
           page: docs/alerts/requests-fail.md
 
-      # A replica whose scripts ran differently is mended within seconds, and its machine still wants a look.
+      # A replica whose scripts diverged is repaired within seconds, but its machine should still be inspected.
       - alert: replicas-differ
         expr: |
           count by (cluster, shard) (
@@ -84,7 +84,7 @@ groups:
   - name: pontoon-warnings
     interval: 30s
     rules:
-      # Fewer voters are in step than the shard is to have, and they are just a majority. Only a leader counts them.
+      # Fewer voters are caught up than the shard should have, and they are a bare majority. Only a leader counts them.
       - alert: one-failure-left
         expr: |
           max by (cluster, shard) (max_over_time(pontoon_node_voters_in_step[1m])) > 0
@@ -120,7 +120,8 @@ groups:
           summary: "The disk of {{ $labels.instance }} is slow"
           page: docs/alerts/slow-disk.md
 
-      # Six hours even out snapshots, the last hour says that it still goes on, and a new node has no trend yet.
+      # Six hours smooth out snapshots, the last hour confirms that the trend continues, and a new node has no trend
+      # yet.
       - alert: disk-fills
         expr: |
           count by (cluster, instance) (
@@ -137,7 +138,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day"
           page: docs/alerts/disk-fills.md
 
-      # At its limit a node is full and not full in turns, so refused writes count too.
+      # At its limit a node alternates between full and not full, so refused writes count too.
       - alert: memory-fills
         expr: |
           count by (cluster, instance) (
@@ -198,7 +199,7 @@ groups:
             {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
           page: docs/alerts/certificate-ends.md
 
-      # Ten minutes are looked at, so that a restart does not begin the three days anew.
+      # Looks back ten minutes, so that a restart does not reset the three days.
       - alert: upgrade-open
         expr: |
           count by (cluster) (

@@ -1,5 +1,5 @@
-//! What was released keeps working: data opens and gives the answers that it gave, and whatever scripts and dashboards may
-//! name is still there. `README.md` says what lies here and how the next sample is added.
+//! Backward compatibility: data from earlier releases opens and gives the same replies, and every name that scripts and
+//! dashboards may use still exists. `README.md` describes the samples and how to add one.
 
 #![allow(clippy::disallowed_methods, reason = "black-box tests live in real time and on a real disk")]
 

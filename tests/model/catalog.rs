@@ -1,4 +1,4 @@
-//! The catalog's life: founded from a file, changed by commands, refused where it cannot follow, read back from bytes.
+//! The catalog's life cycle: bootstrap from a file, commands, rejected changes, and deserialization.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! The catalog under random edits, and under reports of shards that follow them: late, doubled, out of order.
+//! The catalog under random edits, with shard reports that are delayed, duplicated and reordered.
 //!
-//! A model of the shards moves slots and members as the catalog wants, step by step, and tells of it; sometimes it tells again what it
-//! told long ago. After every command the catalog must still know everything that is real, and when the edits end, all of it
-//! must come to be as the last file says.
+//! A model of the shards moves slots and members step by step as the catalog directs, and reports its progress,
+//! sometimes repeating an old report. After every command the catalog must still account for everything that exists.
+//! When the edits end, the cluster must converge on the last file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +106,7 @@ impl World {
         outcome
     }
 
-    /// What is real must be known, and what has a number has it for ever.
+    /// Checks that the catalog knows everything that exists, and that IDs never change.
     fn look(&mut self) {
         for shard in &self.catalog.shards {
             let birth: BTreeSet<_> = shard.birth.iter().map(|replica| replica.id).collect();

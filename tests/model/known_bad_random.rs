@@ -1,6 +1,6 @@
-//! The checkers against the plainest judge there is: small random histories, and every order of their operations tried.
+//! Compares the checkers with a brute-force search over all orders of small random histories.
 //!
-//! Only strong operations: for them a promise is kept exactly when some order explains all answers.
+//! Uses only strong operations, for which the guarantee holds exactly when some order explains all replies.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -121,8 +121,8 @@ fn has_order<A: Model>(history: &[Operation<A>], done: u32, state: &A::State) ->
     })
 }
 
-/// Operations at random times, answered as a server would that does each at a random moment of it; then, often, one
-/// answer is replaced by that of another operation, or an outcome by another.
+/// Generates operations at random times, each taking effect at a random point within its interval. Then often corrupts
+/// the history by replacing one reply with another operation's, or by changing one outcome.
 fn random_history<A: Model>(
     random: &mut StdRng,
     mut action: impl FnMut(&mut StdRng, u64) -> A,

@@ -1,5 +1,5 @@
-//! What a large cluster's nodes and proxies tell each other while nothing happens, and how soon all know an edit: 1,000 shards of three
-//! replicas on 30 nodes, and 100 proxies of one worker, by their real engines in virtual time over links that take 5 ms.
+//! Measures a large cluster's idle traffic, and how fast an edit propagates: 1,000 shards of three replicas on 30
+//! nodes, and 100 single-worker proxies. The real engines run in virtual time, over links with 5 ms of latency.
 //!
 //! `cargo test --release --test model -- spread --ignored --nocapture` prints a table. Deliberately absent: the catalog's
 //! own group; three nodes know the edit at once, and the others ask them as `node::control::catalog` does, four times a second.

@@ -1,7 +1,8 @@
-//! Workers that hang, die and come back, for the simulation and the campaign: what each says next. Those bring connections, time and
-//! chance; `checkers/work.rs` judges.
+//! Task workers that hang, die and restart. This module decides each worker's next request. The simulation and the
+//! campaign supply connections, time and randomness, and `checkers/work.rs` checks the history.
 //!
-//! A worker says one thing at a time and repeats no answer. It keeps its tokens when it loses its connection, and forgets them when it dies.
+//! A worker sends one request at a time and never repeats an answer to a claim. It keeps its tokens when it loses its
+//! connection, and forgets them when it dies.
 
 use super::checkers::history::{Operation, Outcome, Reply};
 use super::checkers::work::{self, Claim, EVERY_MS, LEASE_MS, Source, Work, lane_of};
@@ -82,7 +83,7 @@ impl Worker {
         Self { source, number, is_prepared, claims: Vec::new(), seen: 0 }
     }
 
-    /// How many milliseconds it thinks between two deeds at most.
+    /// The longest pause between two actions, in milliseconds.
     pub const fn pause_max_ms(&self, place: &Workplace) -> u64 {
         match self.source {
             Some(Source::Jobs) if place.is_closing => 10,
@@ -181,7 +182,7 @@ impl Worker {
     }
 }
 
-/// What an error says of its request; none: no worker may get it.
+/// The outcome that an error implies, or `None` if no worker should get that error.
 pub fn outcome_of(error: &str) -> Option<Outcome> {
     // A proxy may not have heard of the level.
     let is_refused = ["UNAVAILABLE ", "OOM ", "ERR unknown command"].iter().any(|code| error.starts_with(code));

@@ -1,5 +1,5 @@
-//! Requests over several shards. Our side has three, by the numbers of the slots: each tries its operations on its own slots alone, and does
-//! only the work that it is sent.
+//! Cross-shard requests. The Pontoon side has three shards, assigned by slot number. Each prepares its operations on
+//! its own slots only, and applies only the write set that it is sent.
 
 use pontoon::keyspace::{Entry, Execution, ExecutionStart, Keyspace, ScratchKeyspace};
 use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};

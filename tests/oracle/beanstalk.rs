@@ -1,6 +1,6 @@
 //! The same random requests of three connections go to a proxy and to `beanstalkd`. Replies are equal, but for the fields named here.
 //!
-//! No time runs out meanwhile. `PONTOON_SEED` and `PONTOON_COMMANDS` make other runs, and longer ones.
+//! No timer expires during a run. `PONTOON_SEED` and `PONTOON_COMMANDS` set the seed and the length.
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! What counts as the same reply. Everything that is not bytes against bytes is named here.
+//! When two replies count as equal. Every exception to a byte-for-byte comparison is listed here.
 
 use std::collections::BTreeSet;
 
@@ -51,11 +51,11 @@ pub enum Rule {
     Near(i64),
     /// Arrays of such integers.
     NearEach(i64),
-    /// What a key costs in memory is each one's own, and Redis shows it of expired keys too.
+    /// Memory usage is implementation-specific, and Redis reports it for expired keys too.
     Memory,
     /// Lists are never listpacks in Redis 7.0, and sets neither.
     Encoding,
-    /// A copied number is one of its own in Redis; we say of every small number that it is shared.
+    /// Redis does not share a copied number, while Pontoon reports every small number as shared.
     References,
 }
 
@@ -99,7 +99,7 @@ pub fn has_order(command: &[Vec<u8>], replay: &mut Replay) -> bool {
     replay.run(&[b"OBJECT".to_vec(), b"ENCODING".to_vec(), command[1].clone()], false, false).ends_with(small)
 }
 
-/// Redis leaves open in which order equals come, and sets that are not sorted.
+/// Redis does not define the order of equal elements, or of unsorted sets.
 fn sort_rule(command: &[Vec<u8>]) -> Rule {
     let has = |word: &str| command.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
     let constant = |pair: &[Vec<u8>]| pair[0].eq_ignore_ascii_case(b"by") && !pair[1].contains(&b'*');
@@ -114,8 +114,8 @@ fn sort_rule(command: &[Vec<u8>]) -> Rule {
 /// LPOS with a RANK whose opposite is no number; Redis 7.0 goes on with it.
 const RANK_REFUSED_SINCE_7_2: &[u8] = b"-ERR value is out of range, value must between -9223372036854775807";
 
-/// What SORT may say of numbers in Redis when a system call before it failed with EINVAL or ERANGE: it never resets
-/// `errno`. That what is no number is refused is held by unit tests.
+/// The error that SORT may return for valid numbers in Redis after a system call failed with EINVAL or ERANGE, because
+/// it never resets `errno`. Unit tests check that non-numbers are rejected.
 const STALE_ERRNO: &[u8] = b"-ERR One or more scores can't be converted into double\r\n";
 
 fn sorts(command: &[Vec<u8>]) -> bool {
@@ -311,7 +311,7 @@ fn near_distances(ours: &[u8], theirs: &[u8], are_scores: bool) -> bool {
 
 fn near(ours: &[u8], theirs: &[u8], tolerance: i64) -> bool {
     match (integer(ours), integer(theirs)) {
-        // Below zero are answers, not times.
+        // Negative values are status codes, not times.
         (Some(ours), Some(theirs)) => ours >= 0 && theirs >= 0 && (ours - theirs).abs() <= tolerance,
         _ => false,
     }

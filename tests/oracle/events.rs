@@ -1,4 +1,4 @@
-//! Keyspace events: what each random command raises here is what a subscriber of the server hears, in the same order.
+//! Keyspace events: each random command must raise the same events as on the real server, in the same order.
 
 use crate::compare::{Comparison, elements, leaves_other_data};
 use crate::generate::{self, Command, Generator, Mix};
@@ -80,7 +80,7 @@ impl Sides {
             let messages = self.replay.take_events(self.classes);
             let place = sent.len();
             sent.push(command.clone());
-            // A key that is set with an expiry in the past goes at once here, and there when somebody looks.
+            // A key set with a past expiry is deleted immediately in Pontoon, and on the next access in Redis.
             let expired = messages.iter().filter(|[channel, _]| channel.ends_with(b"__:expired"));
             sent.extend(expired.map(|[_, key]| vec![b"EXISTS".to_vec(), key.clone()]));
             sent.push(words(&format!("PUBLISH {END} 1")));

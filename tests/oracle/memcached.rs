@@ -1,6 +1,6 @@
 //! The same random requests go to a proxy over two shards and to `memcached`. Replies are equal byte for byte, but for the rules here.
 //!
-//! `PONTOON_SEED` and `PONTOON_COMMANDS` make other runs, and longer ones.
+//! `PONTOON_SEED` and `PONTOON_COMMANDS` set the seed and the length of a run.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -60,7 +60,7 @@ impl Pair {
             })
     }
 
-    /// Tokens are other numbers, but change at the same moments, and none comes twice.
+    /// The two sides' tokens differ, but must change at the same times and never repeat.
     fn is_same_token(&mut self, theirs: &str, ours: &str) -> bool {
         let mut is_same =
             |side: usize, from: &str, to: &str| self.tokens[side].entry(from.into()).or_insert(to.into()) == to;

@@ -1,6 +1,7 @@
-//! Collections that always stay small, so that Redis leaves no order open: every reply is compared byte for byte.
+//! Collections that always stay small, so that their order in Redis is defined and every reply is compared byte for
+//! byte.
 //!
-//! Redis 7.0 has no order of sets but that of an `intset`. Beside it all members are numbers.
+//! In Redis 7.0 only an `intset` has a defined order, so against that version all members are numbers.
 
 use rand::prelude::*;
 use rand::rngs::StdRng;

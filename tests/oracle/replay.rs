@@ -1,4 +1,5 @@
-//! Our side: the keyspace as a node drives it, a write through an entry's bytes, a read at the clock.
+//! The Pontoon side: drives the keyspace as a node does, with writes as encoded log entries and reads at the current
+//! time.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! What is the same reply about a stream, and streams that move to a real server and back.
+//! Rules for comparing stream replies, and round trips of streams through a real server.
 
 use pontoon::protocol::resp::reply_scan::{integer, is_error};
 

@@ -1,8 +1,8 @@
 //! Transactions on both sides: the same commands between MULTI and EXEC, some of them after a WATCH and another client's
 //! command.
 //!
-//! Where a watched key was changed neither side may go through. Ours may abort where Redis does not for two reasons only: a
-//! watched key that is absent shares its version with its slot, and bits that are set to what they are count as a change.
+//! If a watched key changed, both sides must abort. Pontoon may abort where Redis does not for only two reasons: an
+//! absent watched key shares its slot's version, and setting a bit to its current value counts as a change.
 
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::resp::reply_scan::{array_elements, is_null};

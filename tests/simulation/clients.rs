@@ -1,9 +1,8 @@
-//! What clients do, and what they remember of it.
+//! Simulated clients and the history of their operations.
 //!
-//! A client has one connection to some proxy, sends a few requests at once, sometimes more before those are answered, waits
-//! for all answers, and thinks. It never repeats a write.
-//! When its connection ends, what was not answered may have been done or not, and it goes to some proxy
-//! anew: another session.
+//! A client has one connection to a proxy. It pipelines a few requests, sometimes sends more before those are answered,
+//! waits for all replies, and then pauses. It never retries a write. When its connection ends, the unanswered requests
+//! have unknown outcomes, and the client reconnects to any proxy as a new session.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,7 +18,7 @@ use super::workloads::takers::{self, Takers};
 use super::workloads::workers::{self, Staff};
 use super::world::{Due, World};
 
-/// How much later than its deadline a request may be answered: the node's own deadline, the way back, ticks.
+/// How long after its deadline a request may be answered. Covers the node's own deadline, the return trip and ticks.
 const GRACE_US: u64 = 2_500_000;
 /// How many requests go out at once at most.
 const PIPELINE_MAX: u64 = 6;
@@ -35,7 +34,8 @@ pub struct Operation {
     pub end_us: u64,
     /// None while it waits.
     pub outcome: Option<Outcome>,
-    /// How many of its requests may go alone, so that the deadlines of later ones begin when they are answered.
+    /// How many of its requests may be sent alone, so that the deadlines of later ones start only when they are
+    /// answered.
     turns: u64,
     /// The operation before it that was unanswered when it was sent. Its deadline counts from that answer.
     behind: Option<u64>,
@@ -52,7 +52,7 @@ struct Connection {
     /// The operations under way, and how many replies to each are missing.
     waiting: VecDeque<(Option<u64>, usize)>,
     mood: Mood,
-    /// The place that it sends more requests for, without waiting for answers.
+    /// The place (hash tag) for which it sends more requests without waiting for replies.
     follow_up: Option<usize>,
     /// Members of sets that were added here.
     added: Vec<(usize, u64)>,
@@ -69,7 +69,7 @@ pub struct Clients {
     pub operations: Vec<Operation>,
     sessions: u64,
     think_max_us: u64,
-    /// Places whose keys no write has reached yet since this moment; none: nobody looks.
+    /// A start time, and the places whose keys have accepted no write since then. `None` while this is not tracked.
     wanted: Option<(u64, BTreeSet<usize>)>,
     pub stopped: bool,
 }
@@ -92,17 +92,17 @@ impl Clients {
         }
     }
 
-    /// Whether nothing is unanswered.
+    /// Whether all requests have been answered.
     pub fn idle(&self) -> bool {
         self.clients.iter().flatten().all(|connection| connection.waiting.is_empty())
     }
 
-    /// From now on every key must take a write.
+    /// Requires every key to accept a write from now on.
     pub fn want_all(&mut self, now_us: u64) {
         self.wanted = Some((now_us, (0..self.keys.places()).collect()));
     }
 
-    /// Tags whose keys have taken none yet.
+    /// The tags whose keys have not accepted a write yet.
     pub fn still_wanted(&self) -> Vec<&str> {
         let names = workload::tags().count();
         let wanted = self.wanted.iter().flat_map(|(_, wanted)| wanted.iter());
@@ -135,12 +135,12 @@ impl Clients {
             return world.schedule(again, Due::Client { client });
         }
         let count = if world.random.per_mille(250) { world.random.within(2, PIPELINE_MAX) } else { 1 };
-        // Reads and writes of one key show most about order.
+        // Reads and writes of the same key reveal the most about ordering.
         let mood = self.clients[client].as_ref().expect("connected").mood;
         let is_of_one_key = count > 1 && world.random.per_mille(500);
         let place = follow_up.or_else(|| is_of_one_key.then(|| self.keys.any_place(&mut world.random, mood)));
         let mut bytes = Vec::new();
-        // Nothing that is sent behind a blocking command would be looked at.
+        // A request pipelined behind a blocking command would not be processed.
         let blocks = (0..count).any(|_| self.ask(world, client, &mut bytes, place));
         let connection = self.clients[client].as_mut().expect("connected");
         if is_of_one_key && follow_up.is_none() && !blocks && world.random.per_mille(600) {
@@ -172,7 +172,7 @@ impl Clients {
             database: 0,
             input: Vec::new(),
             waiting: [(None, 1)].into(),
-            // Who writes waits for a majority, and does not see what goes on without one.
+            // A writer waits for a majority, so it cannot observe what happens without one.
             mood: if world.random.per_mille(300) { Mood::Read } else { Mood::Mixed },
             follow_up: None,
             added: Vec::new(),
@@ -180,7 +180,8 @@ impl Clients {
         true
     }
 
-    /// Appends one operation's requests, for the `chosen` place or any. Returns whether it is one that may wait for long.
+    /// Appends one operation's requests, for the `chosen` place or a random one. Returns whether the operation may
+    /// block.
     fn ask(&mut self, world: &mut World, client: usize, bytes: &mut Vec<u8>, chosen: Option<usize>) -> bool {
         let connection = self.clients[client].as_mut().expect("connected");
         let id = self.operations.len() as u64 + 1;
@@ -228,7 +229,7 @@ impl Clients {
         waits
     }
 
-    /// Something comes over a client's connection.
+    /// Handles input on a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
         if client >= takers::FIRST {
             return self.takers.hear(world, client, stream, parcel);
@@ -260,7 +261,7 @@ impl Clients {
         let done = connection.waiting.is_empty() && used > 0;
         for (id, answer) in answered {
             let Some(id) = id else {
-                // A proxy that has not heard of its cluster refuses `SELECT`, and closes the connection.
+                // A proxy that has not reached its cluster yet refuses `SELECT` and closes the connection.
                 assert!(
                     !matches!(&answer, replies::Answer::Error(text) if !text.starts_with("UNAVAILABLE")),
                     "a connection is refused its setting: {answer:?}"
@@ -268,7 +269,8 @@ impl Clients {
                 continue;
             };
             let operation = &self.operations[id as usize - 1];
-            // Until then a proxy asks again: its writes have names. A log whose time jumps forgets them early.
+            // The proxy retries until then, since its writes have IDs. If log time jumps, the shard forgets the IDs
+            // early.
             let is_early = workload::says_unknown(&answer)
                 && world.now_us < operation.start_us + world.deadline_us
                 && world.clocks.true_until_us == NEVER
@@ -288,7 +290,7 @@ impl Clients {
         }
     }
 
-    /// A client closes its connection, whatever it waits for.
+    /// Closes a client's connection, even with requests pending.
     pub fn leave(&mut self, world: &mut World, client: usize) {
         if let Some(connection) = &self.clients[client] {
             world.close_end(connection.stream, 0);
@@ -310,14 +312,14 @@ impl Clients {
         world.schedule(again, Due::Client { client });
     }
 
-    /// Looks whether an operation was answered in time. Only a proxy that could do nothing is excused.
+    /// Checks that an operation was answered in time, unless its proxy was unable to run.
     pub fn look_after(&mut self, world: &mut World, id: u64) {
         let operation = &self.operations[id as usize - 1];
         let proxy = &world.proxies[operation.proxy];
         if operation.outcome.is_some() {
             return;
         }
-        // The operation before it is looked after by itself.
+        // The preceding operation has its own check.
         let first_us =
             operation.behind.map_or(0, |before| self.operations[before as usize - 1].end_us.min(world.now_us));
         let start_us = operation.start_us.max(first_us) + operation.turns * world.deadline_us;

@@ -12,23 +12,24 @@ use super::member::Running;
 /// Where the wall clocks start.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 const TRUE_RATE: u64 = 1000;
-/// How long after its start a node may have heard the time from old entries alone.
+/// For this long after it starts, a node may know log time only from old entries.
 const FRESH_US: u64 = 600_000;
 
-/// What the clocks of all machines are good for, when it is judged how long something took.
+/// How far the machines' clocks can be trusted when durations are checked.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
-    /// Until then they agreed, or were wrong together.
+    /// Until this time the clocks agreed, although they may all have been wrong.
     pub true_until_us: u64,
     /// How exactly the log counts elapsed time.
     pub inexact_us: u64,
-    /// Whether all were set while a replica was starting. It has only its wall clock to go by, so log time may jump when it leads.
+    /// Whether all clocks were set while a replica was starting. Such a replica has only its wall clock, so log time
+    /// may jump when it leads.
     pub set_during_start: bool,
 }
 
 impl Clocks {
-    /// A node that leads soon after a restart takes the last entries of the log for new. Log time is late by their age then, and the next
-    /// leader makes up for it.
+    /// A node that leads soon after a restart treats the last log entries as new. Log time then lags by their age,
+    /// until the next leader corrects it.
     pub fn note_leaders(&mut self, running: &Running, now_us: u64) {
         let is_fresh = running.since_us > 0 && now_us < running.since_us + FRESH_US;
         if is_fresh && running.engine.replicas().any(|replica| replica.group.leads()) {
@@ -38,9 +39,9 @@ impl Clocks {
 }
 
 pub struct MachineClock {
-    /// How much of a second it counts in a second, in thousandths.
+    /// The clock's speed, in thousandths of real time.
     rate: u64,
-    /// When the rate last changed, and what the clock said then.
+    /// When the rate last changed, and the clock's reading at that time.
     since_us: u64,
     then_us: u64,
     /// How far the wall clock is off.
@@ -64,7 +65,7 @@ impl MachineClock {
         LogTime((EPOCH_MS + (self.own_us(now_us) / 1000) as i64 + self.wall_offset_ms) as u64)
     }
 
-    /// How long it takes until this clock has gone on by so much.
+    /// The real time in which this clock advances by `own_us`.
     pub fn takes_us(&self, own_us: u64) -> u64 {
         own_us * TRUE_RATE / self.rate
     }
@@ -74,7 +75,7 @@ impl MachineClock {
     }
 }
 
-/// A clock for what only tells people the time.
+/// A stopped clock, for code that uses the time only for display.
 pub fn standing() -> Clock {
     struct Standing;
     impl TimeSource for Standing {

@@ -1,7 +1,9 @@
-//! The cluster is edited while it runs: shards come, go and weigh otherwise, their members change. Slots, replicas and leaders follow.
+//! Edits of the running cluster: shards are added, removed and reweighted, and their members change. Slots, replicas
+//! and leaders follow.
 //!
-//! The catalog is one value here, which never fails: commands reach it from every node that hears some other one, and its revisions
-//! spread with delays. What a node does with a revision, and what it reports, is what the shell does (`node::control::catalog`).
+//! The catalog is a single value here and never fails. Any node that can reach another node can send it commands, and
+//! its revisions propagate with delays. Nodes apply revisions and send reports as the I/O shell does
+//! (`node::control::catalog`).
 
 use std::sync::Arc;
 
@@ -19,16 +21,16 @@ use super::world::World;
 
 /// More shards than this at a time only slow a run down.
 const SHARDS_MAX: usize = 4;
-/// Ticks between two looks of a node at the catalog, on average.
+/// The average number of ticks between a node's polls of the catalog.
 const FOLLOW_TICKS: usize = 6;
 
-/// What the operator wishes for.
+/// The configuration that the operator wants.
 pub struct Draft {
     version: u64,
     names: u64,
     has_databases: bool,
     shards: Vec<Wanted>,
-    /// The shard and the nodes that an edit changed, to be put back.
+    /// The shard that an edit changed and its previous nodes, for reverting the edit.
     regretted: Option<(String, Vec<usize>)>,
 }
 
@@ -39,7 +41,7 @@ struct Wanted {
 }
 
 impl Draft {
-    /// The wishes that the first file has.
+    /// The initial configuration.
     pub fn new(shards: &[Vec<usize>], level: Level) -> Self {
         let wanted = |(number, nodes): (usize, &Vec<usize>)| Wanted {
             name: format!("s{number}"),
@@ -73,12 +75,12 @@ impl Draft {
         self.shards.iter_mut().zip(weights).for_each(|(shard, weight)| shard.weight = *weight);
     }
 
-    /// The shard at this place gets one node in the place of another.
+    /// Replaces one node of the shard at this index with another.
     pub fn replace(&mut self, shard: usize, old: usize, new: usize) {
         self.shards[shard].nodes.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
     }
 
-    /// Without a shard.
+    /// Removes a shard.
     pub fn remove(&mut self, name: &str) {
         self.shards.retain(|shard| shard.name != name);
         self.shards.iter_mut().for_each(|shard| shard.weight = shard.weight.max(1));
@@ -93,7 +95,7 @@ impl Draft {
                 drop(self.shards.remove(at));
             }
             Edit::Shards => {
-                // Now and then a name comes back.
+                // Occasionally reuse a name.
                 let number = if random.per_mille(300) { random.within(0, self.names) } else { self.names };
                 self.names += 1;
                 let name = format!("s{number}");
@@ -125,9 +127,9 @@ pub enum Edit {
     Weights,
     Shards,
     Members,
-    /// Members, for a moment.
+    /// A change of members that is soon reverted.
     Regretted,
-    /// They are to be what they were before that.
+    /// Reverts that change.
     TakenBack,
 }
 
@@ -151,7 +153,7 @@ impl World {
         self.hand_in();
     }
 
-    /// The operator ends an upgrade: nodes hear of it one after the other, and lead by one level or the other meanwhile.
+    /// Finishes an upgrade. Nodes learn of it one by one, so for a while leaders use either feature level.
     pub fn raise_level(&mut self) {
         self.decide(&CatalogCommand::Raise { level: Level::NEWEST, version: self.catalog.version });
     }
@@ -164,7 +166,7 @@ impl World {
         assert!(matches!(outcome, CatalogOutcome::Accepted { .. }), "{outcome:?}");
     }
 
-    /// The catalog decides.
+    /// Applies a command to the catalog.
     pub fn decide(&mut self, command: &CatalogCommand) -> CatalogOutcome {
         let mut catalog = Catalog::clone(&self.catalog);
         let outcome = catalog.apply(command);
@@ -177,7 +179,7 @@ impl World {
         outcome
     }
 
-    /// Whether a node hears of the catalog, and is heard.
+    /// Whether a node can exchange messages with the catalog.
     fn reaches_catalog(&self, node: usize) -> bool {
         let hears = |other: usize| {
             let (here, there) = (Host::Node(node), Host::Node(other));
@@ -188,7 +190,7 @@ impl World {
         self.neighbours(node).into_iter().any(hears)
     }
 
-    /// Now and then a node follows the catalog and reports to it. An error is of its disk.
+    /// Occasionally syncs a node with the catalog. An error comes from the node's disk.
     pub fn follow_catalog(&mut self, node: usize) -> Result<(), String> {
         if self.random.below(FOLLOW_TICKS) > 0 || !self.reaches_catalog(node) {
             return Ok(());
@@ -196,7 +198,7 @@ impl World {
         self.hear_catalog(node)
     }
 
-    /// A node hears of an edit as soon as it is accepted.
+    /// Gives a node an edit as soon as it is accepted.
     pub fn hear_at_once(&mut self, node: usize) {
         if self.reaches_catalog(node)
             && let Err(error) = self.hear_catalog(node)
@@ -205,7 +207,7 @@ impl World {
         }
     }
 
-    /// A node hears the newest revision, if it hears any, and reports what it has to say.
+    /// Gives a node the newest revision, if it can reach the catalog, and sends its reports.
     fn hear_catalog(&mut self, node: usize) -> Result<(), String> {
         let world = Arc::clone(&self.catalog);
         let is_deaf = self.deaf.contains(&node);
@@ -225,7 +227,7 @@ impl World {
         Ok(())
     }
 
-    /// Those whom a report of members took out of the catalog are destroyed from now on.
+    /// Records the replicas that a membership report removed from the catalog. They are destroyed from now on.
     fn note_dropped(&mut self, before: &Catalog, shard: ShardId, at: LogIndex) {
         let all = |catalog: &Catalog| -> Vec<ReplicaId> {
             catalog
@@ -239,7 +241,7 @@ impl World {
         all(before).into_iter().filter(|id| !kept.contains(id)).for_each(|id| self.invariants.dropped(shard, id, at));
     }
 
-    /// Connects a node with those that it has reason to talk to by now.
+    /// Connects a node to the peers that it now needs.
     fn link_up(&mut self, node: usize) {
         for other in self.neighbours(node) {
             let name = self.members[other].name.clone();
@@ -298,14 +300,14 @@ impl World {
         Ok(())
     }
 
-    /// What a node tells the catalog of the shards that it leads.
+    /// A node's reports to the catalog about the shards that it leads.
     fn reports(&self, node: usize) -> Vec<CatalogCommand> {
         let engine = &self.members[node].running.as_ref().expect("it follows").engine;
         let Some(catalog) = engine.catalog() else { return Vec::new() };
         engine.replicas().flat_map(|replica| reports::due(replica, catalog)).collect()
     }
 
-    /// What the newest file asks for and is not so yet.
+    /// The differences between the newest file and the cluster's state.
     pub fn unsettled(&self) -> Vec<String> {
         let mut left = Vec::new();
         for shard in self.catalog.data_shards() {
@@ -316,7 +318,7 @@ impl World {
         }
         for slot in used_slots() {
             let (owner, target) = (self.catalog.owner(slot).id, self.catalog.target(slot));
-            // It may have gone on, and the catalog not have heard of it.
+            // The shard may have advanced without the catalog knowing.
             let keyspace = self
                 .leader(owner)
                 .and_then(|node| self.members[node].running.as_ref()?.engine.replica(owner)?.machine.keyspace());
@@ -338,7 +340,7 @@ pub fn used_slots() -> Vec<Slot> {
     slots
 }
 
-/// Slots that no key of the workload is in are not in any shard's state: there is nothing to wait for.
+/// Slots without workload keys are in no shard's state, so their moves complete immediately.
 fn hand_over_unused(catalog: &mut Catalog) {
     let used = used_slots();
     let mut slots: Vec<SlotRange> = Vec::new();

@@ -1,4 +1,4 @@
-//! What goes wrong, when, and for how long.
+//! Fault injection: which faults occur, when, and for how long.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub enum Fault {
     TightMemory {
         node: usize,
     },
-    /// To be ended, after what it sent has arrived.
+    /// A node that loses power once its messages have arrived.
     Falls {
         node: usize,
     },
@@ -44,7 +44,7 @@ pub enum Fault {
     ProxyHangs {
         proxy: usize,
     },
-    /// If no other came after it.
+    /// A partition, to be healed unless a later one has replaced it.
     Parted {
         number: u64,
     },
@@ -94,13 +94,13 @@ enum Kind {
     Level,
 }
 
-/// How exactly log time counts elapsed time after clocks were set: how far they are off is known to half a second, and log time follows
-/// them by a hundredth.
+/// The error of log time after the clocks were set: their offset is known to within half a second, and log time slews
+/// towards them at 1%.
 const SET_CLOCKS_INEXACT_US: u64 = 1_500_000;
-/// How many leaders are asked to give way at once, as by the node that conducts it.
+/// The maximum number of concurrent leadership transfers, as in the real balancer.
 const GIVING_WAY_MAX: usize = 2;
 
-/// Every kind, its name, and how often it comes in a mixture.
+/// Each kind of fault, with its name and its weight in a mixed run.
 const KINDS: [(Kind, &str, usize); 33] = [
     (Kind::PowerCut, "power cut", 3),
     (Kind::Kill, "kill", 2),
@@ -137,7 +137,7 @@ const KINDS: [(Kind, &str, usize); 33] = [
     (Kind::Level, "level raised", 2),
 ];
 
-/// Which faults a run may have: some runs are about one thing, most about everything.
+/// The faults that a run may inject. Some runs focus on one kind, and most mix all kinds.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pause_min_us: u64,
@@ -146,7 +146,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// All clocks are set, again and again, and no process ends: who starts anew knows only from the wall clock how much time went by.
+    /// Sets all clocks repeatedly and kills no process, because a restarted process has only its wall clock to measure
+    /// elapsed time.
     fn of_clocks(random: &mut Random) -> Vec<usize> {
         let chance = |(kind, _, chance)| match kind {
             Kind::ClocksSet => 6 + random.below(20),
@@ -161,7 +162,7 @@ impl Plan {
     pub fn of(random: &mut Random, setting: &Setting) -> Self {
         let mut chances: Vec<usize> = KINDS.iter().map(|(.., chance)| *chance).collect();
         if random.per_mille(400) {
-            // One kind of fault again and again finds what a mixture hides.
+            // Repeating one kind of fault finds bugs that a mixture hides.
             let only = random.below(chances.len());
             // Clocks are set only where no process ends.
             chances[only] = if KINDS[only].0 == Kind::ClocksSet { 0 } else { 60 };
@@ -185,7 +186,7 @@ impl Plan {
     }
 }
 
-/// Breaks something, and plans the next time.
+/// Injects a fault and schedules the next one.
 pub fn strike(world: &mut World, clients: &mut Clients, plan: &Plan) {
     let next = world.random.within(plan.pause_min_us, plan.pause_max_us);
     world.schedule(next, Due::NextFault);
@@ -303,7 +304,7 @@ pub fn heal(world: &mut World) {
     }
 }
 
-/// More often than not a leader.
+/// Picks a node, usually a leader.
 fn victim(world: &mut World) -> usize {
     let shards = world.shards();
     let shard = shards[world.random.below(shards.len())];
@@ -311,7 +312,7 @@ fn victim(world: &mut World) -> usize {
     leader.unwrap_or_else(|| world.random.below(world.members.len()))
 }
 
-/// Plans the end of a fault.
+/// Schedules the end of a fault.
 fn until(world: &mut World, low_us: u64, high_us: u64, fault: Fault) {
     let long = world.random.within(low_us, high_us);
     world.schedule(long, Due::Undo(fault));
@@ -330,7 +331,7 @@ fn pause(world: &mut World, node: usize) {
     until(world, 100_000, most, Fault::Paused { node });
 }
 
-/// Nodes and proxies stand on either side.
+/// Partitions the nodes and proxies into two sides.
 fn part(world: &mut World, node: usize) {
     let nodes: Vec<Host> = (0..world.members.len()).map(Host::Node).collect();
     let proxies = (0..world.proxies.len()).map(Host::Proxy);
@@ -339,7 +340,7 @@ fn part(world: &mut World, node: usize) {
     let one = Host::Node(node);
     let other = nodes[world.random.below(nodes.len())];
     let proxy = Host::Proxy(world.random.below(world.proxies.len()));
-    // With the proxies, the clients of a minority's side reach nobody else.
+    // If the proxies are partitioned too, clients on the minority side reach no other nodes.
     let with_proxies = world.random.per_mille(500);
     let shape = world.random.below(6);
     for from in &hosts {
@@ -351,7 +352,7 @@ fn part(world: &mut World, node: usize) {
                 0 => crosses(&[one]) && (with_proxies || !concerns_proxy),
                 1 => *from == one && (with_proxies || !concerns_proxy),
                 2 => *to == one && (with_proxies || !concerns_proxy),
-                // Two nodes and a proxy that still hear each other, and nobody else.
+                // Two nodes and a proxy that can reach only each other.
                 3 => crosses(&[one, other, proxy]),
                 // One link alone: the others still bridge it.
                 4 => [*from, *to] == [one, other] || [*from, *to] == [other, one],
@@ -368,7 +369,7 @@ fn part(world: &mut World, node: usize) {
     until(world, 50_000, most, Fault::Parted { number: world.partitions });
 }
 
-/// A leader and the clients of one proxy reach nobody else, for as long as it takes until another leads.
+/// Isolates a leader and one proxy's clients until another leader is elected.
 fn cut_off(world: &mut World) {
     let shards = world.shards();
     let shard = shards[world.random.below(shards.len())];
@@ -405,7 +406,7 @@ fn step_clock(world: &mut World, node: usize) {
     world.clocks.true_until_us = world.clocks.true_until_us.min(world.now_us);
 }
 
-/// All clocks were wrong together, and are set right, or the other way round.
+/// Steps all clocks together, from a wrong time to the right one or the reverse.
 fn set_clocks(world: &mut World) {
     let step_ms = world.random.within(0, 7_200_000) as i64 - 3_600_000;
     world.members.iter_mut().for_each(|member| member.clock.wall_offset_ms += step_ms);
@@ -424,7 +425,7 @@ fn bend_clock(world: &mut World, node: usize) {
     world.clocks.true_until_us = world.clocks.true_until_us.min(now_us);
 }
 
-/// Something to come goes wrong on a disk.
+/// Makes a future disk operation fail.
 fn spoil_disk(world: &mut World, node: usize, kind: Kind) {
     if world.members[node].running.is_none() {
         return;
@@ -432,7 +433,7 @@ fn spoil_disk(world: &mut World, node: usize, kind: Kind) {
     let nth = world.random.within(1, 25);
     let disk = &world.members[node].disk;
     match kind {
-        // The power goes in the middle of it.
+        // The power fails during the operation.
         Kind::TornWrite => disk.stop(nth),
         Kind::FailedWrite => disk.fail_write(nth),
         Kind::FailedSync => disk.fail_sync(nth),
@@ -464,8 +465,8 @@ fn pause_proxy(world: &mut World, then: fn(usize) -> Fault) {
     until(world, 100_000, 3_000_000, then(proxy));
 }
 
-/// An edit of members is taken back a moment later. Some nodes hear of it and then of nothing, some of nothing at all; meanwhile
-/// others may come to lead.
+/// Edits the members and reverts the edit shortly afterwards. Some nodes see only the edit and some see neither
+/// version, and leaders may change in between.
 fn regret(world: &mut World) {
     world.edit(Edit::Regretted);
     for node in 0..world.members.len() {
@@ -494,8 +495,9 @@ pub fn transfer(world: &mut World) {
     }
 }
 
-/// Leaders are asked to give way until they are spread over the hosts, as the node that leads the catalog plans it (`node::control::balance`); not
-/// as patiently. What is planned is old when it arrives: meanwhile others may lead, or be in step no more.
+/// Transfers leaderships until they are balanced over the hosts, as the catalog's leader does
+/// (`node::control::balance`) but with shorter waits. The plan is stale on arrival: leaders may have changed, and
+/// targets may have fallen behind.
 fn spread(world: &mut World) {
     let told = world.members.iter().filter(|member| !member.paused);
     let told = told.filter_map(|member| Some((member.name.clone(), member.running.as_ref()?.engine.leaders_report())));

@@ -1,4 +1,4 @@
-//! The clients' memories, taken apart by key and given to the checkers.
+//! Splits the clients' history by key and passes it to the checkers.
 
 use std::fmt::Debug;
 
@@ -13,11 +13,11 @@ use super::clients::Operation;
 use super::clock::Clocks;
 use super::workload::{ACCOUNTS, Action, Key, Kind};
 
-/// How much longer than a node's five seconds they may be where its clock is the slowest, and the ways to it.
+/// Slack on a node's five-second staleness bound, for the slowest clock and for network delay.
 const STALENESS_SLACK_US: u64 = 600_000;
 
-/// Judges all keys. `finals`: what each holds at that moment, in the end, as the reply to its strong read. `true_until_us`: since when
-/// the machines' clocks say different times.
+/// Checks all keys. `finals` holds each key's final value, as the reply to a strong read. `true_until_us` is when the
+/// machines' clocks began to disagree.
 pub fn check(operations: &[Operation], keys: &[Key], (end, finals): (u64, &[Reply]), clocks: Clocks) {
     let mut by_key: Vec<Vec<&Operation>> = keys.iter().map(|_| Vec::new()).collect();
     for operation in operations {
@@ -94,7 +94,7 @@ fn as_register(operation: &Operation, place: usize) -> (Register, Outcome) {
             let of_one = match outcome {
                 Outcome::Done(Reply::Number(0)) => Outcome::Done(Reply::Number(0)),
                 Outcome::Done(Reply::Number(count)) if count == all => Outcome::Done(Reply::Number(1)),
-                // It was done, and nobody knows which of the keys were there.
+                // It was executed, but the reply does not show which keys existed.
                 Outcome::Done(_) => Outcome::Unknown,
                 other => other,
             };
@@ -136,7 +136,7 @@ fn as_queue(operation: &Operation, _: usize) -> (Queue, Outcome) {
     }
 }
 
-/// Where all clocks say the same, or were wrong together, the log tells how much time goes by, and so when a value expires.
+/// While all clocks agree, even on a wrong time, log time tracks elapsed time, so expiry times are predictable.
 fn as_fleeting(operation: &Operation, clocks: Clocks) -> (Fleeting, Outcome) {
     if let Action::Cache { value, expires } = operation.action {
         let from = if expires { operation.start_us } else { NEVER };

@@ -1,5 +1,5 @@
-//! What must hold at every step, whatever the clients see: one leader in a term, one committed log, one state at one
-//! index, of every shard; and nobody is a member again whom the catalog has dropped.
+//! Invariants that are checked at every step, independently of clients. Each shard has one leader per term, one
+//! committed log and one state per index, and a replica that the catalog has dropped never becomes a member again.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +11,20 @@ use pontoon::topology::{Epoch, LogIndex, ReplicaId, ShardId, Slot, Term};
 use super::random::mixed;
 use super::scenarios::catch_up::SpoolRule;
 
-/// States are compared at one in so many indexes, the same for all replicas: reading all of a state takes its time.
+/// States are compared at one in this many indexes, the same on all replicas, because reading a whole state is slow.
 const COMPARED_ONE_IN: u64 = 4;
 
 #[derive(Default)]
 pub struct Invariants {
     leaders: BTreeMap<(ShardId, Term), usize>,
-    /// Term and hash of what was applied at each index, by whoever came first.
+    /// The term and hash of the entry at each index, from the first replica to apply it.
     committed: BTreeMap<(ShardId, u64), (u64, u64)>,
     /// The state at the indexes at which some replica ended a turn.
     states: BTreeMap<(ShardId, u64), u64>,
     applied: BTreeMap<(ShardId, ReplicaId), (usize, u64)>,
-    /// Who owned a slot under an epoch.
+    /// The owner of each slot in each epoch.
     owners: BTreeMap<(Slot, Epoch), ShardId>,
-    /// The positions at which members were reported without those whom the catalog dropped.
+    /// The replicas that the catalog dropped, each with the log position of the membership report that omitted it.
     dropped: BTreeMap<ShardId, Vec<(ReplicaId, LogIndex)>>,
     /// The ownerships that were seen.
     pub ownerships: usize,
@@ -32,7 +32,7 @@ pub struct Invariants {
     pub snapshots: u64,
     pub states_sent: u64,
     pub states_installed: u64,
-    /// Entries that were compared with what another replica, or an earlier life, applied.
+    /// Entries that were compared with those applied by another replica, or before a restart.
     pub compared: u64,
 }
 
@@ -53,7 +53,7 @@ impl Invariants {
         self.dropped.entry(shard).or_default().push((replica, at));
     }
 
-    /// Looks at a replica after its turn. Returns a number that says what it saw.
+    /// Checks a replica after its turn. Returns a fingerprint of what it observed.
     pub fn observe(&mut self, node: usize, now_us: u64, replica: &Replica) -> u64 {
         assert!(replica.failed.is_none(), "node {node} at {now_us} us: replica stopped: {:?}", replica.failed);
         let (shard, term) = (replica.shard, replica.group.term());
@@ -83,7 +83,7 @@ impl Invariants {
         mixed(applied) ^ mixed(term.0 << 16 | shard.0 << 8 | node as u64)
     }
 
-    /// A slot has one owner under an epoch, whoever looks and whenever.
+    /// A slot has one owner per epoch, on every replica and at all times.
     fn note_owned(&mut self, node: usize, now_us: u64, replica: &Replica) {
         let Some(keyspace) = replica.machine.keyspace() else { return };
         for slot in keyspace.owned().iter() {
@@ -100,7 +100,7 @@ impl Invariants {
     fn compare_entries(&mut self, node: usize, indexes: std::ops::RangeInclusive<u64>, replica: &Replica) {
         let shard = replica.shard;
         for index in indexes {
-            // What a snapshot brought, or was let go since, is covered by the state.
+            // The state comparison covers entries that came in a snapshot or have since been compacted.
             let Some((term, data)) = replica.group.entry(LogIndex(index)) else { continue };
             let found = (term.0, hash(&data));
             match self.committed.get(&(shard, index)) {
@@ -121,7 +121,7 @@ impl Invariants {
         assert_eq!(known, digest, "{who}: another state of shard {shard} at index {index}");
     }
 
-    /// A state goes to another node: it must be the one of the index that its message names.
+    /// Checks that an outgoing snapshot is the state at the index that its message names.
     pub fn state_leaves(&mut self, shard: ShardId, message: &Message, pieces: &[Vec<u8>]) {
         let point = snapshot_point(message).expect("a state's message");
         let mut loader = MachineLoader::new(shard);
@@ -135,7 +135,7 @@ fn hash(data: &[u8]) -> u64 {
     data.iter().fold(data.len() as u64, |sum, byte| mixed(sum.rotate_left(7) ^ u64::from(*byte)))
 }
 
-/// All of a state, to the last byte that a snapshot of it has.
+/// The complete state, serialized as in a snapshot.
 pub fn whole(machine: &Machine) -> Vec<Vec<u8>> {
     machine.freeze().map_or(Vec::new(), |state| state.pieces().collect())
 }

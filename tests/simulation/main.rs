@@ -1,5 +1,5 @@
-//! A whole cluster under faults, in virtual time: the real engines of nodes and proxies, consensus, log, snapshots and
-//! restart, on simulated disks, clocks and connections, in one thread.
+//! Deterministic simulation of a whole cluster under faults. The real node and proxy engines, consensus, log, snapshots
+//! and recovery run in one thread, in virtual time, on simulated disks, clocks and connections.
 //!
 //! All chance comes from one seed, so a failure is reproduced by its seed:
 //! `PONTOON_SEED=17 cargo test --test simulation a_cluster`. `PONTOON_SEEDS=5000` runs that many, from `PONTOON_SEED` or
@@ -52,7 +52,7 @@ use self::setting::Setting;
 use self::workload::{ACCOUNTS, Key, Kind, command};
 use self::world::{Due, World};
 
-/// How long things go wrong, in seconds, and how long a healed cluster may take until every key takes writes again.
+/// How many seconds faults last, and how long a healed cluster may take until every key accepts writes again.
 const FAULTS_S: u64 = 10;
 const HEALED_WITHIN_US: u64 = 10_000_000;
 /// Where hosts are far apart, the transactions that queued up for a key meanwhile take this many round trips more.
@@ -60,10 +60,10 @@ const HEALED_WITHIN_ROUND_TRIPS: u64 = 50;
 /// How long the replicas may take to be at one index when nobody writes any more.
 const AGREE_WITHIN_US: u64 = 30_000_000;
 const SEEDS: u64 = 120;
-/// Seeds after which a long run says how far it is.
+/// A long run reports progress after this many seeds.
 const PROGRESS_SEEDS: u64 = 500;
 
-/// What a run came to.
+/// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Report {
     trace: u64,
@@ -84,14 +84,14 @@ struct Report {
     delivered: usize,
     /// Entries that readers of a stream have got.
     consumed: usize,
-    /// Tasks that workers have done, and leases that they have prolonged.
+    /// Tasks that workers completed, and leases that they renewed.
     worked: usize,
     /// Jobs that blocked clients have got.
     awaited: usize,
     faults: BTreeMap<&'static str, u64>,
 }
 
-/// Lets things go wrong for so many seconds, then heals all, and judges.
+/// Injects faults for `seconds`, then heals the cluster and checks it.
 fn run(seed: u64, seconds: u64) -> Report {
     let mut random = Random::new(seed);
     let mut setting = Setting::of(&mut random);
@@ -102,7 +102,7 @@ fn run(seed: u64, seconds: u64) -> Report {
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
     let has_workers = seed % 6 == 3 || env::var_os("PONTOON_WORKERS").is_some();
-    // Workers take the place of a client, so that their runs take no longer.
+    // Workers replace a client, so that their runs take no longer.
     let mut clients = Clients::new(&mut world, setting.clients - usize::from(has_workers), setting.think_max_us);
     if has_workers {
         clients.staff.start(&mut world);
@@ -126,7 +126,7 @@ fn run(seed: u64, seconds: u64) -> Report {
     judge(&mut world, &mut clients)
 }
 
-/// Heals all, lets it come to rest, and judges.
+/// Heals all faults, waits for the cluster to settle, and runs the checks.
 fn judge(world: &mut World, clients: &mut Clients) -> Report {
     faults::heal(world);
     let healed_us = world.now_us;
@@ -200,7 +200,7 @@ fn step(world: &mut World, clients: &mut Clients, wrong: Option<(&Plan, &Setting
     }
 }
 
-/// Whether all replicas are up and have applied all there is.
+/// Whether all replicas are up and have applied the whole log.
 fn agreed(world: &World) -> bool {
     world.shards().into_iter().all(|shard| {
         let mut ends = world.homes(shard).into_iter().map(|node| {
@@ -212,7 +212,7 @@ fn agreed(world: &World) -> bool {
     })
 }
 
-/// All replicas of a shard hold the same, to the last byte.
+/// Checks that all replicas of a shard are identical, byte for byte.
 fn compare_states(world: &World) {
     for shard in world.shards() {
         let states = world.homes(shard).into_iter().map(|node| {
@@ -227,7 +227,7 @@ fn compare_states(world: &World) {
     }
 }
 
-/// Where each replica stands, for whoever reads of a failure.
+/// Each replica's status, for failure messages.
 fn standing(world: &World) -> Vec<String> {
     let mut lines = Vec::new();
     for (node, member) in world.members.iter().enumerate() {
@@ -281,7 +281,7 @@ fn ask_in(world: &World, database: u8, words: &[&str]) -> Reply {
     let clock = replica.status(now, wall).log_time;
     let read = machine.read(None, Args::new(&body, &spans), ReadAt { clock, resp3: false, selection }, &mut out);
     if matches!(read, Some(Read::Unsettled)) {
-        // Its time is over, and the log has not said so yet.
+        // The key has expired, but log time has not reached its expiry yet.
         return Reply::Nil;
     }
     match replies::parse(&out) {
@@ -344,7 +344,7 @@ fn number_from(variable: &str) -> Option<u64> {
     env::var(variable).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{variable} must be a number")))
 }
 
-/// Runs many seeds on all cores. Returns what they came to, and the seeds that failed.
+/// Runs many seeds on all cores. Returns their results and the seeds that failed.
 fn run_all(first: u64, count: u64, seconds: u64) -> (Report, Vec<u64>) {
     let next = AtomicU64::new(first);
     let one_is_enough = env::var_os("PONTOON_FIRST_FAILURE").is_some();

@@ -28,17 +28,17 @@ pub struct Member {
     pub name: NodeName,
     pub disk: SimulatedDisk,
     pub clock: MachineClock,
-    /// Raised by each end of the process: what was meant for an earlier life is dropped.
+    /// Incremented each time the process ends. Events for an earlier life are dropped.
     pub life: u64,
     /// Keys that its earlier processes evicted.
     pub evicted_before: u64,
     pub running: Option<Running>,
-    /// Whether the machine is off, and not its process alone.
+    /// Whether the whole machine is down, not just the process.
     pub off: bool,
     pub paused: bool,
-    /// What came in while paused.
+    /// Events that arrived while the process was paused.
     pub backlog: VecDeque<Happening>,
-    /// How much longer each sync takes than on a good day.
+    /// Extra latency added to each sync.
     pub sync_extra_us: u64,
 }
 
@@ -49,7 +49,7 @@ pub struct Running {
     pub log: SegmentLog,
     /// The batch that the disk is working on.
     pub batch: Option<WriteBatch>,
-    /// States that are coming in, by transfer.
+    /// Incoming snapshots, by transfer.
     pub incoming: BTreeMap<u64, Incoming>,
     /// One for each node that sends to this one.
     pub assemblers: Vec<Assembler>,
@@ -62,16 +62,16 @@ pub struct Running {
     pub since_us: u64,
 }
 
-/// What came over a connection and is not taken yet.
+/// Bytes that were received on a connection but not processed yet.
 #[derive(Default)]
 pub struct Reader {
-    /// Its place, once it was let in.
+    /// Its key, once it has been admitted.
     pub key: Option<usize>,
     pub unread: Vec<u8>,
     pub assembler: Option<Assembler>,
 }
 
-/// A state that is coming in.
+/// An incoming snapshot.
 pub struct Incoming {
     pub shard: ShardId,
     pub writer: SnapshotWriter,
@@ -95,7 +95,8 @@ impl Member {
         }
     }
 
-    /// Starts the process on what the disk holds, the way the shell does. `first`: the catalog that it knows if it never knew one.
+    /// Starts the process from its disk, as the I/O shell does. `first` is the catalog to use if the node has never
+    /// stored one.
     pub fn start(&mut self, first: &Arc<Catalog>, limits: Limits, random: &mut Random) -> Result<(), NodeDataError> {
         let entropy = Entropy::seeded(random.next());
         let log_options =
@@ -126,7 +127,7 @@ impl Member {
         let mut engine = Engine::new(self.name.clone(), options, entropy.next());
         engine.adopt_catalog(Arc::clone(&catalog));
         engine.take_on(home.level());
-        // Half of all lives are short of processors.
+        // Half of all process starts simulate a shortage of CPUs.
         engine.spare_messages(self.life.is_multiple_of(2));
         replicas.into_iter().for_each(|replica| engine.add_replica(replica));
         for shard in &leftovers {

@@ -1,4 +1,4 @@
-//! What happens to a node, and what it does then: the part of the shell, with simulated sockets, disks and clocks.
+//! A node's event handling: the I/O shell's role, with simulated sockets, disks and clocks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,16 +20,16 @@ use super::streams::{Host, Parcel, StreamId};
 use super::telling::frames;
 use super::world::{Block, Due, World};
 
-/// How long it takes others at most to hear that a process is gone.
+/// The maximum time until peers notice that a process has died.
 pub const LOSS_HEARD_MAX_US: u64 = 30_000;
 /// No lease lasts for so long.
 const LEASES_OVER_US: u64 = 2_000_000;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// What comes to a node.
+/// An event for a node.
 pub enum Happening {
     Tick,
-    /// What came meanwhile is worked on together.
+    /// Processes all input since the last turn as one batch.
     Turn,
     LeasesOver,
     Message {
@@ -78,7 +78,7 @@ pub enum Happening {
 }
 
 impl Happening {
-    /// Where it comes from: what comes from one place keeps its order.
+    /// The event's source. Events from one source stay in order.
     fn source(&self) -> (u8, u64) {
         match self {
             Self::Message { from, .. } => (0, *from as u64),
@@ -100,7 +100,7 @@ impl World {
         (clock.now(self.now_us), clock.wall(self.now_us))
     }
 
-    /// Starts a node. One whose disk takes nothing tries again later.
+    /// Starts a node. If its disk rejects writes, it retries later.
     pub fn start(&mut self, node: usize) {
         let (catalog, limits) = (std::sync::Arc::clone(&self.catalog), self.limits);
         let started = self.members[node].start(&catalog, limits, &mut self.random).map_err(|e| e.to_string());
@@ -115,7 +115,7 @@ impl World {
         self.send_to(node, over, Happening::LeasesOver);
         for other in self.neighbours(node) {
             if self.members[other].running.is_some() {
-                // After whatever is still to be heard of its end.
+                // After any pending notifications of its previous exit.
                 let (out, back) = (LOSS_HEARD_MAX_US + self.delay(), LOSS_HEARD_MAX_US + self.delay());
                 self.send_to(node, out, Happening::Connected { to: other });
                 self.send_to(other, back, Happening::Connected { to: node });
@@ -124,12 +124,12 @@ impl World {
         self.turn(node);
     }
 
-    /// The process ends. `power`: and with it what its disk had not synced.
+    /// Ends the process. With `power`, its disk also loses unsynced writes.
     pub fn end(&mut self, node: usize, power: bool) {
         let fate = self.random.below(3);
         let member = &mut self.members[node];
         if let Some(Running { batch: Some(batch), log, .. }) = member.running.as_mut() {
-            // The batch under way may have come as far as it likes.
+            // Any part of the in-flight batch may have been written.
             let _ = match fate {
                 0 => Ok(()),
                 1 => log.write(batch),
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    /// A node goes on. What waits for it at different sockets has no order between them.
+    /// Resumes a paused node. Input that waits on different sockets is delivered in any order.
     pub fn resume(&mut self, node: usize) {
         self.members[node].paused = false;
         let mut queues: BTreeMap<(u8, u64), VecDeque<Happening>> = BTreeMap::new();
@@ -171,7 +171,7 @@ impl World {
         }
     }
 
-    /// What a held link kept goes on its way, in order.
+    /// Delivers the frames that a blocked link held back, in order.
     pub fn let_go(&mut self, from: usize, to: usize) {
         for (epoch, payload) in std::mem::take(&mut self.links[from][to].held) {
             self.arrive(to, Happening::Message { from, epoch, payload });
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// A node writes its state, whether that is due or not.
+    /// Forces a node to write a snapshot.
     pub fn snapshot(&mut self, node: usize, shard: ShardId) {
         if let Some(running) = self.members[node].running.as_mut() {
             running.engine.snapshot(shard);
@@ -208,7 +208,7 @@ impl World {
         }
     }
 
-    /// A leader is asked to give way to another replica. It has the last word.
+    /// Asks a leader to transfer leadership to another replica. It may decline.
     pub fn give_way(&mut self, node: usize, shard: ShardId, to: ReplicaId, term: Term) {
         if let Some(running) = self.members[node].running.as_mut() {
             let given = running.engine.give_leadership(shard, to, term, "they are spread");
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    /// Brings something to a node, unless it was meant for an earlier life.
+    /// Delivers an event to a node, unless it predates a restart.
     pub fn deliver(&mut self, node: usize, life: u64, happening: Happening) {
         if self.members[node].life == life && self.members[node].running.is_some() {
             return self.arrive(node, happening);
@@ -237,7 +237,7 @@ impl World {
         }
     }
 
-    /// Something comes over a proxy's connection.
+    /// Handles input on a proxy's connection.
     pub fn node_gets(&mut self, node: usize, stream: StreamId, parcel: Parcel) {
         if self.members[node].running.is_some() {
             self.admit(node, Happening::Stream { stream, parcel });
@@ -368,7 +368,7 @@ impl World {
         self.send_to(node, more_us, Happening::Turn);
     }
 
-    /// Takes what a proxy sent.
+    /// Processes a proxy's input.
     fn read(&mut self, node: usize, stream: StreamId, parcel: Parcel) {
         let (now, wall) = self.node_now(node);
         let member = &mut self.members[node];
@@ -408,7 +408,7 @@ impl World {
         }
     }
 
-    /// A disk that fails takes the process with it.
+    /// A disk failure kills the process.
     pub fn died(&mut self, node: usize, error: &str) {
         let known = is_power_cut(error) || ["os error 5", "os error 28"].iter().any(|e| error.contains(e));
         assert!(known, "node {node} does not go on with its disk: {error}");
@@ -623,7 +623,7 @@ impl World {
         self.turn(node);
     }
 
-    /// A state did not come to its end here.
+    /// Handles a snapshot that was not received completely.
     fn not_received(
         &mut self,
         node: usize,
@@ -651,7 +651,7 @@ fn is_power_cut(error: &str) -> bool {
     error.contains("the machine has stopped")
 }
 
-/// Takes all whole frames of what came over a connection, as the shell does. Returns what is to be sent at once.
+/// Processes all complete frames from a connection, as the I/O shell does. Returns what to send immediately.
 fn take(
     running: &mut Running,
     name: &pontoon::topology::NodeName,

@@ -21,11 +21,11 @@ use super::clock::{MachineClock, standing};
 use super::streams::{Host, Parcel, StreamId};
 use super::world::{Due, World};
 
-/// Between two ticks while something waits for a moment, and otherwise.
+/// The tick interval while a timer is pending, and otherwise.
 const TICK_SOON_US: u64 = 4_000;
 const TICK_US: u64 = 20_000;
 
-/// What comes to a proxy.
+/// An event for a proxy.
 pub enum ProxyHappening {
     Tick,
     Stream { stream: StreamId, parcel: Parcel },
@@ -39,7 +39,7 @@ pub struct Proxy {
     pub life: u64,
     pub running: Option<Running>,
     pub paused: bool,
-    /// When it last could not do anything.
+    /// When it was last unable to run.
     pub hindered_us: u64,
     backlog: VecDeque<ProxyHappening>,
 }
@@ -52,7 +52,7 @@ pub struct Running {
     /// What each connection is for.
     places: BTreeMap<StreamId, Place>,
     next_client: u64,
-    /// Sockets that took not all of what is to be sent.
+    /// Sockets whose send buffers are full.
     full: BTreeSet<u32>,
 }
 
@@ -64,7 +64,7 @@ enum Place {
 
 #[derive(Default)]
 struct Link {
-    /// Which of the tries to connect counts.
+    /// The current connection attempt.
     attempt: u64,
     stream: Option<StreamId>,
 }
@@ -72,7 +72,7 @@ struct Link {
 struct ClientSocket {
     id: u64,
     stream: StreamId,
-    /// What the engine does not want yet.
+    /// Input that the engine is not ready for yet.
     unread: Vec<u8>,
     ended: bool,
 }
@@ -134,7 +134,7 @@ impl World {
         it.running = None;
         it.life += 1;
         it.paused = false;
-        // Its clients still have to hear that their connections are gone.
+        // Its clients must still be notified that their connections are closed.
         it.hindered_us = self.now_us;
         it.backlog.clear();
         self.end_streams_of(Host::Proxy(proxy));
@@ -157,7 +157,7 @@ impl World {
         self.proxy_takes(proxy, self.proxies[proxy].life, ProxyHappening::Stream { stream, parcel });
     }
 
-    /// Brings something to a proxy, unless it was meant for an earlier life.
+    /// Delivers an event to a proxy, unless it predates a restart.
     pub fn proxy_takes(&mut self, proxy: usize, life: u64, happening: ProxyHappening) {
         let it = &mut self.proxies[proxy];
         if it.life != life || it.running.is_none() {
@@ -183,7 +183,7 @@ impl World {
             }
             ProxyHappening::Opened { node, attempt } => {
                 let counts = running.links.get(&node.0).is_some_and(|link| link.attempt == attempt);
-                // Whoever was there may be gone by now, and then nobody answers.
+                // The peer may have died by now, in which case the attempt gets no answer.
                 if counts && self.members[node.at()].running.is_some() {
                     let stream = self.open_stream(Host::Proxy(proxy), Host::Node(node.at()));
                     running.links.get_mut(&node.0).expect("just seen").stream = Some(stream);
@@ -304,7 +304,7 @@ impl World {
 }
 
 impl Running {
-    /// Takes what came over a connection; one that is not known is a new client's.
+    /// Handles input from a connection. An unknown connection belongs to a new client.
     fn get(&mut self, stream: StreamId, parcel: Parcel, now: Moment) {
         match (self.places.get(&stream).copied(), parcel) {
             (Some(Place::Node(node)), Parcel::Bytes(bytes)) => self.engine.node_data(node, &bytes),
@@ -333,7 +333,7 @@ impl Running {
         }
     }
 
-    /// Gives the engine what a client sent, as far as it wants it.
+    /// Passes a client's input to the engine, as much as it accepts.
     fn feed(&mut self, key: u32) {
         let Some(socket) = self.clients.get_mut(&key) else { return };
         if !socket.unread.is_empty() && self.engine.wants_input(key) {

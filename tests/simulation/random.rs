@@ -1,4 +1,4 @@
-//! The one source of chance of a run: the same seed, the same run.
+//! A run's only source of randomness, so that the same seed gives the same run.
 
 /// SplitMix64 (Steele et al. 2014).
 pub struct Random(u64);

@@ -1,4 +1,4 @@
-//! Replies as clients read them, out of bytes that come in any pieces.
+//! Parses replies as clients do, from arbitrarily fragmented input.
 
 use super::checkers::history::Reply;
 

@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens: how many nodes, shards, proxies and clients, and how small their limits.
+//! The parameters that a seed selects up front: the numbers of nodes, shards, proxies and clients, and their limits.
 
 use std::sync::Arc;
 
@@ -8,18 +8,18 @@ use super::edits::{Draft, used_slots};
 use super::random::Random;
 use super::workloads::cross_shard;
 
-/// That of every data directory, for the catalog and for whoever asks a node who it is: none is ever replaced here.
+/// The incarnation of every data directory. The simulation never replaces a directory.
 pub const INCARNATION: Incarnation = Incarnation(1);
 
 /// How the nodes of a run behave: small limits, so that what is rare happens often.
 #[derive(Clone, Copy)]
 pub struct Limits {
-    /// How often in a thousand times a node that starts keeps leases.
+    /// The probability, in thousandths, that a starting node uses leases.
     pub leases_per_mille: u64,
     pub snapshot_entries: u64,
     pub window_bytes: usize,
     pub spool_bytes: u64,
-    /// How often in a thousand reads of a spool its files are damaged.
+    /// The probability, in thousandths, that a spool read finds damaged files.
     pub spool_damage_per_mille: u64,
     /// How much longer than usual a snapshot takes to arrive.
     pub transfer_us: u64,
@@ -33,13 +33,13 @@ pub struct Setting {
     pub proxies: usize,
     pub clients: usize,
     pub limits: Limits,
-    /// How long a proxy tries.
+    /// A proxy's request deadline.
     pub deadline_us: u64,
     /// A client waits this long at most between two requests.
     pub think_max_us: u64,
     /// Every leader gives its leadership away this often.
     pub transfer_every_us: Option<u64>,
-    /// Whether log time counts elapsed time from the beginning: clocks are set then, and expiries judged all the same.
+    /// Whether log time counts elapsed time from the start. If so, expiries are checked even though clocks are set.
     pub counts_elapsed: bool,
 }
 
@@ -48,7 +48,7 @@ impl Setting {
         let nodes = random.within(3, 5) as usize;
         let shards = if random.per_mille(300) { 3 } else { 2 };
         let replicas = if nodes == 5 && random.per_mille(300) { 5 } else { 3 };
-        // As clusters are that this release founds; the others are raised on their way, or not.
+        // Like a cluster created by this release. The others may have their feature level raised during the run.
         let level = if random.per_mille(600) || cross_shard::is_everywhere() {
             Level::NEWEST
         } else {

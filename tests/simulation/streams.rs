@@ -1,14 +1,14 @@
-//! Connections between clients, proxies and nodes: bytes in order, cut anywhere, late, or never.
+//! Simulated TCP connections between clients, proxies and nodes. Bytes may be fragmented, delayed or never delivered.
 //!
-//! What was sent arrives in order or not at all, as TCP has it: a lost packet is a delay, a partition holds everything back
-//! until it ends, and an end that is closed answers with a reset. A connection that breaks keeps some of what was under
-//! way, up to any byte; one that its sender gave up may still bring its bytes long after.
+//! As in TCP, data arrives in order or not at all: a lost packet is a delay, a partition holds everything back until it
+//! heals, and a closed end responds with a reset. A broken connection delivers an arbitrary prefix of the data in
+//! flight. One that its sender abandoned may still deliver its data much later.
 
 use std::collections::VecDeque;
 
 use super::world::{Due, World};
 
-/// One who has an address.
+/// A network endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
     Node(usize),
@@ -18,14 +18,14 @@ pub enum Host {
 
 pub type StreamId = u64;
 
-/// What comes out at an end.
+/// What one end of a connection receives.
 #[derive(Clone, Debug)]
 pub enum Parcel {
     Bytes(Vec<u8>),
     Closed,
 }
 
-/// How much may be under way before a sender's socket takes no more.
+/// How many bytes may be in flight before the sender's socket is full.
 const WINDOW_BYTES: usize = 64 * 1024;
 /// How long the network takes to send a lost packet again.
 const RESEND_US: u64 = 200_000;
@@ -34,7 +34,7 @@ const RESEND_US: u64 = 200_000;
 pub struct Stream {
     ends: [Host; 2],
     open: [bool; 2],
-    /// The way towards each end.
+    /// The direction towards each end.
     ways: [Way; 2],
 }
 
@@ -67,7 +67,7 @@ impl World {
         self.next_stream
     }
 
-    /// How many bytes an end's socket takes now.
+    /// The free space in an end's send buffer, in bytes.
     pub fn room(&self, id: StreamId, end: usize) -> usize {
         let under_way = self.streams.get(&id).map_or(0, |stream| stream.ways[1 - end].under_way_bytes);
         WINDOW_BYTES.saturating_sub(under_way)
@@ -110,7 +110,7 @@ impl World {
         self.schedule(arrival_us - now_us, Due::Parcel { stream: id, end: 1 - end, parcel });
     }
 
-    /// A parcel comes to an end. Returns what clients are to get.
+    /// Delivers a parcel to one end. Returns what is addressed to clients.
     pub fn carry(&mut self, id: StreamId, end: usize, parcel: Parcel) -> Option<ForClient> {
         let stream = self.streams.get_mut(&id)?;
         if self.blocks.contains_key(&(stream.ends[1 - end], stream.ends[end])) || stream.ways[end].holds() {
@@ -120,7 +120,7 @@ impl World {
         self.come_in(id, end, parcel)
     }
 
-    /// What a way held back comes out, unless there is still a reason to hold it.
+    /// Delivers the data that one direction held back, unless it is still blocked.
     pub fn thaw(&mut self, id: StreamId, end: usize) -> Vec<ForClient> {
         let now_us = self.now_us;
         let Some(stream) = self.streams.get_mut(&id) else { return Vec::new() };
@@ -173,7 +173,7 @@ impl World {
         None
     }
 
-    /// What was held back between two hosts goes on its way.
+    /// Delivers the data that was held back between two hosts.
     pub fn release(&mut self, from: Host, to: Host) {
         let between = |stream: &Stream, end: usize| stream.ends[end] == to && stream.ends[1 - end] == from;
         let found = |(id, stream): (&StreamId, &Stream)| {
@@ -186,7 +186,7 @@ impl World {
         }
     }
 
-    /// The process at a host ends, and its connections with it. Without a word if the machine is gone as well.
+    /// Closes the connections of a process that has died. If the machine is down too, peers are not notified.
     pub fn end_streams_of(&mut self, host: Host) {
         let own = |(id, stream): (&StreamId, &Stream)| {
             (0..2).find(|end| stream.ends[*end] == host && stream.open[*end]).map(|end| (*id, end))
@@ -202,8 +202,8 @@ impl World {
         }
     }
 
-    /// The connections between two hosts break in the middle. `late`: who opened them hears it first, and what is under way
-    /// comes long after that.
+    /// Breaks the connections between two hosts. With `late`, the initiator notices first, and data in flight arrives
+    /// much later.
     pub fn break_streams(&mut self, one: Host, other: Host, late: bool) {
         let between = |stream: &Stream| stream.ends == [one, other] || stream.ends == [other, one];
         let found = |(id, stream): (&StreamId, &Stream)| (between(stream) && stream.open == [true; 2]).then_some(*id);

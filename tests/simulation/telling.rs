@@ -1,9 +1,9 @@
-//! Frames in words, for whoever follows a run with `PONTOON_TELL`.
+//! Formats frames as text, for tracing a run with `PONTOON_TELL`.
 
 use pontoon::protocol::internal::frame::{Kind, PREAMBLE, Refusal, ReplyHead, RequestHead, split_frame};
 use pontoon::protocol::internal::pubsub::{FromHub, ToHub};
 
-/// The requests, replies and refusals in what is sent, in words.
+/// Formats the requests, replies and refusals in these bytes as text.
 pub fn frames(bytes: &[u8]) -> Vec<String> {
     let mut told = Vec::new();
     let mut rest = if bytes.starts_with(&PREAMBLE) { &bytes[PREAMBLE.len()..] } else { bytes };

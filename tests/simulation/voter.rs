@@ -1,8 +1,8 @@
-//! A voter between two sides that do not hear each other loses its power after each vote that it gives. A vote that it had not
-//! synced would be given twice in one term.
+//! Checks that votes are durable. A voter between two partitioned sides loses power after each vote. If it had not
+//! synced the vote, it would vote twice in one term.
 //!
-//! The side that has the vote is not heard by the voter any more: what a new leader sends would be written with the term, and hide
-//! that the vote was not.
+//! The voter stops receiving from the side that it voted for. Otherwise it would persist the term along with the new
+//! leader's entries, which would hide the unsynced vote.
 
 use bytes::Bytes;
 use pontoon::consensus::decode_message;
@@ -13,12 +13,12 @@ use super::faults::Fault;
 use super::streams::Host;
 use super::world::{Block, Due, World};
 
-/// Votes after which the power stays.
+/// The number of votes after which the power cuts stop.
 const VOTES: usize = 3;
-/// A vote is on its way for no longer.
+/// The maximum time that a vote is in flight.
 const ARRIVED_US: u64 = 3_000;
 
-/// Who loses its power.
+/// The node that loses power.
 pub struct Voter {
     node: usize,
     shard: ShardId,
@@ -77,7 +77,7 @@ impl World {
     }
 }
 
-/// Whether a message of a group says that its sender votes for whoever gets it; not that it would.
+/// Whether a Raft message grants a vote to its recipient. Pre-votes do not count.
 fn gives_vote(payload: &[u8], of: ShardId) -> bool {
     let Some((shard, bytes)) = payload.split_first_chunk::<8>() else { return false };
     let Ok(message) = decode_message(Bytes::copy_from_slice(bytes)) else { return false };

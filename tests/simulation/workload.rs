@@ -1,7 +1,7 @@
-//! What clients ask for: keys of many kinds, the requests on them, and how a reply is understood.
+//! The clients' workload: the kinds of keys, the requests on them, and the interpretation of replies.
 //!
-//! Every written value is unique, so that each read says which writes it has seen. A key is used for so many operations
-//! and then left as it is, with another in its slot taking its place.
+//! Every written value is unique, so each read shows which writes it has seen. After a fixed number of operations, a
+//! key is retired and replaced by another in the same slot.
 
 use pontoon::topology::{Catalog, Spread};
 
@@ -35,7 +35,7 @@ pub enum Kind {
     Bank,
     /// A register that is written together with those of other slots.
     Split,
-    /// A list that is taken from, by those who wait too.
+    /// A list with blocking and non-blocking pops.
     Queue,
     /// A register whose values expire.
     Fleeting,
@@ -66,11 +66,11 @@ pub enum Action {
     Set(Set),
     Bank(Bank),
     Queue(Queue),
-    /// The same, but whoever finds nothing waits for so long.
+    /// The blocking variant, which waits this long if the list is empty.
     WaitAndTake {
         ms: u64,
     },
-    /// When it may expire is for the judge to say.
+    /// The checker determines when it may expire.
     Fleeting {
         action: Fleeting,
         ttl_ms: u64,
@@ -101,20 +101,20 @@ pub struct Keys {
     pub all: Vec<Key>,
     /// The key that each tag is used with now, and how often it was.
     current: Vec<(usize, usize)>,
-    /// The places that are used most: where few keys are used, more is seen of each moment.
+    /// The most used places. Concentrating on few keys observes each of them more often.
     hot: Vec<usize>,
     /// Whether values that expire may be evicted.
     is_cache: bool,
 }
 
-/// What a client is up to.
+/// The kind of operations that a client picks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mood {
     /// A write that always changes something.
     Write,
     /// Anything.
     Mixed,
-    /// Nothing that could wait for a majority's word.
+    /// Only requests that never wait for a majority.
     Read,
 }
 
@@ -182,7 +182,7 @@ impl Keys {
         self.all.len() - 1
     }
 
-    /// Something to do at a place. `value`: unique. `added`: members of sets that this connection added.
+    /// Picks an operation for a place. `value` is unique, and `added` lists the set members that this connection added.
     pub fn wish(
         &mut self,
         random: &mut Random,
@@ -273,7 +273,7 @@ impl Action {
         }
     }
 
-    /// How long it may wait by itself.
+    /// How long the command itself may block.
     pub fn waits_ms(&self) -> u64 {
         if let Self::WaitAndTake { ms } = self { *ms } else { 0 }
     }
@@ -323,8 +323,8 @@ impl Action {
     }
 }
 
-/// A script that gives the command which its arguments are. Some are so long that their source has an entry of its own. Some pay more
-/// steps than a node has for a tick, so that others wait for them.
+/// A script that runs the command in its arguments. Some are so long that their source gets its own log entry. Some
+/// exceed a node's step budget for one tick, so that other requests wait for them.
 pub fn script(random: &mut Random) -> String {
     let comment = if random.per_mille(400) { "-".repeat(300 + random.below(3)) } else { String::new() };
     let work = if random.per_mille(150) { "redis.call('srandmember', KEYS[1] .. ':none', -250000)" } else { "" };
@@ -360,12 +360,12 @@ pub fn command(words: &[&str]) -> Vec<u8> {
     out.into_bytes()
 }
 
-/// Whether an answer says that nobody knows what became of a write.
+/// Whether a reply reports a write's outcome as unknown.
 pub fn says_unknown(answer: &Answer) -> bool {
     matches!(answer, Answer::Error(text) if text.starts_with("TIMEOUT") && text.contains("the outcome of this write"))
 }
 
-/// What an answer says of what was done.
+/// The outcome that a reply implies.
 pub fn outcome(action: &Action, answer: Answer) -> Outcome {
     let text = match answer {
         // The key comes with what was taken.

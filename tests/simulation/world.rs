@@ -1,4 +1,4 @@
-//! Virtual time: one queue of happenings, in an order that the seed alone decides; and who is there for things to happen to.
+//! The simulated world: its hosts, and one event queue in virtual time whose order depends only on the seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::setting::{Limits, Setting};
 use super::streams::{Host, Parcel, Stream, StreamId};
 use super::voter::Voter;
 
-/// What happens at a time.
+/// A scheduled event.
 #[allow(clippy::large_enum_variant, reason = "nearly all are of the large kind")]
 pub enum Due {
     AtNode {
@@ -43,7 +43,7 @@ pub enum Due {
     Client {
         client: usize,
     },
-    /// A client looks whether what it asked at that time, over that connection, is answered.
+    /// A client checks whether the request that it sent at this time, on this connection, has been answered.
     Patience {
         operation: u64,
     },
@@ -62,13 +62,13 @@ pub enum Block {
 /// One direction between two nodes: frames in order, each of which arrives or not.
 #[derive(Default)]
 pub struct Link {
-    /// Raised when the connection breaks: what was under way is gone.
+    /// Incremented when the connection breaks, which drops the frames in flight.
     pub epoch: u64,
     pub last_arrival_us: u64,
     pub held: Vec<(u64, Vec<u8>)>,
 }
 
-/// How a network is on a good or bad day.
+/// The network conditions.
 #[derive(Clone, Copy)]
 pub struct Weather {
     pub delay_min_us: u64,
@@ -96,27 +96,27 @@ pub struct World {
     pub next_stream: StreamId,
     /// Directions in which nothing comes through.
     pub blocks: BTreeMap<(Host, Host), Block>,
-    /// Who hears no new revision of the catalog.
+    /// The nodes that receive no new catalog revisions.
     pub deaf: BTreeSet<usize>,
-    /// Who loses its power when it votes.
+    /// The node that loses power when it votes.
     pub voter: Option<Voter>,
     /// How many partitions there were.
     pub partitions: u64,
     pub weather: Weather,
     pub distance: Distance,
     pub invariants: Invariants,
-    /// Since when the machines' clocks say different times.
+    /// When the machines' clocks began to disagree.
     pub clocks: Clocks,
-    /// What has gone wrong, by kind.
+    /// The number of faults injected, by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// A running hash of all that happened.
     pub trace: u64,
     pub transfers: u64,
-    /// Whether all is told as it happens, for whoever looks into one seed.
+    /// Whether to print every event, for debugging one seed.
     pub tells: bool,
-    /// What was told of each replica last.
+    /// The last status printed for each replica.
     pub told: BTreeMap<(usize, ShardId), String>,
-    /// What is to go wrong at which point of a handoff.
+    /// The fault to inject, and the handoff failpoint that triggers it.
     pub trap: Option<super::scenarios::handoff::Trap>,
     queue: BTreeMap<(u64, u64), Due>,
     scheduled: u64,
@@ -166,7 +166,7 @@ impl World {
         self.queue.insert((self.now_us + delay_us, self.scheduled), due);
     }
 
-    /// The next happening, its time having come.
+    /// Advances to the next event and returns it.
     pub fn next(&mut self) -> Due {
         let ((at, number), due) = self.queue.pop_first().expect("ticks never end");
         self.now_us = at;
@@ -201,7 +201,7 @@ impl World {
         self.catalog.data_shards().iter().map(|shard| shard.id).collect()
     }
 
-    /// Whether nobody at this address answers anything, not even by a reset.
+    /// Whether this host is completely silent, and does not even send resets.
     pub fn is_off(&self, host: Host) -> bool {
         matches!(host, Host::Node(node) if self.members[node].off)
     }
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    /// All hosts hear each other again.
+    /// Heals all partitions.
     pub fn join_all(&mut self) {
         for (from, to) in std::mem::take(&mut self.blocks).into_keys() {
             if let (Host::Node(from), Host::Node(to)) = (from, to) {
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    /// Who leads a shard, as far as anybody knows: the leader of the highest term.
+    /// The shard's leader with the highest term.
     pub fn leader(&self, shard: ShardId) -> Option<usize> {
         let replicas =
             self.members.iter().enumerate().filter_map(|(n, m)| Some((n, m.running.as_ref()?.engine.replica(shard)?)));
@@ -231,13 +231,13 @@ impl World {
         leaders.max_by_key(|(_, replica)| replica.group.term()).map(|(node, _)| node)
     }
 
-    /// Those who have replicas of a shard.
+    /// The nodes that have replicas of a shard.
     pub fn homes(&self, shard: ShardId) -> Vec<usize> {
         let Some(record) = self.catalog.shard(shard) else { return Vec::new() };
         (0..self.members.len()).filter(|n| record.replica_on(&self.members[*n].name).is_some()).collect()
     }
 
-    /// Nodes that may be told of each other.
+    /// The nodes that this node may have to connect to.
     pub fn neighbours(&self, node: usize) -> BTreeSet<usize> {
         (0..self.members.len()).filter(|other| *other != node).collect()
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{Cluster, await_text, printed};
 
-/// Replaces a file at once.
+/// Replaces a file atomically.
 pub fn save(path: &Path, text: &str) {
     let fresh = path.with_extension("new");
     std::fs::write(&fresh, text).unwrap();

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use super::{Cluster, PATIENCE, free_ports, until};
 
-/// Says lines and reads replies, both with `|` for the ends of lines within.
+/// Sends lines and reads replies. In both, `|` stands for an inner line break.
 pub struct Client(pub BufReader<TcpStream>);
 
 impl Client {
@@ -36,7 +36,7 @@ impl Client {
         self.read()
     }
 
-    /// Until statistics have this line.
+    /// Waits until the statistics contain this line.
     pub fn await_field(&mut self, request: &str, line: &str) {
         until(line, || Some(self.ask(request)).filter(|reply| !reply.lines().any(|it| it == line)).map_or(Ok(()), Err));
     }

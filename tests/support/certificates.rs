@@ -5,7 +5,7 @@ use std::process::Command;
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 
-/// An authority in a directory of its own.
+/// A certificate authority in its own directory.
 pub struct Authority(tempfile::TempDir);
 
 impl Authority {

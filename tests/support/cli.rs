@@ -39,7 +39,7 @@ pub fn file(version: u64, nodes: &[SocketAddr]) -> String {
     )
 }
 
-/// A cluster of the file with version 5, and that file.
+/// A cluster bootstrapped from version 5 of the file, and that file.
 pub fn founded() -> (FakeCluster, ConfigDir) {
     let (cluster, nodes) = FakeCluster::start(3);
     let home = ConfigDir::with(&file(5, &nodes));

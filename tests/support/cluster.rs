@@ -16,13 +16,13 @@ use super::{Process, config_text, free_ports, pontoon, program, until};
 
 /// A cluster.
 pub struct Cluster {
-    /// Everything lies here.
+    /// The directory that holds all of the cluster's files.
     pub dir: tempfile::TempDir,
     /// The running nodes.
     pub nodes: BTreeMap<String, Process>,
     /// The running proxies.
     pub proxies: Vec<Process>,
-    /// What is started from now on.
+    /// The program used for processes started from now on.
     pub program: String,
     node_args: Vec<String>,
     verified: bool,
@@ -46,7 +46,7 @@ impl Cluster {
         Self::start_by(program(), nodes, text, node_args)
     }
 
-    /// The same, by another release.
+    /// Like `start_with`, but runs another release.
     pub fn start_by(program: &str, nodes: usize, text: &str, node_args: &[&str]) -> Self {
         let mut cluster = Self::before_init(program, nodes, text, node_args);
         cluster.init();
@@ -72,7 +72,7 @@ impl Cluster {
         assert!(output.status.success(), "init: {}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// The path of the file that everybody watches.
+    /// The path of the file that all processes watch.
     pub fn config(&self) -> PathBuf {
         self.dir.path().join("shards.toml")
     }
@@ -93,18 +93,18 @@ impl Cluster {
         self.nodes.insert(name.to_owned(), process);
     }
 
-    /// The same, with a flag more than the others.
+    /// Starts a node with an extra flag.
     pub fn start_node_with(&mut self, name: &str, flag: &str) {
         let process = self.try_start_node_as(&[], name, &[flag]).unwrap_or_else(|error| panic!("node {name}: {error}"));
         self.nodes.insert(name.to_owned(), process);
     }
 
-    /// The same; a node that does not start says why.
+    /// Starts a node, or returns the reason why it did not start.
     pub fn try_start_node(&self, name: &str) -> Result<Process, String> {
         self.try_start_node_as(&[], name, &[])
     }
 
-    /// The same, by another program whose command line begins in this way.
+    /// Like `try_start_node`, but under the wrapper command `under`.
     pub fn try_start_node_under(&self, under: &[&str], name: &str) -> Result<Process, String> {
         self.try_start_node_as(under, name, &[])
     }
@@ -171,7 +171,7 @@ impl Cluster {
         });
     }
 
-    /// How every story ends: the nodes that are down come back, and all replicas of every shard hold the same.
+    /// Ends a test: restarts the nodes that are down, and checks that all replicas of every shard are identical.
     pub fn end(mut self) {
         let gone = |process: &mut Process| process.ended().is_some();
         let down: Vec<String> =
@@ -181,7 +181,7 @@ impl Cluster {
         self.verified = true;
     }
 
-    /// The end of a story in which a shard is lost, so that its replicas cannot be compared.
+    /// Ends a test in which a shard was lost, so that its replicas cannot be compared.
     pub fn abandon(mut self) {
         self.verified = true;
     }
@@ -214,7 +214,7 @@ pub fn verify(config: &Path) {
     assert_eq!(output.status.code(), Some(0), "{text}\n{errors}");
 }
 
-/// kill -9, and all that the node had is gone.
+/// Kills the node with `kill -9` and deletes its data.
 pub fn wipe(cluster: &mut Cluster, node: &str) {
     cluster.nodes.get_mut(node).unwrap().kill();
     fs::remove_dir_all(cluster.data(node)).unwrap();

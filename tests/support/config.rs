@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use super::{Cluster, until};
 
-/// Leaders stay where a story has them, in the words of `shards.toml`.
+/// The `shards.toml` section that turns off leader balancing, so that leaders stay where a test puts them.
 pub const NO_BALANCE: &str = "[balance]\nauto = false\n";
 
-/// Free ports of this machine, below those that outgoing connections get.
+/// Free local ports, below the ephemeral range.
 pub fn free_ports(count: usize) -> Vec<u16> {
     use std::sync::atomic::{AtomicU16, Ordering};
     static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -35,7 +35,7 @@ pub fn config_text(version: u64, ports: &[u16], shards: &[&[usize]]) -> String {
     text
 }
 
-/// A `shards.toml` that grows with a story: nodes by number, shards with their nodes, and the catalog's.
+/// A `shards.toml` that a test edits: nodes by number, shards with their nodes, and the catalog's nodes.
 pub struct ConfigFile {
     pub version: u64,
     pub ports: Vec<u16>,
@@ -82,7 +82,7 @@ impl ConfigFile {
         text + NO_BALANCE
     }
 
-    /// Waits until the cluster is as the file says: these members vote, nobody else is there, nothing is left to do.
+    /// Waits until the cluster matches the file: exactly these members exist and vote, and no work is pending.
     pub fn await_done(&self, cluster: &Cluster) {
         until("the members are those of the file", || {
             let status = cluster.status();

@@ -1,4 +1,4 @@
-//! A running dashboard (`pontoon dashboard`), and problems that are provoked in front of it.
+//! A running dashboard (`pontoon dashboard`), and helpers that provoke problems for it to report.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +38,7 @@ impl Page {
         format!("http://{}{path}", self.process.address)
     }
 
-    /// The status and the body, for who has the key.
+    /// Sends an authenticated request, and returns the status and the body.
     pub fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let answer = exchange(method, &self.url(path), &[("Authorization", &format!("Bearer {}", self.key))], body);
         (answer.status().as_u16(), answer.into_body())
@@ -50,7 +50,7 @@ impl Page {
         serde_json::from_str(&body).unwrap()
     }
 
-    /// Waits until `/api/cluster` has no troubles.
+    /// Waits until `/api/cluster` reports no problems.
     pub fn await_calm(&self) {
         until("no troubles", || match &self.json("/api/cluster")["troubles"] {
             Value::Array(troubles) if troubles.is_empty() => Ok(()),
@@ -68,14 +68,14 @@ pub fn exchange(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -
     answer.map(|mut body| body.read_to_string().unwrap())
 }
 
-/// Tells a story while a client sends these commands again and again, whatever comes of them.
+/// Runs a scenario while a client sends these commands in a loop and ignores the results.
 pub fn beside_client<T>(address: &str, commands: &redis::Pipeline, story: impl FnOnce() -> T) -> T {
     let (stop, mut client) = (AtomicBool::new(false), connect(address));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
                 let _ = commands.exec(&mut client);
-                // The other stories need the processors, too.
+                // Leave CPU time for the other tests.
                 std::thread::sleep(Duration::from_millis(20));
             }
         });
@@ -86,10 +86,11 @@ pub fn beside_client<T>(address: &str, commands: &redis::Pipeline, story: impl F
 
 pub const APPEARS_WITHIN: Duration = Duration::from_secs(3);
 
-/// A machine that runs all stories at once stands still for seconds at times. So one of so many tries has to be in time.
+/// A machine that runs all tests at once can stall for seconds, so only one of this many attempts has to meet the
+/// deadline.
 pub const TRIES: usize = 4;
 
-/// A kind, a part of what it says, and a part of its advice.
+/// A problem's kind, a substring of its message, and a substring of its advice.
 pub type Expected<'a> = (&'a str, &'a str, &'a str);
 
 pub struct Scene {

@@ -1,5 +1,5 @@
-//! Nodes without replicas: they answer the `Control` frames from one catalog that they share, so that the operator's side
-//! can be tested against every kind of node, dead and contradicting ones included.
+//! Fake nodes without replicas. They answer `Control` frames from one shared catalog, so that operator commands can be
+//! tested against every kind of node, including dead and inconsistent ones.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -18,7 +18,7 @@ pub struct Shared {
     pub catalog: Option<Catalog>,
     /// How many proposals were decided.
     pub proposals: usize,
-    /// Who leads the catalog; n1 when not said.
+    /// The catalog's leader. The default is n1.
     pub leader: Option<&'static str>,
 }
 

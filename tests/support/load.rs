@@ -20,8 +20,8 @@ pub fn check_all(cluster: &Cluster, written: &BTreeMap<String, Vec<u32>>) {
     }
 }
 
-/// Lets four writers write while `faults` happen, and each of them some before and some after: however quickly the faults
-/// are over, they meet writes under way.
+/// Runs four writers during `faults`. Each also writes before and after, so that even brief faults hit writes in
+/// flight.
 pub fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster)) -> BTreeMap<String, Vec<u32>> {
     let (written, unknown) = write_during(cluster, faults);
     assert_eq!(unknown, 0, "writes of unknown outcome, though each fault was over in time");
@@ -98,7 +98,7 @@ fn write_with(address: &str, prefix: &str, stop: &AtomicBool, count: &AtomicUsiz
     (acknowledged, unknown)
 }
 
-/// Does something while a client counts on two shards, and reads what it wrote. Returns how far it came.
+/// Runs an action while a client increments counters on two shards and reads them back. Returns the count reached.
 pub fn while_counting(mut client: redis::Connection, act: impl FnOnce()) -> u64 {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {

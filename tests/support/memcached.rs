@@ -15,14 +15,14 @@ impl Client {
         Self(stream)
     }
 
-    /// The replies to any requests: all that comes before that to an `mn` behind them.
+    /// Sends requests followed by `mn`, and returns everything before the reply to `mn`.
     pub fn ask_bytes(&mut self, requests: &[u8]) -> String {
         self.0.write_all(&[requests, b"mn\r\n"].concat()).unwrap();
         self.try_read_to("MN\r\n")
             .unwrap_or_else(|came| panic!("{:.300?}: only {came:?}", String::from_utf8_lossy(requests)))
     }
 
-    /// The same for lines, with `|` for their ends.
+    /// Like `ask_bytes`, with `|` for line ends.
     pub fn ask(&mut self, lines: &str) -> String {
         let replies = self.ask_bytes((lines.replace('|', "\r\n") + "\r\n").as_bytes());
         replies.strip_suffix("\r\n").unwrap_or(&replies).replace("\r\n", "|")
@@ -45,7 +45,7 @@ impl Client {
         Ok(String::from_utf8_lossy(&all[..all.len() - end.len()]).into_owned())
     }
 
-    /// What it is told before the connection is closed.
+    /// Sends a request and returns everything received until the connection closes.
     pub fn last_words(mut self, request: &[u8]) -> Vec<u8> {
         self.0.write_all(request).unwrap();
         let mut all = Vec::new();

@@ -1,4 +1,4 @@
-//! Child processes that end with their handle.
+//! Child processes that are killed when their handle is dropped.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

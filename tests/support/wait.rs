@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a cluster may take for what it promises to do by itself.
+/// How long a cluster may take for anything that it does automatically.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Polls until `look` succeeds.
@@ -48,7 +48,7 @@ pub fn until_within<T>(
     }
 }
 
-/// Tells threads to stop when it goes, also by a panic: the scope that they are in waits for them.
+/// Stops threads when dropped, even on a panic, because their scope waits for them.
 pub struct Stop<'a>(pub &'a AtomicBool);
 
 impl Drop for Stop<'_> {

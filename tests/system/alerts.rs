@@ -1,4 +1,5 @@
-//! The alerts and the board in `packaging/`: Prometheus takes them, processes serve what they name, and that follows real failures.
+//! The alerts and the Grafana dashboard in `packaging/`: Prometheus accepts them, processes export the metrics that
+//! they use, and those metrics reflect real failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! The page in Chromium, driven by WebDriver. Needs the packages chromium and chromium-driver.
+//! The dashboard in Chromium, driven by WebDriver. Needs the packages chromium and chromium-driver.
 //!
 //! With `PAGE_PICTURES=DIR` a picture of each scene is left there.
 

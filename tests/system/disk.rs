@@ -1,4 +1,4 @@
-//! Disks that are full or fail: the node reports where, the others continue, and nothing that was acknowledged is lost.
+//! Full and failing disks: the node reports the location, the others continue, and no acknowledged write is lost.
 //!
 //! Needs the right to mount a tmpfs (root) and `strace`; without them the tests fail and say so.
 
@@ -297,14 +297,16 @@ fn a_disk_that_fails_stops_its_node_alone() {
     cluster.end();
 }
 
-/// A small batch is written by the thread that also sends: what waits for it must not leave when its sync failed.
+/// The thread that sends messages also writes small batches. Messages that wait for such a batch must not be sent if
+/// its sync failed.
 #[test]
 fn a_disk_that_fails_under_a_small_batch_stops_its_node_too() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let mut connection = cluster.connect();
     let mut written = 0;
     for leads in [false, true] {
-        // Each time on nodes that were just started: after a slow write, of which a busy machine has many, trust is long in coming.
+        // Use freshly started nodes each time: after a slow write, which is common on a busy machine, a node takes long
+        // to trust its disk again.
         let stopped = (0..30).find_map(|_| {
             let mut write = |count| {
                 (written..written + count).for_each(|number| set(&mut connection, number, b"v"));

@@ -1,7 +1,7 @@
 //! Hosts that are network namespaces, joined by a bridge, inside a network and a mount namespace of the test's own.
 //!
-//! None of them has a name, so the kernel removes all of it when the test is gone, however it ends, and the machine's own
-//! network is never touched. What the machine does not permit is named: nothing is skipped.
+//! The namespaces are anonymous, so the kernel removes them however the test ends, and the machine's own network is
+//! never touched. A missing permission fails the test with its name; nothing is skipped.
 
 use std::fs::File;
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! Processes of earlier releases and of today's side by side.
+//! Mixed-version clusters of earlier releases and the current one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -92,7 +92,7 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
     assert!(run(&cluster, &["upgrade"]).1.contains("next: nothing"));
     redis::cmd("SET").arg("lock").arg("me").exec(&mut cluster.connect()).unwrap();
     assert_eq!([unlock("you"), unlock("me"), unlock("me")].map(Result::unwrap), [0, 1, 0]);
-    // From here on the first release keeps its hands off.
+    // From here on the first release refuses to use the data.
     let mut node = cluster.nodes.remove("n3").expect("it runs");
     node.signal("TERM");
     node.wait();

@@ -1,4 +1,4 @@
-//! A Pontoon with a million keys: how long a node takes to serve again, and what writes wait for while snapshots are written.
+//! With a million keys: how long a node takes to serve after a restart, and write latency during snapshots.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,10 +18,10 @@ use crate::support::processes::wait;
 const RESTART: &str = "restart of a node with all keys to serving";
 const BESIDE: &str = "longest write while a snapshot is written";
 const ELSE: &str = "longest write meanwhile, without a snapshot";
-/// Freezing comes before a snapshot's file, and what the file system does after one was removed comes after it.
+/// The state is frozen before a snapshot's file appears, and the file system does work after one is removed.
 const MARGIN: Duration = Duration::from_millis(100);
 const WRITERS: usize = 64;
-/// What no write may wait because of a snapshot.
+/// No write may wait this long because of a snapshot.
 const LATE: Duration = Duration::from_millis(20);
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -120,7 +120,7 @@ fn snapshots(store: &Store, plan: &Plan, results: &mut Results) -> Result<(), St
     };
     let (beside, otherwise) = (longest(true), longest(false));
     let seconds: f64 = spans.iter().map(|[from, to]| (*to - *from).as_secs_f64()).sum();
-    // The disk is somebody else's too: what is slow without a snapshot as often is not slow because of one.
+    // The disk is shared, so slow writes that are as frequent without a snapshot are not caused by it.
     let slow = |touched: bool, seconds: f64| {
         let count = outcome.slow.iter().filter(|slow| slow.1 > LATE && touches(slow) == touched).count();
         count as f64 / (plan.snapshot_load * seconds) * 100.0

@@ -1,8 +1,8 @@
 //! The load: one thread, one loop over all connections, the same for every protocol.
 //!
-//! *Closed*: each client sends a batch of requests and the next one when all are answered, as redis-benchmark does; it shows what a
-//! system can do. *Open*: requests are sent at fixed times whatever has been answered, and each has waited since it was due, so
-//! that a stall counts for all requests that it held up (no coordinated omission).
+//! *Closed loop*: each client sends its next batch when the previous one is answered, as redis-benchmark does. This
+//! measures peak throughput. *Open loop*: requests are sent on a fixed schedule, and latency counts from the scheduled
+//! time, so that a stall counts against every request that it delayed (no coordinated omission).
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -48,16 +48,16 @@ pub struct Load<'a> {
     pub speaker: &'a dyn Fn(usize) -> Box<dyn Speaker>,
 }
 
-/// What came of it.
+/// The results of a load.
 #[derive(Default)]
 pub struct Outcome {
     pub answered: u64,
     pub failed: u64,
     pub first_error: Option<String>,
     pub time: Duration,
-    /// The processor time of what is measured, meanwhile.
+    /// CPU time of the measured processes during the load.
     pub cpu: Duration,
-    /// How much of their time the processors of the load were busy, where that was asked.
+    /// The utilization of the load's CPUs, if it was requested.
     pub load_busy: Option<f64>,
     pub waits: Waits,
     /// Those that waited longer than `SLOW`: when they were answered, and how long they waited.
@@ -114,7 +114,7 @@ impl Connection {
         Ok(true)
     }
 
-    /// Reads what is there and tells of each answer when its request was sent, and why it is no success.
+    /// Reads the available replies, and reports each one's send time and error, if any.
     fn read(&mut self, scratch: &mut [u8], mut each: impl FnMut(Instant, Option<String>)) -> Result<(), String> {
         loop {
             let count = match self.stream.read(scratch) {
@@ -292,7 +292,7 @@ impl Driver {
     }
 }
 
-/// Runs a load. `probe` tells the processor time of what is measured.
+/// Runs a load. `probe` returns the CPU time of the measured processes.
 pub fn drive(load: &Load<'_>, probe: &dyn Fn() -> Duration) -> Result<Outcome, String> {
     let mut driver = Driver::connect(load)?;
     match load.pace {
@@ -302,8 +302,8 @@ pub fn drive(load: &Load<'_>, probe: &dyn Fn() -> Duration) -> Result<Outcome, S
     Ok(driver.outcome)
 }
 
-/// How long it takes after `harm` until somebody acknowledges a request sent afterwards: each of the ports is asked anew every so
-/// often, whatever became of the requests before.
+/// The time from `harm` until a request sent after it is acknowledged. Each port is probed periodically, regardless of
+/// earlier requests.
 pub fn first_success(
     ports: &[u16],
     speaker: &dyn Fn(usize) -> Box<dyn Speaker>,

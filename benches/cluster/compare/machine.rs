@@ -1,4 +1,4 @@
-//! The machine that all runs on: which processors are whose, real-time priority, the disk's own speed.
+//! The benchmark machine: CPU assignment, real-time priority and raw disk speed.
 
 use std::fs::File;
 use std::io::Write;
@@ -20,7 +20,7 @@ pub struct Cores {
     pub two: String,
     /// For the load and whatever is behind what is measured.
     pub others: String,
-    /// Whether two processors can be measured without the load on either.
+    /// Whether two CPUs can be measured without the load running on either.
     pub are_many: bool,
     /// The first and the last of `others`.
     other_numbers: (usize, usize),
@@ -75,7 +75,7 @@ pub fn allow_many_files() -> usize {
     if raised { wanted } else { soft }
 }
 
-/// Puts processes before everything else that the machine does, as long as this lives.
+/// Gives processes real-time priority until it is dropped.
 pub struct RealTime {
     pids: Vec<u32>,
     pub permitted: bool,

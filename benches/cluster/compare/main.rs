@@ -1,6 +1,6 @@
-//! Pontoon beside what people use now, on one machine and in one run: its proxy beside other proxies over the same three
-//! redis-servers, its cluster beside other replicated stores on the same disk. Builds, starts, measures and stops everything, and prints
-//! tables with ratios, then each floor that Pontoon has set itself, with what was measured.
+//! Compares Pontoon with established systems on one machine in one run: its proxy with other proxies over the same
+//! three redis-servers, and its cluster with other replicated stores on the same disk. Builds, starts, measures and
+//! stops everything, then prints tables of ratios, and each of Pontoon's performance targets with its measured value.
 //!
 //! ```text
 //! cargo bench --bench compare [-- WORD...]
@@ -14,9 +14,10 @@
 //! PONTOON NUTCRACKER HAPROXY ETCD REDIS_SERVER PREDIXY    programs to take instead of the installed ones
 //! ```
 //!
-//! Rounds alternate between systems and ratios are of the same round, so that what else the machine does hits all. The proxy, or the
-//! three nodes of a store, have processor 0 to themselves; load, servers behind and Pontoon's own proxy share the others. Processor
-//! time is what `/proc` says of the measured processes alone. Close everything else; compare within one run only.
+//! Rounds alternate between systems and ratios are computed within a round, so that background load affects all systems
+//! alike. The proxy, or the three nodes of a store, have CPU 0 to themselves. The load, the backend servers and
+//! Pontoon's own proxy share the others. CPU time comes from `/proc` and covers only the measured processes. Close
+//! other programs, and compare only within one run.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 
@@ -65,7 +66,7 @@ struct Plan {
     is_whole: bool,
     /// Leaders killed.
     trials: usize,
-    /// What a proxy may have that has one behind for each in front.
+    /// The connection limit for a proxy that opens one backend connection per client.
     connections_max: usize,
     idle_connections: usize,
     large_keys: u64,

@@ -1,5 +1,5 @@
-//! The resident memory of a node beside that of redis-server, straight after both got the same keys; and how long the node takes to
-//! serve them again after `kill -9`.
+//! Compares the resident memory of a node and redis-server right after loading the same keys, and measures the node's
+//! recovery time after `kill -9`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -18,7 +18,7 @@ pub const HAPROXY: &str = "haproxy (TCP)";
 pub const ENVOY: &str = "Envoy";
 pub const PREDIXY: &str = "predixy";
 pub const DIRECT: &str = "redis-server";
-/// Pontoon as it was, for who changes it.
+/// The previous Pontoon build, for before-and-after comparisons.
 pub const BEFORE: &str = "Pontoon before";
 pub const NAMES: [&str; 7] = [TWEMPROXY, PONTOON, BEFORE, HAPROXY, ENVOY, PREDIXY, DIRECT];
 
@@ -61,7 +61,7 @@ impl Backends {
     }
 }
 
-/// Starts one of `NAMES` with so many threads on some processors; an error says why it cannot be had.
+/// Starts one of `NAMES` with this many threads on the given CPUs. An error says why it is unavailable.
 pub fn start(
     name: &'static str,
     dir: &Path,

@@ -1,4 +1,5 @@
-//! Proxies over the same three redis-servers: each has one processor to itself, the load and the servers behind share the others.
+//! Compares proxies over the same three redis-servers. Each has one CPU to itself, and the load and the servers share
+//! the others.
 
 use std::cell::RefCell;
 use std::io::{Read, Write};
@@ -22,7 +23,7 @@ const RATES: [f64; 2] = [5_000.0, 20_000.0];
 const MULTI_GET: Op = Op::MultiGet(10);
 /// A load that holds more than this at once measures the memory, not the proxy.
 const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
-/// Processors of the load that are busy for so much of their time bound the rate.
+/// Above this CPU utilization, the load generator is the bottleneck.
 const LOAD_IS_THE_BOUND: f64 = 0.9;
 
 /// One kind of load.
@@ -280,8 +281,8 @@ fn floors(plan: &Plan, cores: &Cores, results: &mut Results) {
         for depth in [1, 32] {
             let name = second_core_name(depth);
             let both = |of: fn(&Sample) -> f64| results.ratio([&name, TWO_WORKERS], [&name, PONTOON], of);
-            // Where the load has no processor to itself, two workers cannot be kept busy: what each request costs them tells
-            // what they could do.
+            // If the load has no CPU to itself, it cannot saturate two workers. Their capacity is then estimated from
+            // the CPU time per request.
             let (how, measured) =
                 if cores.are_many { ("rate", both(rate)) } else { ("by CPU time", both(cpu).map(|ratio| 2.0 / ratio)) };
             results.floor(&format!("{name}: {how}"), Wanted::AtLeast(1.7), measured, "x one worker");
@@ -293,8 +294,8 @@ fn floors(plan: &Plan, cores: &Cores, results: &mut Results) {
     }
 }
 
-/// A rate that is missed while the processors of the load have nothing left tells nothing of the proxy. What its own processor allows is
-/// then told by what a request costs it: by less than the truth, since one that had no time left would gather more at once.
+/// A rate that is missed while the load's CPUs are saturated says nothing about the proxy. Its capacity is then
+/// estimated from its CPU time per request. This is an underestimate, since a saturated proxy would batch more.
 fn rate_floors(results: &mut Results, name: &str, floor: f64, of_rate: Option<f64>, of_cpu: Option<f64>) {
     results.floor(&format!("{name}: rate"), Wanted::AtLeast(floor), of_rate, "x twemproxy");
     let busy = results.load_busy(name, PONTOON).filter(|busy| *busy >= LOAD_IS_THE_BOUND);

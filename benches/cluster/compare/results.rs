@@ -1,4 +1,4 @@
-//! What all rounds came to: medians with the least and the most, and ratios of what was measured in the same round.
+//! The results of all rounds: medians with minimum and maximum, and ratios within a round.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ pub struct Sample {
     pub p50: Duration,
     pub p99: Duration,
     pub p999: Duration,
-    /// How much of their time the processors of the load were busy.
+    /// The utilization of the load's CPUs.
     pub load_busy: Option<f64>,
-    /// What is no load has a number of its own.
+    /// The value of a measurement that is not a load.
     pub amount: f64,
 }
 
@@ -55,7 +55,7 @@ pub struct Results {
     notes: Vec<String>,
 }
 
-/// What a floor asks for.
+/// What a performance target requires.
 #[derive(Clone, Copy)]
 pub enum Wanted {
     AtMost(f64),
@@ -149,12 +149,12 @@ impl Results {
         median(pairs.map(|(one, other)| of(one) / of(other)).filter(|ratio| ratio.is_finite()).collect())
     }
 
-    /// How much of their time the processors of the load were busy.
+    /// The utilization of the load's CPUs.
     pub fn load_busy(&self, work: &str, system: &str) -> Option<f64> {
         median(self.samples(work, system).iter().filter_map(|sample| sample.load_busy).collect())
     }
 
-    /// The last floor is neither met nor missed.
+    /// Marks the last target as inconclusive.
     pub fn leave_open(&mut self, why: &str) {
         if let Some(floor) = self.floors.last_mut() {
             floor.measured = format!("{}: {why}", floor.measured);

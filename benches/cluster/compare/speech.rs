@@ -1,5 +1,5 @@
-//! The languages that the load speaks, as bytes without sockets: `Resp` here, `etcd.rs` and `nats.rs` for the others. All three
-//! run in the same loop, so that the client's part of a difference is small.
+//! The load generator's protocols, without I/O: `Resp` here, and the others in `etcd.rs` and `nats.rs`. All three run
+//! in the same loop, so that the client contributes little to any difference.
 
 use pontoon::protocol::resp::reply_scan::{is_error, is_null, reply_end};
 use pontoon::protocol::resp::request::write_array;

@@ -1,5 +1,5 @@
-//! Replicated stores, three nodes each on one processor and one disk, every write synced by a majority; clients (and Pontoon's
-//! proxy) run on the others.
+//! Compares replicated stores, each with three nodes on one CPU and one disk, and every write synced by a majority.
+//! Clients and Pontoon's proxy run on the other CPUs.
 
 use std::path::Path;
 use std::time::Duration;

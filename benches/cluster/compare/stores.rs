@@ -1,4 +1,4 @@
-//! The replicated stores: three nodes each, on the same processor and the same disk, every write synced by a majority.
+//! The replicated stores: three nodes each, on the same CPU and disk, with every write synced by a majority.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -21,7 +21,7 @@ pub const PONTOON: &str = "Pontoon";
 pub const ETCD_34: &str = "etcd 3.4";
 pub const ETCD_35: &str = "etcd 3.5";
 pub const NATS: &str = "NATS JetStream";
-/// Pontoon as it was, for who changes it.
+/// The previous Pontoon build, for before-and-after comparisons.
 pub const BEFORE: &str = "Pontoon before";
 pub const NAMES: [&str; 5] = [PONTOON, BEFORE, ETCD_34, ETCD_35, NATS];
 /// Pontoon's shard.
@@ -107,7 +107,7 @@ impl Store {
         }
     }
 
-    /// Starts a node that was shot.
+    /// Restarts a node that was killed.
     pub fn restart(&mut self, node: usize) {
         match &mut self.kind {
             Kind::Pontoon(cluster) => cluster.restart(node),
@@ -155,7 +155,7 @@ impl Store {
         }
     }
 
-    /// The processor time of all nodes.
+    /// The CPU time of all nodes.
     pub fn cpu(&self) -> Duration {
         self.nodes().iter().map(Running::cpu).sum()
     }
@@ -174,7 +174,7 @@ impl Store {
         }
     }
 
-    /// Waits until any node can be missed.
+    /// Waits until the store can tolerate the loss of any one node.
     pub fn await_health(&self) -> Result<(), String> {
         match &self.kind {
             Kind::Pontoon(cluster) => cluster.await_health(SHARD),

@@ -1,4 +1,4 @@
-//! How long requests waited: a histogram that is exact to less than a hundredth, of any number of them.
+//! A latency histogram for any number of requests, with an error below 1%.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Waits {
         self.longest = self.longest.max(wait);
     }
 
-    /// What so many of them (0.99: all but a hundredth) did not exceed.
+    /// The latency at this quantile (0.99 for p99).
     pub fn at(&self, part: f64) -> Duration {
         let wanted = (self.count as f64 * part).ceil() as u64;
         let mut seen = 0;

@@ -1,12 +1,13 @@
-//! A fourth shard for a million keys of 100 bytes, under reads and writes at a third of what the cluster can do: Pontoon beside
-//! `redis-cli --cluster rebalance` between redis-servers and, if there is a valkey-server, its atomic slot migration.
+//! Adds a fourth shard to a million keys of 100 bytes, under reads and writes at a third of peak throughput. Compares
+//! Pontoon with `redis-cli --cluster rebalance` on redis-servers and, if valkey-server is available, with its atomic
+//! slot migration.
 //!
 //! ```text
 //! cargo build --release && cargo bench --bench reshard [-- pontoon|redis|valkey ...]
 //! VALKEY_SERVER=/path/to/valkey-server  PONTOON=target/release/pontoon  REPLICAS=3  RATE=0.33
 //! ```
 //!
-//! `-- storm` is another story, of Pontoon alone: see [`storm`].
+//! `-- storm` runs a different scenario, for Pontoon only: see [`storm`].
 //!
 //! Needs redis-server and redis-cli (Debian's). Peers keep nothing on disk and have one replica of each key; Pontoon has three,
 //! each of which syncs. Everything runs on this machine, clients included, so compare within one run only.

@@ -1,4 +1,4 @@
-//! What a run came to: before the fourth shard came, and while it took its keys.
+//! A run's results, before and during the move to the fourth shard.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! The same edit in bad weather: all writes go to slots that move, among them a value of 64 MiB and a set of a million members
-//! that change all the time, and every five seconds a random node dies (`kill -9`) and comes back. Nothing may be lost, no
-//! client may see an error, and it must end.
+//! The same edit under stress. All writes go to moving slots, including a 64 MiB value and a set of a million members
+//! that change constantly. Every five seconds a random node is killed (`kill -9`) and restarted. No data may be lost,
+//! no client may see an error, and the move must finish.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ fn kill_until_it_ends(cluster: &mut Cluster) -> (usize, u64) {
         }
         assert!(began.elapsed() < END, "it does not end: {:?}", cluster.status());
         if Instant::now() < next {
-            // The next look at what nobody tells.
+            // Poll interval: there is no notification for this.
             std::thread::sleep(Duration::from_millis(250));
             continue;
         }

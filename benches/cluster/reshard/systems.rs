@@ -7,7 +7,7 @@ use crate::Spec;
 use crate::support::cluster::{Cluster, binary};
 use crate::support::processes::{Running, free_ports, redis_cli, redis_says, wait};
 
-/// Looks at Pontoon's progress: each is a process that asks all nodes for all they know, which would be a load of its own.
+/// The interval for polling Pontoon's progress. Each poll is a process that queries all nodes, which adds load.
 const STATUS_LOOK: Duration = Duration::from_millis(250);
 /// So long after a Redis Cluster has a new node until all others know it well enough.
 const GOSSIP: Duration = Duration::from_secs(10);

@@ -1,5 +1,5 @@
-//! The interpreter, in processor time: the start of a run; kinds of programs beside `lua5.1`, if that is in the PATH; and how
-//! long the dearest kinds of steps take to use up a budget. An argument chooses the programs that have it in their name.
+//! The interpreter's CPU time: startup, several kinds of programs compared with `lua5.1` if it is in the PATH, and how
+//! long the most expensive steps take to exhaust a budget. An argument selects the programs whose name contains it.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! A backup in an object store: a small one on loopback, which has pages of two names and fails now and then.
+//! Backups to an object store: a small mock on loopback that lists two names per page and fails intermittently.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -105,7 +105,7 @@ fn a_bucket_does_what_a_directory_does() {
     new.start_proxy(&[]);
     assert_eq!(new.connect().get("key"), Ok("while the store was down".to_owned()));
 
-    // Of two writers one gives way: the earlier, unless it replaces the manifest in the very moment in which the later does.
+    // One of two writers yields: the earlier one, unless both replace the manifest at the same instant.
     let later = run(&["backup", URL, "--keep", "1ms"]);
     if later.status.success() {
         assert_eq!(follower.process.wait(), Some(1));

@@ -1,4 +1,4 @@
-//! A backup in a directory: what comes back, what is refused, and what is told.
+//! Backups to a directory: what is restored, what is refused, and what is reported.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -1,6 +1,7 @@
-//! A cluster is backed up while it counts, transfers, reshards and loses a leader. Then random moments are restored.
+//! Backs up a cluster during increments, transfers, resharding and a leader failure, then restores random points in
+//! time.
 //!
-//! `PONTOON_BACKUP_MOMENTS=20` restores so many, of a run in which most slots move.
+//! `PONTOON_BACKUP_MOMENTS=20` restores that many points in time, from a run in which most slots move.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,5 @@
-//! Commands, transactions, scripts and waits over keys of two shards that share no node, and locks of a shard that is gone.
+//! Commands, transactions, scripts and blocking calls over two shards that share no node, and the locks of an
+//! unreachable shard.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

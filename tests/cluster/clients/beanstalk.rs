@@ -1,4 +1,5 @@
-//! Time, connections that end, several proxies, clients of Redis on the same queues, a leader that dies, users.
+//! The beanstalkd protocol: timing, closed connections, several proxies, Redis clients on the same queues, leader
+//! failure and users.
 
 use std::net::Shutdown;
 use std::time::{Duration, Instant};

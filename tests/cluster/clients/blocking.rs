@@ -166,7 +166,7 @@ fn waits_end_in_time_and_by_other_clients() {
             assert_eq!(cmd("CLIENT").arg("UNBLOCK").arg(id).query::<u64>(&mut control).unwrap(), 0);
         }
     });
-    // Whoever went away takes nothing with him.
+    // A client that has disconnected consumes no element.
     let mut gone = connect(address);
     gone.send_packed_command(&cmd("BLPOP").arg("k").arg(0).get_packed_command()).unwrap();
     await_blocked(&mut control, 1);

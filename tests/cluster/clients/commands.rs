@@ -209,7 +209,7 @@ fn keys_expire_on_every_replica_and_reads_are_spread() {
             assert_eq!(gone, None);
         }
     }
-    // Nobody asks for them, and they go all the same.
+    // The keys expire even though no client reads them.
     crate::support::until("expired keys removed", || match ask::<i64>(&mut connection, &["DBSIZE"]).unwrap() {
         200 => Ok(()),
         other => Err(other.to_string()),

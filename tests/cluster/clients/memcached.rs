@@ -1,4 +1,4 @@
-//! What no memcached has: clients of Redis on the same keys, shards, leaders that die, slots that move.
+//! Behaviour that memcached lacks: Redis clients on the same keys, shards, leader failures and slot moves.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

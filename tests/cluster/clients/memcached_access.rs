@@ -1,4 +1,4 @@
-//! The port is no way around users, and is refused where it cannot work.
+//! The memcached port cannot bypass access control, and is refused where it cannot work.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! A node that may use only so much memory.
+//! A node with a memory limit.
 
 use redis::{Connection, RedisResult};
 
@@ -35,7 +35,7 @@ fn a_full_node_refuses_what_adds_and_goes_on_with_all_else() {
     assert!(error.to_string().contains("command not allowed when used memory > 'maxmemory'."), "{error}");
     assert!(taken > 100, "{taken} were taken");
 
-    // Whatever adds nothing goes on.
+    // Commands that add no data still work.
     let length: usize = redis::cmd("STRLEN").arg(key(0)).query(&mut connection).unwrap();
     let expiring: i64 = redis::cmd("EXPIRE").arg(key(0)).arg(1000).query(&mut connection).unwrap();
     assert_eq!((length, expiring), (1000, 1));

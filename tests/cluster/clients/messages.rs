@@ -1,4 +1,4 @@
-//! Messages, keyspace events and invalidations from one proxy to another.
+//! Pub/sub messages, keyspace events and invalidations across proxies.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -252,7 +252,7 @@ fn limits(writer: &mut Line, there: &str) {
     assert!(writer.read().contains("the pattern takes too long to match"));
 }
 
-/// Of so many connections some are another worker's than the one that hears for them.
+/// With this many connections, some belong to a different worker than the one that receives their notifications.
 fn redirects(writer: &mut Line, there: &str) {
     let mut hearer = Line::to(there);
     let id = hearer.send("CLIENT ID;SUBSCRIBE __redis__:invalidate").read();

@@ -1,4 +1,4 @@
-//! Clients of a node's own port that ask for much at once.
+//! Clients that send large pipelines directly to a node's own port.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

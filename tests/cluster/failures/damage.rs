@@ -1,4 +1,4 @@
-//! Damaged and missing files: the node refuses to start and names the file, and an empty directory is the way back.
+//! Corrupt and missing files: the node refuses to start and names the file, and it recovers from an empty directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ fn damaged_and_missing_files_are_named_and_an_empty_directory_is_the_way_back() 
         let victim = ["n1", "n2", "n3"].into_iter().find(|name| **name != *leader).unwrap();
         cluster.nodes.get_mut(victim).unwrap().kill();
         let file = damage(&cluster.data(victim));
-        // However often it is tried: nothing that a start does makes the next one believe what it sees.
+        // Repeated starts fail too: a failed start must not make the next one trust the damaged files.
         for _ in 0..2 {
             let error = cluster.try_start_node(victim).err().unwrap_or_else(|| panic!("{complaint}: it started"));
             let words = error.lines().rfind(|line| line.contains(complaint)).unwrap_or_else(|| panic!("{error}"));

@@ -1,4 +1,4 @@
-//! Nodes die, hang and come back; what was acknowledged stays.
+//! Nodes crash, hang and restart, and acknowledged writes survive.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use crate::support::{Cluster, Process, check_all, connect, under_load, until, wr
 
 const ALL: &[usize] = &[1, 2, 3];
 
-/// Waits until somebody else leads the shard.
+/// Waits until another node leads the shard.
 fn await_other_leader(cluster: &Cluster, shard: &str, old: &str) {
     until("another leader", || {
         let found = cluster.shard(shard);
@@ -176,7 +176,8 @@ fn a_torn_last_record_is_cut_off_and_fetched_again() {
     cluster.await_health();
     let leader = cluster.leader("a");
     let follower = ["n1", "n2", "n3"].into_iter().find(|n| **n != *leader).unwrap();
-    // All go, so that nobody remembers what the torn one acknowledged: a real torn record is one that nobody did.
+    // Stop all nodes, so that none remembers the torn node's acknowledgement: a real torn record was never
+    // acknowledged.
     cluster.nodes.values_mut().for_each(Process::kill);
     let segment = std::fs::read_dir(cluster.data(follower).join("log")).unwrap();
     let segment = segment.map(|e| e.unwrap().path()).max().unwrap();

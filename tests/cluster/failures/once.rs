@@ -1,4 +1,4 @@
-//! Exactly once: commands that would tell if they were carried out twice, while leaders die, hang and come back.
+//! Exactly-once execution of non-idempotent commands while leaders crash, hang and restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,7 @@ struct Done {
     deleted: i64,
 }
 
-/// Writes in every way that shows a second time; no error is allowed.
+/// Performs every kind of write that would reveal a duplicate execution. No error is allowed.
 fn write_all(address: &str, client: u64, stop: &AtomicBool) -> Done {
     let (mut connection, mut done) = (connect(address), Done::default());
     let set = format!("set{client}");

@@ -1,4 +1,4 @@
-//! What reads promise, while nodes hang, die and come back.
+//! Read guarantees while nodes hang, crash and restart.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -60,7 +60,8 @@ fn count_up(connection: &mut Connection, key: &str, acknowledged: &AtomicU64, st
     number
 }
 
-/// Reads `key` at level `strong` until told to stop: each answer has what was acknowledged before its question. Returns how many.
+/// Reads `key` at level `strong` until told to stop. Each reply must include every write acknowledged before the read
+/// was sent. Returns the number of reads.
 fn read_strongly(connection: &mut Connection, key: &str, acknowledged: &AtomicU64, stop: &AtomicBool) -> u64 {
     level(connection, "strong");
     let mut answers = 0;
@@ -138,7 +139,7 @@ fn a_paused_leader_with_a_lease_answers_no_strong_read_with_what_was_true_before
     let admin = format!("127.0.0.1:{}", free_ports(1)[0]);
     let answers = strong_reads_under_pauses(&mut cluster, &["--admin-listen", &admin]);
     assert!(answers > 300, "{answers}");
-    // Where the leader has a lease, nobody else is asked.
+    // A leader with a lease does not contact the other replicas.
     let leader = cluster.leader("a");
     let mut connection = cluster.connect_to(1);
     level(&mut connection, "strong");

@@ -1,5 +1,5 @@
-//! A node loses its disk and comes back with an empty directory: it becomes a voter again with all data, and nobody who
-//! lost his log ever votes.
+//! A node loses its disk and restarts with an empty directory. It becomes a voter again with all data, and never votes
+//! while its log is missing.
 
 use std::fs;
 
@@ -88,7 +88,7 @@ fn a_node_without_a_log_does_not_help_anybody_to_a_majority() {
     cluster.nodes.get_mut(down).unwrap().kill();
     wipe(&mut cluster, wiped);
     cluster.start_node(wiped);
-    // It asks for its place, and nobody can give it: two of three are needed for that, and one is there.
+    // It asks to rejoin, but that needs two of three nodes and only one is up.
     until("the leader steps down", || {
         let shard = cluster.shard("a");
         if shard["leader"].is_null() { Ok(()) } else { Err(shard.to_string()) }
@@ -172,7 +172,7 @@ fn an_old_copy_of_a_directory_takes_no_part_and_says_so_at_every_start() {
     cluster.nodes.get_mut(node).unwrap().kill();
     let copied = std::process::Command::new("cp").arg("-a").arg(&data).arg(&copy).status().unwrap();
     assert!(copied.success());
-    // A crash is no old copy.
+    // A crash must not be mistaken for an old copy of the directory.
     cluster.start_node(node);
     write(100);
     cluster.await_health();
@@ -203,7 +203,7 @@ fn a_shard_whose_only_disk_is_gone_is_reported_lost_and_not_formed_again() {
     let mut cluster = Cluster::start(3, &[ALL, &[3]], &[]);
     wipe(&mut cluster, "n3");
     cluster.start_node("n3");
-    // Its disk may only not be mounted yet.
+    // Its disk might just not be mounted yet.
     until("the reason is told", || {
         let (log, reason) = (cluster.log("n3"), "shard `b` has no leader, and may need what incarnation");
         if log.contains(reason) { Ok(()) } else { Err(log) }

@@ -26,7 +26,7 @@ fn a_node_is_ready_when_it_has_caught_up_and_then_the_next_one_may_go() {
             node.signal("TERM");
             assert_eq!(node.wait(), Some(0));
             if name == "n1" {
-                // Little to send and long to apply: it hears of its leader well before it is done.
+                // Quick to send but slow to apply, so the node finds its leader well before it has caught up.
                 let script = "for i = 1, 20000 do end redis.call('INCR', KEYS[1])";
                 let mut missed = redis::pipe();
                 (0..200).for_each(|_| _ = missed.cmd("EVAL").arg(script).arg(1).arg("{a}missed"));

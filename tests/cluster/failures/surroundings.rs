@@ -1,4 +1,4 @@
-//! What surrounds a process: whoever reads its log, disks that fill up, terminals that close.
+//! A process's environment: the reader of its log, disks that fill up, and terminals that close.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};

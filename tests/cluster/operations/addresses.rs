@@ -1,4 +1,4 @@
-//! Addresses that are wrong, that change, and that somebody else gets: nodes are found by their files, and nobody takes another's place.
+//! Wrong, changed and reused addresses: nodes are located through the file, and no node can take another's place.
 
 use std::fs;
 

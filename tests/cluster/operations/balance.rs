@@ -1,4 +1,4 @@
-//! Leaders are spread over hosts, by the command and by the cluster itself: with the fewest transfers, and nobody who writes hears of it.
+//! Leader balancing, by command and automatic: it uses the fewest transfers, and writers do not notice it.
 
 use std::collections::BTreeMap;
 
@@ -111,7 +111,7 @@ fn the_cluster_spreads_its_leaders_by_itself_also_when_nodes_die_and_come_back()
         for node in ["n2", "n1"] {
             let before = transfers(cluster);
             cluster.nodes.get_mut(node).unwrap().kill();
-            // By its followers' elections, which nobody plans.
+            // The followers elect new leaders, without the balancer.
             let elected = until("other leaders", || {
                 let status = cluster.status();
                 let found = leaders(&status);

@@ -1,4 +1,4 @@
-//! What an operator types, as processes: output, exit codes and errors.
+//! Operator commands as real processes: output, exit codes and errors.
 
 use std::path::Path;
 use std::process::Command;

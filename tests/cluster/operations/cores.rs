@@ -1,4 +1,5 @@
-//! Machines with a node for each core: no command puts two replicas of a shard on one of them, and who does is warned.
+//! Machines with one node per core: no command puts two replicas of a shard on one machine, and an operator who does is
+//! warned.
 
 use std::collections::BTreeSet;
 use std::fs;

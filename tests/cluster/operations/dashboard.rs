@@ -1,4 +1,4 @@
-//! Who gets into the dashboard, and what its paths answer.
+//! The dashboard's authentication and endpoints.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -1,4 +1,4 @@
-//! What nodes tell of the load: of proxies, of their own ports, and of big keys.
+//! The load that nodes report: from proxies, from their own ports, and from big keys.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

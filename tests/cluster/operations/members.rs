@@ -1,5 +1,5 @@
-//! Members follow the file: replicas and nodes come and go while clients write, the catalog's own too, and what is given up is
-//! destroyed, no sooner and no later.
+//! Membership follows the file. Replicas (including the catalog's) and nodes are added and removed while clients write,
+//! and removed replicas are destroyed at exactly the right time.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Each trouble is provoked for real. It appears within 3 s with its advice, and goes when its cause does.
+//! Provokes each problem for real. It must appear with its advice within 3 s, and clear when its cause does.
 
 use std::fs;
 
@@ -91,7 +91,7 @@ fn slots_that_stand_and_a_shard_that_is_lost_are_told() {
         cluster.start_node_with("n3", "--disk-lost");
         await_text(&["true"], || cluster.shard("b")["lost"].to_string());
     };
-    // Nothing cures that. But nobody knows of it while the node is away.
+    // This cannot be fixed, but it is not reported while the node is down.
     let seen = scene.provoke(&[("shard-lost", "shard b is lost", "pontoon restore")], lose, |it, ()| kill(it, "n3"));
     assert_eq!(seen["data"]["word"], "LOST");
     scene.cluster.abandon();

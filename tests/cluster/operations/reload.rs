@@ -1,4 +1,4 @@
-//! A process's file and the catalog: what is edited arrives there, and nothing else does.
+//! Reloading: edits of a process's file reach the catalog, and nothing else does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Links that prove the cluster's secret.
+//! Links that authenticate with the cluster's secret.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -21,7 +21,7 @@ fn fingerprint(secret: &str) -> String {
     read_secrets(secret).unwrap()[0].fingerprint.to_string()
 }
 
-/// Says to a node that this is a proxy, a node or an operator. Returns the connection, if it is welcomed.
+/// Connects to a node as a proxy, a node or an operator. Returns the connection if it is accepted.
 fn hello(address: &str, role: &str, secret: Option<&str>) -> Result<TcpStream, String> {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();

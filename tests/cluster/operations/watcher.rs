@@ -1,4 +1,4 @@
-//! Every way in which a `shards.toml` gets edited, on a real file system: the watcher tells each edit once.
+//! Every way of editing `shards.toml` on a real file system. The watcher must report each edit once.
 
 use std::fs;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! A value and a set that are as large as they get, written all the time while their slots move, with nodes that die.
+//! A value and a set of maximum size are written continuously while their slots move and nodes are killed.
 //!
 //! `PONTOON_LARGE=1`: 64 MiB, a million members, and every five seconds a node is killed. Otherwise it is all smaller.
 

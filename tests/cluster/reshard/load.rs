@@ -1,5 +1,5 @@
-//! Clients of every kind that know what they must find afterwards. No error is allowed, whatever moves meanwhile: each client unwraps
-//! every answer, and what it wrote is compared at the end, key by key.
+//! Clients of every kind that track their expected state. No error is allowed during a move: each client unwraps every
+//! reply, and its writes are verified key by key at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

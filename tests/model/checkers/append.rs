@@ -1,5 +1,5 @@
-//! A list that grows by unique values (RPUSH) and is read whole (LRANGE): the strongest check there is in O(n log n),
-//! because the list itself tells the order of all writes.
+//! Checks a list that grows by unique values (RPUSH) and is read whole (LRANGE). This is the strongest check possible
+//! in O(n log n), because the list itself records the order of all writes.
 
 use std::collections::HashMap;
 

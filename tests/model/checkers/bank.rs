@@ -1,5 +1,5 @@
-//! Accounts. A transfer is one transaction: take, give, and note its number in a log; so the order of all
-//! transfers is known, and with it every balance at every moment.
+//! Checks bank accounts. A transfer is one transaction that debits, credits and appends its number to a log, so the
+//! order of all transfers and every intermediate balance are known.
 
 use std::collections::HashMap;
 

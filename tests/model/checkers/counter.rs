@@ -51,7 +51,8 @@ fn shown(operation: &Operation<Counter>) -> Result<u64, Violation> {
     }
 }
 
-/// Each number that no reply shows was an unknown increment, one that began before the number was passed.
+/// Each number that no reply shows must come from an increment with an unknown outcome that began before the counter
+/// passed it.
 fn gaps_are_of_unknown(
     extents: &[Extent<'_, Counter>],
     replies: &BTreeMap<u64, &Operation<Counter>>,

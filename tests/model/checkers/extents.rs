@@ -1,6 +1,6 @@
-//! The rules about order for what only grows: how much of it an answer shows says which writes it has seen.
+//! Ordering rules for values that only grow, where the size in a reply shows which writes it has seen.
 //!
-//! O(n log n): the furthest that was seen before a moment is a prefix maximum over the ends.
+//! O(n log n): the largest extent seen before a given time is a prefix maximum over the end times.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ pub struct Extent<'a, A> {
 }
 
 impl<A> Extent<'_, A> {
-    /// Whether others must not go back behind it, in real time.
+    /// Whether later operations, in real time, must see at least as much.
     fn is_firm(&self) -> bool {
         self.operation.reply().is_some() && (self.write || self.operation.level == Level::Strong)
     }

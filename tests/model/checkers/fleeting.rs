@@ -1,5 +1,4 @@
-//! A value that expires (SET PX, GET): what was set is there until it is replaced or its time is over, and what has expired
-//! never comes back.
+//! Checks an expiring value (SET PX, GET): it exists until it is replaced or expires, and never reappears after expiry.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -78,8 +77,8 @@ fn is_replaced(history: &[Op], set: &Op, read: &Op) -> bool {
     history.iter().any(|o| between(o) && o.reply().is_some())
 }
 
-/// It takes effect, and later its value may go by itself; which matters only where that may show. Of one that nobody knows
-/// or saw nothing else can show.
+/// The write takes effect, and its value may expire later. The expiry is modelled only where it could be observed. For
+/// an unacknowledged write that no read saw, it is the only observable effect.
 fn steps_of_set(set: &Op, value: u64, from: u64, seen: bool, may_show: bool) -> Vec<Step> {
     let gone = |needs| may_show.then_some(Step { start: from, end: NEVER, needs, leaves: Some(NOTHING) });
     if set.outcome == Outcome::Unknown && !seen {

@@ -1,7 +1,7 @@
-//! Operations as clients remember them, and what is wrong with them.
+//! Histories of client operations, and the violations found in them.
 //!
-//! Times are of one clock, in any unit. The operations of a session (a connection) stand in a history in the order in
-//! which they were sent: that order is part of what is judged.
+//! All times come from one clock, in any unit. A session's (a connection's) operations appear in the order in which
+//! they were sent, and that order is checked too.
 
 use std::fmt::{self, Debug, Display};
 
@@ -62,7 +62,7 @@ impl Debug for Reply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done(Reply),
-    /// Promised to have changed nothing, now or later.
+    /// Guaranteed to have no effect, now or later.
     NotApplied,
     /// May take effect at any time after its start, or never.
     Unknown,
@@ -87,7 +87,7 @@ pub struct Operation<A> {
     pub end: u64,
     /// Of reads; writes are strong.
     pub level: Level,
-    /// A read misses nothing that had ended before this moment.
+    /// A read must see every write that ended before this time.
     pub must_see: u64,
     pub action: A,
     pub outcome: Outcome,

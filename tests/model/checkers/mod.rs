@@ -1,8 +1,8 @@
-//! What histories of clients' operations say about the promises (docs/internals/consistency.md): pure, history in, verdict out.
+//! Pure checkers that take a client history and return a verdict on the guarantees in docs/internals/consistency.md.
 //!
-//! One history is of one key (for the bank: one group of keys). A checker proves nothing by silence: a history without
-//! a last read, a search that gives up, a reply of the wrong form are violations too. `tests/model/known_bad.rs` shows each
-//! checker histories that are known to be good or bad.
+//! A history covers one key (for the bank, one group of keys). An inconclusive check never passes: a missing final
+//! read, an abandoned search and a malformed reply are violations too. `tests/model/known_bad.rs` tests each checker on
+//! histories that are known to be good or bad.
 
 #![allow(dead_code, reason = "included by several test programs, none of which needs all")]
 

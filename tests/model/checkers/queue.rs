@@ -1,5 +1,5 @@
-//! A list of unique values that are pushed (RPUSH) and taken (LPOP, BLPOP): what was pushed is taken once at most, and lost
-//! only to a taker of whom nobody knows what became.
+//! Checks a list of unique values that are pushed (RPUSH) and popped (LPOP, BLPOP). Each value is popped at most once,
+//! and may be lost only to a pop with an unknown outcome.
 
 use std::collections::{BTreeSet, HashMap};
 

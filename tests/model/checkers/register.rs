@@ -1,7 +1,7 @@
 //! A value that is set, exchanged, set only if absent, deleted and read: SET, GETSET, SET NX, DEL, GET.
 //!
-//! Writes and strong reads go through [`super::search`]. Reads of other levels are judged by what surely came before
-//! what: a value is too old when another write surely replaced it and the read had to know.
+//! Writes and strong reads go through [`super::search`]. Weaker reads are checked against the happens-before order: a
+//! value is stale if another write definitely replaced it and the read was required to see that write.
 
 use std::collections::HashMap;
 
@@ -166,8 +166,7 @@ fn weak_reads_are_recent(history: &History, writers: &HashMap<u64, &Operation<Re
 
 const NO_ORDER: &str = "no order of these operations explains the answers";
 
-/// The least of the history that has no order: up to the first moment at which it has none, without the reads that
-/// change nothing about it.
+/// A minimal counterexample: the shortest prefix that is not linearizable, without the irrelevant reads.
 fn explain(history: &History) -> Violation {
     let mut ends: Vec<u64> = history.iter().map(|o| o.end).filter(|end| *end != NEVER).collect();
     ends.sort_unstable();

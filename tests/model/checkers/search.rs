@@ -1,9 +1,10 @@
-//! Whether operations on one value can be put in an order that respects real time and explains every answer.
+//! Linearizability check: whether the operations on one value have an order that respects real time and explains every
+//! reply.
 //!
-//! The search of Wing and Gong with Lowe's memory of states already seen. Two things keep it short. What only observes
-//! and fits is taken at once: that is never wrong. And of operations that may come next and whose effects nobody can
-//! tell apart, the one that ends first comes first: in any order that explains all, it could change places with the
-//! other. Giving up is a verdict of its own, and never a pass.
+//! This is Wing and Gong's search with Lowe's memoization of visited states, and two pruning rules. A read that matches
+//! the current value is taken immediately, which is always safe. Among candidates with indistinguishable effects, the
+//! one that ends first goes first, since it could swap places with the others in any valid order. Giving up is a
+//! separate verdict, and never a pass.
 
 use std::collections::HashSet;
 
@@ -11,7 +12,7 @@ use super::history::NEVER;
 
 /// The value where there is none.
 pub const NOTHING: u64 = 0;
-/// A value that no answer shows: one is as good as another.
+/// Stands for any value that no reply shows, since those are interchangeable.
 const UNSEEN: u64 = u64::MAX;
 /// States after which the search gives up: some seconds.
 const STATES_MAX: usize = 400_000;
@@ -32,7 +33,7 @@ pub struct Step {
     /// [`NEVER`]: it may take effect at any time after its start, or never.
     pub end: u64,
     pub needs: Needs,
-    /// What it leaves; none: it only observes.
+    /// The value that it writes, or `None` for a read.
     pub leaves: Option<u64>,
 }
 
@@ -61,7 +62,7 @@ pub fn search(steps: &[Step]) -> Found {
         if !seen.insert((done.clone(), value)) {
             continue;
         }
-        // The last on the stack goes first: of those who must be done, who ends first.
+        // The top of the stack is tried first: the required operation that ends earliest.
         for i in steps.distinct_writes(candidates, value).into_iter().rev() {
             let mut done = done.clone();
             done[i / 64] |= 1 << (i % 64);
@@ -81,7 +82,7 @@ impl Steps {
         let shown: HashSet<u64> =
             steps.iter().filter_map(|s| if let Needs::Exactly(value) = s.needs { Some(value) } else { None }).collect();
         let mut all = steps.to_vec();
-        // What only observes and was not answered says nothing.
+        // An unanswered read constrains nothing.
         all.retain(|step| step.end != NEVER || step.leaves.is_some());
         for step in &mut all {
             step.leaves = step.leaves.map(|v| if v == NOTHING || shown.contains(&v) { v } else { UNSEEN });
@@ -90,7 +91,7 @@ impl Steps {
         Self { all }
     }
 
-    /// Takes all that may come next, only observes and fits. Returns what else may come next.
+    /// Takes every candidate read that matches the current value. Returns the remaining candidates.
     fn observe(&self, done: &mut [u64], value: u64) -> Vec<usize> {
         loop {
             let candidates = self.candidates(done);
@@ -121,11 +122,11 @@ impl Steps {
         found
     }
 
-    /// What may change the value next, those first that end first; one of each effect.
+    /// The candidate writes, ordered by end time, with one per distinct effect.
     fn distinct_writes(&self, mut candidates: Vec<usize>, value: u64) -> Vec<usize> {
         candidates.retain(|i| {
             let step = &self.all[*i];
-            // What need not happen need not leave things as they are.
+            // Skip an optional operation that would not change the value.
             let changes = step.leaves.is_some() && (step.end != NEVER || step.leaves != Some(value));
             changes && fits(step.needs, value)
         });

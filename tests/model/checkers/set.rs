@@ -1,4 +1,4 @@
-//! A set of unique members: SADD, SREM by who added, SMEMBERS.
+//! Checks a set of unique members: SADD, SREM by the session that added the member, and SMEMBERS.
 //!
 //! Each member appears once and disappears once at most, so its history has a closed form. Where nothing is removed,
 //! any two reads, of whatever level, are subsets of one another: all replicas apply the same writes in the same order.
@@ -121,7 +121,7 @@ fn check_member(value: u64, member: &Member<'_>, reads: &[Read<'_>]) -> Verdict 
     check_sessions(value, member, reads)
 }
 
-/// The latest possible appearance is the kindest, and so is the earliest disappearance.
+/// The most lenient choice is the latest possible appearance and the earliest disappearance.
 fn span<'a>(add: &'a Op, remove: Option<&'a Op>, seen: &[&Read<'a>]) -> Result<Span<'a>, Violation> {
     let appears_until = if add.is_refused() { NEVER } else { add.effect_end() };
     let mut span = Span { appears_until, gone_from: NEVER, gone_until: NEVER, witness: None };

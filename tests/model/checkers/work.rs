@@ -1,7 +1,8 @@
-//! What workers saw of a queue of jobs, a periodic task, a lock and a group with shares.
+//! Checks what workers observed of a job queue, a periodic task, a lock and a group with shares.
 //!
-//! All of them give *grants*: a take, a join, a touch or a beat lets its worker have something from the answer on, until the lease that it
-//! asked for is over, counted from the sending, or until it gives that up. No two grants of one job, lane, lock or share may overlap.
+//! All of these issue *grants*. A take, join, touch or beat gives its worker a resource from the reply until the worker
+//! releases it or the requested lease expires, counted from when the request was sent. No two grants of one job, lane,
+//! lock or share may overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,7 @@ pub enum Work {
     Look(Source),
 }
 
-/// What the clocks of a run were good for.
+/// How far the clocks of a run can be trusted.
 #[derive(Clone, Copy, Debug)]
 pub struct Trust {
     /// How much too early a lease may end.
@@ -91,7 +92,7 @@ pub fn counts(reply: &Reply) -> bool {
 
 type Step = Operation<Work>;
 
-/// All that was said with one token.
+/// All requests made with one token.
 struct Tenure<'a> {
     taken: Taken,
     take: &'a Step,

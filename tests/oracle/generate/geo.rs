@@ -1,7 +1,7 @@
-//! Commands on places.
+//! Geospatial commands.
 //!
-//! Redis leaves the order of members at the same distance open. So places are scattered, and those on the edges of the map, which mirror
-//! each other, have a key of their own that is never sorted.
+//! Redis does not define the order of equidistant members. So positions are scattered, and the symmetric ones on the
+//! edges of the map have their own key, which is never sorted.
 
 use rand::prelude::*;
 

@@ -40,7 +40,7 @@ impl Generator {
                 self.words("LTRIM", [key, start, end])
             }
             26..=27 => {
-                // Redis 7.2 takes the lower half of an index alone.
+                // Redis 7.2 uses only the lower half of an index's bits.
                 let index = Some(self.integer()).filter(|index| index.len() < 8).unwrap_or_default();
                 let element = self.element();
                 self.words("LSET", [key, index, element])

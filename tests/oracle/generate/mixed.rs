@@ -1,4 +1,4 @@
-//! All types on the same few keys: wrong types, what overwrites any type, what copies, moves and looks at any type.
+//! All types on the same few keys: type errors, and commands that overwrite, copy, move or inspect any type.
 
 use super::{Generator, KEYS, Mix};
 

@@ -1,7 +1,7 @@
-//! Random commands: few keys, so that commands meet; values and arguments at the edges of what they may be.
+//! Random commands, with few keys so that they collide, and with boundary values as arguments.
 //!
-//! A file for each family of commands, and for each type a [`Mix`] of families that is drawn from in one run. Times are
-//! coarse and never equal, so that no answer hangs on the millisecond in which a side looked at its clock.
+//! Each command family has a file, and each type has a [`Mix`] of families that one run draws from. Times are coarse
+//! and never equal, so that no reply depends on the millisecond at which a side read its clock.
 
 mod bits;
 mod databases;

@@ -84,7 +84,7 @@ impl Generator {
         }
     }
 
-    /// What is popped is each side's own choice, so the key goes with it.
+    /// Each side may pop different members, so the key is deleted afterwards.
     fn spop(&mut self, key: Vec<u8>) -> Command {
         self.queued = Some(self.words("DEL", [key.clone()]));
         let mut command = self.words("SPOP", [key]);

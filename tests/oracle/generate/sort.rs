@@ -1,8 +1,8 @@
 //! SORT and SORT_RO over lists, sets and sorted sets, and the keys that they look at.
 //!
-//! All keys are in one slot, as ours have to be. No number is out of range: after one, Redis may take any other for it, since it
-//! never resets `errno`. Names tell types here ([`is_set`]), and elements have no zero bytes, at which Redis stops when it compares. Where equals
-//! were stored in whatever order, the key goes at once.
+//! All keys are in one slot, as Pontoon requires. No number is out of range, because Redis never resets `errno` and may
+//! then reject valid numbers too. A key's name determines its type ([`is_set`]), and elements contain no zero bytes, at
+//! which Redis stops comparing. A key that stores equal elements in an undefined order is deleted immediately.
 
 use rand::prelude::*;
 

@@ -1,4 +1,4 @@
-//! Commands on streams. No id is left to a clock, no client waits, and an idle time is none or years.
+//! Stream commands. No ID comes from a clock, no client blocks, and idle times are either zero or years.
 
 use rand::prelude::*;
 

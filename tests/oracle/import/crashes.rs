@@ -1,7 +1,7 @@
 //! Imports under a random load, in which processes are killed. In the end both sides are equal, so no `INCR` or `RPUSH` was executed twice.
 //!
-//! `PONTOON_IMPORT_RUNS=20` makes more runs than one, from the seed `PONTOON_IMPORT_SEED` on. The seed chooses the load and the victims; the
-//! moments are the machine's.
+//! `PONTOON_IMPORT_RUNS=20` sets the number of runs, starting at the seed `PONTOON_IMPORT_SEED`. The seed chooses the
+//! load and the victims, but not the timing.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -53,7 +53,7 @@ fn run(seed: u64) {
         let _stop = Stop(&stop);
         scope.spawn(|| load(&url, seed, &rounds, &stop));
         for (number, victim) in victims.into_iter().enumerate() {
-            // Mostly the import has recovered, so that a blow finds commands on their way.
+            // Usually wait for the import to recover, so that the fault hits commands in flight.
             if random.random_ratio(2, 3) {
                 say(&mut source.connect(), &format!("SELECT 2; SET mark {number}"));
                 say(&mut ours, "SELECT 2");

@@ -1,4 +1,4 @@
-//! Files of a Redis, whole, compressed, torn and damaged.
+//! Imports of Redis files: intact, compressed, truncated and corrupt.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

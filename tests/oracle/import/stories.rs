@@ -1,4 +1,4 @@
-//! What operators do, from the first command to the switch.
+//! Operator workflows, from the first command to the cutover.
 
 use redis::Value;
 

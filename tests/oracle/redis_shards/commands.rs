@@ -1,4 +1,4 @@
-//! What clients may ask, and what they read.
+//! The commands that clients may send, and their replies.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -39,7 +39,7 @@ fn a_leader_that_is_killed_is_waited_for() {
     assert!(reply == "+OK" || reply.starts_with("-TIMEOUT the outcome"), "{reply}");
     assert!(began.elapsed().as_secs() < 10, "{:?}", began.elapsed());
     assert!(["$1 1", "$1 2"].contains(&client.reply().as_str()), "a read is repeated");
-    // The old leader comes back, empty, and does not know better.
+    // The old leader restarts empty and still believes that it leads.
     let returned = RedisServer::start_at("127.0.0.1", leader.port, &[]);
     assert_eq!(client.ask("SET k 3"), "+OK");
     until_true("the proxy has heard it", || returned.client().ask("INFO stats").contains("total_connections_received"));

@@ -69,7 +69,7 @@ impl Proxy {
     }
 }
 
-/// An address that leads each new connection to one server, and later to another; those that stand stay where they are.
+/// A service address that can be repointed to another server. Existing connections are unaffected.
 pub struct Service {
     pub port: u16,
     leads_to: Arc<AtomicU16>,

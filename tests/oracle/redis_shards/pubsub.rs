@@ -1,4 +1,4 @@
-//! Messages of channels over several groups.
+//! Pub/sub across several groups.
 
 use super::fixture::{Proxy, file};
 use crate::support::resp::Client;

@@ -55,7 +55,7 @@ fn keys_channels_and_scripts_are_guarded() {
     for kept in [path.clone(), path.with_extension("toml.accepted")] {
         assert_eq!(kept.metadata().unwrap().permissions().mode() & 0o007, 0, "{}", kept.display());
     }
-    // A mistake opens nothing, not even at a start.
+    // An invalid file never grants access, even at startup.
     proxy.edit(
         &std::fs::read_to_string(&path)
             .unwrap()

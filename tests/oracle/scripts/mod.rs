@@ -1,4 +1,4 @@
-//! Random scripts, beside `redis-server` and on two replicas. `PONTOON_COMMANDS` says how many.
+//! Random scripts, compared with `redis-server` and between two replicas. `PONTOON_COMMANDS` sets how many.
 
 mod grammar;
 
@@ -125,12 +125,12 @@ fn scripts_do_the_same_on_a_replica_that_starts_from_a_snapshot() {
         if number == half {
             second = Some(first.copy_by_snapshot());
         }
-        // The counter of steps has compiling in it. So no source comes twice: only one replica might have it compiled.
+        // The step count includes compilation. So no source is used twice, since only one replica might have it cached.
         let calls: Vec<_> =
             batch.iter().zip(0..).map(|(source, at)| call(&format!("{source} -- {number} {at}"))).collect();
         let expected = first.apply_all(&calls);
         let Some(second) = &mut second else { continue };
-        // A new thread has an interpreter without a past.
+        // A new thread has a fresh interpreter.
         let got = std::thread::scope(|scope| scope.spawn(|| second.apply_all(&calls)).join()).expect("no panic");
         for (source, (got, expected)) in batch.iter().zip(got.iter().zip(&expected)) {
             assert_eq!(got, expected, "{source}");

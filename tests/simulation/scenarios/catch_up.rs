@@ -1,5 +1,6 @@
-//! Followers that are behind. In every run: none is sent a snapshot while the entries that it lacks fit the spool. In runs of their
-//! own: a catch-up ends although the writers are faster than it, and no write fails for that.
+//! Lagging followers. Every run checks that no follower is sent a snapshot while the entries that it lacks fit in the
+//! spool. Dedicated runs check that a catch-up finishes even when the writers are faster, and that it causes no write
+//! to fail.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +23,7 @@ use crate::{judge, step};
 /// What an entry takes in a spool besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 16;
 
-/// The rule, checked from the sizes of the committed entries and not from what spools say that they hold.
+/// Checks the spool rule against the sizes of committed entries, not against what the spools report.
 #[derive(Default)]
 pub struct SpoolRule {
     logs: BTreeMap<ShardId, Log>,
@@ -51,7 +52,7 @@ struct Keeper {
 struct Follower {
     /// The last committed entry that it acknowledged to any leader.
     has: u64,
-    /// Some leader rightly gave up the entries up to here, and may have told its followers so.
+    /// A leader legitimately discarded the entries up to here, and may have told its followers.
     given_up: u64,
 }
 
@@ -125,7 +126,7 @@ impl SpoolRule {
 }
 
 impl World {
-    /// Does a spool's file work on the node's disk, which now and then has damaged a block. Returns the error, if there was one.
+    /// Runs a spool's file I/O on the node's disk, which occasionally has a corrupt block. Returns any error.
     pub fn run_spool_job(&mut self, node: usize, job: SpoolJob) -> Option<String> {
         let member = &mut self.members[node];
         let running = member.running.as_mut()?;

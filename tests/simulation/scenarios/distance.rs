@@ -32,7 +32,7 @@ enum Layout {
 
 const LAYOUTS: [Layout; 4] = [Layout::Sites, Layout::AllApart, Layout::ProxiesApart, Layout::OneApart];
 
-/// The delay between hosts, in addition to that of the weather.
+/// The delay between hosts, in addition to the random network delay.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Distance {
     layout: Layout,
@@ -40,7 +40,7 @@ pub struct Distance {
 }
 
 impl Distance {
-    /// That of a run with faults. One in eight has any.
+    /// The distance for a run with faults. One in eight runs has long links.
     pub fn of_seed(seed: u64) -> Self {
         let round_trip_ms = match seed % 16 {
             5 => 40,
@@ -66,7 +66,7 @@ impl Distance {
 struct FarCluster {
     world: World,
     clients: Clients,
-    /// The operations before this one are not judged: the cluster was starting.
+    /// Earlier operations are not checked, because the cluster was starting.
     first_judged: usize,
 }
 

@@ -1,7 +1,8 @@
-//! What can go wrong at each step of a handoff: every point of `failpoints`, and at it the crash of the source's leader, of the target's,
-//! of both, of the proxies, and a cut between the two leaders; each before what was decided there has left the process, and after.
+//! Faults at each step of a handoff. At every point of `failpoints`, a run crashes the source's leader, the target's
+//! leader, both, or the proxies, or partitions the two leaders. Each fault is injected both before and after the step's
+//! output leaves the process.
 //!
-//! A combination counts only if its point was reached with it. What must hold then is what must hold always (`judge`).
+//! A combination counts only if the run reached its failpoint. The usual checks (`judge`) then apply.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::{judge, step};
 /// When slots begin to move, and how long their point may take to come.
 const EDIT_US: u64 = 1_500_000;
 const REACHED_WITHIN_US: u64 = 4_000_000;
-/// How long things go on after the blow.
+/// How long the run continues after the fault.
 const AFTERMATH_US: u64 = 2_500_000;
 /// Seeds that are tried until a point is reached.
 const TRIES: u64 = 100;
@@ -27,7 +28,7 @@ const TRIES: u64 = 100;
 const SOURCE: ShardId = ShardId(1);
 const TARGET: ShardId = ShardId(2);
 
-/// What goes wrong.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blow {
     SourceLeader,
@@ -44,13 +45,13 @@ const BLOWS: [Blow; 5] = [Blow::SourceLeader, Blow::TargetLeader, Blow::Both, Bl
 enum Story {
     /// All slots of the first shard are to be at the second.
     Move,
-    /// The same, and while they are copied they are wanted back.
+    /// Like `Move`, but the edit is reverted during the copy.
     Back,
-    /// The same, and the target does not hear of it.
+    /// Like `Back`, but the target does not learn of it.
     BackUnheard,
     /// While they are copied their target is removed.
     TargetRemoved,
-    /// Slots are frozen, the target does not hear of it, and is removed.
+    /// The target is removed after the slots are frozen, before it learns of the freeze.
     TargetRemovedUnheard,
     /// The first shard is removed.
     SourceRemoved,
@@ -81,22 +82,23 @@ const POINTS: [(Point, Story); 22] = [
     (Point::RetireReported, Story::SourceRemoved),
 ];
 
-/// What a run waits for.
+/// The failpoint that a run waits for.
 pub struct Trap {
     point: Point,
     blow: Blow,
-    /// Whether what was decided at the point has left the process by then.
+    /// Whether the fault comes after the step's output has left the process.
     late: bool,
-    /// Which points were passed, by whom last.
+    /// The failpoints reached, each with the last node to reach it.
     reached: BTreeMap<Point, usize>,
-    /// Passed in the turn that is under way.
+    /// Whether it was reached in the current turn.
     sprung: bool,
     armed: bool,
     struck_us: Option<u64>,
 }
 
 impl World {
-    /// A node had its turn; `left`: what it decided has left it. Returns whether it lives.
+    /// Handles the failpoints of a node's turn. `left` is whether its output has been sent. Returns whether the node
+    /// survives.
     pub fn pass_points(&mut self, node: usize, left: bool) -> bool {
         let passed = failpoints::take();
         let Some(trap) = self.trap.as_mut() else { return true };
@@ -114,7 +116,8 @@ impl World {
     }
 
     fn strike_at(&mut self, node: usize, blow: Blow) {
-        // Who passed the point leads one of the two, and may lead no more when the other is looked for.
+        // The node that reached the failpoint leads one of the two shards, but may have lost leadership by the time the
+        // other is looked up.
         let (source, target) = (self.leader(SOURCE).unwrap_or(node), self.leader(TARGET).unwrap_or(node));
         self.tell(|| format!("struck at node {node}: {blow:?}, source's leader {source}, target's {target}"));
         match blow {
@@ -129,7 +132,7 @@ impl World {
                 }
             }
             Blow::Cut => {
-                // A leader that leads both is cut from one who follows.
+                // If one node leads both shards, partition it from a follower.
                 let other = if source == target { (source + 1) % self.members.len() } else { target };
                 self.cut_apart(source, other);
             }
@@ -140,7 +143,7 @@ impl World {
         if self.members[node].running.is_some() {
             let power = self.random.per_mille(500);
             self.end(node, power);
-            // Often nobody else is elected by then.
+            // Often no other leader has been elected by then.
             let back = self.random.within(50_000, 1_500_000);
             self.schedule(back, Due::Undo(Fault::Down { node }));
         }
@@ -196,7 +199,7 @@ fn trap(world: &mut World) -> &mut Trap {
     world.trap.as_mut().expect("set for the whole run")
 }
 
-/// Does what the story is about. Its point may be reached before that is over.
+/// Plays the scenario. Its failpoint may be reached before it ends.
 fn tell(world: &mut World, clients: &mut Clients, story: Story) {
     match story {
         Story::Move | Story::Back | Story::BackUnheard | Story::TargetRemoved | Story::TargetRemovedUnheard => {
@@ -234,11 +237,11 @@ fn await_point(world: &mut World, clients: &mut Clients, point: Point) {
     }
 }
 
-/// All blows at one point; how many seeds it took to reach it with each.
+/// Injects every fault at one failpoint. Returns how many seeds each needed to reach it.
 fn at_point(point: Point, story: Story) -> u64 {
     let mut seeds = 0;
     for (number, blow) in (0..).zip(BLOWS) {
-        // Whether others hear of what was decided matters if a leader dies of it.
+        // Whether the output was sent matters only if the fault kills a leader.
         let both_leaders_live = matches!(blow, Blow::Proxies | Blow::Cut);
         for late in [false, true].into_iter().skip(usize::from(both_leaders_live)) {
             let first = 1_000 * (point as u64 + 1) + 100 * number + 50 * u64::from(late);

@@ -1,7 +1,8 @@
 //! One stream with producers, the consumers of a group, and followers that wait for what comes after `$`.
 //!
-//! In the end the stream has every acknowledged entry once, in the order of time. The group got each once and in order, and what no consumer
-//! has seen is pending for one whose answer was lost. A follower that a shard was seen to hold gets the very next entry.
+//! At the end, the stream must hold every acknowledged entry once, in time order. The group must have received each
+//! entry once and in order, and an entry that no consumer saw must be pending for a consumer whose reply was lost. A
+//! follower that was seen blocked on a shard must receive the very next entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -145,7 +146,7 @@ impl Consumers {
         match (connection.asked.take().expect("a reply that nobody waits for"), answer) {
             (Asked::Group, Answer::Error(text)) if text.starts_with("BUSYGROUP") => connection.has_group = true,
             (asked, Answer::Error(text)) => {
-                // Its proxy may not have heard of the level.
+                // Its proxy may not have learned the feature level yet.
                 let is_refused =
                     ["UNAVAILABLE", "OOM", "ERR unknown command"].iter().any(|code| text.starts_with(code));
                 assert!(is_refused || text.starts_with("TIMEOUT"), "{asked:?} is answered by an error: {text}");
@@ -171,7 +172,7 @@ impl Consumers {
         }
     }
 
-    /// Whether nobody waits but followers for whom nothing has come; that must be so soon after `stopped_us`.
+    /// Whether the only waiting clients are followers with nothing to read. This must hold soon after `stopped_us`.
     pub fn are_served(&self, world: &World, stopped_us: u64) -> bool {
         let acknowledged = self.added.iter().filter(|added| added.id.is_some()).count();
         let owed = self.connections.values().find(|connection| match &connection.asked {
@@ -182,7 +183,7 @@ impl Consumers {
         owed.is_none()
     }
 
-    /// Judges all by what the replicas hold in the end, which `ask` tells.
+    /// Checks the results against the replicas' final state, which `ask` reads.
     pub fn check(&self, ask: impl Fn(&Key, &[&str]) -> Reply) {
         let Some(key) = self.key.as_ref().filter(|_| !self.added.is_empty()) else { return };
         let all = entries(&ask(key, &["XRANGE", &key.name, "-", "+"]));

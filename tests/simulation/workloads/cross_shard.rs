@@ -1,4 +1,4 @@
-//! Keys whose parts lie in several slots, and so in several shards. To the checkers each is one key as ever.
+//! Logical keys whose parts are in several slots, and so in several shards. The checkers treat each as one key.
 //!
 //! | kind | its parts |
 //! | --- | --- |
@@ -23,10 +23,11 @@ use crate::world::World;
 /// The tags that other keys are in all the time.
 const TAGS: usize = 6;
 const RING: usize = 3;
-/// The copy that is read unless reads are `strong`. A connection reads one copy: two shards owe its pipeline no order between them.
+/// The copy that is read unless reads are `strong`. A connection reads only one copy, because pipelined reads of two
+/// shards are unordered.
 const READ_COPY: usize = 1;
 
-/// Gives the commands that its arguments are.
+/// Runs the commands in its arguments.
 const SCRIPT: &str = "local replies = {} for i, line in ipairs(ARGV) do local words = {} \
         for word in line:gmatch('%S+') do words[#words + 1] = word end replies[i] = redis.call(unpack(words)) end return replies";
 
@@ -45,12 +46,12 @@ pub fn is_everywhere() -> bool {
     std::env::var_os("PONTOON_APART").is_some()
 }
 
-/// Where a script goes first that declares no key.
+/// The slot where a script without declared keys starts.
 pub fn script_slot() -> Slot {
     Slot::of_key(&Sha::of(SCRIPT.as_bytes()).hex())
 }
 
-/// How many keys of a run at level 1 are such.
+/// The share of cross-shard keys in a run at feature level 1.
 pub fn share_per_mille(random: &mut Random) -> u64 {
     let share = [0, 300, 800][random.below(3)];
     if is_everywhere() { 800 } else { share }

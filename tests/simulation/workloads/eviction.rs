@@ -1,7 +1,8 @@
 //! Runs in which the cluster is a cache.
 //!
-//! While clients are at work the policy is a volatile one and memory is often tight: values that expire may go at any moment, and all others
-//! are judged as strictly as ever. When the histories are judged, all keys may go, and one node has room for none.
+//! While clients run, the eviction policy is a volatile one and memory is often tight. Values with an expiry may be
+//! evicted at any time, and all others are checked as strictly as usual. After the histories are checked, all keys
+//! become evictable and one node is left with no memory for keys.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::{agreed, compare_states, standing, step};
 const CACHES_ONE_IN: u64 = 4;
 const EMPTIED_WITHIN_US: u64 = 10_000_000;
 
-/// Makes caches of some runs; not of those that are about when keys expire.
+/// Turns some runs into cache runs, except those that test expiry times.
 pub fn choose_policy(seed: u64, setting: &mut Setting) {
     if seed.is_multiple_of(CACHES_ONE_IN) && !setting.counts_elapsed {
         let mut policies = EvictionPolicy::ALL.into_iter().filter(|policy| policy.is_volatile());
@@ -34,7 +35,7 @@ pub fn evicted_keys(world: &World) -> u64 {
     before + running.map(|running| running.engine.memory().report().evicted_keys).sum::<u64>()
 }
 
-/// Takes all memory from one node: its shards have to lose all keys on all replicas, whoever leads them.
+/// Leaves one node no memory. Its shards must evict all keys on all replicas, whichever node leads them.
 pub fn squeeze(world: &mut World, clients: &mut Clients) {
     let policies = [EvictionPolicy::AllkeysLru, EvictionPolicy::AllkeysLfu, EvictionPolicy::AllkeysRandom];
     let config = MemoryConfig { limit_bytes: 0, policy: policies[world.random.below(policies.len())] };

@@ -1,8 +1,8 @@
 //! Publishers, subscribers and caches, and what they may expect.
 //!
-//! A subscriber that is still connected in the end has every acknowledged message that was sent after its subscription was confirmed: once,
-//! and in its publisher's order. A cache holds nothing in the end that has changed. Scripts publish too, and each makes a key of its own,
-//! which is a keyspace event and an invalidation.
+//! A subscriber that is still connected at the end must have received every acknowledged message sent after its
+//! subscription was confirmed, once and in its publisher's order. No client cache may end with a stale value. Scripts
+//! publish too, and each creates a unique key, which causes a keyspace event and an invalidation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,9 +16,9 @@ use crate::world::{Due, World};
 
 /// The numbers of these clients begin here.
 pub const FIRST: usize = 1_000;
-/// When all is healed, every worker has found every node after so long.
+/// After healing, every worker reconnects to every node within this time.
 const DELIVERED_WITHIN_US: u64 = 4_000_000;
-/// Publishers go on to a new channel so often, so that subscriptions begin under all faults.
+/// Publishers switch to a new channel at this interval, so that subscriptions start under all faults.
 const CHANNEL_US: u64 = 400_000;
 const SCRIPT: &str = "redis.call('set', KEYS[1], 1) return redis.call('publish', ARGV[1], ARGV[2])";
 const NEW_KEYS: &str = "__keyevent@0__:new";
@@ -66,7 +66,7 @@ struct Connection {
     /// When each subscription was confirmed.
     since_us: BTreeMap<String, u64>,
     heard: Vec<usize>,
-    /// Keys that it has found absent, and takes to be so.
+    /// Keys that it has cached as absent.
     absent: BTreeSet<String>,
 }
 
@@ -170,7 +170,7 @@ impl Listeners {
                 [_, Reply::List(keys)] => keys.iter().for_each(|key| _ = connection.absent.remove(text(key))),
                 [_, Reply::Nil] => connection.absent.clear(),
                 _ => match (connection.asked.pop_front().expect("a reply that nobody waits for"), &answer) {
-                    // Its proxy has not heard of the level.
+                    // Its proxy has not learned the feature level yet.
                     (Asked::Setting | Asked::Subscription(_), Answer::Error(_)) => {
                         world.close_end(stream, 0);
                         return self.ended.extend(self.connections.remove(&client));
@@ -184,7 +184,7 @@ impl Listeners {
         }
     }
 
-    /// Whether all has come that is owed; that must be so soon after `healed_us`.
+    /// Whether all expected messages have arrived. This must hold soon after `healed_us`.
     pub fn are_served(&self, world: &World, healed_us: u64) -> bool {
         let owed = self.connections.iter().find_map(|(client, it)| Some((client, it.proxy, self.owed_to(it, world)?)));
         assert!(
@@ -213,7 +213,7 @@ impl Listeners {
         owed.map(|owed| format!("{owed:?}")).or((!connection.asked.is_empty()).then(|| "a reply".to_owned()))
     }
 
-    /// Nothing came twice, or before what its publisher had sent earlier by the same way.
+    /// Checks that no message was duplicated, or overtook an earlier one that its publisher sent by the same route.
     pub fn check_order(&self, world: &World) {
         let has_moved = world.catalog.range_of(Slot::of_key(self.tag.as_bytes())).epoch.0 > 1;
         for connection in self.connections.values().chain(&self.ended) {

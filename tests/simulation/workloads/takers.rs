@@ -13,7 +13,7 @@ use crate::world::{Due, World};
 /// The numbers of these clients begin here. The first one is the producer.
 pub const FIRST: usize = 4_000;
 const TAKERS: usize = 8;
-/// For how long after a node has last heard from a proxy its waiters may be served, on a clock that is a twentieth too slow.
+/// How long a proxy's waiters may be served after the node last heard from it, allowing for a clock that is 5% slow.
 const WINDOW_US: u64 = 400_000;
 const SERVED_WITHIN_US: u64 = 10_000_000;
 
@@ -101,7 +101,7 @@ impl Takers {
         }
     }
 
-    /// Whether every acknowledged job is accounted for; that must be so soon after `stopped_us`.
+    /// Whether every acknowledged job is accounted for. This must hold soon after `stopped_us`.
     pub fn are_served(&self, world: &World, stopped_us: u64) -> bool {
         let until = |proxy| world.proxies_heard.get(proxy).map_or(0, |heard_us| heard_us + WINDOW_US);
         let verdict = self.jobs.check(self.severed.iter().map(|proxy| proxy.as_ref().map_or(NEVER, until)));

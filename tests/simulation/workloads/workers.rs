@@ -1,6 +1,7 @@
 //! The [workers](crate::workers) of a run, on simulated connections.
 //!
-//! Beside what their checker demands: once all is healed every job gets done, and the schedule goes on, though all wait for ever.
+//! In addition to their checker's rules: after healing, every job must complete and the schedule must continue, even
+//! though all workers block without a timeout.
 
 use std::collections::BTreeSet;
 
@@ -17,9 +18,9 @@ use crate::world::{Due, World};
 /// The numbers of these clients begin here.
 pub const FIRST: usize = 3_000;
 const DONE_WITHIN_US: u64 = 20_000_000;
-/// Clocks may run a twentieth too fast, and log time follows wall clocks by a hundredth.
+/// Clocks may run 5% fast, and log time slews towards wall clocks at 1%.
 const EARLY_US: u64 = work::LEASE_MS * 1000 / 10;
-/// How often in a thousand looks a worker that waits for an answer gives its connection up.
+/// The probability, in thousandths per poll, that a waiting worker abandons its connection.
 const IMPATIENCE_PER_MILLE: u64 = 30;
 
 struct Seat {
@@ -100,7 +101,7 @@ impl Staff {
         };
     }
 
-    /// Lets them do what is left, from `since_us` on. Whether they have.
+    /// Lets the workers finish, starting at `since_us`. Returns whether they have.
     pub fn have_closed(&mut self, world: &World, since_us: u64) -> bool {
         let Some(place) = &mut self.place else { return true };
         place.is_closing = true;
@@ -121,7 +122,7 @@ impl Staff {
         is_over
     }
 
-    /// Judges all by what the replicas hold in the end, which `ask` tells.
+    /// Checks the results against the replicas' final state, which `ask` reads.
     pub fn check(&mut self, world: &World, ask: impl Fn(&[&str]) -> Reply) {
         let Some(place) = self.place.as_ref().filter(|_| !self.history.is_empty()) else { return };
         for (work, words) in place.looks(&self.history) {

@@ -1,4 +1,4 @@
-//! The faults themselves: each does what it says on this machine. A fault that does nothing would prove nothing.
+//! Checks that each injected fault works on this machine. A fault without effect would prove nothing.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -27,7 +27,7 @@ fn cuts_have_a_direction_and_heal() {
     let back = b.inside(|| TcpListener::bind((b.address, PORT)).unwrap());
     assert!(connect(&b, &a).is_some());
     a.add_rule(1, format!("ip saddr {} drop", b.address));
-    // Neither a question nor the answer to one gets through; what is sent without being asked does.
+    // Neither requests nor their replies get through, but unsolicited packets do.
     assert!(connect(&b, &a).is_none() && connect(&a, &b).is_none());
     let (ears, mouth) = (udp(&b), udp(&a));
     mouth.send_to(b"still heard", ears.local_addr().unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! One owner per slot and epoch: what all nodes logged of slots that changed hands (`pontoon::audit`), put together.
+//! Checks that each slot has one owner per epoch, from the ownership changes that all nodes logged (`pontoon::audit`).
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! What clients do, and what they remember of it.
+//! The campaign's clients and the history of their operations.
 //!
-//! Every value is unique. A client whose operation ends without a known outcome goes on as somebody else, on a new
-//! connection. Keys are used up and replaced, so that no key's history grows beyond what a search can judge.
+//! Every value is unique. After an operation with an unknown outcome, a client continues as a new session on a new
+//! connection. Keys are rotated, so that no history grows too large to search.
 
 use std::io;
 use std::sync::Mutex;
@@ -376,7 +376,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Often the next thing, and without thinking, is to read what was written: then a stale answer shows.
+    /// Often reads back a write immediately, which exposes stale replies.
     fn perhaps_look_back(&mut self, kind: Kind, key: u64) {
         self.look_back = self.random.random_bool(0.4).then_some((kind, key));
     }
@@ -474,7 +474,7 @@ struct Request<'a, A> {
     read: bool,
 }
 
-/// The errors that promise it; anything else than them and `TIMEOUT` is nothing that a client may see.
+/// Whether an error guarantees that the write was not applied. Clients may see only these errors and `TIMEOUT`.
 fn surely_not_applied(error: &str) -> bool {
     error.starts_with("UNAVAILABLE ") || error.starts_with("EXECABORT ")
 }

@@ -1,4 +1,4 @@
-//! All machines had the same wrong time, and it is set right: what a key's time is then.
+//! Key expiry when all machines have the same wrong time and are then corrected.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -30,7 +30,7 @@ pub fn set_together(dir: &Path) -> Result<(), String> {
             Reply::Number(left) if left.unsigned_abs().abs_diff(AWAY_S) <= 2 => {}
             other => return Err(format!("{offset_s} s: a date in {AWAY_S} s has a TTL of {other:?}")),
         }
-        // Who leads next has to know how much time went by.
+        // The next leader must know how much time has passed.
         let leader = cluster.leader(SHARD)?;
         cluster.kill_node(leader);
         until("the key's end", || match ask(&mut connection, &["GET", &name])? {

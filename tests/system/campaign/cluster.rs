@@ -1,6 +1,6 @@
 //! Three nodes or five, two shards on the first three of them, two proxies: each a process on a host of its own.
 //!
-//! Processes are ended by their own handles only. Nothing sleeps for luck: [`until`] waits for a condition.
+//! Processes are killed only through their handles. Nothing relies on a fixed sleep: [`until`] waits for a condition.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -73,7 +73,8 @@ pub struct Settings {
 }
 
 impl Cluster {
-    /// Ready to serve. The calling thread has entered its ground, and outlives the cluster.
+    /// Starts a cluster and waits until it serves. The calling thread must have entered its namespaces, and must
+    /// outlive the cluster.
     pub fn start(dir: &Path, settings: Settings) -> Result<Self, String> {
         Self::start_from(None, dir, settings)
     }
@@ -288,8 +289,8 @@ impl Cluster {
         self.await_replicas("all replicas alive", |_| true)
     }
 
-    /// The same, and all have applied everything: for when nobody writes. Otherwise what is told of them is of different
-    /// moments, over a thin link of very different ones.
+    /// Also waits until all replicas have applied everything. Use it only without writers: otherwise their statuses are
+    /// from different times, especially over a slow link.
     pub fn await_health(&self) -> Result<(), String> {
         self.await_replicas("all replicas in step", |replica| replica["lag"] == 0)
     }
@@ -361,7 +362,7 @@ pub fn see_clock(command: &mut Command, file: &Path) {
 
 /// Sets a clock: so many seconds from the right time.
 pub fn set_clock(file: &Path, offset_s: f64) {
-    // Nobody may read half of it.
+    // Write atomically, so that no reader sees a partial file.
     let next = file.with_extension("next");
     std::fs::write(&next, format!("{offset_s:+.3}")).unwrap();
     std::fs::rename(&next, file).unwrap();

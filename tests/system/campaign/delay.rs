@@ -1,5 +1,5 @@
-//! Packets that take their time: where the kernel has no netem, routes lead through a TUN device into the test, which
-//! hands each packet to the other host's device when its time has come.
+//! Packet delay for kernels without netem. Routes lead through a TUN device into the test, which forwards each packet
+//! to the other host's device after the delay.
 //!
 //! Addresses and connections stay as they are: only the way is longer.
 

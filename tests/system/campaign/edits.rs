@@ -1,7 +1,8 @@
-//! The operator, who does not wait for quiet times: edits of the file, leaders sent away, disks that are emptied, nodes that move.
+//! Operator actions concurrent with faults: file edits, leader evictions, disk wipes and node relocations.
 //!
-//! What an edit sets going is under way when the next fault begins, and often another edit comes while it stands. A shard has
-//! one replica at times, but never in a run whose faults lose files: then each has three at least, and one disk at a time is lost.
+//! An edit is still in progress when the next fault begins, and another edit often follows during the fault. A shard
+//! sometimes has one replica, but not in runs whose faults lose files: there each has at least three, and only one disk
+//! is lost at a time.
 
 use std::time::Duration;
 
@@ -75,7 +76,7 @@ impl Operator {
         Self { underway, keeps_three, before: draft.clone(), draft, names: 0, evicted: None, wiped: false }
     }
 
-    /// Sets something going before a fault; it is under way when this returns. Says what.
+    /// Starts an operation before a fault, and returns its description while it is still in progress.
     pub fn stir(&mut self, cluster: &mut Cluster, loses_files: bool, random: &mut StdRng) -> Result<String, String> {
         if self.underway == Underway::Nothing {
             return Ok(String::new());
@@ -103,7 +104,7 @@ impl Operator {
         Ok(told)
     }
 
-    /// Edits while a fault stands. Nobody may be able to take it before that is over.
+    /// Edits the file during a fault. The cluster may be unable to accept it until the fault ends.
     pub fn meddle(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> String {
         if self.underway == Underway::Nothing || random.random_bool(0.4) {
             return String::new();
@@ -353,7 +354,7 @@ fn is_empty(value: &Value) -> bool {
     value.as_array().is_none_or(Vec::is_empty)
 }
 
-/// Nobody may read half of it.
+/// Replaces the file atomically.
 fn replace(cluster: &Cluster, text: &str) {
     let next = cluster.file().with_extension("next");
     std::fs::write(&next, text).unwrap();

@@ -1,7 +1,7 @@
-//! What goes wrong: the fault matrix, aimed at whoever leads at that moment.
+//! The fault matrix. Faults target the current leader.
 //!
-//! A fault begins, stands for a while, and is undone; what is undone includes that processes which the fault ended come
-//! back. At most one node's files are damaged at a time, so a majority always holds everything.
+//! A fault begins, lasts a while, and is undone, which includes restarting the processes that it killed. At most one
+//! node's files are damaged at a time, so a majority always holds all data.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl Fault {
         matches!(self, Self::KillLeader | Self::KillFollower | Self::KillMachine)
     }
 
-    /// How long it stands.
+    /// How long the fault lasts.
     pub fn duration(self, random: &mut StdRng) -> Duration {
         let ms = match self {
             Self::StopLeader { ms } => ms,
@@ -151,14 +151,14 @@ enum Undo {
     ContinueProxy(usize),
 }
 
-/// A fault that stands.
+/// An active fault.
 pub struct Standing {
     pub told: String,
     number: u64,
     undo: Undo,
 }
 
-/// Lets a fault begin. An error is a broken promise.
+/// Injects a fault. An error is a violated guarantee.
 pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdRng) -> Result<Standing, String> {
     let (shard, leader, follower) = parties(cluster, random)?;
     let all = 0..cluster.nodes.len();
@@ -282,7 +282,7 @@ pub fn end(cluster: &mut Cluster, standing: Standing) -> Result<(), String> {
         }
         Undo::Ballast(nodes) => nodes.into_iter().try_for_each(|node| {
             std::fs::remove_file(cluster.data(node).join(BALLAST)).unwrap();
-            // Whether it went on without room or stopped is its own matter; it must come back.
+            // The node may have kept running or stopped on the full disk. Either way it must recover.
             if cluster.nodes[node].process.as_mut().is_some_and(|process| process.ended().is_some()) {
                 cluster.start_node(node)
             } else {

@@ -1,4 +1,4 @@
-//! How long a shard stands still when its leader dies, hangs, or is cut off: measured by a client of a proxy.
+//! How long a shard is unavailable when its leader dies, hangs or is partitioned, as measured by a proxy's client.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

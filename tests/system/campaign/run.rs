@@ -1,5 +1,5 @@
-//! One run: a cluster, clients, faults, healing, a last look at everything, and the verdict. All chance comes from its
-//! seed; what the machine does with it is another matter, so a seed reproduces the plan and not the outcome.
+//! One run: starts a cluster and clients, injects faults, heals, reads everything a final time, and checks the history.
+//! The seed determines the plan but not the machine's timing, so it may not reproduce the outcome.
 
 use std::fmt;
 use std::path::Path;
@@ -85,7 +85,7 @@ impl Plan {
     }
 }
 
-/// What a run came to.
+/// The results of a run.
 #[derive(Debug, Default)]
 pub struct Report {
     pub seed: u64,
@@ -105,7 +105,7 @@ pub struct Report {
     pub handed_over: usize,
     pub longest_gap: Duration,
     pub took: Duration,
-    /// Broken promises.
+    /// Violated guarantees.
     pub broken: Vec<String>,
 }
 
@@ -237,7 +237,8 @@ fn trouble(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<()
         report.told.push(told + &standing.told);
         std::thread::sleep(duration / 2);
         faults::end(cluster, standing)?;
-        // The next one comes when some is healed, or all; but who was rebuilt must be whole before another one is.
+        // The next fault starts after partial or full healing, but one node's rebuild must finish before another
+        // begins.
         if fault.loses_files() || operator.has_wiped() || random.random_bool(0.5) {
             cluster.await_whole()?;
         } else {

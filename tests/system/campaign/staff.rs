@@ -78,7 +78,7 @@ pub fn look(connection: &mut Connection, memory: &mut Memory, began: Instant) {
     }
 }
 
-/// The promise that was broken, if any.
+/// The violated guarantee, if any.
 pub fn judge(memory: &Memory, are_clocks_true: bool) -> Option<String> {
     let trust = Trust { early_us: EARLY_US, dates_off_us: are_clocks_true.then_some(DATES_OFF_US) };
     let violation = work::check(&memory.work, trust).err().filter(|_| !memory.work.is_empty())?;

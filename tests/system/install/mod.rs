@@ -1,6 +1,6 @@
-//! What `packaging/` has, installed and run: the test takes the place of systemd, of a container engine and of Kubernetes.
+//! Installs and runs the contents of `packaging/`. The test stands in for systemd, a container engine and Kubernetes.
 //!
-//! Each story has a network of its own, and its own copies of `/etc`, `/usr` and `/var`, which vanish with it.
+//! Each test has its own network, and its own temporary copies of `/etc`, `/usr` and `/var`.
 
 mod debian;
 mod kubernetes;
@@ -33,7 +33,7 @@ fn package() -> &'static Path {
     })
 }
 
-/// Tells a story on a machine of its own. It gets an empty directory.
+/// Runs a test on an isolated machine, with an empty directory.
 fn on_own_machine(story: impl FnOnce(&Path) + Send) {
     let dir = tempfile::tempdir().unwrap();
     package();
@@ -62,7 +62,7 @@ struct Running(Process);
 
 impl Running {
     fn start(command: &mut Command) -> Self {
-        // As in all stories: a machine that runs them at once stands still for seconds at times.
+        // As in all tests: a machine that runs them concurrently can stall for seconds.
         Self(Process::spawn(command.env("PONTOON_DEADLINE_MS", "10000").env("PONTOON_LOG_LEVEL", "error")))
     }
 

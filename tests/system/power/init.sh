@@ -1,7 +1,7 @@
 #!/bin/busybox sh
-# The first and only program of the machine of tests/system/power: mounts the disk, runs three nodes and a proxy on it, and
-# says on the console, in lines that begin with POWER, what the test wants to know. It never stops anything: the
-# machine ends by a power cut.
+# The init program of the virtual machine in tests/system/power. It mounts the disk, runs three nodes and a proxy on it,
+# and reports to the test in console lines that begin with POWER. It never stops anything: the machine ends with a power
+# cut.
 /bin/busybox --install -s /bin
 export PATH=/bin NO_COLOR=1
 mount -t proc proc /proc
@@ -9,7 +9,7 @@ mount -t sysfs sysfs /sys
 mount -t devtmpfs devtmpfs /dev
 # Some kernels have some of these built in.
 modprobe -a virtio_pci virtio_blk virtio_net crc32c_generic ext4 2>/dev/null
-# The test's wishes are words of the kernel's command line.
+# The test passes its options on the kernel command line.
 found='' mount_options='' preload='' segment=1000000 ports=7001,7002,7003
 for word in $(cat /proc/cmdline); do
   case $word in

@@ -79,7 +79,7 @@ impl Machine {
         wishes += if is_new { " power.found" } else { "" };
         wishes += match setting.lie {
             None => "",
-            // The first life is honest, so that there is something to lose.
+            // The first boot syncs properly, so that there is data to lose.
             Some(_) if is_new => "",
             Some(Lie::NoBarriers) => " power.mount=barrier=0",
             Some(Lie::NoSync) => " power.preload=/lib/lie.so",

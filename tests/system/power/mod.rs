@@ -8,10 +8,10 @@
 //! (for each cut) and `PONTOON_SEED` change the plan, `PONTOON_ACCEL=kvm` makes it faster where that works, and
 //! `PONTOON_KEEP=DIRECTORY` keeps the disks of a run that failed.
 //!
-//! There are two kinds of cuts. The machine is killed at a random moment of writing: what was in its memory is gone.
-//! And the disk's cache is lost too (`replay.rs`): from the log of the disk's writes come disks of other moments, where of
-//! the writes since the last flush some sectors are missing. Half the time the next start is from such a disk, so
-//! that recoveries come on top of recoveries.
+//! There are two kinds of cuts. In the first, the machine is killed at a random point during writes and loses its
+//! memory. In the second, the disk's cache is lost too (`replay.rs`): the write log yields disk images for other points
+//! in time, which lack some of the sectors written since the last flush. Half of the boots use such an image, so that
+//! recoveries build on earlier recoveries.
 
 mod machine;
 mod replay;
@@ -150,7 +150,7 @@ impl Run {
         Some(())
     }
 
-    /// Judges a start; `is_kept`: its disk is gone on with. None: it was not as it must be.
+    /// Checks a start. `is_kept` is whether the run continues with this disk. Returns `None` if the check failed.
     fn check(
         &mut self,
         answers: Result<Connection, String>,

@@ -1,11 +1,11 @@
 //! What a disk holds after a power cut, made from the log that QEMU keeps of all writes and flushes (`blklogwrites`).
 //!
-//! A disk with a volatile cache promises one thing: what was written before a flush that has returned. So the disk at a
-//! cut is the disk at the start, every write before the last flush, and of the writes after it any part, by sectors of
-//! 512 bytes. Killing QEMU loses none of these writes, because the host has them; replaying does.
+//! A disk with a volatile cache guarantees only the writes before a completed flush. So the disk after a cut is the
+//! initial disk, plus every write before the last flush, plus any subset of the later writes' 512-byte sectors. Killing
+//! QEMU loses none of these writes, because the host has them; replaying does.
 //!
-//! QEMU puts a request into its log when the request is done, and before the machine hears of it. So whatever an
-//! acknowledgement rests on lies in the part of the log that was there when it came.
+//! QEMU logs a request after completing it and before notifying the guest. So every write that an acknowledgement
+//! depends on is in the log by the time the acknowledgement arrives.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -1,5 +1,5 @@
-//! The cluster of a disk that lost its power, brought to life on this host: the file system's journal is replayed
-//! and its files copied out by e2fsprogs, then the same processes run on them. Ten times faster than a machine.
+//! Starts the cluster from a disk that lost power, on this host: e2fsprogs replays the file system's journal and copies
+//! the files out, then the same processes run on them. This is ten times faster than booting a virtual machine.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

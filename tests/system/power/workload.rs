@@ -1,9 +1,9 @@
-//! What clients write before a power cut, what they were told, and whether it is there afterwards.
+//! The clients' writes before a power cut, their acknowledgements, and the check that they survived.
 //!
-//! A client's commands are decided by their numbers, which are never used twice, and go out in a pipeline. All but MSET touch
-//! one hash tag, so one shard, which executes a client's commands in their order: after a cut it must hold what the
-//! first so many commands leave, no fewer than were acknowledged and no more than were sent. That one rule sees what
-//! is missing, what is there twice and what is out of order. MSET goes to two shards, each of which may be ahead.
+//! A client pipelines commands that are determined by their numbers, which are never reused. All but MSET use one hash
+//! tag, so one shard executes them in order. After a cut, that shard must hold the result of a prefix of the commands,
+//! which includes all acknowledged ones and only sent ones. This one rule detects lost, duplicated and reordered
+//! writes. MSET goes to two shards, either of which may be ahead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -114,7 +114,7 @@ pub struct Verdict {
     pub wrong: Vec<String>,
 }
 
-/// Between the clients and who cuts the power.
+/// State shared between the clients and the thread that cuts the power.
 #[derive(Debug, Default)]
 pub struct Moment {
     /// Answers of all clients.
