@@ -8,8 +8,10 @@
 //! Comments cite rules by name and number, as in "in order, R1": `docs/internals/consistency.md` says what each one prevents.
 //!
 //! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `node`,
-//! `frontend`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and `planted` (held by `tests/architecture.rs`).
+//! `frontend`, `admin_client`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and
+//! `planted` (held by `tests/architecture.rs`).
 
+pub mod admin_client;
 pub mod backup;
 pub mod cli;
 pub mod cluster_view;

@@ -13,6 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["proxy", "backup"],
     &["node"],
     &["frontend"],
+    &["admin_client"],
     &["cluster_view"],
     &["net", "storage"],
     &["consensus"],

@@ -3,7 +3,7 @@
 //! With `links = "any"`, a link that cannot be secured falls back to plaintext, so a wrong copy of the secret causes no outage. With
 //! `links = "secret"`, nothing is sent to a node before it has proven that it knows the secret.
 
-use crate::cluster_view::operator::either;
+use crate::admin_client::operator::either;
 use crate::net::tls::{LinkKey, TlsCredentials};
 
 /// Opens a link with `open`: first with the key, then in plaintext if that fails and plaintext is allowed.

@@ -16,14 +16,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::os_reason;
-use super::security::dial;
+use super::dial;
 use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::net::{Resolver, connect};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
 use crate::protocol::internal::frame::{
     Assembler, FrameError, Kind, PREAMBLE, put_message, put_numbered, split_frame, split_numbered,
 };
+use crate::protocol::prose::os_reason;
 use crate::topology::{Catalog, CatalogOutcome, ClusterId, Incarnation, NodeName, Release, ShardsConfig};
 
 /// How long a node may take to accept a connection.

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::config_file::is_fresh;
 use super::operator::{Operator, Target};
-use super::watcher::{ConfigWatcher, WatchEvent};
+use crate::cluster_view::config_file::is_fresh;
+use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent};
 use crate::net::tls::Keyring;
 use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig};
 

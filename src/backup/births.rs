@@ -2,7 +2,7 @@
 
 use super::BackupError;
 use super::link::{BackupLink, UNEXPECTED};
-use crate::cluster_view::operator::{Operator, Target};
+use crate::admin_client::operator::{Operator, Target};
 use crate::keyspace::Frozen;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, SENT_BYTES_MAX};
 use crate::topology::{ClusterId, ShardId};

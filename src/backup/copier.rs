@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
 use super::manifest::StoredState;
 use super::{BackupError, Store, objects};
-use crate::cluster_view::operator::Target;
+use crate::admin_client::operator::Target;
 use crate::net::Entropy;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
 use crate::topology::{LogIndex, ShardId};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::cluster_view::operator::{Operator, OperatorConnection, Target};
+use crate::admin_client::operator::{Operator, OperatorConnection, Target};
 use crate::net::Clock;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
-use crate::cluster_view::operator::Target;
+use crate::admin_client::operator::Target;
 use crate::net::Moment;
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest, EntryId};
 use crate::topology::ShardId;

@@ -20,7 +20,7 @@ use super::flags::node_admin::AdminAddress;
 use crate::import::args::ImportArgs;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::ReadLevel;
-use crate::status::secret::SecretFlag;
+use crate::status::cluster_files::SecretFlag;
 use crate::topology::balance::Weigh;
 use crate::topology::config::EvictionPolicy;
 use crate::topology::flag_values::{bytes, host_port, node_name, rate, shard_name};

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use super::args::Command;
 use super::commands::serve::dev::{CONFIG_FILE, DATA_DEFAULT};
-use crate::cluster_view::config_file::{self, Sight};
+use crate::cluster_view::config_file;
+use crate::status::cluster_files::SecretFlag;
 use crate::status::gather::gather;
-use crate::status::secret::SecretFlag;
+use crate::storage::small_file::{Sight, look};
 
 /// Points a command without `--config` at the dev cluster if its default file is missing, or if only the dev cluster answers. Returns the
 /// notice for the user then.
@@ -18,7 +19,7 @@ pub fn apply(command: &mut Command) -> Option<String> {
     if !dev.is_file() {
         return None;
     }
-    let reason = match config_file::look(config) {
+    let reason = match look(config) {
         Sight::Missing => format!("there is no {}", config.display()),
         _ if answers(config, secret) == Some(false) && answers(&dev, secret) == Some(true) => {
             format!("no node of {} answers", config.display())

@@ -11,9 +11,10 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use super::config_file::{Sight, all_may_read, load_known, look};
-use super::os_reason;
-use super::replacement::Replacement;
+use super::config_file::{all_may_read, load_known};
+use crate::protocol::prose::os_reason;
+use crate::storage::replacement::Replacement;
+use crate::storage::small_file::{Sight, look};
 use crate::topology::{ConfigError, RedisConfig, ShardsFile};
 
 /// Appended to the name of the operator's file.

@@ -1,31 +1,15 @@
 //! Reads an operator's `shards.toml`. Reads are bounded in size for any kind of file, and reads of a watched file never hang.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use super::os_reason;
 use super::watcher::REST;
 use crate::protocol::access::check_names;
+use crate::storage::small_file::{Sight, look, look_blocking};
 use crate::topology::config::{FILE_BYTES_MAX, text_of};
 use crate::topology::{ConfigError, ShardsConfig, ShardsFile};
-
-/// The result of one attempt to read a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sight {
-    /// Its contents. An oversized file is cut off one byte past [`FILE_BYTES_MAX`].
-    Bytes(Vec<u8>),
-    /// No file.
-    Missing,
-    /// The file cannot be read, for this reason.
-    Unreadable(String),
-}
-
-/// Reads the file once. Never waits for a writer, and stops at the size limit for a config file.
-pub fn look(path: &Path) -> Sight {
-    read_bounded(path, Kinds::Regular).unwrap_or_else(|error| sight_of(&error))
-}
 
 /// Whether the file was modified so recently that it may still be incomplete.
 pub fn is_fresh(path: &Path) -> bool {
@@ -67,8 +51,7 @@ pub fn check_edit(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
 /// # Errors
 /// The file is unreadable.
 pub fn read_whole(path: &Path) -> Result<String, ConfigError> {
-    let found = read_bounded(path, Kinds::Streams).unwrap_or_else(|error| sight_of(&error));
-    judge(path, found, |text, _| Ok(text.to_owned()))
+    judge(path, look_blocking(path), |text, _| Ok(text.to_owned()))
 }
 
 /// Whether a file is world-readable, or `None` if its metadata is unavailable.
@@ -127,42 +110,6 @@ fn judge<T>(path: &Path, found: Sight, parse: fn(&str, &str) -> Result<T, Config
         Sight::Missing => Err(ConfigError::unreadable(&file, "there is no such file")),
         Sight::Unreadable(reason) => Err(ConfigError::unreadable(&file, &reason)),
     }
-}
-
-/// The file types to accept.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kinds {
-    /// Only regular files, which can be read to the end without waiting.
-    Regular,
-    /// Also pipes and terminals.
-    Streams,
-}
-
-fn sight_of(error: &std::io::Error) -> Sight {
-    match error.kind() {
-        std::io::ErrorKind::NotFound => Sight::Missing,
-        _ => Sight::Unreadable(os_reason(error)),
-    }
-}
-
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the operator's file is no state of ours: it is read here and nowhere else"
-)]
-fn read_bounded(path: &Path, kinds: Kinds) -> std::io::Result<Sight> {
-    // Without O_NONBLOCK, opening a pipe blocks until it has a writer.
-    let flags = if kinds == Kinds::Streams { 0 } else { libc::O_NONBLOCK };
-    let file = std::fs::File::options().read(true).custom_flags(flags).open(path)?;
-    let kind = file.metadata()?.file_type();
-    if kind.is_dir() {
-        return Ok(Sight::Unreadable("it is a directory".to_owned()));
-    }
-    if !kind.is_file() && kinds == Kinds::Regular {
-        return Ok(Sight::Unreadable("it is not a regular file".to_owned()));
-    }
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(Sight::Bytes(bytes))
 }
 
 /// Creates a new file that only its owner can access; never overwrites. In a setgid directory that is closed to others, like the package's,

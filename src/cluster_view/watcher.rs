@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::config_file::{Sight, look};
 use crate::net::file_events::{FileEvents, Writer};
 use crate::net::{Clock, Moment};
+use crate::storage::small_file::{Sight, look};
 use crate::topology::{ConfigError, ShardsFile};
 
 /// How long the file must stay unchanged before it counts.

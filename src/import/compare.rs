@@ -13,7 +13,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::account::key_text;
 use super::args::SourceAddress;
-use super::connection::{RespConnection, RespValue, ServerSays};
 use super::job::ImportJob;
 use super::lock;
 use super::meter::ImportPhase;
@@ -21,6 +20,7 @@ use super::redis::scan::{DumpReader, scan_page};
 use super::source::{KeySink, KeySource, SecondLook, SourceKey};
 use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
+use crate::net::resp_client::{RespConnection, RespValue, ServerSays};
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;

@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::account::{ACCOUNT_FILE, LeftOutAccount};
 use super::args::ImportArgs;
-use super::connection::{Endpoint, RespConnection, RespValue, ServerSays, is_refusal};
+use super::connection::{endpoint, is_refusal};
 use super::lock;
 use super::meter::ImportMeter;
 use super::state::StateDirectory;
+use crate::net::resp_client::{Endpoint, RespConnection, RespValue, ServerSays};
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::glob;
 use crate::topology::DATABASE_NUMBERS;
@@ -88,7 +89,7 @@ impl ImportJob {
     pub fn new(args: ImportArgs, writes: bool) -> Result<Self> {
         let logins = &args.logins;
         let (password, tls) = (logins.to_password_file.as_deref(), logins.to_tls.as_deref());
-        let target = Endpoint::new(args.to.to_string(), logins.to_user.as_deref(), password, tls, false)?;
+        let target = endpoint(args.to.to_string(), logins.to_user.as_deref(), password, tls, false)?;
         target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to))?;
         let (state, clock) = (writes.then(|| StateDirectory::open(&args.state)).transpose()?, Clock::system());
         Ok(Self {

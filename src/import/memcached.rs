@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 
-use super::connection::{RespConnection, read_line};
 use super::files::stored::StoredFile;
 use super::job::ImportJob;
 use super::key_list::{KEY_BYTES_MAX, KeyList, ListedKey};
 use super::meter::ImportPhase;
 use super::source::{KeySink, KeySource, SecondLook};
 use super::text_protocol::{Fetched, TextServer, is_plain_key, number, read_data, refusal, send, source_key};
+use crate::net::resp_client::{RespConnection, read_line};
 use crate::topology::HostPort;
 
 /// The delay before retrying a busy crawler.

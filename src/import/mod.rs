@@ -15,7 +15,7 @@
 pub mod account;
 pub mod args;
 pub mod compare;
-pub mod connection;
+mod connection;
 mod copy;
 mod files;
 mod gobeansdb;
@@ -37,7 +37,7 @@ use serde::Serialize;
 
 use args::SourceAddress;
 use compare::ImportComparison;
-use connection::Endpoint;
+use connection::endpoint;
 use job::{ImportJob, ImportStage};
 use redis::ReplicaRefused;
 use redis::scan::RedisScan;
@@ -65,13 +65,8 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         SourceAddress::Redis { address, is_tls } => {
             let logins = &args.logins;
             let (password, tls) = (logins.source_password_file.as_deref(), logins.source_tls.as_deref());
-            RedisMaster::discover(&Endpoint::new(
-                address.to_string(),
-                logins.source_user.as_deref(),
-                password,
-                tls,
-                *is_tls,
-            )?)?
+            let seed = endpoint(address.to_string(), logins.source_user.as_deref(), password, tls, *is_tls)?;
+            RedisMaster::discover(&seed)?
         }
         _ if args.switch => bail!("--switch is for a running Redis"),
         _ => Vec::new(),

@@ -11,6 +11,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::storage::WholeFile;
+
 const LOCK: &str = "import.lock";
 
 /// A directory that this process has locked.
@@ -65,11 +67,9 @@ impl StateDirectory {
     pub fn save(&self, name: &str, value: &impl Serialize) -> Result<()> {
         let (path, new) = (self.path.join(name), self.path.join(format!("{name}.new")));
         let write = || {
-            let mut file = File::create(&new)?;
-            file.write_all(&serde_json::to_vec(value)?)?;
-            file.sync_data()?;
-            fs::rename(&new, &path)?;
-            File::open(&self.path)?.sync_all()
+            let whole = WholeFile::create_as(new, path.clone(), File::options().create(true).truncate(true))?;
+            whole.file().write_all(&serde_json::to_vec(value)?)?;
+            whole.finish()
         };
         write().with_context(|| format!("{} cannot be written", path.display()))
     }

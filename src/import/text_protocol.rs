@@ -5,10 +5,11 @@ use std::io::{self, Read};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
-use super::connection::{Endpoint, RespConnection, closed, read_line};
+use super::connection::endpoint;
 use super::job::ImportJob;
 use super::source::SourceKey;
 use crate::keyspace::rdb::dump_string;
+use crate::net::resp_client::{Endpoint, RespConnection, closed, read_line};
 use crate::topology::HostPort;
 
 /// The maximum number of pipelined requests. They fit in a socket buffer, so the two sides cannot deadlock on writes.
@@ -68,7 +69,7 @@ impl<'a> TextServer<'a> {
     pub fn connect(job: &'a ImportJob, address: &HostPort) -> Result<Self> {
         let logins = &job.args.logins;
         ensure!(logins.source_password_file.is_none(), "--source-password-file is for a Redis");
-        let endpoint = Endpoint::new(address.to_string(), None, None, logins.source_tls.as_deref(), false)?;
+        let endpoint = endpoint(address.to_string(), None, None, logins.source_tls.as_deref(), false)?;
         Ok(Self { job, connection: Some(endpoint.connect()?), endpoint })
     }
 

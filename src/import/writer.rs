@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
-use super::connection::{RespConnection, RespValue, ServerSays, is_passing};
+use super::connection::is_passing;
 use super::job::{ImportJob, RETRY_PAUSE};
 use super::source::SourceKey;
 use super::window::RequestWindow;
@@ -22,6 +22,7 @@ use crate::keyspace::ValueLimits;
 use crate::keyspace::rdb::file::translate;
 use crate::keyspace::rdb::{RdbError, ValueContents};
 use crate::net::Moment;
+use crate::net::resp_client::{RespConnection, RespValue, ServerSays};
 use crate::protocol::resp::request::{request_of, second_argument};
 use crate::topology::{DATABASE_NUMBERS, Slot};
 

@@ -1,38 +1,48 @@
-//! A blocking RESP2 client for the proxy or a Redis server, with optional authentication and TLS.
+//! A blocking RESP2 client, with optional authentication and TLS. The importer uses it on its own threads; `status` and `balance` reach it
+//! through [`Endpoint::run`].
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Take, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use rustls::{ClientConfig, ClientConnection};
 
-use crate::cluster_view::os_reason;
-use crate::net::tls::{CERTIFICATE_FILES, client_config};
+use super::{Clock, Moment};
 use crate::protocol::numbers::parse_i64;
+use crate::protocol::prose::os_reason;
+use crate::protocol::resp::reply_scan::ReplyScan;
 use crate::protocol::resp::request::write_array;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The read and write timeout, which exceeds a proxy's longest deadline.
-pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 256 << 10;
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const DEPTH_MAX: usize = 16;
-/// The usual locations of the system's CA bundle.
-const SYSTEM_AUTHORITIES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
-
 /// A server's address, credentials and TLS settings.
 #[derive(Clone)]
 pub struct Endpoint {
     /// `host:port`.
     pub address: String,
     /// The arguments of `AUTH`, if any.
-    login: Vec<Vec<u8>>,
-    tls: Option<Arc<ClientConfig>>,
+    pub login: Vec<Vec<u8>>,
+    /// `None` for a plaintext connection.
+    pub tls: Option<Arc<ClientConfig>>,
+    /// The limits of each connection.
+    pub limits: Limits,
+}
+
+/// Timeouts and size limits.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The timeout for connecting to one address.
+    pub connect: Duration,
+    /// The timeout for each read and write.
+    pub silence: Duration,
+    /// No further read starts once a reply has taken this long.
+    pub reply_time: Duration,
+    /// The maximum size of a reply.
+    pub reply_bytes: usize,
 }
 
 /// A RESP2 reply.
@@ -53,35 +63,49 @@ pub struct ServerSays(pub String);
 /// A connection that supports pipelining.
 pub struct RespConnection {
     /// The raw input, for callers that read something other than RESP replies.
-    pub input: BufReader<Box<dyn Duplex>>,
-    socket: TcpStream,
+    pub input: BufReader<Transport>,
+    limits: Limits,
     unsent: Vec<u8>,
     /// The database that is selected after all requests queued so far.
-    pub database: u32,
+    database: u32,
 }
 
 /// A socket, or TLS over one.
-pub trait Duplex: Read + Write + Send {}
+pub struct Transport {
+    socket: TcpStream,
+    tls: Option<ClientConnection>,
+    clock: Clock,
+    /// When the current reply is overdue.
+    deadline: Option<Moment>,
+}
 
-impl<T: Read + Write + Send> Duplex for T {}
+impl Read for Transport {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match &mut self.tls {
+            _ if self.deadline.is_some_and(|deadline| self.clock.now() >= deadline) => {
+                Err(io::ErrorKind::TimedOut.into())
+            }
+            Some(tls) => rustls::Stream::new(tls, &mut self.socket).read(bytes),
+            None => self.socket.read(bytes),
+        }
+    }
+}
+
+impl Transport {
+    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return self.socket.write_all(bytes) };
+        let mut stream = rustls::Stream::new(tls, &mut self.socket);
+        stream.write_all(bytes).and_then(|()| stream.flush())
+    }
+}
 
 impl Endpoint {
-    /// Loads the password and TLS files. With `is_tls` but no directory, the system's CAs are trusted.
-    pub fn new(
-        address: String,
-        user: Option<&str>,
-        password_file: Option<&Path>,
-        tls: Option<&Path>,
-        is_tls: bool,
-    ) -> Result<Self> {
-        let mut login: Vec<Vec<u8>> = user.into_iter().map(Vec::from).collect();
-        if let Some(path) = password_file {
-            let mut password = read(path)?;
-            while password.pop_if(|byte| matches!(byte, b'\r' | b'\n')).is_some() {}
-            login.push(password);
-        }
-        let tls = (is_tls || tls.is_some()).then(|| tls_config(tls)).transpose()?;
-        Ok(Self { address, login, tls })
+    /// Connects and runs `talk` on a blocking thread, for async callers.
+    pub async fn run<T: Send + 'static>(
+        self,
+        talk: impl FnOnce(&mut RespConnection) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        tokio::task::spawn_blocking(move || talk(&mut self.connect()?)).await?
     }
 
     /// Another server with the same credentials and TLS settings.
@@ -102,24 +126,20 @@ impl Endpoint {
     fn open(&self) -> Result<RespConnection> {
         let mut socket = Err(io::Error::other("its name has no address"));
         for address in self.address.to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, self.limits.connect));
         }
-        let socket = socket?;
+        let (mut socket, mut tls) = (socket?, None);
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(SILENCE_MAX))?;
-        socket.set_write_timeout(Some(SILENCE_MAX))?;
-        let stream: Box<dyn Duplex> = match &self.tls {
-            None => Box::new(socket.try_clone()?),
-            Some(config) => {
-                let host = self.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
-                let session = ClientConnection::new(config.clone(), ServerName::try_from(host.to_owned())?)?;
-                let mut stream = StreamOwned::new(session, socket.try_clone()?);
-                stream.conn.complete_io(&mut stream.sock).context("the handshake of TLS failed")?;
-                Box::new(stream)
-            }
-        };
-        let input = BufReader::with_capacity(BUFFER_BYTES, stream);
-        Ok(RespConnection { input, socket, unsent: Vec::new(), database: 0 })
+        socket.set_read_timeout(Some(self.limits.silence))?;
+        socket.set_write_timeout(Some(self.limits.silence))?;
+        if let Some(config) = &self.tls {
+            let host = self.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
+            let session = ClientConnection::new(config.clone(), ServerName::try_from(host.to_owned())?)?;
+            tls.insert(session).complete_io(&mut socket).context("the TLS handshake failed")?;
+        }
+        let transport = Transport { socket, tls, clock: Clock::system(), deadline: None };
+        let input = BufReader::with_capacity(BUFFER_BYTES.min(self.limits.reply_bytes), transport);
+        Ok(RespConnection { input, limits: self.limits, unsent: Vec::new(), database: 0 })
     }
 }
 
@@ -143,11 +163,11 @@ impl RespConnection {
         is_other
     }
 
+    /// Sends the queued requests.
     pub fn flush(&mut self) -> io::Result<()> {
         if !self.unsent.is_empty() {
-            self.input.get_mut().write_all(&self.unsent)?;
+            self.input.get_mut().send(&self.unsent)?;
             self.unsent.clear();
-            self.input.get_mut().flush()?;
         }
         Ok(())
     }
@@ -155,8 +175,40 @@ impl RespConnection {
     /// Reads the next reply, even an error reply.
     pub fn reply(&mut self) -> io::Result<RespValue> {
         self.flush()?;
-        read_value(&mut self.input, 0).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => io::Error::other("no answer within a minute"),
+        self.read_limited(|input| read_value(input, 0))
+    }
+
+    /// Reads the next reply without decoding it. Unlike [`reply`](Self::reply), this does not send the queued requests.
+    pub fn raw_reply(&mut self) -> io::Result<Vec<u8>> {
+        let (mut reply, mut scan) = (Vec::new(), ReplyScan::default());
+        self.read_limited(|input| {
+            loop {
+                let had = reply.len();
+                reply.extend_from_slice(input.fill_buf()?);
+                let end = scan.end(&reply).map_err(|_| not_resp())?;
+                input.consume(end.unwrap_or(reply.len()) - had);
+                match end {
+                    Some(end) => return Ok(reply[..end].to_vec()),
+                    None if reply.len() == had => return Err(closed()),
+                    None => {}
+                }
+            }
+        })
+    }
+
+    fn read_limited<T>(
+        &mut self,
+        read: impl FnOnce(&mut Take<&mut BufReader<Transport>>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let Limits { silence, reply_time, reply_bytes, .. } = self.limits;
+        let transport = self.input.get_mut();
+        transport.deadline = Some(transport.clock.now() + reply_time);
+        let mut input = self.input.by_ref().take(reply_bytes as u64);
+        read(&mut input).map_err(|error| match error.kind() {
+            _ if input.limit() == 0 => io::Error::new(io::ErrorKind::InvalidData, "its reply is too long"),
+            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+                io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", silence.as_secs()))
+            }
             _ => error,
         })
     }
@@ -180,8 +232,8 @@ impl RespConnection {
     }
 
     /// Sets the read timeout.
-    pub fn set_patience(&self, patience: Duration) -> io::Result<()> {
-        self.socket.set_read_timeout(Some(patience))
+    pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.input.get_ref().socket.set_read_timeout(Some(timeout))
     }
 }
 
@@ -207,26 +259,9 @@ impl RespValue {
     }
 }
 
-/// Whether an error reply is transient, so that a retry may succeed.
-pub fn is_passing(error: &str) -> bool {
-    const CODES: [&str; 10] = [
-        "TIMEOUT",
-        "UNAVAILABLE",
-        "OOM",
-        "MISCONF",
-        "LOADING",
-        "BUSY",
-        "NOMASTERLINK",
-        "MASTERDOWN",
-        "CLUSTERDOWN",
-        "TRYAGAIN",
-    ];
-    CODES.contains(&error.split(' ').next().unwrap_or_default()) || error.starts_with("ERR max number of clients")
-}
-
-/// Whether this is a permanent error reply from a server.
-pub fn is_refusal(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ServerSays>().is_some_and(|said| !is_passing(&said.0))
+/// The root cause of a failed exchange, without the address.
+pub fn reason(error: &anyhow::Error) -> String {
+    error.downcast_ref().map_or_else(|| error.root_cause().to_string(), os_reason)
 }
 
 /// Reads a line, without its terminator.
@@ -274,30 +309,6 @@ fn read_value(input: &mut impl BufRead, depth: usize) -> io::Result<RespValue> {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|error| anyhow!("{} cannot be read: {}", path.display(), os_reason(&error)))
-}
-
-fn tls_config(directory: Option<&Path>) -> Result<Arc<ClientConfig>> {
-    let mut files = [Vec::new(), Vec::new(), Vec::new()];
-    if let Some(directory) = directory {
-        anyhow::ensure!(directory.is_dir(), "{} is not a directory", directory.display());
-        for (bytes, path) in files.iter_mut().zip(CERTIFICATE_FILES.map(|name| directory.join(name))) {
-            if path.exists() {
-                *bytes = read(&path)?;
-            }
-        }
-    }
-    let [chain, key, mut authorities] = files;
-    if authorities.is_empty() {
-        let found = SYSTEM_AUTHORITIES.iter().map(Path::new).find(|path| path.exists());
-        authorities =
-            read(found.context("this system has no CA certificates for TLS: name a directory with a ca.crt")?)?;
-    }
-    let place = directory.map_or("the system's authorities".to_owned(), |directory| directory.display().to_string());
-    client_config(&chain, &key, &authorities).context(place)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -314,6 +325,30 @@ mod tests {
             ["$9223372036854775807\r\nab", "*9223372036854775807\r\n", "$1\r\nab\r\n", &"*1\r\n".repeat(99_999)]
         {
             assert!(read_value(&mut wrong.as_bytes(), 0).is_err());
+        }
+    }
+
+    #[tokio::test]
+    async fn raw_replies_are_split_and_limited_in_size_and_time() {
+        let long = format!("${}\r\n{}\r\n", 99, "x".repeat(99));
+        for (sent, error) in [
+            (long.as_str(), "its reply is too long"),
+            ("?\r\n", "its answer is not RESP"),
+            ("$5\r\nab", "no answer within 1 s"),
+        ] {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let (second, address) = (Duration::from_secs(1), listener.local_addr().unwrap().to_string());
+            let limits = Limits { connect: second, silence: second, reply_time: second, reply_bytes: 16 };
+            let sent = format!("+OK\r\n*2\r\n:1\r\n$1\r\na\r\n{sent}");
+            let talk = move |connection: &mut RespConnection| {
+                let (mut server, _) = listener.accept()?;
+                server.write_all(sent.as_bytes())?;
+                assert_eq!(connection.raw_reply()?, b"+OK\r\n");
+                assert_eq!(connection.raw_reply()?, b"*2\r\n:1\r\n$1\r\na\r\n");
+                Ok(connection.raw_reply()?)
+            };
+            let failed = Endpoint { address, login: Vec::new(), tls: None, limits }.run(talk).await.unwrap_err();
+            assert_eq!(reason(&failed), error);
         }
     }
 }

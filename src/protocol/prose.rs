@@ -1,4 +1,4 @@
-//! Formats lists, counts, sizes and durations for human-readable output.
+//! Formats lists, counts, sizes, durations, tables and errors for human-readable output.
 
 use std::fmt::Display;
 
@@ -58,4 +58,10 @@ pub fn rows_aligned(rows: &[Vec<String>]) -> Vec<String> {
         cells.join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
+}
+
+/// An OS error's message without its error number.
+pub fn os_reason(error: &std::io::Error) -> String {
+    let text = error.to_string();
+    text.split_once(" (os error").map_or_else(|| text.clone(), |(words, _)| words.to_lowercase())
 }

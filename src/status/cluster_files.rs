@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail};
 use clap::Args;
 
-use crate::cluster_view::config_file::{Sight, look};
-use crate::cluster_view::operator::Operator;
+use crate::admin_client::operator::Operator;
 use crate::cluster_view::security::KeyFiles;
 use crate::net::tls::SECRET_PREFIX;
+use crate::storage::small_file::{Sight, look};
 use crate::topology::ShardsFile;
 
 const SECRET_FILE: &str = "shards.secret";

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::plan::SlotUsages;
-use crate::cluster_view::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::Clock;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};

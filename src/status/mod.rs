@@ -4,6 +4,7 @@
 
 pub mod backup;
 pub mod balance;
+pub mod cluster_files;
 pub mod databases;
 pub mod gather;
 pub mod locks;
@@ -14,7 +15,6 @@ pub mod progress;
 mod queues;
 pub mod redis;
 pub mod report;
-pub mod secret;
 mod subscribers;
 pub mod upgrade;
 pub mod users;

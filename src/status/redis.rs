@@ -1,19 +1,20 @@
 //! Status, validation and plans for a file whose shards are groups of Redis servers. There is no catalog, only the file and the servers.
 
+use std::io::{self, ErrorKind};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use serde::Serialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::plan::access::AccessPlan;
 use super::users::{UsersOverview, UsersPlan};
-use crate::cluster_view::os_reason;
+use crate::net::concurrently;
+use crate::net::resp_client::{Endpoint, Limits, reason};
 use crate::protocol::prose::rows_aligned;
-use crate::protocol::resp::reply_scan::{array_elements, integer, is_error, reply_end};
+use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::write_array;
 use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
 use crate::proxy::redis::refusal::refuses_connection;
@@ -22,8 +23,9 @@ use crate::topology::{HostPort, RedisConfig, RedisShard, ShardName};
 
 /// The timeout for querying a server.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// A longer reply to these commands is invalid.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+const LIMITS: Limits =
+    Limits { connect: ANSWER_MAX, silence: ANSWER_MAX, reply_time: ANSWER_MAX, reply_bytes: 64 << 10 };
+
 pub const PROMISE: &str = "Redis servers replicate asynchronously: a write that was acknowledged can be lost when its leader fails, \
     and a replica may be read that is behind. A write whose connection breaks is answered as of unknown outcome, and \
     never sent again";
@@ -231,11 +233,7 @@ impl RedisStatus {
 /// Queries all servers and sentinels concurrently, so that one that hangs delays no other.
 pub async fn look(config: &RedisConfig) -> RedisStatus {
     let shards = shares(config).into_iter().zip(config.shards.iter().cloned());
-    let looks: Vec<_> = shards.map(|(share, shard)| tokio::spawn(look_at(share, Arc::new(shard)))).collect();
-    let mut shards = Vec::new();
-    for look in looks {
-        shards.push(look.await.expect("asking does not panic"));
-    }
+    let shards = concurrently(shards.map(|(share, shard)| look_at(share, Arc::new(shard))).collect()).await;
     RedisStatus {
         kind: "redis",
         version: config.version,
@@ -248,12 +246,8 @@ pub async fn look(config: &RedisConfig) -> RedisStatus {
 
 async fn look_at(share: GroupShare, shard: Arc<RedisShard>) -> GroupStatus {
     let addrs = shard.sentinels.iter().flat_map(|sentinels| sentinels.addrs.clone());
-    let asked: Vec<_> = addrs.map(|addr| tokio::spawn(ask_sentinel(shard.clone(), addr))).collect();
-    let mut servers_seen = ask_all(&shard, shard.servers.clone()).await;
-    let mut sentinels = Vec::new();
-    for answer in asked {
-        sentinels.push(answer.await.expect("asking does not panic"));
-    }
+    let sentinels = concurrently(addrs.map(|addr| ask_sentinel(shard.clone(), addr)).collect());
+    let (sentinels, mut servers_seen) = tokio::join!(sentinels, ask_all(&shard, shard.servers.clone()));
     let named: Vec<&NamedServer> = sentinels.iter().filter_map(|sentinel| sentinel.named.as_ref()).collect();
     let is_meant = |named: &NamedServer, it: &ServerStatus| named.means(&it.addr, it.run.as_deref());
     // Proxies use the server that the sentinels name, even if it is not in the file.
@@ -284,12 +278,7 @@ async fn look_at(share: GroupShare, shard: Arc<RedisShard>) -> GroupStatus {
 }
 
 async fn ask_all(shard: &Arc<RedisShard>, addrs: Vec<HostPort>) -> Vec<ServerStatus> {
-    let asked: Vec<_> = addrs.into_iter().map(|addr| tokio::spawn(ask(shard.clone(), addr))).collect();
-    let mut seen = Vec::new();
-    for answer in asked {
-        seen.push(answer.await.expect("asking does not panic"));
-    }
-    seen
+    concurrently(addrs.into_iter().map(|addr| ask(shard.clone(), addr)).collect()).await
 }
 
 async fn ask(shard: Arc<RedisShard>, addr: HostPort) -> ServerStatus {
@@ -306,7 +295,7 @@ async fn ask(shard: Arc<RedisShard>, addr: HostPort) -> ServerStatus {
                     "replica, not connected"
                 };
                 status.role = Some(if is_leader { "leader" } else { following });
-                status.offset = element(&reply, if is_leader { 1 } else { 4 });
+                status.offset = elements(&reply).get(if is_leader { 1 } else { 4 }).copied().and_then(integer);
                 (status.seen, status.run) = (Some(role), run_of_info(&info));
             }
             None => status.problem = Some(text_of(&reply)),
@@ -333,51 +322,31 @@ async fn ask_sentinel(shard: Arc<RedisShard>, addr: HostPort) -> SentinelStatus 
 
 /// Authenticates and sends two commands. Fails with the server's error if it rejects the login or the connection.
 async fn exchange(addr: &HostPort, login: Option<&Login>, questions: [&[&str]; 2]) -> Result<[Vec<u8>; 2], String> {
-    let talk = async {
-        let mut stream = TcpStream::connect((addr.host(), addr.port())).await.map_err(|error| os_reason(&error))?;
-        let mut bytes = Vec::new();
-        let login = login.map(Login::words);
-        for words in login.iter().map(Vec::as_slice).chain(questions) {
-            write_array(&mut bytes, words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>().into_iter());
-        }
-        // A server that rejects the connection sends its error unprompted and may have closed it, so read before checking the write.
-        let written = stream.write_all(&bytes).await;
-        let mut input = Vec::new();
-        if login.is_some() {
-            let reply = next_reply(&mut stream, &mut input).await?;
-            if is_error(&reply) {
-                return Err(text_of(&reply));
-            }
-        }
-        let first = next_reply(&mut stream, &mut input).await?;
-        if refuses_connection(&first) {
-            return Err(text_of(&first));
-        }
-        written.map_err(|error| os_reason(&error))?;
-        Ok([first, next_reply(&mut stream, &mut input).await?])
-    };
-    timeout(ANSWER_MAX, talk).await.unwrap_or_else(|_| Err("it does not answer".to_owned()))
-}
-
-async fn next_reply(stream: &mut TcpStream, input: &mut Vec<u8>) -> Result<Vec<u8>, String> {
-    loop {
-        match reply_end(input) {
-            Ok(Some(end)) => return Ok(input.drain(..end).collect()),
-            Ok(None) if input.len() < ANSWER_BYTES_MAX => match stream.read_buf(input).await {
-                Ok(0) => return Err(os_reason(&std::io::ErrorKind::UnexpectedEof.into())),
-                Ok(_) => {}
-                Err(error) => return Err(os_reason(&error)),
-            },
-            _ => return Err(os_reason(&std::io::ErrorKind::InvalidData.into())),
-        }
+    let endpoint = Endpoint { address: addr.to_string(), login: Vec::new(), tls: None, limits: LIMITS };
+    let (login, mut requests) = (login.map(Login::words), Vec::new());
+    for words in login.iter().map(Vec::as_slice).chain(questions) {
+        write_array(&mut requests, words.iter().map(|word| word.as_bytes()));
     }
-}
-
-fn element(reply: &[u8], at: usize) -> Option<i64> {
-    let mut spans = Vec::new();
-    array_elements(reply, &mut spans).ok()??;
-    let span = spans.get(at)?;
-    integer(&reply[span.start as usize..span.end as usize])
+    let logs_in = login.is_some();
+    let talk = endpoint.run(move |connection| {
+        connection.push_encoded(&requests);
+        // A server that rejects the connection sends its error unprompted and may have closed it, so read before checking the write.
+        let written = connection.flush();
+        if logs_in {
+            let reply = connection.raw_reply()?;
+            ensure!(!is_error(&reply), text_of(&reply));
+        }
+        let first = connection.raw_reply()?;
+        ensure!(!refuses_connection(&first), text_of(&first));
+        written?;
+        Ok([first, connection.raw_reply()?])
+    });
+    let replies = timeout(ANSWER_MAX, talk).await.unwrap_or_else(|_| Err(io::Error::from(ErrorKind::TimedOut).into()));
+    replies.map_err(|error| match error.downcast_ref().map(io::Error::kind) {
+        Some(ErrorKind::TimedOut) => "it does not answer".to_owned(),
+        Some(kind @ (ErrorKind::UnexpectedEof | ErrorKind::InvalidData)) => kind.to_string(),
+        _ => reason(&error),
+    })
 }
 
 fn text_of(reply: &[u8]) -> String {

@@ -193,6 +193,15 @@ impl Disk {
         }
     }
 
+    /// Creates or replaces a file, durably and atomically: a crash leaves either the old content or the new.
+    pub fn replace(&self, path: &Path, content: &[u8]) -> Result<(), StorageError> {
+        let file = self.create(&temporary_path(path))?;
+        file.write_at(0, content)?;
+        file.sync()?;
+        self.rename(file.path(), path)?;
+        self.sync_dir(parent(path))
+    }
+
     /// Removes a file.
     pub fn remove(&self, path: &Path) -> Result<(), StorageError> {
         self.0.remove(path).map_err(failed("remove the file", path))
@@ -345,6 +354,13 @@ impl DiskFile {
     fn failed_at(&self, action: &'static str, offset: u64, source: io::Error) -> StorageError {
         StorageError::Io { action, path: self.path.clone(), offset: Some(offset), source: Arc::new(source) }
     }
+}
+
+/// The temporary name of a file while [`Disk::replace`] writes it.
+pub(super) fn temporary_path(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".tmp");
+    name.into()
 }
 
 /// The parent directory of a path.

@@ -3,12 +3,12 @@
 //! The last line is a checksum of everything before it, so a corrupt document is an error and is never partly trusted.
 //! Operators can read these files, but cannot edit one by accident.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::disk::{Disk, parent};
+use super::disk::Disk;
 use super::error::StorageError;
 
 const CHECKSUM_LABEL: &str = "crc32 ";
@@ -31,18 +31,7 @@ pub fn write_document<T: Serialize>(disk: &Disk, path: &Path, value: &T) -> Resu
     content.push(b'\n');
     let last_line = format!("{CHECKSUM_LABEL}{:08x}\n", crc32fast::hash(&content));
     content.extend_from_slice(last_line.as_bytes());
-    let mut file = disk.create(&temporary_path(path))?;
-    file.write_at(0, &content)?;
-    file.sync()?;
-    file.rename(disk, path)?;
-    disk.sync_dir(parent(path))
-}
-
-/// The temporary name of a document while it is being written.
-pub(super) fn temporary_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".tmp");
-    name.into()
+    disk.replace(path, &content)
 }
 
 /// The content without its last line, if that holds its checksum.

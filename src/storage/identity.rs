@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::disk::{Disk, DiskLock};
-use super::document::{read_document, temporary_path, write_document};
+use super::disk::{Disk, DiskLock, temporary_path};
+use super::document::{read_document, write_document};
 use super::error::StorageError;
 use crate::topology::Level;
 use crate::topology::ids::{ClusterId, Incarnation, NodeName, ReplicaId, ShardId};

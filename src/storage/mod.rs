@@ -8,7 +8,7 @@
 //! - [`identity`]: the data directory, its owner, and the facts that must be known first;
 //! - [`document`]: small JSON documents, replaced atomically;
 //! - [`reserve`]: space for writes that must succeed on a full disk;
-//! - [`whole_file`]: an output file for an operator, written atomically.
+//! - [`whole_file`]: an operator's file, written atomically; [`replacement`] edits one, and [`small_file`] reads one.
 //!
 //! Invariants: nothing is reported as durable before its sync has returned. A failed write or sync of the log is fatal.
 //! Corruption is reported, never repaired by guessing. Out of scope: caches, threads, compression, encryption.
@@ -18,8 +18,10 @@ pub mod document;
 pub mod error;
 pub mod identity;
 pub mod log;
+pub mod replacement;
 pub mod reserve;
 pub mod simulated;
+pub mod small_file;
 pub mod snapshot;
 pub mod spool;
 pub mod whole_file;

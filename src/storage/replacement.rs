@@ -10,9 +10,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use super::config_file::{Sight, look};
-use super::os_reason;
-use crate::storage::disk::{is_mounted, keep_room};
+use super::WholeFile;
+use super::disk::{is_mounted, keep_room};
+use super::small_file::{Sight, look};
+use crate::protocol::prose::os_reason;
 use crate::topology::ConfigError;
 
 /// A prepared replacement. Dropping it leaves the file unchanged.
@@ -27,10 +28,14 @@ pub struct Replacement {
 #[derive(Debug)]
 enum Way {
     /// The new file has been written next to the old one.
-    Rename { fresh: PathBuf, place: PathBuf },
+    Rename(WholeFile),
     /// The old file is open, and space is reserved in it.
-    WriteOver(File),
+    WriteOver(Reserved),
 }
+
+/// A file with space reserved past its end. Dropping it releases that space.
+#[derive(Debug)]
+struct Reserved(File);
 
 impl Replacement {
     /// Checks that the file still contains `known`, and prepares to replace it with `text`. A symlink is preserved.
@@ -40,7 +45,7 @@ impl Replacement {
     pub fn prepare(path: &Path, known: &str, text: &str) -> Result<Self, ConfigError> {
         let known = known.to_owned();
         unchanged(path, &known)?;
-        let way = path.canonicalize().and_then(|place| Way::find(place, &known, text));
+        let way = path.canonicalize().and_then(|place| Way::find(&place, &known, text));
         let way = way.map_err(|error| unwritable(path, &error))?;
         Ok(Self { path: path.to_owned(), known, text: text.to_owned(), way })
     }
@@ -60,39 +65,34 @@ impl Replacement {
     /// As [`prepare`](Self::prepare).
     pub fn finish(self) -> Result<(), ConfigError> {
         unchanged(&self.path, &self.known)?;
-        let done = match &self.way {
-            Way::Rename { fresh, place } => rename(fresh, place),
-            Way::WriteOver(file) => write_over(file, &self.known, &self.text),
+        let done = match self.way {
+            Way::Rename(fresh) => fresh.finish(),
+            Way::WriteOver(file) => write_over(&file.0, &self.known, &self.text),
         };
         done.map_err(|error| unwritable(&self.path, &error))
     }
 }
 
-impl Drop for Replacement {
+impl Drop for Reserved {
     fn drop(&mut self) {
-        match &self.way {
-            // After a successful rename, this path no longer exists.
-            Way::Rename { fresh, .. } => drop(std::fs::remove_file(fresh)),
-            // Releases the space that was reserved past the end of the file.
-            Way::WriteOver(file) => drop(file.metadata().and_then(|now| file.set_len(now.len()))),
-        }
+        drop(self.0.metadata().and_then(|now| self.0.set_len(now.len())));
     }
 }
 
 impl Way {
-    fn find(place: PathBuf, known: &str, text: &str) -> io::Result<Self> {
-        let now = std::fs::metadata(&place)?;
-        if !is_mounted(&place)? {
-            match write_beside(&place, &now, text) {
-                Ok(fresh) => return Ok(Self::Rename { fresh, place }),
+    fn find(place: &Path, known: &str, text: &str) -> io::Result<Self> {
+        let now = std::fs::metadata(place)?;
+        if !is_mounted(place)? {
+            match write_beside(place, &now, text) {
+                Ok(fresh) => return Ok(Self::Rename(fresh)),
                 Err(error) if error.kind() == ErrorKind::StorageFull => return Err(error),
                 // The directory's permissions or the file's owner may be the obstacle, so fall back to overwriting.
                 Err(_) => {}
             }
         }
-        let file = File::options().read(true).write(true).open(&place)?;
+        let file = File::options().read(true).write(true).open(place)?;
         keep_room(&file, known.len().max(text.len()) as u64)?;
-        Ok(Self::WriteOver(file))
+        Ok(Self::WriteOver(Reserved(file)))
     }
 }
 
@@ -111,30 +111,18 @@ fn unwritable(path: &Path, error: &io::Error) -> ConfigError {
 }
 
 /// Writes a new file of the same owner and permissions, durably.
-fn write_beside(place: &Path, old: &Metadata, text: &str) -> io::Result<PathBuf> {
+fn write_beside(place: &Path, old: &Metadata, text: &str) -> io::Result<WholeFile> {
     let name = place.file_name().unwrap_or_default().to_string_lossy();
-    let fresh = place.with_file_name(format!(".{name}.{}", std::process::id()));
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
-    let write = || {
-        let own = file.metadata()?;
-        if (own.uid(), own.gid()) != (old.uid(), old.gid()) {
-            fchown(&file, Some(old.uid()), Some(old.gid()))?;
-        }
-        file.set_permissions(old.permissions())?;
-        file.write_all_at(text.as_bytes(), 0)?;
-        file.sync_all()
-    };
-    write().inspect_err(|_| drop(std::fs::remove_file(&fresh)))?;
+    let temporary = place.with_file_name(format!(".{name}.{}", std::process::id()));
+    let fresh = WholeFile::create_as(temporary, place.to_owned(), File::options().create_new(true).mode(0o600))?;
+    let (file, own) = (fresh.file(), fresh.file().metadata()?);
+    if (own.uid(), own.gid()) != (old.uid(), old.gid()) {
+        fchown(file, Some(old.uid()), Some(old.gid()))?;
+    }
+    file.set_permissions(old.permissions())?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.sync_all()?;
     Ok(fresh)
-}
-
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the operator's file is no state of ours: it is written here and nowhere else"
-)]
-fn rename(fresh: &Path, place: &Path) -> io::Result<()> {
-    std::fs::rename(fresh, place)?;
-    File::open(place.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()
 }
 
 /// Overwrites the file in place, and restores the old text on failure.
@@ -170,7 +158,7 @@ mod tests {
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
         let error = replace(&link, "one", "three").unwrap_err().to_string();
         assert_eq!(error, format!("{}: cannot be written: somebody else has edited it meanwhile", link.display()));
-        // Whoever changes his mind leaves nothing behind.
+        // An abandoned replacement leaves nothing behind.
         drop(Replacement::prepare(&link, "two", "three").unwrap());
         let names: Vec<_> = std::fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!((names.len(), look(&file)), (2, Sight::Bytes(b"two".to_vec())));
@@ -185,7 +173,7 @@ mod tests {
             let file = File::options().read(true).write(true).open(&path).unwrap();
             keep_room(&file, text.len() as u64).unwrap();
             assert_eq!(look(&path), Sight::Bytes(old.into()), "reserving changes nothing");
-            let way = Way::WriteOver(file);
+            let way = Way::WriteOver(Reserved(file));
             Replacement { path: path.clone(), known: old.into(), text: text.into(), way }.finish().unwrap();
             assert_eq!(look(&path), Sight::Bytes(text.into()));
         }

@@ -1,4 +1,5 @@
-//! An output file for an operator, which appears atomically.
+//! A file that appears atomically on an operator's own disk. A node's data uses [`Disk::replace`](super::Disk::replace) instead, which can be
+//! simulated.
 
 #![allow(clippy::disallowed_methods, reason = "no node's data, so never on a simulated disk")]
 
@@ -32,8 +33,15 @@ impl WholeFile {
         };
         let mut beside = place.clone().into_os_string();
         beside.push(format!(".{}.part", std::process::id()));
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-        Ok(Self { file, paths: Some((beside.into(), place)) })
+        Self::create_as(beside.into(), place, OpenOptions::new().create_new(true).mode(0o600))
+    }
+
+    /// Opens `temporary` for writing with these options. It must be in the same directory as `destination`.
+    ///
+    /// # Errors
+    /// Any operating system error.
+    pub fn create_as(temporary: PathBuf, destination: PathBuf, options: &mut OpenOptions) -> Result<Self> {
+        Ok(Self { file: options.write(true).open(&temporary)?, paths: Some((temporary, destination)) })
     }
 
     /// The file to write to.
@@ -50,15 +58,14 @@ impl WholeFile {
         self.file.sync_all()?;
         fs::rename(beside, &place)?;
         self.paths = None;
-        let folder = place.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or_else(|| Path::new(".")))?.sync_all()
+        File::open(super::disk::parent(&place))?.sync_all()
     }
 }
 
 impl Drop for WholeFile {
     fn drop(&mut self) {
         if let Some((beside, _)) = &self.paths {
-            // If this fails, the `.part` suffix marks the leftover as incomplete.
+            // If this fails, the temporary name marks the leftover as incomplete.
             let _ = fs::remove_file(beside);
         }
     }

@@ -18,6 +18,7 @@ use super::operator::{Operator, OperatorError, Target};
 use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::internal::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest};
+use crate::protocol::prose::os_reason;
 
 /// The polling interval while a node's answer is pending.
 const ASK_INTERVAL: Duration = Duration::from_millis(1);
@@ -48,7 +49,7 @@ impl From<OperatorError> for ExportError {
 
 impl From<std::io::Error> for ExportError {
     fn from(error: std::io::Error) -> Self {
-        Self::Output(super::os_reason(&error))
+        Self::Output(os_reason(&error))
     }
 }
 

@@ -16,7 +16,7 @@ use self::recording::{SpanEnd, SpanRecording};
 use super::link::{PATIENCE, ReadCluster};
 use super::manifest::{Manifest, TimeSpan};
 use super::{BackupError, Store};
-use crate::cluster_view::operator::Operator;
+use crate::admin_client::operator::Operator;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::backup::{BACKUPS_FROM, BackupProgress};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};

@@ -36,11 +36,7 @@ impl Place for Directory {
     }
 
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError> {
-        let mut file = self.disk.create(&self.path.join(format!("{name}.tmp")))?;
-        file.write_at(0, bytes)?;
-        file.sync()?;
-        file.rename(&self.disk, &self.path.join(name))?;
-        Ok(self.disk.sync_dir(&self.path)?)
+        Ok(self.disk.replace(&self.path.join(name), bytes)?)
     }
 
     fn remove(&self, name: &str) -> Result<(), BackupError> {

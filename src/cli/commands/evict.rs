@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Serialize;
 
+use crate::admin_client::operator::Operator;
 use crate::cli::args::EvictArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
 use crate::net::Clock;
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::status::gather::{Gathered, catalog_of, gather};

@@ -11,14 +11,14 @@ use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+use crate::admin_client::export::{ExportError, Exporter, FrozenCluster};
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::export::{ExportError, Exporter, FrozenCluster};
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::export::{ExportCounts, ExportDialect};
 use crate::protocol::prose::size;
+use crate::status::cluster_files::SecretFlag;
 use crate::status::gather::{catalog_of, gather};
-use crate::status::secret::SecretFlag;
 use crate::storage::WholeFile;
 
 /// `pontoon export`.

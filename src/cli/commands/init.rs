@@ -11,11 +11,11 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::admin_client::operator::{Operator, OperatorError, Target};
 use crate::cli::args::InitArgs;
 use crate::cli::process::logging::Log;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::{Operator, OperatorError, Target};
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
 use crate::status::gather::gather;

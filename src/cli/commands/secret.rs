@@ -9,13 +9,14 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file::{self, Sight, create, look};
-use crate::cluster_view::replacement::Replacement;
+use crate::cluster_view::config_file::{self, create};
 use crate::cluster_view::security::{KeyFiles, TlsSurvey};
 use crate::net::Entropy;
 use crate::net::tls::{new_secret, secret_lines};
+use crate::status::cluster_files::SecretFlag;
 use crate::status::gather::gather;
-use crate::status::secret::SecretFlag;
+use crate::storage::replacement::Replacement;
+use crate::storage::small_file::{Sight, look};
 use crate::topology::config::LinkPolicy;
 
 /// `pontoon secret`.

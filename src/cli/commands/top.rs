@@ -14,7 +14,7 @@ use crate::cli::process::terminal::{self, FullScreen, Keypress};
 use crate::dashboard::overview::Severity;
 use crate::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
 use crate::dashboard::overview::text::{Emphasis, TextSheet, WIDTH_DEFAULT};
-use crate::status::secret::SecretFlag;
+use crate::status::cluster_files::SecretFlag;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Serialize;
 
+use crate::admin_client::operator::{Operator, Target};
 use crate::cli::args::UpgradeArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::{Operator, Target};
 use crate::cluster_view::upgrade::name_of;
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::status::gather::{Gathered, catalog_of, gather};

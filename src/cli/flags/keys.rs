@@ -8,7 +8,7 @@ use clap::Args;
 use crate::cluster_view::security::KeyFiles;
 use crate::net::Clock;
 use crate::net::tls::Keyring;
-use crate::status::secret::SecretFlag;
+use crate::status::cluster_files::SecretFlag;
 use crate::topology::ShardsFile;
 
 /// The secret and certificate flags of the server commands.

@@ -7,10 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cluster_view::config_file::{Sight, look};
 use crate::cluster_view::watcher::QUIET;
 use crate::net::Clock;
 use crate::net::tls::{CERTIFICATE_FILES, Certificate, Keyring, LinkKey, read_secrets};
+use crate::storage::small_file::{Sight, look};
 use crate::topology::config::{AccessConfig, ClientPolicy};
 
 /// The polling interval.

@@ -10,15 +10,15 @@ use super::events::{self, ClusterEvent};
 use super::onsets::Onsets;
 use super::troubles::Trouble;
 use super::{ClusterFacts, Overview};
+use crate::admin_client::operator::Operator;
 use crate::cluster_view::accepted::AcceptedFile;
-use crate::cluster_view::config_file::{Sight, look};
-use crate::cluster_view::operator::Operator;
 use crate::net::{Clock, Moment};
 use crate::protocol::reports::vitals::{EVENTS_MAX, TroubleKind};
+use crate::status::cluster_files::SecretFlag;
 use crate::status::gather::{Gathered, Inquiry};
 use crate::status::redis::{self, RedisStatus};
 use crate::status::report::StatusReport;
-use crate::status::secret::SecretFlag;
+use crate::storage::small_file::{Sight, look};
 use crate::topology::{RedisConfig, ShardsFile};
 
 /// How long a snapshot is cached: slightly less than the viewers' one-second refresh interval.

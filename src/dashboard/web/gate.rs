@@ -10,9 +10,10 @@ use anyhow::{anyhow, bail, ensure};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, COOKIE, HeaderValue};
 
-use crate::cluster_view::config_file::{Sight, all_may_read, create, look};
-use crate::cluster_view::os_reason;
+use crate::cluster_view::config_file::{all_may_read, create};
 use crate::net::Entropy;
+use crate::protocol::prose::os_reason;
+use crate::storage::small_file::{Sight, look};
 use crate::topology::password::PasswordHash;
 
 const KEY_BITS: usize = 128;

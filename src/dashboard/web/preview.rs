@@ -8,8 +8,8 @@ use anyhow::{Context, anyhow, bail};
 use clap::Parser;
 use serde::Serialize;
 
+use crate::admin_client::operator::Operator;
 use crate::cluster_view::config_file::check_edit;
-use crate::cluster_view::operator::Operator;
 use crate::dashboard::overview::poller::SeenCluster;
 use crate::dashboard::overview::slots::SlotMap;
 use crate::status::gather::{Gathered, catalog_of};

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::super::job::ImportJob;
 use super::super::meter::ImportPhase;
 use super::compressed::{FileContent, unpack};
-use crate::cluster_view::os_reason;
+use crate::protocol::prose::os_reason;
 
 /// An open file, with its length fixed at the time of opening.
 pub struct StoredFile {

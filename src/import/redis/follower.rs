@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::super::connection::{RespConnection, RespValue, ServerSays, is_refusal};
+use super::super::connection::is_refusal;
 use super::super::job::{ImportJob, RETRY_PAUSE, StopAsked};
 use super::super::meter::ImportPhase;
 use super::super::source::SourceKey;
@@ -26,6 +26,7 @@ use super::server::{SLOTS_MOVED, ServerInfo, cluster_slot};
 use super::spool::{MasterSpool, SpoolHead, Superseded};
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 use crate::net::Moment;
+use crate::net::resp_client::{RespConnection, RespValue, ServerSays};
 use crate::protocol::resp::reply_scan::ReplyScan;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
 

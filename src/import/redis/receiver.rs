@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::super::connection::{RespConnection, SILENCE_MAX, ServerSays, closed, is_passing, is_refusal};
+use super::super::connection::{SILENCE_MAX, is_passing, is_refusal};
 use super::super::job::RETRY_PAUSE;
 use super::super::meter::ImportPhase;
 use super::spool::{MasterSpool, Superseded};
 use crate::net::Moment;
+use crate::net::resp_client::{RespConnection, ServerSays, closed};
 
 /// The interval between `REPLCONF ACK`s. After a diskless sync, the master sends nothing until the first one.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(100);
@@ -72,7 +73,7 @@ impl Receiver<'_> {
         self.connection.push(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
         // Ignore an error reply: a server without these capabilities sends its snapshot the old way.
         self.connection.reply().map_err(lost)?;
-        self.connection.set_patience(ACKNOWLEDGE_INTERVAL).map_err(lost)?;
+        self.connection.set_read_timeout(ACKNOWLEDGE_INTERVAL).map_err(lost)?;
         let position = spool.position();
         if position.is_none() {
             job.meter.enter(spool.part, ImportPhase::Receiving);
@@ -176,5 +177,5 @@ impl Receiver<'_> {
 }
 
 fn lost(error: io::Error) -> LinkLost {
-    LinkLost(crate::cluster_view::os_reason(&error))
+    LinkLost(crate::protocol::prose::os_reason(&error))
 }

@@ -3,11 +3,12 @@
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::super::connection::{RespConnection, RespValue, is_refusal};
+use super::super::connection::is_refusal;
 use super::super::job::ImportJob;
 use super::super::source::{KeySink, KeySource, SecondLook, SourceKey};
 use super::server::{RedisMaster, ServerInfo};
 use crate::net::Clock;
+use crate::net::resp_client::{RespConnection, RespValue};
 
 /// The `COUNT` of each `SCAN`. The source's clients wait while a page's `DUMP`s run.
 const PAGE_KEYS: &str = "256";

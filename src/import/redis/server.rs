@@ -6,10 +6,10 @@ use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::super::connection::{Endpoint, RespConnection, RespValue};
 use super::super::job::ImportJob;
 use super::super::lock;
 use super::scan::DumpReader;
+use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
 use crate::topology::slot::hash_tag;
 
 const CLUSTER_SLOTS: u16 = 16384;

@@ -12,12 +12,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::super::compare::{self, ImportComparison};
-use super::super::connection::{Endpoint, RespConnection, RespValue};
 use super::super::job::{ImportJob, LOOK_INTERVAL, RETRY_PAUSE};
 use super::super::lock;
 use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED, ServerInfo};
 use super::spool::MasterSpool;
+
+use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
 
 /// The file with the original settings, in the import's directory.
 pub const SWITCH_FILE: &str = "switch.json";

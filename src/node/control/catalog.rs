@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::removal;
-use crate::cluster_view::operator::Target;
+use crate::admin_client::operator::Target;
 use crate::node::data_dir::NodeDataError;
 use crate::node::replica::Replica;
 use crate::node::server::dial::{self, Reached};

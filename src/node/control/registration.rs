@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_local;
 
-use crate::cluster_view::operator::{Operator, Target};
+use crate::admin_client::operator::{Operator, Target};
 use crate::node::answers::{Answers, Ticket};
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 
 use super::registration;
-use crate::cluster_view::operator::{OperatorError, Target};
+use crate::admin_client::operator::{OperatorError, Target};
 use crate::cluster_view::upgrade::hindrances;
 use crate::node::answers::{Answers, Ticket};
 use crate::node::server::{Node, SharedNode};

@@ -8,8 +8,8 @@ use std::io;
 use std::rc::Rc;
 
 use super::{Node, SharedNode, handshake};
-use crate::cluster_view::operator::{Operator, Target, either};
-use crate::cluster_view::security::dial;
+use crate::admin_client::dial;
+use crate::admin_client::operator::{Operator, Target, either};
 use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::protocol::internal::control::{Hello, PeerRole, Welcome};
 use crate::topology::{Catalog, NodeName, Release};

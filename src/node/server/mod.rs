@@ -41,7 +41,7 @@ use super::engine::long::join_piece;
 use super::engine::{DISK_LOOK_TICKS, Engine, NodeAction};
 use super::telemetry::metrics::NodeMetrics;
 use super::telemetry::vitals::{self, Vitals};
-use crate::cluster_view::reload::FileTrouble;
+use crate::admin_client::reload::FileTrouble;
 use crate::frontend::ServerState;
 use crate::net::tls::Stream;
 use crate::net::{Clock, Moment, Resolver, descriptors};

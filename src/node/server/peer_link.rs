@@ -19,7 +19,7 @@ use super::connections::Outlet;
 use super::dial::{self, Reached};
 use super::security::LinkTable;
 use super::{SharedNode, handshake};
-use crate::cluster_view::operator::Target;
+use crate::admin_client::operator::Target;
 use crate::node::engine::Engine;
 use crate::protocol::internal::control::PeerRole;
 use crate::topology::{Level, NodeName};

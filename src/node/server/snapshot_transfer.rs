@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::background::{self, Pace};
 use super::dial::{self, Reached};
 use super::{Node, SharedNode, handshake};
-use crate::cluster_view::operator::Target;
+use crate::admin_client::operator::Target;
 use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
 use crate::net::tls::Stream;
 use crate::node::data_dir::SnapshotDir;

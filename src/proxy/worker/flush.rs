@@ -8,10 +8,10 @@ use std::net::TcpStream;
 
 use super::Worker;
 use super::client_tls::Transport;
-use crate::cluster_view::os_reason;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::net::readiness::send;
+use crate::protocol::prose::os_reason;
 use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;
 

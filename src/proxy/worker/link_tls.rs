@@ -11,10 +11,10 @@ use std::time::Duration;
 use super::client_tls::Handshakes;
 use super::flush::{Sender, is_blocked, with_slices};
 use super::{Mail, Worker};
-use crate::cluster_view::os_reason;
 use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
 use crate::net::tls::{LinkKey, TlsSession};
+use crate::protocol::prose::os_reason;
 use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;
 

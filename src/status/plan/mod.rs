@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::users::{self, UsersPlan};
-use crate::cluster_view::operator::Operator;
+use crate::admin_client::operator::Operator;
 use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::prose::size;

@@ -17,7 +17,7 @@ use super::membership::{MemberInTransit, StoppedReplica, is_lost, is_stranger};
 use super::memory::MemoryStatus;
 use super::progress::ClusterProgress;
 use super::users::UsersOverview;
-use crate::cluster_view::reload::{FileStanding, standing};
+use crate::admin_client::reload::{FileStanding, standing};
 use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::internal::frame::Role;

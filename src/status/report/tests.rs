@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::cluster_view::operator::Target;
+use crate::admin_client::operator::Target;
 use crate::protocol::internal::control::{LeadersReport, MoveDirection, MovesReport, StallReport};
 use crate::status::gather::NodeAnswer;
 use crate::topology::{CatalogCommand, Incarnation, LogIndex, Release, ReplicaId, ShardsConfig};

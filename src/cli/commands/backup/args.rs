@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::backup::times;
-use crate::status::secret::SecretFlag;
+use crate::status::cluster_files::SecretFlag;
 use crate::topology::flag_values::rate;
 
 /// `pontoon backup`.

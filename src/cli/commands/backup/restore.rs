@@ -9,12 +9,12 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::args::RestoreArgs;
+use crate::admin_client::operator::{Operator, Target};
 use crate::backup::{self, BackupError, Manifest, Store, times};
 use crate::cli::commands::init;
 use crate::cli::process::logging::Log;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::{Operator, Target};
 use crate::keyspace::{Keyspace, RestoredSlot};
 use crate::net::{Clock, Entropy};
 use crate::protocol::prose::size;

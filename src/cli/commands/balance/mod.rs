@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::bail;
 
+use crate::admin_client::operator::{Operator, Target};
 use crate::cli::args::BalanceArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::cluster_view::leaders::Leaders;
-use crate::cluster_view::operator::{Operator, Target};
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
 use crate::status::balance::{BalanceView, TransferOutcome, TransferView};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::status::cluster_files::SecretFlag;
 use crate::status::plan::edit::ReshardAction;
-use crate::status::secret::SecretFlag;
 
 /// `pontoon reshard`.
 #[derive(Clone, Debug, Args)]

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::bail;
 
-use crate::cluster_view::replacement::Replacement;
+use crate::storage::replacement::Replacement;
 
 /// Why the edited file is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,13 +12,13 @@ use tokio::net::TcpListener;
 use crate::cli::announce;
 use crate::cli::args::listen_address;
 use crate::cli::process::{signals, systemd};
-use crate::cluster_view::os_reason;
 use crate::dashboard::overview::poller::ClusterPoller;
 use crate::dashboard::web::gate::PageGate;
 use crate::dashboard::web::routes::Site;
 use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
-use crate::status::secret::SecretFlag;
+use crate::protocol::prose::os_reason;
+use crate::status::cluster_files::SecretFlag;
 
 /// The exchange timeout is long because a plan preview waits for unresponsive nodes.
 const LIMITS: HttpLimits = HttpLimits { connections_max: 256, exchange_max: Duration::from_secs(60) };

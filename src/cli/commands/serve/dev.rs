@@ -11,13 +11,13 @@ use std::task::Poll;
 
 use anyhow::{Context, Result, bail};
 
+use crate::admin_client::operator::Operator;
 use crate::cli::announce;
 use crate::cli::args::DevArgs;
 use crate::cli::commands::init;
 use crate::cli::process::logging::Log;
 use crate::cli::process::signals;
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
 use crate::net::Entropy;
 use crate::net::tls::Keyring;
 use crate::node::engine::EngineOptions;
@@ -99,12 +99,7 @@ fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
         error => error,
     })?;
     if !names.iter().any(|n| n == CONFIG_FILE) {
-        let temporary = dir.join("shards.toml.new");
-        let file = disk.create(&temporary)?;
-        file.write_at(0, new_config(args)?.as_bytes())?;
-        file.sync()?;
-        disk.rename(&temporary, &config)?;
-        disk.sync_dir(dir)?;
+        disk.replace(&config, new_config(args)?.as_bytes())?;
     }
     Ok((lock, config))
 }

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
+use crate::admin_client::operator::Operator;
 use crate::cli::args::StatusArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
 use crate::status::gather::{Gathered, gather};
 use crate::status::progress::ClusterProgress;
 use crate::status::report::StatusReport;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::status::secret::SecretFlag;
+use crate::status::cluster_files::SecretFlag;
 use crate::topology::flag_values::name;
 
 /// `pontoon user`.

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::compare::{FromNode, difference_of_digests, differences_of_slot, differences_of_states, differing_slots};
 use super::report::{ReplicaOutcome, ShardOutcome};
-use crate::cluster_view::operator::{Operator, OperatorError, Target};
+use crate::admin_client::operator::{Operator, OperatorError, Target};
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, StateDigest, Verdict};

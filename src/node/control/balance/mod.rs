@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
 use crate::cluster_view::leaders::Leaders;
-use crate::cluster_view::operator::{Operator, OperatorConnection, OperatorError, Target};
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
 use crate::topology::{Catalog, NodeName, ShardId};

@@ -1,7 +1,7 @@
 //! Preflight checks: before the catalog's leader proposes a new `shards.toml`, it checks that the nodes which the change needs respond.
 //!
 //! The catalog's state machine decides only by the catalog's content, which does not say whether a node is dead. So the proposer checks
-//! that here. A blocked file is not rejected permanently: its sender retries (`cluster_view::reload`), and the file is accepted once
+//! that here. A blocked file is not rejected permanently: its sender retries (`admin_client::reload`), and the file is accepted once
 //! the node is up. Safety does not depend on this, but on the groups' own rules (`consensus::next_step`). The checks only avoid
 //! changes that would stall halfway.
 //!
@@ -17,8 +17,8 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 
 use super::registration;
+use crate::admin_client::operator::Target;
 use crate::cluster_view::config_file::check_edit;
-use crate::cluster_view::operator::Target;
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::Moment;
 use crate::node::answers::{Answers as _, Ticket};

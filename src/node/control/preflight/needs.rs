@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster_view::operator::OperatorError;
+use crate::admin_client::operator::OperatorError;
 use crate::protocol::internal::control::{ControlReply, Hindrance, Welcome};
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::{Catalog, Database, NodeName, ReplicaRecord, ShardName};

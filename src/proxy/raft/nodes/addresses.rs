@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::link::Stage;
-use crate::cluster_view::operator::Target;
+use crate::admin_client::operator::Target;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::{Action, Frontend};
 use crate::net::Moment;

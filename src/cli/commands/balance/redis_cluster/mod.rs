@@ -6,22 +6,19 @@
 //!
 //! No master is moved while slots are migrating, because a failover would abort the migration.
 
-mod connection;
 mod migrations;
 mod view;
 
 use std::time::Duration;
 
-use tokio::task::JoinSet;
-
 use super::conclude;
 use crate::cli::args::BalanceArgs;
 use crate::cli::print;
-use crate::net::Clock;
+use crate::net::resp_client::{Endpoint, Limits, RespConnection, reason};
+use crate::net::{Clock, concurrently};
 use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
 use crate::topology::HostPort;
 use crate::topology::balance::{Placement, Situation, Transfer, Weigh};
-use connection::{Credentials, InstanceConnection};
 use view::{ClusterView, InstanceReport, parse_nodes, parse_replication};
 
 /// The polling interval during a failover.
@@ -29,12 +26,20 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// By this time a replica has abandoned an unsuccessful failover, so the command is retried.
 const ASK_AGAIN: Duration = Duration::from_secs(6);
+const LIMITS: Limits = Limits {
+    connect: Duration::from_secs(1),
+    silence: Duration::from_secs(5),
+    reply_time: Duration::from_secs(5),
+    // Many times the size of `CLUSTER NODES` for a thousand instances.
+    reply_bytes: 16 << 20,
+};
 
 /// Spreads masters.
 pub async fn run(args: &BalanceArgs, seed: &HostPort) -> anyhow::Result<()> {
-    let login = Credentials { username: args.username.clone(), password: args.password.clone() };
-    let timeout = Duration::from_millis(args.timeout_ms);
-    let failover = Failovers { seed: seed.to_string(), login, timeout, clock: Clock::system() };
+    let login = args.password.iter().flat_map(|password| args.username.iter().chain([password]));
+    let login = login.map(|word| word.as_bytes().to_vec()).collect();
+    let seed = Endpoint { address: seed.to_string(), login, tls: None, limits: LIMITS };
+    let failover = Failovers { seed, timeout: Duration::from_millis(args.timeout_ms), clock: Clock::system() };
     let plan = failover.look().await.map_err(anyhow::Error::msg)?;
     let mut shown = BalanceView::of(&plan.situation, &plan.placement, Weigh::Leaders);
     if !args.json {
@@ -57,8 +62,7 @@ struct Plan {
 }
 
 struct Failovers {
-    seed: String,
-    login: Credentials,
+    seed: Endpoint,
     timeout: Duration,
     clock: Clock,
 }
@@ -73,18 +77,11 @@ impl Failovers {
 
     /// Discovers all instances through the seed, then queries each of them.
     async fn view(&self) -> Result<ClusterView, String> {
-        let first = ask(&self.seed, &self.login).await.map_err(|error| format!("{}: {error}", self.seed))?;
-        let mut tasks = JoinSet::new();
-        for instance in &first.nodes {
-            let (addr, login) = (instance.addr(), self.login.clone());
-            tasks.spawn(async move { ask(&addr, &login).await });
-        }
-        let mut reports = vec![first];
-        while let Some(joined) = tasks.join_next().await {
-            // An instance that does not answer is shown as silent.
-            reports.extend(joined.ok().and_then(Result::ok));
-        }
-        Ok(ClusterView::of(reports))
+        let first = ask(self.seed.clone()).await.map_err(|error| format!("{}: {error}", self.seed.address))?;
+        let others =
+            concurrently(first.nodes.iter().map(|instance| ask(self.seed.at(&instance.addr()))).collect()).await;
+        // An instance that does not answer is shown as silent.
+        Ok(ClusterView::of([first].into_iter().chain(others.into_iter().flatten()).collect()))
     }
 
     /// Executes the failovers one at a time. Returns the reason if it stopped early.
@@ -120,8 +117,9 @@ impl Failovers {
     /// Swaps a master with its replica, and waits until all instances agree.
     async fn fail_over(&self, plan: &Plan, transfer: Transfer) -> Result<(), String> {
         let (old, new) = (&plan.ids[transfer.from], &plan.ids[transfer.to]);
-        let mut line = InstanceConnection::open(&plan.situation.candidates[transfer.to].name, &self.login).await?;
-        line.ask(&["CLUSTER", "FAILOVER"]).await?;
+        let replica = self.seed.at(&plan.situation.candidates[transfer.to].name);
+        let request = || replica.clone().run(|connection| connection.ask(&["CLUSTER", "FAILOVER"]));
+        request().await.map_err(|error| reason(&error))?;
         let began = self.clock.now();
         let mut asked = began;
         loop {
@@ -129,10 +127,7 @@ impl Failovers {
             if self.clock.now().since(asked) >= ASK_AGAIN {
                 // Voters that voted recently refuse to vote again, and the replica gives up. If it is the master by now, the retry fails.
                 asked = self.clock.now();
-                let again = InstanceConnection::open(&plan.situation.candidates[transfer.to].name, &self.login).await;
-                if let Ok(mut line) = again {
-                    let _ = line.ask(&["CLUSTER", "FAILOVER"]).await;
-                }
+                let _ = request().await;
             }
             let missing = match self.view().await {
                 Ok(view) => view.missing(old, new),
@@ -150,14 +145,21 @@ impl Failovers {
 }
 
 /// Queries one instance.
-async fn ask(addr: &str, login: &Credentials) -> Result<InstanceReport, String> {
-    let mut line = InstanceConnection::open(addr, login).await?;
-    let nodes = parse_nodes(&line.ask(&["CLUSTER", "NODES"]).await?, addr)?;
-    let replication = parse_replication(&line.ask(&["INFO", "replication"]).await?);
-    let info = line.reply(&["CLUSTER", "INFO"]).await?;
-    let valkey = line.reply(&["CLUSTER", "GETSLOTMIGRATIONS"]).await?;
-    let redis = line.reply(&["CLUSTER", "MIGRATION", "STATUS", "ALL"]).await?;
-    Ok(InstanceReport { nodes, replication, moves: migrations::moving(&info, &[&valkey, &redis]) })
+async fn ask(instance: Endpoint) -> Result<InstanceReport, String> {
+    let address = instance.address.clone();
+    let query = move |connection: &mut RespConnection| {
+        let nodes = connection.ask(&["CLUSTER", "NODES"])?.into_text()?;
+        let nodes = parse_nodes(&nodes, &address).map_err(anyhow::Error::msg)?;
+        let replication = parse_replication(&connection.ask(&["INFO", "replication"])?.into_text()?);
+        let mut raw = |words: &[&str]| {
+            connection.push(words);
+            connection.flush().and_then(|()| connection.raw_reply())
+        };
+        let (info, valkey) = (raw(&["CLUSTER", "INFO"])?, raw(&["CLUSTER", "GETSLOTMIGRATIONS"])?);
+        let redis = raw(&["CLUSTER", "MIGRATION", "STATUS", "ALL"])?;
+        Ok(InstanceReport { nodes, replication, moves: migrations::moving(&info, &[&valkey, &redis]) })
+    };
+    instance.run(query).await.map_err(|error| reason(&error))
 }
 
 #[cfg(test)]
@@ -167,12 +169,12 @@ mod tests {
 
     use super::*;
 
-    /// Two instances are on each.
+    /// The host of an instance. Each host has two.
     fn host(at: usize) -> std::net::Ipv4Addr {
         std::net::Ipv4Addr::new(127, 0, 0, (at / 2) as u8)
     }
 
-    /// Instances of a cluster, whose answers to other questions than for nodes and replication are these.
+    /// Starts a mock cluster. `answers` has its replies to commands other than `CLUSTER NODES` and `INFO replication`.
     fn cluster(answers: Vec<(&'static str, &'static str)>) -> Failovers {
         let listeners: Vec<TcpListener> = (2..6).map(|at| TcpListener::bind((host(at), 0)).unwrap()).collect();
         let ports: Vec<u16> = listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
@@ -190,8 +192,9 @@ mod tests {
                 }
             });
         }
-        let (seed, timeout) = (format!("127.0.0.1:{}", ports[0]), Duration::from_secs(5));
-        Failovers { seed, login: Credentials::default(), timeout, clock: Clock::system() }
+        let seed =
+            Endpoint { address: format!("127.0.0.1:{}", ports[0]), login: Vec::new(), tls: None, limits: LIMITS };
+        Failovers { seed, timeout: Duration::from_secs(5), clock: Clock::system() }
     }
 
     /// Both masters are on the first host, and their replicas on the second.

@@ -1,0 +1,10 @@
+//! The client for control requests to nodes, and the operations built on it. Unlike `cluster_view`, it may change the cluster.
+//!
+//! Operator commands use it, and so do nodes and proxies: to propose a changed `shards.toml` (`reload`), and to serve `SYNC` (`export`).
+
+mod dial;
+pub mod export;
+pub mod operator;
+pub mod reload;
+
+pub use dial::dial;

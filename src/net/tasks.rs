@@ -1,0 +1,19 @@
+//! Runs requests to several servers concurrently.
+
+use tokio::task::JoinSet;
+
+/// Runs each future as a task, and returns their outputs in the order of the futures. Dropping the call aborts the tasks.
+pub async fn concurrently<F: Future<Output: Send> + Send + 'static>(futures: Vec<F>) -> Vec<F::Output> {
+    let numbered = futures.into_iter().enumerate().map(|(at, future)| async move { (at, future.await) });
+    let (mut tasks, mut outputs): (JoinSet<_>, Vec<_>) = (numbered.collect(), Vec::new());
+    while let Some(joined) = tasks.join_next().await {
+        match joined {
+            Ok(output) => outputs.push(output),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down, and will drop the caller too.
+            Err(_) => std::future::pending().await,
+        }
+    }
+    outputs.sort_by_key(|(at, _)| *at);
+    outputs.into_iter().map(|(_, output)| output).collect()
+}
