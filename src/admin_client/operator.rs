@@ -13,12 +13,11 @@ use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::dial;
 use crate::net::tls::{Keyring, LinkKey, Stream};
-use crate::net::{Resolver, connect};
+use crate::net::{Resolver, concurrently, connect};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
 use crate::protocol::internal::frame::{
     Assembler, FrameError, Kind, PREAMBLE, put_message, put_numbered, split_frame, split_numbered,
@@ -271,19 +270,11 @@ impl Operator {
         targets: &[Target],
         request: &ControlRequest,
     ) -> Vec<Result<ControlReply, OperatorError>> {
-        let mut tasks = JoinSet::new();
-        for (i, target) in targets.iter().enumerate() {
-            let (this, target, request) = (self.clone(), target.clone(), request.clone());
-            tasks.spawn(async move { (i, this.ask(&target, &request).await) });
-        }
-        let mut answers: Vec<_> =
-            targets.iter().map(|target| Err(target.unreachable("the question was cancelled"))).collect();
-        while let Some(joined) = tasks.join_next().await {
-            if let Ok((i, answer)) = joined {
-                answers[i] = answer;
-            }
-        }
-        answers
+        let ask = |target: Target| {
+            let (this, request) = (self.clone(), request.clone());
+            async move { this.ask(&target, &request).await }
+        };
+        concurrently(targets.iter().cloned().map(ask).collect()).await
     }
 
     /// Like `ask_all`, with `patience` as the timeout for connecting, and again for the response.
@@ -300,12 +291,7 @@ impl Operator {
                 target.within(patience, connection.ask(&request)).await
             }
         };
-        let mut asked: Vec<_> = targets.iter().map(|target| tokio::spawn(ask(target.clone()))).collect();
-        let mut answers = Vec::with_capacity(targets.len());
-        for (target, answer) in targets.iter().zip(asked.drain(..)) {
-            answers.push(answer.await.unwrap_or_else(|_| Err(target.unreachable("the question was cancelled"))));
-        }
-        answers
+        concurrently(targets.iter().cloned().map(ask).collect()).await
     }
 
     /// Sends a request to the catalog's leader. Tries the targets in order, and follows their leader hints.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use x509_cert::der::DateTime;
+use jiff::Timestamp;
+use jiff::civil::{self, DateTime};
 
 use crate::backup::TimeSpan;
 
@@ -26,10 +27,8 @@ pub fn moment(text: &str) -> Result<u64, String> {
 
 /// Formats a timestamp in UTC, in a form that [`moment`] parses.
 pub fn date(ms: u64) -> String {
-    match DateTime::from_unix_duration(Duration::from_secs(ms / 1000)) {
-        Ok(date) => format!("{}.{:03}Z", date.to_string().trim_end_matches('Z'), ms % 1000),
-        Err(_) => format!("@{}", ms / 1000),
-    }
+    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(|| format!("@{}", ms / 1000), |time| format!("{time:.3}"))
 }
 
 /// Formats the restorable times, with one line for each span and each gap.
@@ -39,12 +38,14 @@ pub fn span_lines(spans: &[TimeSpan]) -> String {
     if lines.is_empty() { "no point in time can be restored".to_owned() } else { lines.join("\n(a gap)\n") }
 }
 
+/// The fraction and the offset are parsed here, because jiff rejects more than nine fractional digits, and offsets like `+1:00`.
 fn dated(text: &str) -> Option<u64> {
     let (whole, rest) = text.split_at_checked("2026-03-01T14:30:00".len())?;
     let (fraction, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
-    let date: DateTime = format!("{}Z", whole.replace(' ', "T")).parse().ok()?;
+    let local = DateTime::strptime("%Y-%m-%dT%H:%M:%S", whole.replace(' ', "T")).ok()?;
+    let whole_ms = u64::try_from(local.duration_since(civil::date(1970, 1, 1).into()).as_millis()).ok()?;
     let fraction_ms = seconds(&format!("0{fraction}")).filter(|_| fraction.is_empty() || fraction.starts_with('.'))?;
-    let ms = date.unix_duration().as_secs() * 1000 + fraction_ms;
+    let ms = whole_ms + fraction_ms;
     if zone == "Z" {
         return Some(ms);
     }

@@ -14,13 +14,14 @@ use super::commands::reshard::args::ReshardArgs;
 use super::commands::secret::SecretArgs;
 use super::commands::serve::dashboard::DashboardArgs;
 use super::commands::user::args::UserArgs;
-use super::flags::cluster_clients::ClusterClientFlags;
+use super::flags::clients::ClientFlags;
 use super::flags::keys::KeyFlags;
 use super::flags::node_admin::AdminAddress;
+use super::flags::output::OutputFlag;
 use crate::import::args::ImportArgs;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::ReadLevel;
-use crate::status::cluster_files::SecretFlag;
+use crate::status::cluster_files::{ClusterFiles, SecretFlag};
 use crate::topology::balance::Weigh;
 use crate::topology::config::EvictionPolicy;
 use crate::topology::flag_values::{bytes, host_port, node_name, rate, shard_name};
@@ -177,26 +178,13 @@ pub struct DevArgs {
     /// Number of nodes, each with a replica of every shard
     #[arg(long, env = "PONTOON_REPLICAS", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub replicas: u16,
-    /// Address to listen on for Redis clients
-    #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:6379", value_parser = listen_address)]
-    pub listen: SocketAddr,
-    /// Address to serve metrics and health checks on
-    #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
-    pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
-    pub keys: KeyFlags,
+    pub clients: ClientFlags,
     #[command(flatten)]
-    pub cluster: ClusterClientFlags,
-    #[command(flatten)]
-    pub memcached: super::flags::memcached::MemcachedFlags,
-    #[command(flatten)]
-    pub beanstalk: super::flags::beanstalk::BeanstalkFlags,
+    pub secret: SecretFlag,
     /// Data directory of the whole cluster
     #[arg(long, env = "PONTOON_DATA", default_value = super::commands::serve::dev::DATA_DEFAULT)]
     pub data: PathBuf,
-    /// Default read level, which a connection can override: strong, session or any
-    #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
-    pub reads: ReadLevel,
     /// Memory limit for each node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
     pub max_memory: u64,
@@ -210,9 +198,8 @@ pub struct DevArgs {
 /// `pontoon node`: one node.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
+    #[command(flatten)]
+    pub files: ClusterFiles,
     /// Name of this node in the shards.toml
     #[arg(long, env = "PONTOON_NAME", value_parser = node_name)]
     pub name: NodeName,
@@ -306,29 +293,16 @@ pub struct NodeReadArgs {
 /// `pontoon proxy`: one stateless proxy.
 #[derive(Clone, Debug, Args)]
 pub struct ProxyArgs {
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
+    #[command(flatten)]
+    pub files: ClusterFiles,
     /// With Redis servers as shards: where to save the last accepted shards.toml for the next start [default: CONFIG.accepted]
     #[arg(long, env = "PONTOON_ACCEPTED", value_name = "FILE")]
     pub accepted: Option<PathBuf>,
     /// Name of this proxy in its own logs and in those of the nodes
     #[arg(long, env = "PONTOON_NAME")]
     pub name: Option<String>,
-    /// Address to listen on for Redis clients
-    #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:6379", value_parser = listen_address)]
-    pub listen: SocketAddr,
-    /// Address to serve metrics and health checks on
-    #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
-    pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
-    pub keys: KeyFlags,
-    #[command(flatten)]
-    pub cluster: ClusterClientFlags,
-    #[command(flatten)]
-    pub memcached: super::flags::memcached::MemcachedFlags,
-    #[command(flatten)]
-    pub beanstalk: super::flags::beanstalk::BeanstalkFlags,
+    pub clients: ClientFlags,
     /// Prefer replicas in this zone for reads
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,
@@ -345,9 +319,6 @@ pub struct ProxyArgs {
     /// Number of threads that serve clients [default: the number of CPUs]
     #[arg(long, env = "PONTOON_WORKERS", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub workers: Option<u16>,
-    /// Default read level, which a connection can override: strong, session or any
-    #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
-    pub reads: ReadLevel,
 }
 
 /// `pontoon init`.
@@ -356,27 +327,20 @@ pub struct InitArgs {
     /// Wait until all nodes are up, and exit with code 0 if the cluster already exists
     #[arg(long)]
     pub if_new: bool,
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon status`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("json", |arg| arg.help("Print the result as JSON; with --watch, one line per update")))]
 pub struct StatusArgs {
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON; with --watch, one line per update
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
     /// Show ongoing changes continuously, with a progress bar on a terminal
     #[arg(long)]
     pub watch: bool,
@@ -399,9 +363,8 @@ pub struct PlanArgs {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon upgrade`.
@@ -413,14 +376,10 @@ pub struct UpgradeArgs {
     /// Check whether all shards can do without this node (exit code 0: yes, 1: no)
     #[arg(long, value_name = "NODE", value_parser = node_name)]
     pub may_stop: Option<NodeName>,
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon evict-leaders`.
@@ -435,14 +394,10 @@ pub struct EvictArgs {
     /// Milliseconds to wait until the node leads no shard; transfers continue after the timeout
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000)]
     pub timeout_ms: u64,
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon release-locks`.
@@ -451,24 +406,17 @@ pub struct ReleaseLocksArgs {
     /// The shard that is permanently lost
     #[arg(value_parser = shard_name)]
     pub shard: ShardName,
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon balance`.
 #[derive(Clone, Debug, Args)]
 pub struct BalanceArgs {
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
+    pub files: ClusterFiles,
     /// Only show the current leaders and the transfers that would balance them
     #[arg(long)]
     pub dry_run: bool,
@@ -487,9 +435,8 @@ pub struct BalanceArgs {
     /// Timeout for each transfer, in milliseconds
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon check`.
@@ -498,9 +445,8 @@ pub struct CheckArgs {
     /// The shards.toml to validate
     #[arg(default_value = "shards.toml")]
     pub file: PathBuf,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon where`.
@@ -511,28 +457,20 @@ pub struct WhereArgs {
     /// Database number of the key
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..i64::from(crate::topology::DATABASE_NUMBERS)))]
     pub db: u8,
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon verify`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = VERIFY_EXIT_CODES)]
 pub struct VerifyArgs {
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
     /// Milliseconds to wait for lagging replicas
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
@@ -556,7 +494,7 @@ fn weigh(text: &str) -> Result<Weigh, String> {
     found.ok_or_else(|| "expected leaders or writes".to_owned())
 }
 
-fn read_level(text: &str) -> Result<ReadLevel, String> {
+pub(super) fn read_level(text: &str) -> Result<ReadLevel, String> {
     ReadLevel::from_name(text.as_bytes()).ok_or_else(|| "a read level is strong, session or any".to_owned())
 }
 

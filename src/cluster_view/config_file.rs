@@ -37,6 +37,14 @@ pub fn load_edit(path: &Path) -> Result<ShardsFile, ConfigError> {
     Ok(file)
 }
 
+/// Like `load_edit`, but requires a cluster's file.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_cluster_edit(path: &Path) -> Result<ShardsConfig, ConfigError> {
+    load_edit(path)?.cluster(&path.display().to_string())
+}
+
 /// The checks that an edit must pass in addition to being a valid file.
 ///
 /// # Errors

@@ -244,11 +244,9 @@ impl KeySink for Comparer<'_> {
 
 impl ImportComparison {
     pub fn lines(&self) -> Vec<String> {
-        let mut rows = vec![["TYPE", "SOURCE", "CLUSTER"].map(str::to_owned).to_vec()];
         let row =
             |(name, [theirs, ours]): (&&str, &[u64; 2])| vec![name.to_string(), theirs.to_string(), ours.to_string()];
-        rows.extend(self.types.iter().map(row));
-        let mut lines = crate::protocol::prose::rows_aligned(&rows);
+        let mut lines = crate::protocol::prose::table(&["TYPE", "SOURCE", "CLUSTER"], self.types.iter().map(row));
         lines.extend(self.examples.iter().cloned());
         lines.extend((self.changing > 0).then(|| format!("{} keys change too often to be compared", self.changing)));
         let keys: u64 = self.types.values().map(|[theirs, _]| theirs).sum();

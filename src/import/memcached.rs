@@ -15,6 +15,7 @@ use super::meter::ImportPhase;
 use super::source::{KeySink, KeySource, SecondLook};
 use super::text_protocol::{Fetched, TextServer, is_plain_key, number, read_data, refusal, send, source_key};
 use crate::net::resp_client::{RespConnection, read_line};
+use crate::protocol::memcached::base64;
 use crate::topology::HostPort;
 
 /// The delay before retrying a busy crawler.
@@ -162,7 +163,9 @@ fn meta_get(name: &[u8]) -> Option<Vec<u8>> {
     if is_plain_key(name) {
         return Some([b"mg ", name, b" v f t u\r\n"].concat());
     }
-    (name.len() <= BINARY_KEY_BYTES_MAX).then(|| [b"mg ", &base64(name)[..], b" b v f t u\r\n"].concat())
+    let mut encoded = Vec::new();
+    base64::encode(name, &mut encoded);
+    (name.len() <= BINARY_KEY_BYTES_MAX).then(|| [b"mg ", &encoded[..], b" b v f t u\r\n"].concat())
 }
 
 fn read_meta(connection: &mut RespConnection, now_ms: u64) -> Result<Fetched> {
@@ -180,13 +183,4 @@ fn read_meta(connection: &mut RespConnection, now_ms: u64) -> Result<Fetched> {
     let expire_at_ms = u64::try_from(seconds).ok().map(|seconds| now_ms.saturating_add(seconds.saturating_mul(1000)));
     // Skip an invalidated (stale) item, which would look fresh after the import.
     Ok(if mark(b"X").is_some() { Fetched::Miss } else { Fetched::Hit { flags, data, expire_at_ms } })
-}
-
-fn base64(bytes: &[u8]) -> Vec<u8> {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let letters = |three: &[u8]| {
-        let bits = (0..3).fold(0, |bits, at| bits << 8 | three.get(at).map_or(0, |byte| usize::from(*byte)));
-        [0, 1, 2, 3].map(|at| if at <= three.len() { LETTERS[(bits >> (18 - 6 * at)) % 64] } else { b'=' })
-    };
-    bytes.chunks(3).flat_map(letters).collect()
 }

@@ -5,6 +5,11 @@ use std::fmt::Display;
 /// The maximum number of names listed on one line.
 const NAMED_MAX: usize = 8;
 
+/// Formats a complete list like `a, b, c`.
+pub fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
 /// Formats a list like `a, b and 300 more`. Returns `None` if it is empty.
 pub fn named(names: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let mut names = names.into_iter();
@@ -48,8 +53,9 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// Pads the cells so that the columns line up.
-pub fn rows_aligned(rows: &[Vec<String>]) -> Vec<String> {
+/// The lines of a table, with its cells padded so that the columns line up.
+pub fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Vec<String> {
+    let rows: Vec<Vec<String>> = [head.iter().map(ToString::to_string).collect()].into_iter().chain(rows).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
     let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();

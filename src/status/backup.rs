@@ -15,7 +15,7 @@ pub struct BackupStatus {
 impl BackupStatus {
     /// Returns `None` if no backup has reported to any node since that node started.
     pub fn of(gathered: &Gathered) -> Option<Self> {
-        let replicas = gathered.answers.iter().flat_map(|answer| &answer.report).flat_map(|report| &report.replicas);
+        let replicas = gathered.reports().flat_map(|report| &report.replicas);
         let until_ms = replicas.filter_map(|replica| replica.activity.backup_until_ms).max()?;
         Some(Self { until_ms, age_ms: Clock::system().wall().get().saturating_sub(until_ms) })
     }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::gather::Gathered;
 use crate::cluster_view::leaders::Leaders;
-use crate::protocol::prose::{count_of, rows_aligned};
+use crate::protocol::prose::{count_of, joined, table};
 use crate::topology::Catalog;
 use crate::topology::balance::{Candidate, HostShare, Island, Placement, Situation, Transfer, Weigh};
 
@@ -133,10 +133,7 @@ pub struct HostLeaders {
 impl HostLeaders {
     /// Computes the distribution from the nodes' reports.
     pub fn of(catalog: &Catalog, gathered: &Gathered) -> Self {
-        let reports = gathered.answers.iter().filter_map(|answer| {
-            let report = answer.report.as_ref().ok()?;
-            Some((report.node.clone(), report.leaders.clone()))
-        });
+        let reports = gathered.reports().map(|report| (report.node.clone(), report.leaders.clone()));
         let leaders = Leaders::of(catalog, &reports.collect());
         let placement = Placement::of(&leaders.situation, catalog.balance.weigh);
         let (imbalance, transfers) = (placement.excess(), placement.transfers.len());
@@ -150,12 +147,11 @@ impl HostLeaders {
         if hosts().count() < 2 {
             return Vec::new();
         }
-        let mut rows = vec![["HOST", "ISLAND", "LEADERS", "SHARE", "WRITES/S", "NODES"].map(str::to_owned).to_vec()];
-        rows.extend(hosts().map(|(island, host)| {
+        let rows = hosts().map(|(island, host)| {
             let numbers = [island as u64, host.leaders, host.share, host.writes].map(|number| number.to_string());
             [host.host.clone()].into_iter().chain(numbers).chain([nodes(host)]).collect()
-        }));
-        let mut lines = rows_aligned(&rows);
+        });
+        let mut lines = table(&["HOST", "ISLAND", "LEADERS", "SHARE", "WRITES/S", "NODES"], rows);
         if self.transfers > 0 {
             let how =
                 if self.auto { "the cluster makes them once it is stable" } else { "`pontoon balance` makes them" };
@@ -175,11 +171,8 @@ fn islands(islands: &[Island]) -> Vec<String> {
         }
         let (hosts, shards) = (count_of(island.hosts.len(), "host"), count_of(island.shards, "shard"));
         lines.push(format!("island {}: {hosts}, {shards}", number + 1));
-        let mut rows = vec![
-            ["HOST", "ZONE", "LEADERS", "AFTER", "SHARE", "WRITES/S", "AFTER", "NODES"].map(str::to_owned).to_vec(),
-        ];
-        rows.extend(island.hosts.iter().map(row));
-        lines.extend(rows_aligned(&rows));
+        let head = ["HOST", "ZONE", "LEADERS", "AFTER", "SHARE", "WRITES/S", "AFTER", "NODES"];
+        lines.extend(table(&head, island.hosts.iter().map(row)));
         lines.push(String::new());
     }
     lines
@@ -197,5 +190,5 @@ fn nodes(host: &HostShare) -> String {
         Some(unfit) => format!("{name} ({})", unfit.text()),
         None => name.clone(),
     };
-    host.nodes.iter().map(node).collect::<Vec<_>>().join(", ")
+    joined(host.nodes.iter().map(node))
 }

@@ -35,9 +35,7 @@ impl DatabaseStatus {
         let mut all: BTreeMap<(u8, Database), Self> = BTreeMap::new();
         for shard in catalog.data_shards() {
             let Some((node, leader)) = gathered.leader(shard.id) else { continue };
-            let answer = gathered.answers.iter().find(|answer| answer.target.node == *node);
-            let limit_bytes =
-                answer.and_then(|answer| answer.report.as_ref().ok()).map_or(0, |it| it.memory_limit_bytes);
+            let limit_bytes = gathered.report(node).map_or(0, |it| it.memory_limit_bytes);
             for held in &leader.databases {
                 let (number, shard) = (held.database.number(), held.database.is_whole().then(|| shard.name.clone()));
                 let status = Self { number, shard, keys: 0, bytes: held.bytes, expiry_held: false, warning: None };

@@ -15,7 +15,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeRepor
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::measures::MeasuresReport;
 use crate::protocol::reports::vitals::VitalsReport;
-use crate::topology::{Catalog, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
 
 /// A node that takes longer to accept a connection, or to report its status, counts as down.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,6 +49,37 @@ impl Gathered {
         self.answers.iter().map(|answer| answer.target.clone()).collect()
     }
 
+    /// The addresses of one node.
+    pub fn target(&self, node: &NodeName) -> Option<&Target> {
+        self.answers.iter().map(|answer| &answer.target).find(|target| target.node == *node)
+    }
+
+    /// The node of a shard's reported leader.
+    pub fn leader_target(&self, shard: ShardId) -> Option<&Target> {
+        self.target(self.leader(shard)?.0)
+    }
+
+    /// The reports of the nodes that answered.
+    pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
+        self.answers.iter().flat_map(|answer| &answer.report)
+    }
+
+    /// The report of one node, if it answered.
+    pub fn report(&self, node: &NodeName) -> Option<&NodeReport> {
+        self.answers.iter().find(|answer| answer.target.node == *node)?.report.as_ref().ok()
+    }
+
+    /// Has the catalog's leader commit a request. If the catalog rejects it, the error starts with `rejected`.
+    pub async fn commit(&self, operator: &Operator, request: &ControlRequest, rejected: &str) -> anyhow::Result<()> {
+        match operator.ask_leader(&self.targets(), request).await? {
+            ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
+            ControlReply::Decided(CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. }) => {
+                bail!("{rejected}: {reason}")
+            }
+            other => bail!("unexpected response: {other:?}"),
+        }
+    }
+
     /// The reports of a shard's replicas, with their nodes.
     pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (&NodeName, &ReplicaReport)> {
         let reports =
@@ -72,9 +103,7 @@ impl Gathered {
     pub async fn usage(&self, operator: &Operator, shards: impl Iterator<Item = ShardId>) -> SlotUsages {
         let mut usage = SlotUsages::new();
         for shard in shards {
-            let leader = self.leader(shard).map(|(node, _)| node);
-            let target = self.answers.iter().map(|answer| &answer.target).find(|target| Some(&target.node) == leader);
-            let (Some(target), false) = (target, usage.contains_key(&shard)) else { continue };
+            let (Some(target), false) = (self.leader_target(shard), usage.contains_key(&shard)) else { continue };
             if let Ok(ControlReply::SlotUsage(slots)) = operator.ask(target, &ControlRequest::SlotUsage { shard }).await
             {
                 usage.insert(shard, slots);

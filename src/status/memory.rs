@@ -22,12 +22,11 @@ pub struct MemoryStatus {
 impl MemoryStatus {
     pub fn of(gathered: &Gathered) -> Self {
         let record = gathered.catalog.as_ref().map(|catalog| catalog.memory).unwrap_or_default();
-        let reports = || gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
         Self {
             config: record.config,
             set_by_client: record.config != record.filed,
-            evicted_keys: reports().map(|report| report.evicted_keys).sum(),
-            is_limited: reports().any(|report| report.memory_limit_bytes > 0),
+            evicted_keys: gathered.reports().map(|report| report.evicted_keys).sum(),
+            is_limited: gathered.reports().any(|report| report.memory_limit_bytes > 0),
         }
     }
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::gather::Gathered;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
 use crate::protocol::internal::frame::Role;
-use crate::protocol::prose::{duration, size};
+use crate::protocol::prose::{duration, joined, size};
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
 /// All ongoing changes except membership changes.
@@ -132,11 +132,11 @@ impl ClusterProgress {
         let closing = self.closing.iter().map(ClosingShard::text);
         let leaving = self.leaving.iter().map(|node| match &node.shards[..] {
             [] => format!("node {} goes", node.name),
-            shards => format!("node {} will be removed once its replicas have left: {}", node.name, names(shards)),
+            shards => format!("node {} will be removed once its replicas have left: {}", node.name, joined(shards)),
         });
         let evicted = self.evicted.iter().map(|node| match &node.leads[..] {
             [] => format!("leaders are evicted from node {}", node.name),
-            shards => format!("leaders are evicted from node {}, which still leads: {}", node.name, names(shards)),
+            shards => format!("leaders are evicted from node {}, which still leads: {}", node.name, joined(shards)),
         });
         moves.map(MoveStatus::text).chain(closing).chain(leaving).chain(evicted).collect()
     }
@@ -174,10 +174,6 @@ impl ClosingShard {
         };
         format!("shard {} (id {}) {what}", self.name, self.id)
     }
-}
-
-fn names(shards: &[ShardName]) -> String {
-    shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {

@@ -1,7 +1,7 @@
 //! The task queue section of `pontoon status`.
 
 use super::gather::Gathered;
-use crate::protocol::prose::rows_aligned;
+use crate::protocol::prose::table;
 use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
 
 /// The maximum number of table rows. `--json` includes every queue that the nodes report.
@@ -17,7 +17,7 @@ pub fn all(gathered: &Gathered) -> Vec<QueueReport> {
 
 /// The table, or nothing if there are no queues.
 pub fn lines(queues: &[QueueReport]) -> Vec<String> {
-    let head = ["QUEUE", "DB", "WAITING", "OVERDUE", "LATER", "TAKEN", "FAILED", "OLDEST"].map(str::to_owned).to_vec();
+    let head = ["QUEUE", "DB", "WAITING", "OVERDUE", "LATER", "TAKEN", "FAILED", "OLDEST"];
     let row = |queue: &QueueReport| {
         let QueueCounts { waiting, overdue, later, taken, failed, oldest_ms } = queue.counts;
         let numbers =
@@ -25,8 +25,7 @@ pub fn lines(queues: &[QueueReport]) -> Vec<String> {
         let oldest = if waiting == 0 { "-".to_owned() } else { format!("{} s", oldest_ms / 1000) };
         [&[queue.name.clone()][..], &numbers, &[oldest]].concat()
     };
-    let rows: Vec<_> =
-        (!queues.is_empty()).then_some(head).into_iter().chain(queues.iter().take(SHOWN_MAX).map(row)).collect();
+    let lines = table(&head, queues.iter().take(SHOWN_MAX).map(row));
     let more = queues.len().checked_sub(SHOWN_MAX + 1).map(|more| format!("and {} more: --json has them", more + 1));
-    if rows.is_empty() { Vec::new() } else { rows_aligned(&rows).into_iter().chain(more).collect() }
+    if queues.is_empty() { Vec::new() } else { lines.into_iter().chain(more).collect() }
 }

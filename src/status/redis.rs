@@ -13,7 +13,7 @@ use super::plan::access::AccessPlan;
 use super::users::{UsersOverview, UsersPlan};
 use crate::net::concurrently;
 use crate::net::resp_client::{Endpoint, Limits, reason};
-use crate::protocol::prose::rows_aligned;
+use crate::protocol::prose::{joined, table};
 use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::write_array;
 use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
@@ -128,13 +128,12 @@ pub fn valid<'a>(file: &'a str, config: &RedisConfig) -> Valid<'a> {
 
 /// The human-readable form of `valid`.
 pub fn summary(file: &str, config: &RedisConfig) -> String {
-    let shares: Vec<String> = shares(config).iter().map(|share| format!("{} {}", share.name, share.slots())).collect();
     let servers: usize = config.shards.iter().map(|shard| shard.servers.len()).sum();
     let mut text = format!(
         "{file}: valid, version {}: {} shards of {servers} Redis servers; slots: {}",
         config.version,
         config.shards.len(),
-        shares.join(", ")
+        slot_ranges(config)
     );
     if config.remap {
         text.push_str("\nremap = true: this edit may give slots to other servers, which do not have their keys");
@@ -149,8 +148,6 @@ impl RedisPlan {
         let users = current.map(|current| UsersPlan::of(&current.users, &file.users, None)).unwrap_or_default();
         let access = current.and_then(|current| AccessPlan::of(current.access, file.access, None));
         let (refused, remapped) = (judged.as_ref().err().cloned(), judged.unwrap_or_default());
-        let shares: Vec<String> =
-            shares(file).iter().map(|share| format!("{} {}", share.name, share.slots())).collect();
         let effect = match (current, &remapped[..]) {
             (None, _) => "nothing to compare it with: name the file that proxies follow now by --config".to_owned(),
             (Some(_), []) => "no slot gets other servers".to_owned(),
@@ -158,7 +155,7 @@ impl RedisPlan {
                 format!("re-maps {}: their keys will no longer be found unless you have moved them", listed(remapped))
             }
         };
-        let mut lines = vec![format!("version {}: slots {}", file.version, shares.join(", ")), effect];
+        let mut lines = vec![format!("version {}: slots {}", file.version, slot_ranges(file)), effect];
         lines.extend(access.iter().flat_map(AccessPlan::lines).chain(users.lines()));
         let remapped = remapped.into_iter().map(|it| Move { from: it.from, to: it.to, slots: it.slots }).collect();
         Self { text: lines.join("\n"), kind: "redis", version: file.version, refused, remapped, users, access }
@@ -172,6 +169,10 @@ impl GroupShare {
             _ => "none".to_owned(),
         }
     }
+}
+
+fn slot_ranges(config: &RedisConfig) -> String {
+    joined(shares(config).iter().map(|share| format!("{} {}", share.name, share.slots())))
 }
 
 fn shares(config: &RedisConfig) -> Vec<GroupShare> {
@@ -192,8 +193,7 @@ fn shares(config: &RedisConfig) -> Vec<GroupShare> {
 impl RedisStatus {
     pub fn table(&self) -> String {
         let mut text = format!("version {}: {} shards of Redis servers\n", self.version, self.shards.len());
-        let heading = ["shard", "slots", "server", "role", "offset", "remark"].map(str::to_owned).to_vec();
-        let mut rows = vec![heading];
+        let mut rows = Vec::new();
         for shard in &self.shards {
             for server in &shard.servers_seen {
                 let leads = shard.leader.as_ref() == Some(&server.addr);
@@ -214,7 +214,7 @@ impl RedisStatus {
                 rows.push(vec![name, slots, sentinel.addr.clone(), role, String::new(), says.collect()]);
             }
         }
-        rows_aligned(&rows).iter().for_each(|row| text.push_str(&format!("{row}\n")));
+        text += &(table(&["shard", "slots", "server", "role", "offset", "remark"], rows).join("\n") + "\n");
         if let Some(reason) = &self.refused {
             text.push_str(&format!(
                 "the file has an edit that is refused, and version {} is followed: {reason}\n",

@@ -30,8 +30,8 @@ impl fmt::Display for Unheard {
 pub fn unheard(gathered: &Gathered) -> Vec<Unheard> {
     let mut pairs = Vec::new();
     for proxy in proxies(gathered).iter().filter(|proxy| proxy.listeners.is_some()) {
-        let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-        let lacking = reports.filter(|report| report.proxies.iter().all(|known| known.run_id != proxy.run_id));
+        let lacking =
+            gathered.reports().filter(|report| report.proxies.iter().all(|known| known.run_id != proxy.run_id));
         let proxy = format!("{} at {}:{}", proxy.name, proxy.from.as_deref().unwrap_or_default(), proxy.port);
         pairs.extend(lacking.map(|report| Unheard { proxy: proxy.clone(), node: report.node.clone() }));
     }

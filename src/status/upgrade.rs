@@ -20,12 +20,12 @@ pub fn lagging(gathered: &Gathered, level: Level) -> Option<String> {
 
 /// The note in `status` about an upgrade: shown at once if releases differ, and after a delay if only `--finish` is missing.
 pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
-    let reports = || gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-    let (oldest, newest) = (reports().map(|r| r.release.level).min()?, reports().map(|r| r.release.level).max()?);
+    let (oldest, newest) =
+        (gathered.reports().map(|r| r.release.level).min()?, gathered.reports().map(|r| r.release.level).max()?);
     if oldest < newest {
         return Some("nodes run different releases: `pontoon upgrade` says what to do next".to_owned());
     }
-    let is_open = catalog.level < newest && reports().all(|report| report.up_ms >= OPEN_LONG_MS);
+    let is_open = catalog.level < newest && gathered.reports().all(|report| report.up_ms >= OPEN_LONG_MS);
     is_open.then(|| "the last upgrade was not finished: `pontoon upgrade` says what is missing".to_owned())
 }
 
@@ -67,8 +67,7 @@ fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Optio
     }
     let is_in_step = |applied: u64| applied + LAG_MAX >= leader.committed.0;
     // A replica on a full disk accepts no writes that add data, even if it is caught up now.
-    let reports =
-        gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).filter(|it| !it.disk.is_full);
+    let reports = gathered.reports().filter(|it| !it.disk.is_full);
     let reports = reports.flat_map(|report| &report.replicas).filter(|replica| replica.shard == shard.id);
     let others = reports.filter(|r| r.replica != here.id && leader.voters.contains(&r.replica) && r.failed.is_none());
     let in_step = others.filter(|replica| is_in_step(replica.applied.0)).count();
@@ -91,8 +90,7 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     if let Some(node) = silent.map(|answer| &answer.target.node) {
         return Some(format!("start node {node} with release {own}, or take it out of shards.toml"));
     }
-    let reports = || gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-    let older: Vec<_> = reports().filter(|report| report.release.level < newest).collect();
+    let older: Vec<_> = gathered.reports().filter(|report| report.release.level < newest).collect();
     let (free, needed): (Vec<_>, Vec<_>) =
         older.iter().map(|report| (*report, needed(gathered, catalog, &report.node))).partition(|(_, n)| n.is_none());
     if let Some((report, _)) = free.first() {

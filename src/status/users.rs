@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::gather::Gathered;
 use super::report::proxies;
-use crate::protocol::prose::rows_aligned;
+use crate::protocol::prose::{joined, table};
 use crate::protocol::reports::users::{LastSeen, UserUsage, UsersReport};
 use crate::topology::Catalog;
 use crate::topology::config::{UserConfig, UserList};
@@ -44,7 +44,7 @@ pub fn usage(gathered: &Gathered) -> Option<UsersReport> {
         sum.add(&report);
     };
     proxies(gathered).iter().for_each(|proxy| add(proxy.users.clone()));
-    gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).for_each(|node| add(node.users.clone()));
+    gathered.reports().for_each(|node| add(node.users.clone()));
     Some(sum)
 }
 
@@ -89,8 +89,7 @@ impl UsersOverview {
             let rules = format!("{}{}", user.rules, limits(user.connections_max, user.requests_per_second_max));
             [user.name.clone()].into_iter().chain(counts).chain([rules]).collect()
         });
-        let rows: Vec<Vec<String>> = [head.map(str::to_owned).to_vec()].into_iter().chain(rows).collect();
-        let mut lines = if self.users.is_empty() { Vec::new() } else { rows_aligned(&rows) };
+        let mut lines = if self.users.is_empty() { Vec::new() } else { table(&head, rows) };
         lines.extend(self.notice());
         lines
     }
@@ -201,9 +200,8 @@ fn limits(connections: Option<u64>, requests_per_second: Option<u64>) -> String 
 
 /// Addresses and when they were seen, on one line.
 pub fn listed(seen: &LastSeen) -> String {
-    let each = seen.iter().map(|(address, minutes)| match minutes {
+    joined(seen.iter().map(|(address, minutes)| match minutes {
         0 => format!("{address} (just now)"),
         _ => format!("{address} ({minutes} min ago)"),
-    });
-    each.collect::<Vec<_>>().join(", ")
+    }))
 }

@@ -3,9 +3,9 @@
 use serde::Serialize;
 
 use crate::cli::args::CheckArgs;
-use crate::cli::{print, print_json};
+use crate::cli::print_json;
 use crate::cluster_view::config_file;
-use crate::protocol::prose::count_of;
+use crate::protocol::prose::{count_of, joined};
 use crate::status::redis;
 use crate::topology::{ConfigError, NodeName, ShardsConfig, ShardsFile};
 
@@ -34,20 +34,19 @@ struct Invalid<'a> {
 pub fn run(args: &CheckArgs) -> anyhow::Result<()> {
     let outcome = config_file::load_edit(&args.file);
     let file = args.file.display().to_string();
-    if args.json {
-        match &outcome {
-            Ok(ShardsFile::Cluster(config)) => print_json(&valid(&file, config))?,
-            Ok(ShardsFile::Redis(config)) => print_json(&redis::valid(&file, config))?,
-            Err(error) => print_json(&invalid(error))?,
+    match &outcome {
+        Ok(ShardsFile::Cluster(config)) => {
+            args.output.show(&valid(&file, config), &summary(&file, config))?;
+            config
+                .crowded_hosts(&config.first_catalog_members())
+                .iter()
+                .for_each(|warning| tracing::warn!("{warning}"));
         }
-    } else if let Ok(config) = &outcome {
-        print(&match config {
-            ShardsFile::Cluster(config) => summary(&file, config),
-            ShardsFile::Redis(config) => redis::summary(&file, config),
-        })?;
-    }
-    if let Ok(ShardsFile::Cluster(config)) = &outcome {
-        config.crowded_hosts(&config.first_catalog_members()).iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(ShardsFile::Redis(config)) => {
+            args.output.show(&redis::valid(&file, config), &redis::summary(&file, config))?
+        }
+        Err(error) if args.output.json => print_json(&invalid(error))?,
+        Err(_) => {}
     }
     outcome.map(|config| config_file::warn_if_exposed(&config, &args.file)).map_err(Into::into)
 }
@@ -75,12 +74,11 @@ fn invalid(error: &ConfigError) -> Invalid<'_> {
 }
 
 fn summary(file: &str, config: &ShardsConfig) -> String {
-    let catalog: Vec<_> = config.first_catalog_members().iter().map(ToString::to_string).collect();
     format!(
         "{file}: valid, version {}: {}, {}, catalog on {}",
         config.version,
         count_of(config.nodes.len(), "node"),
         count_of(config.shards.len(), "shard"),
-        catalog.join(", ")
+        joined(config.first_catalog_members())
     )
 }

@@ -10,9 +10,9 @@ use crate::cli::args::EvictArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::net::Clock;
-use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::control::ControlRequest;
 use crate::status::gather::{Gathered, catalog_of, gather};
-use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardName, ShardRecord};
+use crate::topology::{Catalog, NodeName, ShardName, ShardRecord};
 
 /// The polling interval while waiting for the leaders to leave.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,22 +37,14 @@ struct Hindrance {
 }
 
 pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("evict-leaders", &args.config)?;
-    let gathered = gather(&operator, &config).await;
+    let (operator, _, gathered) = args.files.gather("evict-leaders").await?;
     let catalog = catalog_of(&gathered)?;
     let (node, evicted) = (args.node.clone(), !args.undo);
     let request = ControlRequest::EvictLeaders { node: node.clone(), evicted };
-    match operator.ask_leader(&gathered.targets(), &request).await? {
-        ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => {}
-        ControlReply::Decided(CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. }) => {
-            bail!("refused: {reason}")
-        }
-        other => bail!("unexpected response: {other:?}"),
-    }
+    gathered.commit(&operator, &request, "refused").await?;
     let left = if evicted { wait(args, &operator, catalog.clone(), gathered).await } else { Vec::new() };
     let result = Evicted { node: node.clone(), evicted, left };
-    if args.json {
+    if args.output.json {
         print_json(&result)?;
     }
     if let Some(first) = result.left.first() {
@@ -62,7 +54,7 @@ pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
         bail!("node {node} {leads} shard {} still: {}{others}", first.shard, first.reason);
     }
     let done = if evicted { "leads no shard, and will not until `--undo`" } else { "may lead again" };
-    if args.json { Ok(()) } else { print(&format!("node {node} {done}")) }
+    if args.output.json { Ok(()) } else { print(&format!("node {node} {done}")) }
 }
 
 /// Waits until every shard of the node is known to have its leader elsewhere. On timeout, returns the remaining shards.
@@ -77,7 +69,7 @@ async fn wait(args: &EvictArgs, operator: &Operator, mut catalog: Catalog, first
             return left;
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
-        let Ok(config) = config_file::load_cluster(&args.config) else { return left };
+        let Ok(config) = config_file::load_cluster(&args.files.config) else { return left };
         gathered = gather(operator, &config).await;
         // Keep the previous catalog if no node responded: the shards still exist.
         catalog = gathered.catalog.take().unwrap_or(catalog);

@@ -12,13 +12,13 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::admin_client::export::{ExportError, Exporter, FrozenCluster};
+use crate::cli::flags::output::OutputFlag;
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::export::{ExportCounts, ExportDialect};
 use crate::protocol::prose::size;
-use crate::status::cluster_files::SecretFlag;
-use crate::status::gather::{catalog_of, gather};
+use crate::status::cluster_files::ClusterFiles;
+use crate::status::gather::catalog_of;
 use crate::storage::WholeFile;
 
 /// `pontoon export`.
@@ -29,14 +29,10 @@ pub struct ExportArgs {
     /// Servers that must be able to load the file
     #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
     loaders: Loaders,
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    config: PathBuf,
     #[command(flatten)]
-    secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    files: ClusterFiles,
+    #[command(flatten)]
+    output: OutputFlag,
     /// Milliseconds to wait for shards without a leader
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     timeout_ms: u64,
@@ -68,9 +64,7 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
     if to_stdout && std::io::stdout().is_terminal() {
         bail!("cannot write an RDB file to a terminal: name a file, or a pipe");
     }
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("export", &args.config)?;
-    let gathered = gather(&operator, &config).await;
+    let (operator, _, gathered) = args.files.gather("export").await?;
     if catalog_of(&gathered)?.level.is_first() {
         bail!("exports require feature level 1: `pontoon upgrade` says how to get there");
     }
@@ -90,7 +84,7 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
     let (bytes, counts) = written.with_context(|| format!("{name} was not written"))?;
     let loaded_by = if needs_redis_7 { "Redis 7.0 and later, and Valkey" } else { loaded_by };
     let exported = Exported { bytes, loaded_by, counts };
-    match (to_stdout, args.json) {
+    match (to_stdout, args.output.json) {
         (false, true) => print_json(&exported),
         (false, false) => print(&exported.text()),
         (true, true) => Ok(writeln!(std::io::stderr(), "{}", serde_json::to_string(&exported)?)?),

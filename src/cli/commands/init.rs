@@ -7,14 +7,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::admin_client::operator::{Operator, OperatorError, Target};
 use crate::cli::args::InitArgs;
 use crate::cli::process::logging::Log;
-use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
@@ -48,14 +47,12 @@ pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
     let cluster = complete(operator, config, *existing, Duration::ZERO, log).await?;
     let (version, nodes, shards, existed) =
         (config.version, config.nodes.len(), config.shards.len(), existing.is_some());
-    if args.json {
-        return print_json(&Created { cluster, version, nodes, shards, existed });
-    }
-    print(&if existed {
-        format!("cluster {cluster} is there already, and all its shards have a leader")
+    let text = if existed {
+        format!("cluster {cluster} already exists, and all its shards have a leader")
     } else {
         format!("created cluster {cluster}: version {version}, {nodes} nodes, {shards} shards, all with a leader")
-    })
+    };
+    args.output.show(&Created { cluster, version, nodes, shards, existed }, &text)
 }
 
 /// Loads the configuration and the secret. With `--if-new`, retries until it is known whether a cluster exists, and reloads both files each
@@ -63,8 +60,8 @@ pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
 async fn await_nodes(args: &InitArgs, log: &Log) -> anyhow::Result<(Operator, ShardsConfig, Option<ClusterId>)> {
     let mut told = String::new();
     loop {
-        let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
-        let operator = args.secret.operator("init", &args.config)?;
+        let config = config_file::load_cluster_edit(&args.files.config)?;
+        let operator = args.files.operator("init")?;
         match if args.if_new { existing(&operator, &config).await } else { Ok(None) } {
             Ok(cluster) => return Ok((operator, config, cluster)),
             Err(error) if error.to_string() == told => {}
@@ -102,19 +99,10 @@ async fn complete(
     quiet: Duration,
     log: &Log,
 ) -> anyhow::Result<ClusterId> {
-    match existing {
-        Some(cluster) => await_leaders(operator, config, cluster, false, quiet, log).await.map(|()| cluster),
-        None => found(operator, config, &identify(operator, config).await?, quiet, log).await,
+    if let Some(cluster) = existing {
+        return await_leaders(operator, config, cluster, false, quiet, log).await.map(|()| cluster);
     }
-}
-
-async fn found(
-    operator: &Operator,
-    config: &ShardsConfig,
-    incarnations: &BTreeMap<NodeName, Incarnation>,
-    quiet: Duration,
-    log: &Log,
-) -> anyhow::Result<ClusterId> {
+    let incarnations = &identify(operator, config).await?;
     let entropy = Entropy::system();
     let mut catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
     // Start at the newest feature level: while it was still waiting to be raised, proxies would reject the first clients.
@@ -166,7 +154,8 @@ pub async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalo
     }
 }
 
-/// Waits up to 30 seconds for all shards to have a leader.
+/// Waits up to 30 seconds for all shards to have a leader and, with `and_voters`, all their voters. After `quiet`, reports what is missing
+/// whenever it changes.
 pub async fn await_leaders(
     operator: &Operator,
     config: &ShardsConfig,
@@ -175,47 +164,28 @@ pub async fn await_leaders(
     quiet: Duration,
     log: &Log,
 ) -> anyhow::Result<()> {
-    let mut missing = Vec::new();
-    match timeout(LEADERS_TIMEOUT, watch_leaders(operator, config, and_voters, &mut missing, quiet, log)).await {
-        Ok(()) => Ok(()),
-        Err(_) => bail!(
-            "cluster {cluster} exists, but after {} s it lacks: {}; `pontoon status` shows more",
-            LEADERS_TIMEOUT.as_secs(),
-            missing.join(", ")
-        ),
-    }
-}
-
-/// Waits until all shards have a leader and, in a new cluster, all their voters. After `quiet`, reports what is missing whenever it
-/// changes.
-async fn watch_leaders(
-    operator: &Operator,
-    config: &ShardsConfig,
-    and_voters: bool,
-    missing: &mut Vec<String>,
-    quiet: Duration,
-    log: &Log,
-) {
-    // Some nodes may not know of the cluster yet.
-    let clock = Clock::system();
-    let (began, mut last) = (clock.now(), Vec::new());
-    loop {
-        let report = StatusReport::of(&gather(operator, config).await);
-        let leaderless = report.leaderless();
-        let mut now: Vec<String> = leaderless.iter().map(|name| format!("a leader of {name}")).collect();
-        if report.cluster.is_none() {
-            now.push("the catalog".to_owned());
+    let (clock, mut missing, mut reported) = (Clock::system(), Vec::new(), Vec::new());
+    let began = clock.now();
+    let watch = async {
+        loop {
+            // Some nodes may not know of the cluster yet.
+            let report = StatusReport::of(&gather(operator, config).await);
+            missing = report.leaderless().iter().map(|name| format!("a leader of {name}")).collect();
+            missing.extend(report.cluster.is_none().then(|| "the catalog".to_owned()));
+            // The catalog starts on one node: until the others are voters too, all cluster metadata is on one disk.
+            missing.extend(report.changes.iter().filter(|_| and_voters).map(MemberInTransit::text));
+            if missing.is_empty() {
+                return;
+            }
+            if missing != reported && clock.now().since(began) >= quiet {
+                log.say(&format!("waiting for: {}", missing.join(", ")));
+                reported.clone_from(&missing);
+            }
+            tokio::time::sleep(ASK_INTERVAL).await;
         }
-        // The catalog starts on one node: until the others are voters too, all cluster metadata is on one disk.
-        now.extend(report.changes.iter().filter(|_| and_voters).map(MemberInTransit::text));
-        if now.is_empty() {
-            return;
-        }
-        if now != last && clock.now().since(began) >= quiet {
-            log.say(&format!("waiting for: {}", now.join(", ")));
-            last.clone_from(&now);
-        }
-        *missing = now;
-        tokio::time::sleep(ASK_INTERVAL).await;
-    }
+    };
+    timeout(LEADERS_TIMEOUT, watch).await.map_err(|_| {
+        let (seconds, missing) = (LEADERS_TIMEOUT.as_secs(), missing.join(", "));
+        anyhow!("cluster {cluster} exists, but after {seconds} s it lacks: {missing}; `pontoon status` shows more")
+    })
 }

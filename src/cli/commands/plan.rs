@@ -6,6 +6,7 @@ use crate::cli::args::PlanArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
+use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{catalog_of, gather};
 use crate::status::plan::look_ahead;
 use crate::topology::ShardsFile;
@@ -21,20 +22,18 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
                 Some((ShardsFile::Cluster(_), _)) => bail!("the file to compare with is one of a cluster of nodes"),
                 None => None,
             };
-            return super::redis_shards::plan(&file, current.as_ref(), args.json);
+            return super::redis_shards::plan(&file, current.as_ref(), args.output.json);
         }
     };
-    let operator = args.secret.operator("plan", args.config.as_ref().unwrap_or(&args.file))?;
+    let config = args.config.as_ref().unwrap_or(&args.file).clone();
+    let operator = ClusterFiles { config, secret: args.secret.clone() }.operator("plan")?;
     let gathered = match &args.config {
-        Some(path) => {
-            let current = config_file::load_edit(path)?.cluster(&path.display().to_string())?;
-            gather(&operator, &current).await
-        }
+        Some(path) => gather(&operator, &config_file::load_cluster_edit(path)?).await,
         None => gather(&operator, &file).await,
     };
     let catalog = catalog_of(&gathered)?;
     let estimate = look_ahead(&operator, &gathered, catalog, &file).await;
-    match (estimate.refusal(), args.json) {
+    match (estimate.refusal(), args.output.json) {
         (_, true) => print_json(&estimate)?,
         (None, false) => print(&estimate.text())?,
         (Some(_), false) => {}

@@ -1,14 +1,11 @@
 //! `pontoon release-locks SHARD`: releases the slot locks of cross-shard transactions whose coordinator shard is permanently lost.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::Serialize;
 
 use crate::cli::args::ReleaseLocksArgs;
-use crate::cli::{print, print_json};
-use crate::cluster_view::config_file;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedSlot};
 use crate::protocol::prose::count_of;
 use crate::status::gather::{Gathered, catalog_of, gather};
@@ -26,24 +23,21 @@ struct ReleasedLocks {
 }
 
 pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("release-locks", &args.config)?;
-    let gathered = gather(&operator, &config).await;
+    let (operator, config, gathered) = args.files.gather("release-locks").await?;
     let (catalog, name) = (catalog_of(&gathered)?, &args.shard);
     let coordinator = catalog.shard_named(name).with_context(|| format!("there is no shard `{name}`"))?.id;
     if let Some((node, _)) = gathered.leader(coordinator) {
         bail!("refused: node {node} leads shard {name}, and releases its locks automatically");
     }
-    let (targets, mut released) = (gathered.targets(), Vec::new());
+    let mut released = Vec::new();
     for shard in catalog.data_shards().iter().filter(|shard| has_locks(&gathered, shard.id, coordinator)) {
-        let leader = gathered.leader(shard.id).map(|(node, _)| node);
-        let Some(target) = targets.iter().find(|target| Some(&target.node) == leader) else { continue };
+        let Some(target) = gathered.leader_target(shard.id) else { continue };
         match operator.ask(target, &ControlRequest::ReleaseLocks { shard: shard.id, coordinator }).await? {
             ControlReply::Released(slots) => released.push(ReleasedLocks { shard: shard.name.clone(), slots }),
             other => bail!("shard {}: unexpected response: {other:?}", shard.name),
         }
     }
-    if args.json { print_json(&released) } else { print(text_of(&released, name).trim_end()) }?;
+    args.output.show(&released, &text_of(&released, name))?;
     for _ in 0..LOOKS_MAX {
         let gathered = gather(&operator, &config).await;
         if !catalog.data_shards().iter().any(|shard| has_locks(&gathered, shard.id, coordinator)) {
@@ -73,19 +67,16 @@ fn has_locks(gathered: &Gathered, shard: ShardId, coordinator: ShardId) -> bool 
 }
 
 fn text_of(released: &[ReleasedLocks], coordinator: &ShardName) -> String {
-    let mut out = String::new();
-    let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all text");
     if released.is_empty() {
-        line(format!("no shard that has a leader has locks of shard {coordinator}"));
+        return format!("no shard that has a leader has locks of shard {coordinator}");
     }
+    let mut out = String::new();
     for ReleasedLocks { shard, slots } in released {
-        line(format!(
-            "shard {shard}: {} released; these may lack their part of a transaction:",
-            count_of(slots.len(), "slot")
-        ));
+        let count = count_of(slots.len(), "slot");
+        out += &format!("shard {shard}: {count} released; these may lack their part of a transaction:\n");
         for ReleasedSlot { slot, keys, has_more } in slots {
             let keys = if keys.is_empty() { "no keys".to_owned() } else { keys.join(", ") };
-            line(format!("  slot {slot}: {keys}{}", if *has_more { ", ..." } else { "" }));
+            out += &format!("  slot {slot}: {keys}{}\n", if *has_more { ", ..." } else { "" });
         }
     }
     out

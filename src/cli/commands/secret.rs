@@ -3,18 +3,18 @@
 //! It edits one copy of the file, which the operator distributes to all machines. Before a step that could break connections, it checks
 //! that the previous step has reached every process.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 
+use crate::cli::flags::output::OutputFlag;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file::{self, create};
 use crate::cluster_view::security::{KeyFiles, TlsSurvey};
 use crate::net::Entropy;
 use crate::net::tls::{new_secret, secret_lines};
-use crate::status::cluster_files::SecretFlag;
-use crate::status::gather::gather;
+use crate::status::cluster_files::ClusterFiles;
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::{Sight, look};
 use crate::topology::config::LinkPolicy;
@@ -25,17 +25,13 @@ pub struct SecretArgs {
     /// Without a step: create the secret file if it is missing, and show its fingerprints
     #[command(subcommand)]
     step: Option<Step>,
-    /// Path to the cluster's shards.toml
-    #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    config: PathBuf,
     #[command(flatten)]
-    secret: SecretFlag,
+    files: ClusterFiles,
     /// Skip the check that every process has completed the previous step
     #[arg(long, global = true)]
     force: bool,
-    /// Print the result as JSON
-    #[arg(long, global = true)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputFlag,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -49,19 +45,20 @@ enum Step {
 }
 
 pub async fn run(args: &SecretArgs) -> Result<()> {
-    let path = args.secret.path(&args.config)?;
+    let path = args.files.secret_path()?;
     let next = match args.step {
         None if look(&path) == Sight::Missing => {
             create(&path, &new_secret(&Entropy::system()))
                 .with_context(|| format!("{} cannot be written", path.display()))?;
-            let is_demanded = config_file::load(&args.config).is_ok_and(|it| it.access.links == LinkPolicy::Secret);
+            let is_demanded =
+                config_file::load(&args.files.config).is_ok_and(|it| it.access.links == LinkPolicy::Secret);
             Some(if is_demanded { "" } else { ", then set `links = \"secret\"` under [access]" })
         }
         None => None,
         Some(step) => Some(take(step, args, &path).await?),
     };
     let (file, secrets) = (path.display().to_string(), fingerprints(&path, &look(&path))?);
-    if args.json {
+    if args.output.json {
         return print_json(&serde_json::json!({ "file": file, "changed": next.is_some(), "secrets": secrets }));
     }
     let others: String = secrets[1..].iter().map(|other| format!(", {other} is accepted too")).collect();
@@ -106,8 +103,7 @@ async fn check(args: &SecretArgs, hindrance: impl FnOnce(&TlsSurvey) -> Option<S
     if args.force {
         return Ok(());
     }
-    let config = config_file::load_cluster(&args.config)?;
-    let gathered = gather(&args.secret.operator("secret", &args.config)?, &config).await;
+    let (_, _, gathered) = args.files.gather("secret").await?;
     match hindrance(&gathered.tls_survey()) {
         Some(reason) => bail!("not yet: {reason}. Copy the file and try again; --force continues without them"),
         None => Ok(()),

@@ -1,7 +1,6 @@
 //! `pontoon top`: the dashboard in a terminal, refreshed every second. If the output is not a terminal, frames are printed in sequence.
 
 use std::io::{ErrorKind, IsTerminal, Write};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,36 +8,34 @@ use anyhow::bail;
 use clap::Args;
 use tokio::sync::watch;
 
+use crate::cli::flags::output::OutputFlag;
 use crate::cli::process::signals;
 use crate::cli::process::terminal::{self, FullScreen, Keypress};
 use crate::dashboard::overview::Severity;
 use crate::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
 use crate::dashboard::overview::text::{Emphasis, TextSheet, WIDTH_DEFAULT};
-use crate::status::cluster_files::SecretFlag;
+use crate::status::cluster_files::ClusterFiles;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// `pontoon top`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("json", |arg| arg.help("Print each snapshot as a line of JSON")))]
 pub struct TopArgs {
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
+    pub files: ClusterFiles,
     /// Show only shards and processes whose names contain this, and the shards on the node with this name
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub find: String,
     /// Print one snapshot and exit, with code 1 if there is a critical problem
     #[arg(long)]
     pub once: bool,
-    /// Print each snapshot as a line of JSON
-    #[arg(long)]
-    pub json: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 pub async fn run(args: &TopArgs) -> anyhow::Result<()> {
-    let mut poller = ClusterPoller::new("top", args.config.clone(), args.secret.clone())?;
+    let mut poller = ClusterPoller::new("top", args.files.clone())?;
     if args.once {
         let snapshot = poller.look().await;
         crate::cli::print(&picture(args, &snapshot)?)?;
@@ -57,7 +54,7 @@ pub async fn run(args: &TopArgs) -> anyhow::Result<()> {
         }
     };
     let show = async {
-        if !args.json && std::io::stdout().is_terminal() {
+        if !args.output.json && std::io::stdout().is_terminal() {
             draw(args, snapshots).await
         } else {
             list(args, snapshots).await
@@ -71,7 +68,7 @@ pub async fn run(args: &TopArgs) -> anyhow::Result<()> {
 }
 
 fn picture(args: &TopArgs, snapshot: &ClusterSnapshot) -> anyhow::Result<String> {
-    if args.json {
+    if args.output.json {
         return Ok(serde_json::to_string(&snapshot.overview.json())?);
     }
     let width = terminal::size().map_or(WIDTH_DEFAULT, |(_, columns)| columns);

@@ -1,22 +1,20 @@
 //! `pontoon upgrade`: shows each process's release and the next step of a rolling upgrade. `--finish` raises the feature level for good.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::time::Duration;
 
 use anyhow::bail;
 use serde::Serialize;
 
-use crate::admin_client::operator::{Operator, Target};
+use crate::admin_client::operator::Operator;
 use crate::cli::args::UpgradeArgs;
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file;
 use crate::cluster_view::upgrade::name_of;
-use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::control::ControlRequest;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::status::report::StatusReport;
 use crate::status::upgrade::{Needed, lagging, needed, next_step};
-use crate::topology::{Catalog, CatalogOutcome, Level, NodeName, Release, ShardsConfig};
+use crate::topology::{Catalog, Level, NodeName, Release, ShardsConfig};
 
 /// The timeout and polling interval with which `--finish` waits for all processes to use the new feature level.
 const SPREAD_MAX: Duration = Duration::from_secs(30);
@@ -51,41 +49,25 @@ struct Process {
 }
 
 pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("upgrade", &args.config)?;
-    let gathered = gather(&operator, &config).await;
+    let (operator, config, gathered) = args.files.gather("upgrade").await?;
     let catalog = catalog_of(&gathered)?;
     if let Some(node) = &args.may_stop {
-        return may_stop(&gathered, catalog, node, args.json);
+        return may_stop(&gathered, catalog, node, args.output.json);
     }
     if args.finish {
         if let Some(reason) = lagging(&gathered, Level::NEWEST) {
             bail!("nothing was changed: {reason}");
         }
-        finish(&operator, &gathered.targets()).await?;
+        gathered.commit(&operator, &ControlRequest::Raise { level: Level::NEWEST }, "nothing was changed").await?;
         let gathered = await_new_level(&operator, &config).await?;
-        return if args.json {
+        return if args.output.json {
             print_json(&Upgrade::of(&gathered, catalog_of(&gathered)?))
         } else {
             print(&format!("the cluster is at level {}: earlier releases cannot take part any more", Level::NEWEST))
         };
     }
     let upgrade = Upgrade::of(&gathered, catalog);
-    if args.json { print_json(&upgrade) } else { print(&upgrade.text()) }
-}
-
-/// Raises the cluster's feature level to that of this release.
-///
-/// # Errors
-/// A process does not support the level, or the catalog has no leader.
-async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
-    match operator.ask_leader(targets, &ControlRequest::Raise { level: Level::NEWEST }).await? {
-        ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
-        ControlReply::Decided(CatalogOutcome::Unready { reason, .. } | CatalogOutcome::Refused { reason, .. }) => {
-            bail!("nothing was changed: {reason}")
-        }
-        other => bail!("unexpected response: {other:?}"),
-    }
+    args.output.show(&upgrade, &upgrade.text())
 }
 
 /// Waits until every node and every connected proxy accepts the commands of the new feature level.
@@ -175,7 +157,7 @@ impl Upgrade {
         for Process { name, release, problem, .. } in self.nodes.iter().chain(&self.proxies) {
             let runs = release.as_ref().map_or_else(|| "does not answer".to_owned(), |r| format!("runs {}", r.version));
             let why = problem.as_ref().map_or_else(String::new, |problem| format!(": {problem}"));
-            writeln!(out, "{name}   {runs}{why}").expect("a String takes all text");
+            out += &format!("{name}   {runs}{why}\n");
         }
         out + "\nnext: " + &self.next
     }

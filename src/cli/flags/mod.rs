@@ -1,7 +1,9 @@
 //! Groups of flags that several subcommands share.
 
 pub(super) mod beanstalk;
-pub mod cluster_clients;
+pub mod clients;
+mod cluster_clients;
 pub mod keys;
-pub(super) mod memcached;
+mod memcached;
 pub mod node_admin;
+pub mod output;

@@ -32,8 +32,7 @@ pub struct Connectivity<'a> {
 impl<'a> Connectivity<'a> {
     pub fn of(gathered: &'a Gathered, insights: &'a Insights) -> Self {
         let is_member = |report: &&NodeReport| gathered.catalog.as_ref().is_none_or(|it| !is_stranger(it, report));
-        let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-        let members = reports.filter(is_member).map(|report| (&report.node, report)).collect();
+        let members = gathered.reports().filter(is_member).map(|report| (&report.node, report)).collect();
         let mut connectivity = Self { members, ..Self::default() };
         for answer in gathered.answers.iter().filter(|answer| answer.report.is_err()) {
             let node = &answer.target.node;

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::protocol::prose::{count_of, named, size};
+use crate::protocol::prose::{count_of, joined, named, size};
 use crate::protocol::reports::vitals::ProxyState;
 use crate::status::gather::{Gathered, Insights};
 use crate::status::progress::MoveStatus;
@@ -249,7 +249,7 @@ fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
                 .leader
                 .map(ToString::to_string)
                 .or_else(|| facts.gathered.is_silent().then(|| "?".to_owned())),
-            replicas: status.replicas.iter().map(replica_text).collect::<Vec<_>>().join(", "),
+            replicas: joined(status.replicas.iter().map(replica_text)),
             lag: status.replicas.iter().filter_map(|replica| replica.lag).max().unwrap_or(0),
             rates,
             holds: (!is_catalog && status.replicas.iter().any(|replica| replica.alive))

@@ -2,7 +2,6 @@
 //!
 //! It reloads the operator's `shards.toml` and secret, so it can run for months. It keeps the last known catalog while no node responds.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use crate::admin_client::operator::Operator;
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::net::{Clock, Moment};
 use crate::protocol::reports::vitals::{EVENTS_MAX, TroubleKind};
-use crate::status::cluster_files::SecretFlag;
+use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{Gathered, Inquiry};
 use crate::status::redis::{self, RedisStatus};
 use crate::status::report::StatusReport;
@@ -30,8 +29,7 @@ const EVENTS_NEWEST: usize = 20;
 
 /// Polls the cluster, and caches the latest snapshot.
 pub struct ClusterPoller {
-    config: PathBuf,
-    secret: SecretFlag,
+    files: ClusterFiles,
     clock: Clock,
     /// The contents of the configuration file and the secret file when they were last read.
     sights: [Sight; 2],
@@ -64,11 +62,11 @@ impl ClusterPoller {
     ///
     /// # Errors
     /// The file or the secret cannot be used.
-    pub fn new(name: &str, config: PathBuf, secret: SecretFlag) -> anyhow::Result<Self> {
-        let sights = [look(&config), look(&secret.path(&config)?)];
-        let (file, refused) = AcceptedFile::beside(&config).load(&config)?;
-        let (operator, clock) = (secret.operator(name, &config)?, Clock::system());
-        Ok(Self { config, secret, clock, sights, file, refused, operator, onsets: Onsets::default(), last: None })
+    pub fn new(name: &str, files: ClusterFiles) -> anyhow::Result<Self> {
+        let sights = [look(&files.config), look(&files.secret_path()?)];
+        let (file, refused) = AcceptedFile::beside(&files.config).load(&files.config)?;
+        let (operator, clock) = (files.operator(name)?, Clock::system());
+        Ok(Self { files, clock, sights, file, refused, operator, onsets: Onsets::default(), last: None })
     }
 
     /// Returns the cached snapshot if it is fresh, and otherwise polls the cluster.
@@ -125,17 +123,17 @@ impl ClusterPoller {
 
     /// Reloads the files if they have changed. If one is invalid, its previous content stays in use.
     fn follow_files(&mut self) {
-        let sights = [look(&self.config), self.secret.path(&self.config).map_or(Sight::Missing, |path| look(&path))];
+        let sights = [look(&self.files.config), self.files.secret_path().map_or(Sight::Missing, |path| look(&path))];
         // A pipe can be read only once.
         if sights == self.sights || matches!(self.sights[0], Sight::Unreadable(_)) && self.refused.is_none() {
             return;
         }
         self.sights = sights;
-        match AcceptedFile::beside(&self.config).load(&self.config) {
+        match AcceptedFile::beside(&self.files.config).load(&self.files.config) {
             Ok(loaded) => (self.file, self.refused) = loaded,
             Err(error) => self.refused = Some(error.to_string()),
         }
-        match self.secret.operator(&self.operator.name, &self.config) {
+        match self.files.operator(&self.operator.name) {
             Ok(operator) => {
                 // A broken file must not weaken the access policy enforced on the nodes.
                 if !operator.keyring.load().keys.is_empty() {

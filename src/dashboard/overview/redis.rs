@@ -5,7 +5,7 @@ use super::onsets::Onsets;
 use super::slots::SlotMap;
 use super::troubles::Trouble;
 use super::{Finding, Overview, ProcessLine, Severity, ShardLine, StatusWithTroubles, raw};
-use crate::protocol::prose::{count_of, named};
+use crate::protocol::prose::{count_of, joined, named};
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::proxy::redis::group::roles::ServerRole;
 use crate::status::redis::{GroupStatus, PROMISE, RedisStatus, ServerStatus};
@@ -110,7 +110,7 @@ fn shard_line(group: &GroupStatus) -> ShardLine {
         severity: troubles_of(group).iter().map(|trouble| trouble.severity).max().unwrap_or_default(),
         slots: grouped(slot_count(group)),
         leader: group.leader.clone(),
-        replicas: group.servers_seen.iter().map(replica).collect::<Vec<_>>().join(", "),
+        replicas: joined(group.servers_seen.iter().map(replica)),
         ..ShardLine::default()
     }
 }

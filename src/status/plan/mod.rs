@@ -7,7 +7,6 @@ pub mod access;
 pub mod edit;
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use serde::Serialize;
 
@@ -17,7 +16,7 @@ use super::users::{self, UsersPlan};
 use crate::admin_client::operator::Operator;
 use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::internal::txn::ACROSS_FROM;
-use crate::protocol::prose::size;
+use crate::protocol::prose::{joined, size};
 use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
 use access::AccessPlan;
@@ -136,7 +135,7 @@ impl PlanEstimate {
     pub fn text(&self) -> String {
         let mut out = String::new();
         let plan = &self.plan;
-        let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all text");
+        let mut line = |text: String| out += &(text + "\n");
         match self.refusal() {
             Some(reason) => {
                 line(format!("version {} would be refused: {reason}", plan.version));
@@ -184,7 +183,7 @@ impl PlanEstimate {
                 "warning: the slots of shard {} part ({}): what works over several of its slots now, like MULTI or SMOVE with keys \
                  without a common {{hash tag}}, fails with CROSSSLOT once they are apart, until `pontoon upgrade` has raised the level",
                 parting.shard,
-                parts.collect::<Vec<_>>().join(", ")
+                joined(parts)
             ));
         }
         out
@@ -212,20 +211,16 @@ fn node_text(node: &PlannedNode) -> String {
 
 fn shard_text(shard: &PlannedShard) -> String {
     let what = if shard.is_catalog() { "catalog".to_owned() } else { format!("shard {}", shard.name) };
-    let names = |nodes: &[NodeName]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let mut parts = Vec::new();
     match shard.fate {
-        Fate::Comes => parts.push(format!("new, on {}", names(&shard.nodes))),
-        Fate::Goes => {
-            parts.push("gives up its slots and is removed".to_owned());
-            return format!("{what}: {}", parts.join("; "));
-        }
+        Fate::Comes => parts.push(format!("new, on {}", joined(&shard.nodes))),
+        Fate::Goes => return format!("{what}: gives up its slots and is removed"),
         Fate::Changes => {
             if !shard.replicas_added.is_empty() {
-                parts.push(format!("replicas join on {}", names(&shard.replicas_added)));
+                parts.push(format!("replicas join on {}", joined(&shard.replicas_added)));
             }
             if !shard.replicas_removed.is_empty() {
-                parts.push(format!("replicas leave {}", names(&shard.replicas_removed)));
+                parts.push(format!("replicas leave {}", joined(&shard.replicas_removed)));
             }
         }
     }
@@ -264,8 +259,7 @@ fn seconds(plan: &Plan, load: &[Load], gathered: &Gathered) -> Option<u64> {
     let mut sent: BTreeMap<&NodeName, (u64, u64)> = BTreeMap::new();
     for (planned, load) in plan.moves.iter().zip(load) {
         let (node, _) = gathered.leader(planned.from_id)?;
-        let report = gathered.answers.iter().find(|answer| answer.target.node == *node)?.report.as_ref().ok()?;
-        let limit = report.move_bytes_per_second;
+        let limit = gathered.report(node)?.move_bytes_per_second;
         let node = sent.entry(node).or_insert((limit, 0));
         node.1 += load.bytes;
     }
@@ -296,6 +290,8 @@ pub async fn look_ahead(
 
 #[cfg(test)]
 mod tests {
+    use std::fmt::Write;
+
     use super::*;
     use crate::topology::{Catalog, ClusterId, ShardsConfig, Slot};
 

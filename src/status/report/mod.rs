@@ -4,7 +4,6 @@
 //! highest commit index in any report.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use serde::Serialize;
 
@@ -21,7 +20,7 @@ use crate::admin_client::reload::{FileStanding, standing};
 use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::internal::frame::Role;
-use crate::protocol::prose::{named, rows_aligned};
+use crate::protocol::prose::{joined, named, table};
 use crate::topology::{
     Catalog, CatalogOutcome, ClusterId, Epoch, Level, NodeName, ReplicaRecord, Revision, ShardId, ShardName,
     ShardRecord, ShardsConfig, Slot, Term,
@@ -267,39 +266,23 @@ impl StatusReport {
 
     /// The human-readable status.
     pub fn table(&self) -> String {
-        let mut out = String::new();
-        let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all text");
-        match self.cluster {
-            Some(cluster) => line(format!("cluster {cluster}, version {}, revision {}", self.version, self.revision)),
-            None if self.nodes.iter().all(|node| !node.alive) => line("no node answered".to_owned()),
-            None => line("no cluster yet: `pontoon init` creates it".to_owned()),
-        }
-        line(String::new());
-        let mut rows = vec![["NODE", "ADDRESS", "ZONE", "MEMORY", "ALIVE"].map(str::to_owned).to_vec()];
-        rows.extend(self.nodes.iter().map(NodeSummary::row));
-        rows_aligned(&rows).into_iter().for_each(&mut line);
-        self.memory.line().into_iter().for_each(&mut line);
-        if self.catalog.is_some() {
-            line(String::new());
-            let head = [
-                "SHARD",
-                "SLOTS",
-                "KEYS",
-                "BYTES",
-                "LEADER",
-                "TERM",
-                "VOTERS",
-                "REPLICAS (LAG)",
-                "TYPES (KEYS, BYTES)",
-            ];
-            let mut rows = vec![head.map(str::to_owned).to_vec()];
-            rows.extend(self.catalog.iter().chain(&self.shards).map(ShardStatus::row));
-            rows_aligned(&rows).into_iter().for_each(&mut line);
-        }
+        let title = match self.cluster {
+            Some(cluster) => format!("cluster {cluster}, version {}, revision {}", self.version, self.revision),
+            None if self.nodes.iter().all(|node| !node.alive) => "no node answered".to_owned(),
+            None => "no cluster yet: `pontoon init` creates it".to_owned(),
+        };
+        let mut nodes = table(&["NODE", "ADDRESS", "ZONE", "MEMORY", "ALIVE"], self.nodes.iter().map(NodeSummary::row));
+        nodes.extend(self.memory.line());
+        let head =
+            ["SHARD", "SLOTS", "KEYS", "BYTES", "LEADER", "TERM", "VOTERS", "REPLICAS (LAG)", "TYPES (KEYS, BYTES)"];
+        let shards = self.catalog.iter().chain(&self.shards).map(ShardStatus::row);
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
         let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
-        for lines in [
+        let sections = [
+            vec![title],
+            nodes,
+            if self.catalog.is_some() { table(&head, shards) } else { Vec::new() },
             self.shards.iter().filter_map(spool).collect(),
             DatabaseStatus::lines(&self.contents.databases),
             super::queues::lines(&self.contents.queues),
@@ -307,26 +290,11 @@ impl StatusReport {
             other_ports(&self.proxies),
             self.balance.lines(),
             self.backup.iter().map(BackupStatus::line).collect(),
-        ]
-        .into_iter()
-        .filter(|it| !it.is_empty())
-        {
-            line(String::new());
-            lines.into_iter().for_each(&mut line);
-        }
-        if let Some(logins) = &self.logins {
-            line(String::new());
-            logins.lines().into_iter().for_each(&mut line);
-        }
-        let mut remarks = self.remarks();
-        if let Some(summary) = self.progress.summary() {
-            remarks.insert(0, summary);
-        }
-        if !remarks.is_empty() {
-            line(String::new());
-            remarks.into_iter().for_each(line);
-        }
-        out
+            self.logins.iter().flat_map(UsersOverview::lines).collect(),
+            self.progress.summary().into_iter().chain(self.remarks()).collect(),
+        ];
+        let sections = sections.iter().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n") + "\n");
+        sections.collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -357,12 +325,11 @@ impl ShardStatus {
         };
         let voters = self.voters.map_or_else(|| "?".to_owned(), |voters| voters.to_string());
         let voters = format!("{voters} of {}", self.replicas_wanted);
-        let replicas: Vec<String> = self.replicas.iter().map(ReplicaView::text).collect();
-        let types = self.types.iter().map(|(kind, held)| format!("{kind} ({}, {})", held.keys, held.bytes));
-        let types: Vec<String> = types.collect();
+        let replicas = joined(self.replicas.iter().map(ReplicaView::text));
+        let types = joined(self.types.iter().map(|(kind, held)| format!("{kind} ({}, {})", held.keys, held.bytes)));
         let mut row = vec![self.name.to_string()];
         row.extend([slots, self.keys.to_string(), self.bytes.to_string()]);
-        row.extend([leader, self.term.to_string(), voters, replicas.join(", "), types.join(", ")]);
+        row.extend([leader, self.term.to_string(), voters, replicas, types]);
         row
     }
 }
@@ -404,13 +371,8 @@ impl KeyLocation {
             (Some(leader), Some(addr)) => format!("{leader} at {addr}"),
             _ => "none".to_owned(),
         };
-        let replicas: Vec<String> = self.replicas.iter().map(ReplicaView::text).collect();
-        format!(
-            "slot      {}\nshard     {}\nleader    {leader}\nreplicas  {}\n",
-            self.slot,
-            self.shard,
-            replicas.join(", ")
-        )
+        let replicas = joined(self.replicas.iter().map(ReplicaView::text));
+        format!("slot      {}\nshard     {}\nleader    {leader}\nreplicas  {replicas}\n", self.slot, self.shard)
     }
 }
 
@@ -435,8 +397,8 @@ fn nodes(gathered: &Gathered) -> Vec<NodeSummary> {
 
 /// The proxies that the nodes reported, deduplicated.
 pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
-    let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-    let all = reports.flat_map(|report| report.proxies.iter().map(|proxy| (proxy.run_id.clone(), proxy.clone())));
+    let all =
+        gathered.reports().flat_map(|report| report.proxies.iter().map(|proxy| (proxy.run_id.clone(), proxy.clone())));
     let mut found: Vec<ProxyReport> = all.collect::<BTreeMap<_, _>>().into_values().collect();
     found.sort_by(|a, b| (&a.name, &a.from, a.port).cmp(&(&b.name, &b.from, b.port)));
     found
@@ -458,8 +420,7 @@ fn other_ports(proxies: &[ProxyReport]) -> Vec<String> {
 
 /// The problems with the files that nodes and proxies watch.
 fn files(gathered: &Gathered) -> Vec<FileTrouble> {
-    let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-    let trouble = reports.filter_map(|report| {
+    let trouble = gathered.reports().filter_map(|report| {
         let reason = report.file_trouble.clone()?;
         Some(FileTrouble { node: Some(report.node.clone()), proxy: None, reason })
     });
@@ -551,8 +512,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
 /// The reports of a shard's replicas, with their nodes.
 fn reports<'a>(gathered: &'a Gathered, record: &'a ShardRecord) -> Vec<(&'a NodeName, &'a ReplicaReport)> {
     let report_of = |replica: &'a ReplicaRecord| {
-        let answer = gathered.answers.iter().find(|answer| answer.target.node == replica.node)?;
-        let report = answer.report.as_ref().ok()?;
+        let report = gathered.report(&replica.node)?;
         let replica_report =
             report.replicas.iter().find(|report| report.shard == record.id && report.replica == replica.id)?;
         Some((&replica.node, replica_report))

@@ -74,8 +74,9 @@ impl<'a> SegmentContent<'a> {
                 Err(stop) => break stop,
             }
         };
-        if let Some((sequence, start)) =
-            uncertain.front().filter(|_| stop == Stop::Blank && planted::is(Bug::TailCutTooFar))
+        if planted::is(Bug::TailCutTooFar)
+            && stop == Stop::Blank
+            && let Some((sequence, start)) = uncertain.front()
         {
             (end, header.sequence) = (*start, sequence - 1);
         }

@@ -194,9 +194,11 @@ impl Ended {
 /// remains that must be erased.
 fn judge_tail(segment: &SegmentContent<'_>, extent: &SegmentExtent) -> Result<u64, StorageError> {
     let (path, end) = (segment.path, extent.end as u64);
+    if planted::is(Bug::DamageCut) && matches!(extent.stop, Stop::Damaged(_)) {
+        return Ok(segment.content.len() as u64);
+    }
     match extent.stop {
         Stop::Blank | Stop::Torn => {}
-        Stop::Damaged(_) if planted::is(Bug::DamageCut) => return Ok(segment.content.len() as u64),
         Stop::Damaged(what) => return Err(StorageError::damaged(path, end, what)),
         Stop::Sealed => {
             let evidence = format!("{} says at byte {end} that it was made", path.display());

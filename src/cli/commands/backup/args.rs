@@ -1,12 +1,12 @@
 //! The flags of `pontoon backup` and `pontoon restore`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 
 use crate::backup::times;
-use crate::status::cluster_files::SecretFlag;
+use crate::cli::flags::output::OutputFlag;
+use crate::status::cluster_files::ClusterFiles;
 use crate::topology::flag_values::rate;
 
 /// `pontoon backup`.
@@ -36,18 +36,15 @@ pub struct BackupArgs {
     /// Without --follow: milliseconds to wait for a shard that cannot be read
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `pontoon restore`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("config", |arg| arg.help("The shards.toml of the new cluster, whose nodes must be running with empty data directories")))]
 pub struct RestoreArgs {
     /// Backup location: a directory, or s3://BUCKET/PREFIX
     #[arg(env = "PONTOON_BACKUP_URL")]
@@ -55,12 +52,8 @@ pub struct RestoreArgs {
     /// Point in time to restore, like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400 [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = times::moment)]
     pub at: Option<u64>,
-    /// The shards.toml of the new cluster, whose nodes must be running with empty data directories
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub json: bool,
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }

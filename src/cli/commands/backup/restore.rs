@@ -13,7 +13,6 @@ use crate::admin_client::operator::{Operator, Target};
 use crate::backup::{self, BackupError, Manifest, Store, times};
 use crate::cli::commands::init;
 use crate::cli::process::logging::Log;
-use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::keyspace::{Keyspace, RestoredSlot};
 use crate::net::{Clock, Entropy};
@@ -35,10 +34,10 @@ struct Restored {
 }
 
 pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
-    let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
+    let config = config_file::load_cluster_edit(&args.files.config)?;
     let store = Store::open(&args.url)?;
     let manifest = Manifest::read(&store).with_context(|| args.url.clone())?;
-    let operator = &args.secret.operator("restore", &args.config)?;
+    let operator = &args.files.operator("restore")?;
     let incarnations = init::identify(operator, &config).await?;
     let gathered = gather(operator, &config).await;
     if let Some(reason) = crate::status::upgrade::lagging(&gathered, Level::NEWEST) {
@@ -65,11 +64,9 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     }
     leaders().await?;
     let (cluster, shards) = (catalog.cluster, config.shards.len());
-    if args.json {
-        return print_json(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards });
-    }
-    let at = times::date(at_ms);
-    print(&format!("created cluster {cluster} with the data of {at}: {keys} keys, {}, {shards} shards", size(bytes)))
+    let (at, bytes) = (times::date(at_ms), size(bytes));
+    let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
+    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards }, &text)
 }
 
 /// Rejects a database number that changes between spread and whole: it would select a different database, and its keys would be hidden.
@@ -100,7 +97,7 @@ fn states(catalog: &Catalog, slots: Vec<RestoredSlot>) -> BTreeMap<ShardId, Keys
 
 /// Rejects a restore that exceeds a node's memory limit: the node would evict the restored keys, or refuse writes.
 fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> anyhow::Result<()> {
-    for report in gathered.answers.iter().flat_map(|answer| &answer.report) {
+    for report in gathered.reports() {
         let own = catalog.replicas_on(&report.node).filter_map(|(shard, _)| states.get(&shard.id));
         let (bytes, limit) = (own.map(|state| state.usage().bytes).sum(), report.memory_limit_bytes);
         ensure!(

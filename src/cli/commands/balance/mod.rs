@@ -13,12 +13,11 @@ use anyhow::bail;
 use crate::admin_client::operator::{Operator, Target};
 use crate::cli::args::BalanceArgs;
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file;
 use crate::cluster_view::leaders::Leaders;
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
 use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
-use crate::status::gather::{catalog_of, gather};
+use crate::status::gather::catalog_of;
 use crate::topology::balance::{Placement, Transfer, Weigh};
 use crate::topology::{Catalog, NodeName};
 
@@ -35,35 +34,33 @@ pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
     if let Some(seed) = &args.redis_cluster {
         return redis_cluster::run(args, seed).await;
     }
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("balance", &args.config)?;
-    let gathered = gather(&operator, &config).await;
+    let (operator, _, gathered) = args.files.gather("balance").await?;
     let catalog = catalog_of(&gathered)?.clone();
     let weigh = args.weigh.unwrap_or(catalog.balance.weigh);
     let (targets, timeout) = (gathered.targets(), Duration::from_millis(args.timeout_ms));
     let hands = Transfers { operator, catalog, targets, weigh, timeout, clock: Clock::system() };
     let (leaders, placement) = hands.look_known().await;
     let mut view = BalanceView::of(&leaders.situation, &placement, weigh);
-    if !args.json {
+    if !args.output.json {
         print(&view.text())?;
     }
     let failed = if args.dry_run || placement.transfers.is_empty() {
         None
     } else {
         view.transfers.clear();
-        hands.carry_out((leaders, placement), &mut view.transfers, args.json).await?
+        hands.carry_out((leaders, placement), &mut view.transfers, args.output.json).await?
     };
     conclude(args, &view, failed, "leaders")
 }
 
 /// Prints the result. `what` names the things that were balanced, and `stopped` is the reason for an early stop.
 fn conclude(args: &BalanceArgs, view: &BalanceView, stopped: Option<String>, what: &str) -> anyhow::Result<()> {
-    if args.json {
+    if args.output.json {
         print_json(view)?;
     }
     match stopped {
         Some(reason) => bail!("stopped: {reason}"),
-        None if args.dry_run || args.json || view.transfers.is_empty() => Ok(()),
+        None if args.dry_run || args.output.json || view.transfers.is_empty() => Ok(()),
         None => print(&format!("{} done: {what} are spread", view.transfers.len())),
     }
 }

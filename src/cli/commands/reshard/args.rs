@@ -1,10 +1,9 @@
 //! The flags of `pontoon reshard`.
 
-use std::path::PathBuf;
-
 use clap::Args;
 
-use crate::status::cluster_files::SecretFlag;
+use crate::cli::flags::output::OutputFlag;
+use crate::status::cluster_files::ClusterFiles;
 use crate::status::plan::edit::ReshardAction;
 
 /// `pontoon reshard`.
@@ -20,12 +19,10 @@ pub struct ReshardArgs {
 
 /// The flags that all edits share.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("config", |arg| arg.help("Path to the cluster's shards.toml, which is edited in place")))]
 pub struct ReshardOptions {
-    /// Path to the cluster's shards.toml, which is edited in place
-    #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
+    pub files: ClusterFiles,
     /// Do not ask for confirmation
     #[arg(long, short, global = true)]
     pub yes: bool,
@@ -41,7 +38,6 @@ pub struct ReshardOptions {
     /// After the edit, show progress until all moves are complete
     #[arg(long, global = true)]
     pub watch: bool,
-    /// Print the result as JSON
-    #[arg(long, global = true)]
-    pub json: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }

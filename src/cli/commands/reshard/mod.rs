@@ -48,8 +48,8 @@ struct Result<'a> {
 
 pub async fn run(args: &ReshardArgs, log: &Log) -> anyhow::Result<()> {
     let options = &args.options;
-    let operator = options.secret.operator("reshard", &options.config)?;
-    let file = config_file::load(&options.config)?;
+    let operator = options.files.operator("reshard")?;
+    let file = config_file::load(&options.files.config)?;
     let gathered =
         if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };
     match (&args.action, args.action.edit()?) {
@@ -87,9 +87,9 @@ async fn make(
     gathered: &Gathered,
     log: &Log,
 ) -> anyhow::Result<()> {
-    let handout = if options.dry_run { None } else { Handout::of(options.print, &options.config, &file.text) };
+    let handout = if options.dry_run { None } else { Handout::of(options.print, &options.files.config, &file.text) };
     let tell = |text: &str| match handout {
-        _ if options.json => Ok(()),
+        _ if options.output.json => Ok(()),
         Some(_) => {
             log.say(text.trim_end());
             Ok(())
@@ -118,11 +118,12 @@ async fn make(
     let go_on = !options.dry_run && handout.is_none() && agreed(options)?;
     if go_on {
         // Prepare the write first, so that the cluster never accepts an edit that cannot be saved.
-        let replacement = Replacement::prepare(&options.config, &file.text, &text).context("nothing is changed")?;
+        let replacement =
+            Replacement::prepare(&options.files.config, &file.text, &text).context("nothing is changed")?;
         outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
     }
-    if options.json {
-        let file = options.config.display().to_string();
+    if options.output.json {
+        let file = options.files.config.display().to_string();
         let (plan, text) = (estimate.as_ref(), handout.map(|_| text.as_str()));
         print_json(&Result { file, version, written: go_on, outcome: outcome.clone(), plan, text })?;
     } else if handout.is_some() {
@@ -130,16 +131,16 @@ async fn make(
     } else if go_on {
         print(&match outcome {
             Some(_) => format!("accepted as version {version}; `pontoon status --watch` shows the progress"),
-            None => format!("{} has version {version}", options.config.display()),
+            None => format!("{} has version {version}", options.files.config.display()),
         })?;
     }
     if let (Edit::AddNodes(nodes), true) = (edit, go_on) {
         tell(&cores::next_steps(nodes))?;
     }
     if go_on && outcome.is_some() && options.watch {
-        watch::until_settled(operator, &wanted, options.json).await?;
+        watch::until_settled(operator, &wanted, options.output.json).await?;
     }
-    handout.map_or(Ok(()), |handout| handout.end(&options.config))
+    handout.map_or(Ok(()), |handout| handout.end(&options.files.config))
 }
 
 fn without_cluster(file: &ShardsConfig) -> String {

@@ -18,7 +18,7 @@ use crate::dashboard::web::routes::Site;
 use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
 use crate::protocol::prose::os_reason;
-use crate::status::cluster_files::SecretFlag;
+use crate::status::cluster_files::ClusterFiles;
 
 /// The exchange timeout is long because a plan preview waits for unresponsive nodes.
 const LIMITS: HttpLimits = HttpLimits { connections_max: 256, exchange_max: Duration::from_secs(60) };
@@ -26,11 +26,8 @@ const LIMITS: HttpLimits = HttpLimits { connections_max: 256, exchange_max: Dura
 /// `pontoon dashboard`.
 #[derive(Clone, Debug, Args)]
 pub struct DashboardArgs {
-    /// Path to the cluster's shards.toml
-    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
+    pub files: ClusterFiles,
     /// Address to listen on for browsers
     #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:7379", value_parser = listen_address)]
     pub listen: SocketAddr,
@@ -41,7 +38,7 @@ pub struct DashboardArgs {
 
 /// `name` is the subcommand as typed, which scripts look for in the first line of output.
 pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
-    let poller = ClusterPoller::new(name, args.config.clone(), args.secret.clone())?;
+    let poller = ClusterPoller::new(name, args.files.clone())?;
     let listening = TcpListener::bind(args.listen).await;
     let listener = listening.map_err(|error| anyhow!("cannot listen on {}: {}", args.listen, os_reason(&error)))?;
     let address = listener.local_addr()?;

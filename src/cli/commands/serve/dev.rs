@@ -23,6 +23,7 @@ use crate::net::tls::Keyring;
 use crate::node::engine::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
 use crate::proxy::{self, ProxyOptions};
+use crate::status::cluster_files::ClusterFiles;
 use crate::storage::{Disk, DiskLock, LogOptions, StorageError};
 use crate::topology::ShardsConfig;
 
@@ -36,9 +37,7 @@ const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
 pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     // Check for the most common failure, a port in use, before creating anything.
-    for address in
-        std::iter::once(args.listen).chain(args.memcached.memcached_listen).chain(args.beanstalk.beanstalk_listen)
-    {
+    for address in args.clients.addresses() {
         drop(TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?);
     }
     let (_lock, path) = open(args)?;
@@ -50,7 +49,8 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
             config.memory.policy.name()
         );
     }
-    let keyring = args.keys.watch(&path, &config.clone().into())?;
+    let files = ClusterFiles { config: path.clone(), secret: args.secret.clone() };
+    let keyring = args.clients.keys.watch(&files, &config.clone().into())?;
     let mut nodes = start_nodes(&config, &path, args, &keyring, log)?;
     init::found_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
@@ -185,14 +185,10 @@ fn start_proxy(
     keyring: &Keyring,
     log: &Log,
 ) -> Result<proxy::Proxy> {
-    let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.listen);
+    let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.clients.listen);
     options.process = "dev".to_owned();
-    options.admin_listen = args.admin_listen;
-    options.reads = args.reads;
     options.workers = 1;
-    args.cluster.apply(&mut options)?;
-    args.memcached.apply(&mut options);
-    args.beanstalk.apply(&mut options);
+    args.clients.apply(&mut options)?;
     options.keyring = keyring.clone();
     options.lost_lines = log.lost();
     Ok(proxy::start(options)?)
@@ -219,7 +215,7 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
         writeln!(text, "  beanstalk {address}")?;
     }
     writeln!(text, "  config    {} (edit it: it is watched)", path.display())?;
-    let tls = args.keys.tls.as_ref().map(|dir| {
+    let tls = args.clients.keys.tls.as_ref().map(|dir| {
         let trusted = Some(dir.join("ca.crt")).filter(|path| path.exists()).unwrap_or_else(|| dir.join("tls.crt"));
         format!(" --tls --cacert {}", trusted.display())
     });

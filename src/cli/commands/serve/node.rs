@@ -21,7 +21,7 @@ use crate::storage::disk::BLOCK_BYTES;
 const START_LOOK: Duration = Duration::from_millis(50);
 
 pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
-    let config = config_file::load_cluster(&args.config)?;
+    let config = config_file::load_cluster(&args.files.config)?;
     // The fallback does not matter: a node that is not in the file fails to start.
     let port = args.listen.map(|it| it.port()).or_else(|| Some(config.node(&args.name)?.addr.port())).unwrap_or(0);
     let defaults = EngineOptions::default();
@@ -47,9 +47,9 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         listen: args.listen,
         admin_listen: args.admin_listen.map(|it| it.beside(port)).transpose()?,
         disk_lost: args.disk_lost,
-        keyring: args.keys.watch(&args.config, &config.clone().into())?,
+        keyring: args.keys.watch(&args.files, &config.clone().into())?,
         config,
-        config_path: Some(args.config.clone()),
+        config_path: Some(args.files.config.clone()),
         engine,
         lost_lines: log.lost(),
         log: LogOptions {

@@ -11,27 +11,23 @@ use crate::cluster_view::config_file;
 use crate::proxy::{self, ProxyOptions};
 
 pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
-    let accepted = args.accepted.map_or_else(|| AcceptedFile::beside(&args.config), AcceptedFile::at);
-    let (file, refused) = accepted.load(&args.config)?;
-    config_file::warn_if_exposed(&file, &args.config);
+    let accepted = args.accepted.map_or_else(|| AcceptedFile::beside(&args.files.config), AcceptedFile::at);
+    let (file, refused) = accepted.load(&args.files.config)?;
+    config_file::warn_if_exposed(&file, &args.files.config);
     if let Some(reason) = refused {
         tracing::warn!(
             "{} is not followed, but {accepted}, which was accepted before: {reason}. To start over, delete the \
              accepted copy",
-            args.config.display()
+            args.files.config.display()
         );
     }
-    let keyring = args.keys.watch(&args.config, &file)?;
-    let mut options = ProxyOptions::new(args.config, file, args.listen);
+    let keyring = args.clients.keys.watch(&args.files, &file)?;
+    let mut options = ProxyOptions::new(args.files.config, file, args.clients.listen);
     options.keyring = keyring;
     options.accepted = accepted;
     options.name = args.name.unwrap_or_else(|| format!("proxy-{}", std::process::id()));
-    options.admin_listen = args.admin_listen;
     options.workers = args.workers.map_or(options.workers, usize::from);
-    options.reads = args.reads;
-    args.cluster.apply(&mut options)?;
-    args.memcached.apply(&mut options);
-    args.beanstalk.apply(&mut options);
+    args.clients.apply(&mut options)?;
     options.zone = args.zone;
     options.limits.request_deadline = Duration::from_millis(args.deadline_ms);
     options.health.silence_max = Duration::from_millis(args.silence_ms);

@@ -19,16 +19,18 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     if args.watch {
         return watch::run(args).await;
     }
-    let config = match AcceptedFile::beside(&args.config).load(&args.config)? {
+    let config = match AcceptedFile::beside(&args.files.config).load(&args.files.config)? {
         (ShardsFile::Cluster(config), _) => config,
-        (ShardsFile::Redis(config), refused) => return super::redis_shards::status(&config, refused, args.json).await,
+        (ShardsFile::Redis(config), refused) => {
+            return super::redis_shards::status(&config, refused, args.output.json).await;
+        }
     };
-    let operator = args.secret.operator("status", &args.config)?;
+    let operator = args.files.operator("status")?;
     let (gathered, insights) = Inquiry { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
     let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
     let troubles = ClusterFacts::of(&gathered, &insights, &report, now_ms).troubles();
     let text = || format!("{}\n{}", report.table(), report.tls.lines(now_ms / 1000).join("\n"));
-    show(&report, text, &troubles, args.json)?;
+    show(&report, text, &troubles, args.output.json)?;
     if gathered.is_silent() {
         bail!("no node answered");
     }

@@ -20,11 +20,11 @@ const BAR_CELLS: usize = 40;
 const COLUMNS_DEFAULT: usize = 80;
 
 pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("status", &args.config)?;
+    let config = config_file::load_cluster(&args.files.config)?;
+    let operator = args.files.operator("status")?;
     let interval = Duration::from_millis(args.interval_ms);
     // Wait for any version: the operator's file may never be accepted.
-    watch(&operator, &config, interval, args.json, args.until_settled.then_some(0)).await
+    watch(&operator, &config, interval, args.output.json, args.until_settled.then_some(0)).await
 }
 
 /// Shows progress until the file is accepted and all changes are complete.

@@ -4,20 +4,19 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::status::cluster_files::SecretFlag;
+use crate::cli::flags::output::OutputFlag;
+use crate::status::cluster_files::ClusterFiles;
 use crate::topology::flag_values::name;
 
 /// `pontoon user`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("config", |arg| arg.help("Path to the shards.toml, which is edited in place")))]
 pub struct UserArgs {
     /// What to do
     #[command(subcommand)]
     pub action: UserAction,
-    /// Path to the shards.toml, which is edited in place
-    #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    pub config: PathBuf,
     #[command(flatten)]
-    pub secret: SecretFlag,
+    pub files: ClusterFiles,
     /// Only show what would change, and who would be locked out
     #[arg(long, global = true)]
     pub dry_run: bool,
@@ -27,9 +26,8 @@ pub struct UserArgs {
     /// Edit the file without contacting the cluster, which applies the edit once a process sees the file
     #[arg(long, global = true)]
     pub offline: bool,
-    /// Print the result as JSON
-    #[arg(long, global = true)]
-    pub json: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// The subcommands of `pontoon user`.

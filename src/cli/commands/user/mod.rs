@@ -39,15 +39,15 @@ struct Edited {
 }
 
 pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
-    let operator = args.secret.operator("user", &args.config)?;
-    let file = config_file::load_edit(&args.config)?;
+    let operator = args.files.operator("user")?;
+    let file = config_file::load_edit(&args.files.config)?;
     let gathered = match &file {
         ShardsFile::Cluster(config) if !args.offline => gather(&operator, config).await,
         _ => Gathered { catalog: None, answers: Vec::new() },
     };
     if matches!(args.action, UserAction::List) {
         let overview = UsersOverview::accepted(&gathered).unwrap_or_else(|| UsersOverview::of(file.users(), None));
-        return if args.json { print_json(&overview) } else { print(&overview.lines().join("\n")) };
+        return args.output.show(&overview, &overview.lines().join("\n"));
     }
     let ChangedUsers { users, password } = ChangedUsers::of(file.users(), &args.action)?;
     let accepted = base(args, &file, &gathered)?;
@@ -55,29 +55,29 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     check_names(&wanted, EDITED).map_err(|error| anyhow::anyhow!(error.rule))?;
     let plan = UsersPlan::of(file.users(), wanted.users(), usage(&gathered));
     let changes = !args.dry_run && !plan.is_empty();
-    let handout = if changes || args.print { Handout::of(args.print, &args.config, file.text()) } else { None };
+    let handout = if changes || args.print { Handout::of(args.print, &args.files.config, file.text()) } else { None };
     let written = changes && handout.is_none();
     if written {
         hide(args, log);
         let replacement =
-            Replacement::prepare(&args.config, file.text(), wanted.text()).context("nothing is changed")?;
+            Replacement::prepare(&args.files.config, file.text(), wanted.text()).context("nothing is changed")?;
         reshard::commit(&operator, &gathered, replacement, wanted.text(), "user").await?;
     }
     let (version, password) = (accepted + u64::from(changes), password.filter(|_| changes));
     let text = if changes { wanted.text() } else { file.text() };
-    if args.json {
+    if args.output.json {
         print_json(&Edited { version, written, password, plan, text: handout.map(|_| text.to_owned()) })?;
-        return handout.map_or(Ok(()), |handout| handout.end(&args.config));
+        return handout.map_or(Ok(()), |handout| handout.end(&args.files.config));
     }
     plan.lines().into_iter().chain(UsersOverview::of(wanted.users(), None).notice()).for_each(|line| log.say(&line));
     if let Some(handout) = handout {
         print(text)?;
         password.iter().for_each(|password| log.say(&format!("the password, shown only this once: {password}")));
-        return handout.end(&args.config);
+        return handout.end(&args.files.config);
     }
     let once = if password.is_some() { "; the password is shown only this once" } else { "" };
     log.say(&if written {
-        format!("{} has version {version}{once}", args.config.display())
+        format!("{} has version {version}{once}", args.files.config.display())
     } else {
         "nothing is changed".to_owned()
     });
@@ -88,7 +88,7 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
 fn base(args: &UserArgs, file: &ShardsFile, gathered: &Gathered) -> anyhow::Result<u64> {
     match file {
         ShardsFile::Cluster(config) => reshard::base(gathered, config, args.offline),
-        ShardsFile::Redis(_) => match AcceptedFile::beside(&args.config).judge(Ok(file.clone()))? {
+        ShardsFile::Redis(_) => match AcceptedFile::beside(&args.files.config).judge(Ok(file.clone()))? {
             (_, Some(reason)) => anyhow::bail!("proxies do not follow the file as it is: {reason}"),
             (_, None) => Ok(file.version()),
         },
@@ -97,8 +97,8 @@ fn base(args: &UserArgs, file: &ShardsFile, gathered: &Gathered) -> anyhow::Resu
 
 /// Makes the file not world-readable, before a password hash is written to it.
 fn hide(args: &UserArgs, log: &Log) {
-    let file = args.config.display();
-    match config_file::hide(&args.config) {
+    let file = args.files.config.display();
+    match config_file::hide(&args.files.config) {
         Ok(false) => {}
         Ok(true) => log.say(&format!("only the owner and the group of {file} can read it from now on")),
         Err(error) => log.say(&format!("warning: everybody can read {file}, and that cannot be changed: {error}")),

@@ -4,16 +4,14 @@
 //! replica skips the mark (by installing a snapshot or restarting), the comparison starts over with a new mark. At the deadline, replicas
 //! that have not responded are reported with the reason.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::compare::{FromNode, difference_of_digests, differences_of_slot, differences_of_states, differing_slots};
 use super::report::{ReplicaOutcome, ShardOutcome};
 use crate::admin_client::operator::{Operator, OperatorError, Target};
-use crate::net::{Clock, Entropy, Moment};
+use crate::net::{Clock, Entropy, Moment, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, StateDigest, Verdict};
 use crate::topology::{NodeName, ShardId, ShardName, Slot};
@@ -101,18 +99,14 @@ impl Asker {
     }
 
     async fn ask_everybody(&self, subject: &Subject, id: MarkId, place: MarkPlace) -> Vec<(Target, Said)> {
-        let mut tasks = JoinSet::new();
-        for (i, target) in subject.targets.iter().enumerate() {
-            let (this, target, shard) = (self.clone(), target.clone(), subject.shard);
-            tasks.spawn(async move { (i, this.ask_replica(&target, shard, id, place).await) });
-        }
-        let mut said: BTreeMap<usize, Said> = BTreeMap::new();
-        while let Some(joined) = tasks.join_next().await {
-            said.extend(joined.ok());
-        }
-        let missing = || Said::Problem("the question was cancelled".to_owned());
-        let targets = subject.targets.iter().cloned().enumerate();
-        targets.map(|(i, target)| (target, said.remove(&i).unwrap_or_else(missing))).collect()
+        let ask = |target: Target| {
+            let (this, shard) = (self.clone(), subject.shard);
+            async move {
+                let said = this.ask_replica(&target, shard, id, place).await;
+                (target, said)
+            }
+        };
+        concurrently(subject.targets.iter().cloned().map(ask).collect()).await
     }
 
     /// Polls one replica until it reaches the mark.

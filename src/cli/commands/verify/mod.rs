@@ -15,17 +15,15 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cli::args::VerifyArgs;
-use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::reports::verification::Verdict;
-use crate::status::gather::{Gathered, gather};
-use crate::topology::{NodeName, ShardRecord};
+use crate::status::gather::{Gathered, catalog_of, gather};
+use crate::topology::ShardRecord;
 use collect::{ASK_INTERVAL, Asker, Subject, UNREACHABLE_PATIENCE};
 use report::{Report, ShardOutcome};
 
@@ -46,10 +44,10 @@ pub async fn run(args: &VerifyArgs) -> ExitCode {
 }
 
 async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
-    let config = config_file::load_cluster(&args.config)?;
+    let config = config_file::load_cluster(&args.files.config)?;
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_millis(args.timeout_ms);
-    let operator = args.secret.operator("verify", &args.config)?;
+    let operator = args.files.operator("verify")?;
     let mut gathered = gather(&operator, &config).await;
     // Nodes under load, or just starting, may need a moment to answer.
     let patience = clock.now() + UNREACHABLE_PATIENCE;
@@ -57,29 +55,18 @@ async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
         sleep(ASK_INTERVAL).await;
         gathered = gather(&operator, &config).await;
     }
-    let Some(catalog) = &gathered.catalog else {
-        match gathered.first_problem().filter(|_| gathered.is_silent()) {
-            Some(problem) => bail!("no node answered: {problem}"),
-            None => bail!("there is no cluster yet: `pontoon init` creates it"),
-        }
-    };
+    let catalog = catalog_of(&gathered)?;
     let asker = Asker { operator, clock: clock.clone(), entropy: Entropy::system(), deadline };
     let subjects = catalog.data_shards().iter().map(|record| subject(&gathered, record)).collect();
     let outcomes = verify_all(&asker, subjects).await;
     let report = Report::of(outcomes, clock.now().since(Moment::default()).as_millis() as u64);
-    if args.json {
-        print_json(&report)?;
-    } else {
-        print(&report.text())?;
-    }
+    args.output.show(&report, &report.text())?;
     Ok(report.verdict)
 }
 
 /// Resolves a shard's replicas to addresses. Every replica has one, because the catalog records both in one entry.
 fn subject(gathered: &Gathered, record: &ShardRecord) -> Subject {
-    let all = gathered.targets();
-    let of = |node: &NodeName| all.iter().find(|target| target.node == *node).cloned();
-    let targets = record.replicas.iter().filter_map(|replica| of(&replica.node)).collect();
+    let targets = record.replicas.iter().filter_map(|replica| gathered.target(&replica.node).cloned()).collect();
     Subject { shard: record.id, name: record.name.clone(), targets }
 }
 

@@ -1,7 +1,5 @@
 //! What `pontoon verify` prints, as text and as JSON.
 
-use std::fmt::Write;
-
 use serde::Serialize;
 
 use super::compare::Difference;
@@ -74,7 +72,7 @@ impl Report {
             Verdict::Different => "the replicas differ",
             Verdict::Incomplete => "no difference was found, and not all replicas could be compared",
         };
-        line(&mut out, &format!("{sum} ({} ms)", self.elapsed_ms));
+        out += &format!("{sum} ({} ms)\n", self.elapsed_ms);
         out
     }
 }
@@ -90,15 +88,15 @@ impl ShardOutcome {
         let nodes: Vec<&str> =
             self.replicas.iter().filter(|r| r.problem.is_none()).map(|replica| replica.node.as_str()).collect();
         let on = if nodes.is_empty() { "nowhere".to_owned() } else { format!("on {}", nodes.join(", ")) };
-        line(out, &format!("shard {}: {word}{index} {on}: {} slots, {} keys", self.name, self.slots, self.keys));
+        *out += &format!("shard {}: {word}{index} {on}: {} slots, {} keys\n", self.name, self.slots, self.keys);
         for replica in &self.replicas {
             if let Some(problem) = &replica.problem {
-                line(out, &format!("  {}: {problem}", replica.node));
+                *out += &format!("  {}: {problem}\n", replica.node);
             }
         }
         self.differences.iter().for_each(|difference| difference.write(out));
         if self.differing_slots > 0 {
-            line(out, &format!("  {} slots differ", self.differing_slots));
+            *out += &format!("  {} slots differ\n", self.differing_slots);
         }
     }
 }
@@ -110,15 +108,11 @@ impl Difference {
             (Some(slot), None) => format!("slot {slot}"),
             (None, _) => "outside of the slots".to_owned(),
         };
-        line(out, &format!("  {place}: {}", self.what.join(", ")));
+        *out += &format!("  {place}: {}\n", self.what.join(", "));
         for replica in &self.replicas {
-            line(out, &format!("    {}: {}", replica.node, replica.has));
+            *out += &format!("    {}: {}\n", replica.node, replica.has);
         }
     }
-}
-
-fn line(out: &mut String, text: &str) {
-    writeln!(out, "{text}").expect("a String takes all text");
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CLUSTER, Trouble};
 use crate::dashboard::overview::ClusterFacts;
-use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::named;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::vitals::TroubleKind;
@@ -17,7 +16,7 @@ const FILE_ADVICE: &str = "clients are not affected. Correct the file, or put ba
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
     let tls = || {
         let of_proxies = facts.status.proxies.iter().map(|proxy| (proxy.name.as_str(), &proxy.tls));
-        reports(facts).map(|node| (node.node.as_str(), &node.tls)).chain(of_proxies)
+        facts.gathered.reports().map(|node| (node.node.as_str(), &node.tls)).chain(of_proxies)
     };
     files(facts)
         .chain(key_files(tls()))
@@ -25,10 +24,6 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
         .chain(upgrade(facts))
         .chain(open(facts))
         .collect()
-}
-
-fn reports<'a>(facts: &'a ClusterFacts<'_>) -> impl Iterator<Item = &'a NodeReport> {
-    facts.gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok())
 }
 
 /// Groups processes that report the same text. Yields each group's names, its first name, and the text.
@@ -51,7 +46,7 @@ impl Trouble {
 }
 
 fn files(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
-    let of_nodes = reports(facts).filter_map(|node| Some((node.node.as_str(), node.file_trouble.clone()?)));
+    let of_nodes = facts.gathered.reports().filter_map(|node| Some((node.node.as_str(), node.file_trouble.clone()?)));
     let of_proxies = facts.status.proxies.iter().filter_map(|proxy| Some((&*proxy.name, proxy.file_trouble.clone()?)));
     alike(of_nodes.chain(of_proxies)).map(|(names, first, reason)| {
         let says = format!("the shards.toml of {names} is not the accepted file: {reason}");
@@ -87,7 +82,8 @@ fn certificates<'a>(
 
 fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let level = facts.gathered.catalog.as_ref()?.level;
-    let releases = || reports(facts).map(|node| &node.release).chain(facts.status.proxies.iter().map(|it| &it.release));
+    let releases =
+        || facts.gathered.reports().map(|node| &node.release).chain(facts.status.proxies.iter().map(|it| &it.release));
     let versions: BTreeSet<&str> = releases().map(|release| &*release.version).collect();
     let newest = releases().map(|release| release.level).max()?;
     let (says, advice) = if versions.len() > 1 {
@@ -101,7 +97,7 @@ fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     } else {
         return None;
     };
-    let first_start = reports(facts).filter(|node| node.release.level == newest).map(|node| node.up_ms).max();
+    let first_start = facts.gathered.reports().filter(|node| node.release.level == newest).map(|node| node.up_ms).max();
     let since = first_start.filter(|_| level < newest).map(|up_ms| facts.now_ms.saturating_sub(up_ms));
     Some(Trouble::new(TroubleKind::UpgradeOpen, CLUSTER, says, advice).since(since))
 }

@@ -42,14 +42,14 @@ pub async fn run(args: &BalanceArgs, seed: &HostPort) -> anyhow::Result<()> {
     let failover = Failovers { seed, timeout: Duration::from_millis(args.timeout_ms), clock: Clock::system() };
     let plan = failover.look().await.map_err(anyhow::Error::msg)?;
     let mut shown = BalanceView::of(&plan.situation, &plan.placement, Weigh::Leaders);
-    if !args.json {
+    if !args.output.json {
         print(&shown.text())?;
     }
     let stopped = if args.dry_run || plan.placement.transfers.is_empty() {
         None
     } else {
         shown.transfers.clear();
-        failover.carry_out(plan, &mut shown.transfers, args.json).await?
+        failover.carry_out(plan, &mut shown.transfers, args.output.json).await?
     };
     conclude(args, &shown, stopped, "masters")
 }

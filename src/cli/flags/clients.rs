@@ -1,0 +1,50 @@
+//! The flags for serving clients, which `proxy` and `dev` share.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+
+use super::beanstalk::BeanstalkFlags;
+use super::cluster_clients::ClusterClientFlags;
+use super::keys::KeyFlags;
+use super::memcached::MemcachedFlags;
+use crate::cli::args::{listen_address, read_level};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::proxy::ProxyOptions;
+
+/// A proxy's ports and protocols.
+#[derive(Clone, Debug, Args)]
+pub struct ClientFlags {
+    /// Address to listen on for Redis clients
+    #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:6379", value_parser = listen_address)]
+    pub listen: SocketAddr,
+    /// Address to serve metrics and health checks on
+    #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
+    admin_listen: Option<SocketAddr>,
+    #[command(flatten)]
+    pub keys: KeyFlags,
+    #[command(flatten)]
+    cluster: ClusterClientFlags,
+    #[command(flatten)]
+    memcached: MemcachedFlags,
+    #[command(flatten)]
+    beanstalk: BeanstalkFlags,
+    /// Default read level, which a connection can override: strong, session or any
+    #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
+    reads: ReadLevel,
+}
+
+impl ClientFlags {
+    /// The addresses to listen on for clients.
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        std::iter::once(self.listen).chain(self.memcached.memcached_listen).chain(self.beanstalk.beanstalk_listen)
+    }
+
+    /// Copies the flags into a proxy's options.
+    pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {
+        (options.admin_listen, options.reads) = (self.admin_listen, self.reads);
+        self.memcached.apply(options);
+        self.beanstalk.apply(options);
+        self.cluster.apply(options)
+    }
+}
