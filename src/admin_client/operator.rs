@@ -277,18 +277,18 @@ impl Operator {
         concurrently(targets.iter().cloned().map(ask).collect()).await
     }
 
-    /// Like `ask_all`, with `patience` as the timeout for connecting, and again for the response.
+    /// Like `ask_all`, with `wait_max` as the timeout for connecting, and again for the response.
     pub async fn ask_all_within(
         &self,
         targets: &[Target],
         request: &ControlRequest,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Vec<Result<ControlReply, OperatorError>> {
         let ask = |target: Target| {
             let (this, request) = (self.clone(), request.clone());
             async move {
-                let mut connection = target.within(patience, this.connect(&target)).await?;
-                target.within(patience, connection.ask(&request)).await
+                let mut connection = target.within(wait_max, this.connect(&target)).await?;
+                target.within(wait_max, connection.ask(&request)).await
             }
         };
         concurrently(targets.iter().cloned().map(ask).collect()).await
@@ -327,7 +327,7 @@ impl Operator {
         let request = ControlRequest::Propose { text: text.to_owned(), origin: origin.to_owned() };
         match self.ask_leader(targets, &request).await? {
             ControlReply::Decided(outcome) => Ok(outcome),
-            other => Err(OperatorError::NoLeader(format!("an answer to another question: {other:?}"))),
+            other => Err(OperatorError::NoLeader(format!("a response to a different request: {other:?}"))),
         }
     }
 
@@ -338,7 +338,7 @@ impl Operator {
     pub async fn foresee(&self, targets: &[Target], text: &str) -> Result<Vec<Hindrance>, OperatorError> {
         match self.ask_leader(targets, &ControlRequest::Foresee { text: text.to_owned() }).await? {
             ControlReply::Foreseen(hindrances) => Ok(hindrances),
-            other => Err(OperatorError::NoLeader(format!("an answer to another question: {other:?}"))),
+            other => Err(OperatorError::NoLeader(format!("a response to a different request: {other:?}"))),
         }
     }
 
@@ -412,7 +412,7 @@ impl OperatorConnection {
         let target = &self.channel.target;
         let (answered, body) = split_numbered(&payload).map_err(|e| target.refused(e))?;
         if answered != id {
-            return Err(target.refused("an answer to another question"));
+            return Err(target.refused("a response to a different request"));
         }
         let (json, bytes) = memchr::memchr(0, body).map_or((body, &[][..]), |at| (&body[..at], &body[at + 1..]));
         match serde_json::from_slice(json).map_err(|e| target.refused(format!("an unknown answer: {e}")))? {
@@ -446,7 +446,7 @@ impl Channel {
         match timeout(ANSWER_TIMEOUT, written).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(self.target.unreachable(os_reason(&error))),
-            Err(_) => return Err(self.target.unreachable("it takes no question")),
+            Err(_) => return Err(self.target.unreachable("it does not read the request")),
         }
         match timeout(ANSWER_TIMEOUT, self.await_message(kind)).await {
             Ok(outcome) => outcome,
@@ -582,7 +582,7 @@ mod tests {
             (vec![welcome("n2")], "refused: node `n2` listens there"),
             (vec![welcome("n1"), reply(&ControlReply::Error("no".to_owned()))], "refused: no"),
             (vec![welcome("n1"), (Kind::ControlReply, vec![0; 4])], "refused: malformed numbered frame"),
-            (vec![welcome("n1"), (Kind::ControlReply, vec![9; 12])], "refused: an answer to another question"),
+            (vec![welcome("n1"), (Kind::ControlReply, vec![9; 12])], "refused: a response to a different request"),
             (vec![welcome("n1"), (Kind::ControlReply, b"\x01\0\0\0\0\0\0\0{}".to_vec())], "refused: an unknown answer"),
             (vec![welcome("n1")], "it closed the connection"),
         ] {

@@ -177,9 +177,11 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                 // If nodes have moved, only the newer file may have their addresses.
                 let targets = Target::of_both(&catalog, config);
                 let decided = match self.operator.propose(&targets, &config.text, &self.origin()).await {
-                    Ok(CatalogOutcome::Unready { reason, .. }) => Err(format!("waits until it can be done: {reason}")),
+                    Ok(CatalogOutcome::Unready { reason, .. }) => {
+                        Err(format!("is waiting until it can be applied: {reason}"))
+                    }
                     Ok(outcome) => Ok(outcome),
-                    Err(error) => Err(format!("waits to be proposed: {error}")),
+                    Err(error) => Err(format!("is waiting to be proposed: {error}")),
                 };
                 match decided {
                     Ok(outcome) => outcome,
@@ -217,7 +219,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             CatalogOutcome::Conflict { reason, .. } => {
                 tracing::warn!(
                     version,
-                    "{file} has the accepted version and another meaning ({reason}), and has no effect: raise its version"
+                    "{file} has the accepted version but different content ({reason}), and has no effect: raise its version"
                 );
             }
             CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => {

@@ -11,7 +11,7 @@ use crate::topology::{ClusterId, ShardId};
 ///
 /// # Errors
 /// The node is unreachable, already belongs to a cluster, or cannot write the snapshot.
-pub async fn send_state(
+pub async fn send_snapshot(
     operator: Operator,
     target: Target,
     (cluster, shard): (ClusterId, ShardId),

@@ -28,7 +28,7 @@ pub struct Copier {
 
 /// The snapshots that were stored.
 #[derive(Debug, Default)]
-pub struct CopiedStates {
+pub struct CopiedSnapshots {
     pub states: BTreeMap<ShardId, StoredState>,
     /// The highest shard ID that they name as a migration target.
     pub newest_target: ShardId,
@@ -49,8 +49,8 @@ impl From<String> for NotTaken {
 
 impl Copier {
     /// Takes a snapshot of each of these shards, at or after the given log index.
-    pub async fn run(self, positions: LogPositions) -> Result<CopiedStates, BackupError> {
-        let mut copied = CopiedStates::default();
+    pub async fn run(self, positions: LogPositions) -> Result<CopiedSnapshots, BackupError> {
+        let mut copied = CopiedSnapshots::default();
         for (shard, at_least) in positions {
             if let Some((state, newest_target)) = self.take(shard, at_least).await? {
                 copied.states.insert(shard, state);
@@ -76,7 +76,7 @@ impl Copier {
             }
             sleep(RETRY).await;
         }
-        Err(BackupError::Unavailable(format!("the state of {} cannot be read: {trouble}", self.cluster.name(shard))))
+        Err(BackupError::Unavailable(format!("a snapshot of {} cannot be read: {trouble}", self.cluster.name(shard))))
     }
 
     async fn take_from(
@@ -106,7 +106,7 @@ impl Copier {
                 state.parts += 1;
             }
             if bytes.is_empty() {
-                tracing::debug!(%shard, node = %target.node, %index, bytes = state.bytes, "state stored");
+                tracing::debug!(%shard, node = %target.node, %index, bytes = state.bytes, "snapshot stored");
                 return Ok((state, newest_target));
             }
             let due = Duration::from_secs_f64(bytes.len() as f64 / self.bytes_per_second as f64);

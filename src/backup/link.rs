@@ -17,7 +17,7 @@ use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
 pub const PATIENCE: Duration = Duration::from_secs(1);
 /// The delay before retrying a shard's replicas.
 pub const RETRY: Duration = Duration::from_millis(200);
-pub const UNEXPECTED: &str = "an answer to another question";
+pub const UNEXPECTED: &str = "a response to a different request";
 
 /// The view of the cluster that a backup's tasks share.
 #[derive(Clone)]

@@ -30,7 +30,7 @@ mod tail;
 mod tests;
 pub mod times;
 
-pub use births::send_state;
+pub use births::send_snapshot;
 pub use check::{BackupCheck, check};
 pub use manifest::{Manifest, TimeSpan};
 pub use recorder::{BackupOptions, Recorded, record};

@@ -35,7 +35,7 @@ pub fn restore(store: &Store, manifest: &Manifest, at_ms: Option<u64>) -> Result
     for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
         let moment_ms = at_ms.unwrap_or(span.until_ms);
         for copy in span.copies.iter().rev().filter(|copy| (copy.first_ms()..=span.until_ms).contains(&moment_ms)) {
-            failed.iter().for_each(|error| tracing::warn!("an older full copy is tried: {error}"));
+            failed.iter().for_each(|error| tracing::warn!("trying an older full copy: {error}"));
             match Replay::new(store, manifest, span, copy).run(moment_ms) {
                 Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
                 restored => return restored,
@@ -106,7 +106,7 @@ impl<'a> Replay<'a> {
     fn read_segments(&mut self, at_ms: u64) -> Result<Checkpoint, BackupError> {
         for number in self.copy.first_segment..self.span.end_segment {
             let bytes = Bytes::from(self.read(self.manifest.segment_name(number))?);
-            let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged("it is no segment"))?;
+            let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged("it is not a segment"))?;
             runs.into_iter().try_for_each(|run| self.add(run, &bytes))?;
             if head.written_ms < at_ms {
                 self.apply_while(|_, _| true)?;

@@ -20,7 +20,7 @@ const TRIES_MAX: u32 = 5;
 
 /// An event from a log's tail.
 #[derive(Debug)]
-pub enum TailNews {
+pub enum TailEvent {
     /// Entries up to `last`. With them, the log is complete up to the time `complete`, if known.
     Entries { bytes: Vec<u8>, last: EntryId, complete: Option<Moment>, is_drained: bool },
     /// The log is temporarily unreadable, for this reason.
@@ -36,7 +36,7 @@ pub struct LogTail {
     pub shard: ShardId,
     /// The last entry read. With `None`, the tail starts at a replica's current position.
     pub last: Option<EntryId>,
-    pub news: mpsc::Sender<(ShardId, TailNews)>,
+    pub news: mpsc::Sender<(ShardId, TailEvent)>,
 }
 
 /// Why the tail stopped reading from a replica.
@@ -53,7 +53,7 @@ impl LogTail {
             let targets = match self.cluster.replicas(self.shard).await {
                 Ok(targets) => targets,
                 Err(trouble) => {
-                    self.tell(TailNews::Trouble(trouble)).await;
+                    self.tell(TailEvent::Trouble(trouble)).await;
                     Vec::new()
                 }
             };
@@ -67,18 +67,18 @@ impl LogTail {
                 match left {
                     Ok(Left::Drained) => return,
                     Ok(Left::Forgotten) => forgotten += 1,
-                    Err(trouble) => self.tell(TailNews::Trouble(trouble)).await,
+                    Err(trouble) => self.tell(TailEvent::Trouble(trouble)).await,
                 }
             }
             tries += u32::from(forgotten > 0);
             if forgotten > 0 && (forgotten == targets.len() || tries >= TRIES_MAX) {
                 return self
-                    .tell(TailNews::Gap("no replica still has the log entries that the backup needs next"))
+                    .tell(TailEvent::Gap("no replica still has the log entries that the backup needs next"))
                     .await;
             }
             sleep(RETRY).await;
         }
-        self.tell(TailNews::Gap("it was removed before the backup had the end of its log")).await;
+        self.tell(TailEvent::Gap("it was removed before the backup had the end of its log")).await;
     }
 
     async fn read(&mut self, target: &Target) -> Result<Left, String> {
@@ -97,7 +97,8 @@ impl LogTail {
                     let complete = age.filter(|age| *age < asked.since(Moment::default())).map(|age| asked - age);
                     heard = if read.is_empty() { heard.max(complete.unwrap_or(heard)) } else { asked };
                     self.last = Some(last);
-                    self.tell(TailNews::Entries { bytes: std::mem::take(&mut read), last, complete, is_drained }).await;
+                    self.tell(TailEvent::Entries { bytes: std::mem::take(&mut read), last, complete, is_drained })
+                        .await;
                     if is_drained {
                         return Ok(Left::Drained);
                     } else if asked.since(heard) > STALE {
@@ -111,7 +112,7 @@ impl LogTail {
         }
     }
 
-    async fn tell(&self, news: TailNews) {
+    async fn tell(&self, news: TailEvent) {
         // A recorder that drops the receiver also aborts this task.
         drop(self.news.send((self.shard, news)).await);
     }

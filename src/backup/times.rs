@@ -13,7 +13,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
     let unit_ms = units.into_iter().find(|(name, _)| *name == unit).map(|(_, ms)| ms);
     let ms = count.parse().ok().zip(unit_ms).and_then(|(count, unit_ms)| u64::checked_mul(count, unit_ms));
-    let ms = ms.filter(|ms| *ms > 0).ok_or("a time is above zero, and like 500ms, 10s, 5m, 36h or 7d")?;
+    let ms = ms.filter(|ms| *ms > 0).ok_or("expected a positive duration like 500ms, 10s, 5m, 36h or 7d")?;
     Ok(Duration::from_millis(ms))
 }
 

@@ -33,7 +33,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     if parsed.command.serves() {
-        process::signals::live_on();
+        process::signals::ignore_harmless();
     }
     let log = match Log::start(&parsed.logging, parsed.command.log_level()) {
         Ok(log) => log,

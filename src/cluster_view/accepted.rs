@@ -91,7 +91,7 @@ impl AcceptedFile {
         if let Err(reason) = self.write(config, beside) {
             tracing::warn!(
                 "{} cannot be kept for the next start ({reason}): a proxy that starts then would follow an edit that is refused now. \
-                 `--accepted FILE` names a place that can be written",
+                 `--accepted FILE` names a writable path",
                 self
             );
         }
@@ -118,7 +118,7 @@ impl AcceptedFile {
             Sight::Bytes(bytes) if bytes == text.as_bytes() => return Ok(()),
             // `--accepted` may point to an unrelated file by mistake.
             Sight::Bytes(bytes) if !bytes.is_empty() && self.read().is_none() => {
-                return Err("it has something else, which stays".to_owned());
+                return Err("it has unrelated content, which is left unchanged".to_owned());
             }
             Sight::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Sight::Missing => {

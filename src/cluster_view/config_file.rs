@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::watcher::REST;
 use crate::protocol::access::check_names;
-use crate::storage::small_file::{Sight, look, look_blocking};
+use crate::storage::small_file::{Sight, look, read_blocking};
 use crate::topology::config::{FILE_BYTES_MAX, text_of};
 use crate::topology::{ConfigError, ShardsConfig, ShardsFile};
 
@@ -59,7 +59,7 @@ pub fn check_edit(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
 /// # Errors
 /// The file is unreadable.
 pub fn read_whole(path: &Path) -> Result<String, ConfigError> {
-    judge(path, look_blocking(path), |text, _| Ok(text.to_owned()))
+    judge(path, read_blocking(path), |text, _| Ok(text.to_owned()))
 }
 
 /// Whether a file is world-readable, or `None` if its metadata is unavailable.

@@ -70,7 +70,7 @@ impl<F: Fn(&Followed)> Follow<F> {
             WatchEvent::Changed(changed) => match *changed {
                 ShardsFile::Redis(config) => return self.judge(config),
                 ShardsFile::Cluster(_) => self.refuse(
-                    "its shards are no groups of Redis servers any more: a proxy for shards on nodes has to be started anew",
+                    "its shards are no longer groups of Redis servers: restart the proxy to use shards on nodes",
                 ),
             },
             WatchEvent::Rejected(error) => self.refuse(&error.to_string()),

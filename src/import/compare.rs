@@ -17,18 +17,18 @@ use super::job::ImportJob;
 use super::lock;
 use super::meter::ImportPhase;
 use super::redis::scan::{DumpReader, scan_page};
-use super::source::{KeySink, KeySource, SecondLook, SourceKey};
+use super::source::{KeySink, KeySource, Reread, SourceKey};
 use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
-use crate::net::resp_client::{RespConnection, RespValue, ServerSays};
+use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;
 /// The tolerance for expiry times, since some sources report only a TTL or whole seconds.
 const EXPIRY_SLACK_MS: u64 = 2000;
 /// The delay before each recheck, so that the cluster can catch up.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
-const FURTHER_LOOKS: usize = 2;
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+const RECHECKS: usize = 2;
 /// The maximum number of keys to recheck. More differences than this are not caused by lag.
 const SUSPECTS_MAX: usize = 100_000;
 const NAMED_MAX: usize = 20;
@@ -93,10 +93,10 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
     if comparer.found.is_whole && !job.args.merge {
         comparer.find_others()?;
     }
-    for look in 1..=FURTHER_LOOKS {
+    for look in 1..=RECHECKS {
         if !comparer.suspects.is_empty() {
-            job.pause(LOOK_PAUSE)?;
-            comparer.look_again(source, look == FURTHER_LOOKS)?;
+            job.pause(POLL_PAUSE)?;
+            comparer.look_again(source, look == RECHECKS)?;
         }
     }
     Ok(comparer.found)
@@ -112,7 +112,7 @@ impl Comparer<'_> {
                 keys.iter().flatten().for_each(|key| connection.push(&[b"MC.FLAGS", &key.name[..]]));
                 for key in keys.iter_mut().flatten() {
                     key.flags = match connection.reply()? {
-                        RespValue::Error(error) if !error.starts_with("WRONGTYPE") => bail!(ServerSays(error)),
+                        RespValue::Error(error) if !error.starts_with("WRONGTYPE") => bail!(ErrorReply(error)),
                         reply => reply.into_integer().ok().and_then(|flags| u32::try_from(flags).ok()),
                     };
                 }
@@ -173,9 +173,9 @@ impl Comparer<'_> {
                 self.ours(key.database, std::slice::from_ref(&key.name))?.pop().flatten().as_ref().map(summarize);
             let before = key.theirs;
             key.theirs = match source.look_again(key.database, &key.name)? {
-                SecondLook::Unchanged => before,
-                SecondLook::Absent => None,
-                SecondLook::Found(found) => Some(summarize(&found)),
+                Reread::Unchanged => before,
+                Reread::Absent => None,
+                Reread::Found(found) => Some(summarize(&found)),
             };
             let now_ms = self.job.clock.wall().get();
             match difference(key.theirs, ours, now_ms) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use rustls::ClientConfig;
 
-use crate::net::resp_client::{Endpoint, Limits, ServerSays};
+use crate::net::resp_client::{Endpoint, ErrorReply, Limits};
 use crate::net::tls::{CERTIFICATE_FILES, client_config};
 use crate::protocol::prose::os_reason;
 
@@ -42,7 +42,7 @@ pub fn endpoint(
 }
 
 /// Whether an error reply is transient, so that a retry may succeed.
-pub fn is_passing(error: &str) -> bool {
+pub fn is_transient(error: &str) -> bool {
     const CODES: [&str; 10] = [
         "TIMEOUT",
         "UNAVAILABLE",
@@ -60,7 +60,7 @@ pub fn is_passing(error: &str) -> bool {
 
 /// Whether this is a permanent error reply from a server.
 pub fn is_refusal(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ServerSays>().is_some_and(|said| !is_passing(&said.0))
+    error.downcast_ref::<ErrorReply>().is_some_and(|said| !is_transient(&said.0))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {
@@ -83,6 +83,7 @@ fn tls_config(directory: Option<&Path>) -> Result<Arc<ClientConfig>> {
         authorities =
             read(found.context("this system has no CA certificates for TLS: name a directory with a ca.crt")?)?;
     }
-    let place = directory.map_or("the system's authorities".to_owned(), |directory| directory.display().to_string());
+    let place =
+        directory.map_or("the system's CA certificates".to_owned(), |directory| directory.display().to_string());
     client_config(&chain, &key, &authorities).context(place)
 }

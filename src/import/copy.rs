@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::job::{ImportJob, StopAsked};
+use super::job::{ImportJob, StopRequested};
 use super::meter::ImportPhase;
 use super::source::{KeySink, KeySource, SourceKey};
 use super::writer::ClusterWriter;
@@ -78,7 +78,7 @@ impl Copier<'_> {
         if self.job.check().is_err() {
             self.checkpoint.is_final = true;
             self.save()?;
-            bail!(StopAsked);
+            bail!(StopRequested);
         }
         if self.job.clock.now().since(self.saved_at) >= CHECKPOINT_INTERVAL {
             self.save()?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::job::ImportJob;
 use super::key_list::{KEY_BYTES_MAX, KeyList};
-use super::source::{KeySink, KeySource, SecondLook, SourceKey};
+use super::source::{KeySink, KeySource, Reread, SourceKey};
 use super::text_protocol::{BatchSize, Fetched, TextServer, number, source_key};
 use crate::topology::HostPort;
 
@@ -135,14 +135,14 @@ impl KeySource for GoBeansDbSource<'_> {
         })
     }
 
-    fn look_again(&mut self, _: u32, name: &[u8]) -> Result<SecondLook> {
+    fn look_again(&mut self, _: u32, name: &[u8]) -> Result<Reread> {
         if is_request(name) || !(1..=KEY_BYTES_MAX).contains(&name.len()) {
-            return Ok(SecondLook::Absent);
+            return Ok(Reread::Absent);
         }
         Ok(match self.server.get(&[name])?.pop() {
-            Some(Fetched::Hit { flags, data, .. }) => SecondLook::Found(source_key(name, flags, &data, None)),
-            Some(Fetched::Miss) => SecondLook::Absent,
-            _ => SecondLook::Unchanged,
+            Some(Fetched::Hit { flags, data, .. }) => Reread::Found(source_key(name, flags, &data, None)),
+            Some(Fetched::Miss) => Reread::Absent,
+            _ => Reread::Unchanged,
         })
     }
 }

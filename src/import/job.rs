@@ -19,7 +19,7 @@ use super::connection::{endpoint, is_refusal};
 use super::lock;
 use super::meter::ImportMeter;
 use super::state::StateDirectory;
-use crate::net::resp_client::{Endpoint, RespConnection, RespValue, ServerSays};
+use crate::net::resp_client::{Endpoint, ErrorReply, RespConnection, RespValue};
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::glob;
 use crate::topology::DATABASE_NUMBERS;
@@ -30,14 +30,14 @@ const FILES: [&str; 4] = [ACCOUNT_FILE, "copy.", "source-", "switch."];
 /// The delay before a retry.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a waiting thread checks whether it should stop.
-pub const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The burst that the rate limit allows.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The error with which a thread exits when it is asked to stop.
 #[derive(Debug, thiserror::Error)]
 #[error("stopped")]
-pub struct StopAsked;
+pub struct StopRequested;
 
 /// The shared state of one import.
 pub struct ImportJob {
@@ -109,7 +109,7 @@ impl ImportJob {
     }
 
     pub fn state(&self) -> &StateDirectory {
-        self.state.as_ref().expect("who writes has a directory")
+        self.state.as_ref().expect("a run that writes has a state directory")
     }
 
     /// Resumes the state directory's import, or starts a new one.
@@ -205,9 +205,9 @@ impl ImportJob {
             self.args.to
         );
         self.ask(database, &["IMPORT.HOLD", &record.number.to_string()]).map_err(|error| {
-            let advice = match error.downcast_ref::<ServerSays>() {
-                Some(ServerSays(text)) if text.starts_with("ERR unknown") => " (is the cluster's upgrade finished?)",
-                Some(ServerSays(text)) if text.starts_with("ERR another") => {
+            let advice = match error.downcast_ref::<ErrorReply>() {
+                Some(ErrorReply(text)) if text.starts_with("ERR unknown") => " (is the cluster's upgrade finished?)",
+                Some(ErrorReply(text)) if text.starts_with("ERR another") => {
                     " (if that has stopped, --release gives it up)"
                 }
                 _ => "",
@@ -295,7 +295,7 @@ impl ImportJob {
                     return Ok(result);
                 }
                 Err(error) if is_refusal(&error) => return Err(error.context(format!("{} refuses", server.address))),
-                Err(error) if error.is::<ServerSays>() || error.is::<std::io::Error>() => {
+                Err(error) if error.is::<ErrorReply>() || error.is::<std::io::Error>() => {
                     self.meter.set_trouble(&server.address, Some(error.root_cause().to_string()));
                 }
                 Err(error) => return Err(error),
@@ -315,16 +315,16 @@ impl ImportJob {
         self.is_halted.store(is_halted, Relaxed);
     }
 
-    /// Fails with [`StopAsked`] if the threads should stop.
+    /// Fails with [`StopRequested`] if the threads should stop.
     pub fn check(&self) -> Result<()> {
-        if self.is_stopping.load(Relaxed) || self.is_halted.load(Relaxed) { Err(StopAsked.into()) } else { Ok(()) }
+        if self.is_stopping.load(Relaxed) || self.is_halted.load(Relaxed) { Err(StopRequested.into()) } else { Ok(()) }
     }
 
     pub fn pause(&self, time: Duration) -> Result<()> {
         let began = self.clock.now();
         while let Some(left) = time.checked_sub(self.clock.now().since(began)) {
             self.check()?;
-            std::thread::sleep(left.min(LOOK_INTERVAL));
+            std::thread::sleep(left.min(POLL_INTERVAL));
         }
         Ok(())
     }

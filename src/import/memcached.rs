@@ -12,7 +12,7 @@ use super::files::stored::StoredFile;
 use super::job::ImportJob;
 use super::key_list::{KEY_BYTES_MAX, KeyList, ListedKey};
 use super::meter::ImportPhase;
-use super::source::{KeySink, KeySource, SecondLook};
+use super::source::{KeySink, KeySource, Reread};
 use super::text_protocol::{Fetched, TextServer, is_plain_key, number, read_data, refusal, send, source_key};
 use crate::net::resp_client::{RespConnection, read_line};
 use crate::protocol::memcached::base64;
@@ -86,17 +86,17 @@ impl KeySource for MemcachedSource<'_> {
         Some(format!("a cache at {}", self.opened_ms))
     }
 
-    fn look_again(&mut self, _: u32, name: &[u8]) -> Result<SecondLook> {
+    fn look_again(&mut self, _: u32, name: &[u8]) -> Result<Reread> {
         let key = ListedKey { name: name.to_vec(), expire_at_ms: None };
         if name.is_empty() || name.len() > KEY_BYTES_MAX {
-            return Ok(SecondLook::Absent);
+            return Ok(Reread::Absent);
         }
         Ok(match fetch(self.job, &mut self.server, self.has_meta, &[&key])?.pop() {
             Some(Fetched::Hit { flags, data, expire_at_ms }) if self.has_meta => {
-                SecondLook::Found(source_key(name, flags, &data, expire_at_ms))
+                Reread::Found(source_key(name, flags, &data, expire_at_ms))
             }
-            Some(Fetched::Miss) => SecondLook::Absent,
-            _ => SecondLook::Unchanged,
+            Some(Fetched::Miss) => Reread::Absent,
+            _ => Reread::Unchanged,
         })
     }
 }

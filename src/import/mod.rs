@@ -93,7 +93,7 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         } else {
             match redis::follow(job, &masters) {
                 Err(error) if error.is::<ReplicaRefused>() && !args.switch => {
-                    tracing::warn!("{error}. It is read by SCAN, so writes that come meanwhile may be missed");
+                    tracing::warn!("{error}. It is read by SCAN, so concurrent writes may be missed");
                     copy::run(job, source.as_mut())?;
                 }
                 followed => comparison = Some(followed?),
@@ -110,7 +110,7 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     };
     ensure!(
         is_current,
-        "an import from there is complete, and the source has changed since, or may have: empty its databases to \
+        "an import from that source is complete, and the source has changed since, or may have: empty its databases to \
          import it again, or add to them with --merge"
     );
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))

@@ -20,7 +20,7 @@ pub struct SourceKey {
 
 /// The result of rereading one key from a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SecondLook {
+pub enum Reread {
     /// The source cannot reread keys, so the value that it delivered stands.
     Unchanged,
     /// The key no longer exists.
@@ -44,8 +44,8 @@ pub trait KeySource: Send {
     }
 
     /// For a live source: rereads a key. `--compare` calls this for keys that differ.
-    fn look_again(&mut self, _database: u32, _name: &[u8]) -> Result<SecondLook> {
-        Ok(SecondLook::Unchanged)
+    fn look_again(&mut self, _database: u32, _name: &[u8]) -> Result<Reread> {
+        Ok(Reread::Unchanged)
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
-use super::connection::is_passing;
+use super::connection::is_transient;
 use super::job::{ImportJob, RETRY_PAUSE};
 use super::source::SourceKey;
 use super::window::RequestWindow;
@@ -22,7 +22,7 @@ use crate::keyspace::ValueLimits;
 use crate::keyspace::rdb::file::translate;
 use crate::keyspace::rdb::{RdbError, ValueContents};
 use crate::net::Moment;
-use crate::net::resp_client::{RespConnection, RespValue, ServerSays};
+use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::resp::request::{request_of, second_argument};
 use crate::topology::{DATABASE_NUMBERS, Slot};
 
@@ -169,9 +169,9 @@ impl<'a> ClusterWriter<'a> {
             self.job.meter.libraries.fetch_add(u64::from(words[1].eq_ignore_ascii_case(b"LOAD")), Relaxed);
             return Ok(());
         };
-        match error.downcast_ref::<ServerSays>() {
-            Some(ServerSays(text)) if text.ends_with("already exists") || text.ends_with("not found") => Ok(()),
-            Some(ServerSays(text)) => self.job.leave_out(0, None, &format!("a library of functions: {text}")),
+        match error.downcast_ref::<ErrorReply>() {
+            Some(ErrorReply(text)) if text.ends_with("already exists") || text.ends_with("not found") => Ok(()),
+            Some(ErrorReply(text)) => self.job.leave_out(0, None, &format!("a library of functions: {text}")),
             None => Err(error),
         }
     }
@@ -328,7 +328,7 @@ impl<'a> ClusterWriter<'a> {
             self.window.answered(self.job.clock.now().since(sent_at));
             match reply {
                 // The proxy has closed the connection, because later requests would go to the wrong database.
-                Ok(RespValue::Error(error)) if sent.purpose == Purpose::Select && is_passing(&error) => {
+                Ok(RespValue::Error(error)) if sent.purpose == Purpose::Select && is_transient(&error) => {
                     self.lose(sent, &error)
                 }
                 Ok(RespValue::Error(error)) => self.take_error(sent, error)?,
@@ -367,7 +367,7 @@ impl<'a> ClusterWriter<'a> {
                 self.job.meter.keys.load(Relaxed)
             );
         }
-        if is_passing(&error) {
+        if is_transient(&error) {
             self.take_unsure(sent, &error);
             return Ok(());
         }

@@ -58,7 +58,7 @@ pub enum RespValue {
 /// A server's error reply, as an error.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct ServerSays(pub String);
+pub struct ErrorReply(pub String);
 
 /// A connection that supports pipelining.
 pub struct RespConnection {
@@ -213,7 +213,7 @@ impl RespConnection {
         })
     }
 
-    /// The next reply. An error reply is a [`ServerSays`].
+    /// The next reply. An error reply is a [`ErrorReply`].
     pub fn success(&mut self) -> Result<RespValue> {
         self.reply()?.or_error()
     }
@@ -239,11 +239,11 @@ impl RespConnection {
 
 impl RespValue {
     pub fn or_error(self) -> Result<Self> {
-        if let Self::Error(text) = self { Err(ServerSays(text).into()) } else { Ok(self) }
+        if let Self::Error(text) = self { Err(ErrorReply(text).into()) } else { Ok(self) }
     }
 
     pub fn into_bytes(self) -> Result<Vec<u8>> {
-        if let Self::Text(bytes) = self.or_error()? { Ok(bytes) } else { bail!("an answer is not a text") }
+        if let Self::Text(bytes) = self.or_error()? { Ok(bytes) } else { bail!("a reply is not a string") }
     }
 
     pub fn into_text(self) -> Result<String> {
@@ -251,11 +251,11 @@ impl RespValue {
     }
 
     pub fn into_integer(self) -> Result<i64> {
-        if let Self::Integer(number) = self.or_error()? { Ok(number) } else { bail!("an answer is not a number") }
+        if let Self::Integer(number) = self.or_error()? { Ok(number) } else { bail!("a reply is not an integer") }
     }
 
     pub fn into_list(self) -> Result<Vec<Self>> {
-        if let Self::List(items) = self.or_error()? { Ok(items) } else { bail!("an answer is not a list") }
+        if let Self::List(items) = self.or_error()? { Ok(items) } else { bail!("a reply is not an array") }
     }
 }
 
@@ -280,7 +280,7 @@ pub fn closed() -> io::Error {
 }
 
 fn not_resp() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "its answer is not RESP")
+    io::Error::new(io::ErrorKind::InvalidData, "its reply is not valid RESP")
 }
 
 /// Reads one value. Memory grows with the bytes received, not with the lengths that the server claims.
@@ -333,7 +333,7 @@ mod tests {
         let long = format!("${}\r\n{}\r\n", 99, "x".repeat(99));
         for (sent, error) in [
             (long.as_str(), "its reply is too long"),
-            ("?\r\n", "its answer is not RESP"),
+            ("?\r\n", "its reply is not valid RESP"),
             ("$5\r\nab", "no answer within 1 s"),
         ] {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

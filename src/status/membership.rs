@@ -115,7 +115,7 @@ pub fn is_lost(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) ->
 }
 
 /// Whether a node's incarnation (its data directory) differs from the one that the catalog has under its name.
-pub fn is_stranger(catalog: &Catalog, report: &NodeReport) -> bool {
+pub fn has_other_incarnation(catalog: &Catalog, report: &NodeReport) -> bool {
     let known = catalog.nodes.get(&report.node).and_then(|node| node.incarnation);
     known.zip(report.incarnation).is_some_and(|(known, its)| known != its)
 }

@@ -131,7 +131,7 @@ impl ClusterProgress {
         let moves = self.moves.iter().filter(|status| status.slots_left > 0 || status.stall.is_some());
         let closing = self.closing.iter().map(ClosingShard::text);
         let leaving = self.leaving.iter().map(|node| match &node.shards[..] {
-            [] => format!("node {} goes", node.name),
+            [] => format!("node {} is about to be removed", node.name),
             shards => format!("node {} will be removed once its replicas have left: {}", node.name, joined(shards)),
         });
         let evicted = self.evicted.iter().map(|node| match &node.leads[..] {
@@ -147,7 +147,7 @@ impl MoveStatus {
         let Self { from, to, slots_left, slots_done, copying, frozen, .. } = self;
         let mut text = format!("slots {from} -> {to}: {slots_done} moved, {slots_left} left");
         if copying + frozen > 0 {
-            text += &format!(", {copying} batches copied now, {frozen} handed over");
+            text += &format!(", {copying} batches copying, {frozen} frozen");
         }
         if self.keys_per_second > 0 {
             text += &format!(", {} keys/s, {}/s", self.keys_per_second, size(self.bytes_per_second));

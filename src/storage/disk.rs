@@ -237,7 +237,7 @@ impl Disk {
     pub fn leave_free(&self, dir: &Path, bytes: u64) -> Result<(), StorageError> {
         if self.free_bytes(dir).is_some_and(|free| free < bytes) {
             let full = io::Error::from_raw_os_error(libc::ENOSPC);
-            return Err(failed("leave the log its space in", dir)(full));
+            return Err(failed("keep space for the log in", dir)(full));
         }
         Ok(())
     }
@@ -333,7 +333,7 @@ impl DiskFile {
     /// Switches to direct I/O if possible, after which writes must be whole blocks: see [`VolumeFile::bypass_cache`].
     /// A write and its sync then take a fifth less time, and a quarter less CPU time.
     pub fn bypass_cache(&self) -> Result<bool, StorageError> {
-        self.file.bypass_cache().map_err(failed("open past the cache the file", &self.path))
+        self.file.bypass_cache().map_err(failed("enable direct I/O for the file", &self.path))
     }
 
     /// Preallocates `len` bytes and sets the length. Returns `false` if only the length was set.
@@ -343,7 +343,7 @@ impl DiskFile {
 
     /// Zeroes a range without writing it. Returns `false` if that is unsupported: see [`VolumeFile::blank`].
     pub fn blank(&self, from: u64, to: u64) -> Result<bool, StorageError> {
-        self.file.blank(from, to).map_err(|error| self.failed_at("make zero the space", from, error))
+        self.file.blank(from, to).map_err(|error| self.failed_at("zero the space", from, error))
     }
 
     /// Truncates to this length. A shorter file is left unchanged.

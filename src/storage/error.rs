@@ -87,13 +87,13 @@ impl StorageError {
     /// Advice for the operator. Empty if the error message needs none.
     pub fn advice(&self) -> &'static str {
         match self {
-            Self::Io { .. } if self.is_out_of_space() => "; make room on the disk, then start the node again",
+            Self::Io { .. } if self.is_out_of_space() => "; free up disk space, then restart the node",
             Self::Io { source, .. } if source.raw_os_error() == Some(EIO) => {
-                "; start the node again if the disk is well, otherwise with an empty directory: its replicas are then made \
-                 anew from the others"
+                "; restart the node if the disk is healthy; otherwise start it with an empty directory, and its \
+                 replicas are rebuilt from the others"
             }
             Self::Damaged { .. } | Self::Missing { .. } => {
-                "; nothing was changed; start the node with an empty directory, and its replicas are made anew from the \
+                "; nothing was changed; start the node with an empty directory, and its replicas are rebuilt from the \
                  others"
             }
             _ => "",

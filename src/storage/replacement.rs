@@ -101,7 +101,7 @@ fn unchanged(path: &Path, known: &str) -> Result<(), ConfigError> {
         Sight::Bytes(bytes) if bytes == known.as_bytes() => Ok(()),
         Sight::Unreadable(reason) => Err(ConfigError::unwritable(&path.display().to_string(), &reason)),
         Sight::Bytes(_) | Sight::Missing => {
-            Err(ConfigError::unwritable(&path.display().to_string(), "somebody else has edited it meanwhile"))
+            Err(ConfigError::unwritable(&path.display().to_string(), "it was edited concurrently"))
         }
     }
 }
@@ -157,7 +157,7 @@ mod tests {
         assert!(link.is_symlink());
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
         let error = replace(&link, "one", "three").unwrap_err().to_string();
-        assert_eq!(error, format!("{}: cannot be written: somebody else has edited it meanwhile", link.display()));
+        assert_eq!(error, format!("{}: cannot be written: it was edited concurrently", link.display()));
         // An abandoned replacement leaves nothing behind.
         drop(Replacement::prepare(&link, "two", "three").unwrap());
         let names: Vec<_> = std::fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();

@@ -24,7 +24,7 @@ pub fn look(path: &Path) -> Sight {
 }
 
 /// Like [`look`], but also reads pipes and terminals, which may block.
-pub fn look_blocking(path: &Path) -> Sight {
+pub fn read_blocking(path: &Path) -> Sight {
     read_bounded(path, true)
 }
 

@@ -56,7 +56,7 @@ fn reshard_edits_a_file_that_is_mounted_alone_and_asks_nobody_where_it_cannot() 
     assert!(text.starts_with("version = 6\n") && text.contains("weight = 3") && cluster.version() == 6, "{text}");
     let refused = edit("mount -o remount,ro,bind \"$3\" &&", "4");
     assert_eq!(refused.status.code(), Some(1));
-    assert!(err(&refused).lines().last().unwrap().starts_with("nothing is changed: "), "{refused:?}");
+    assert!(err(&refused).lines().last().unwrap().starts_with("nothing was changed: "), "{refused:?}");
     assert_eq!(
         out(&refused),
         text.replace("version = 6", "version = 7").replace("weight = 3", "weight = 4").trim_end()

@@ -281,7 +281,7 @@ fn a_disk_that_fails_stops_its_node_alone() {
         let words = last_words(&log);
         let place = cluster.data(follower).join("log");
         assert!(words.contains(place.to_str().unwrap()) && words.contains(complaint), "{words}");
-        assert!(words.contains("start the node again if the disk is well"), "{words}");
+        assert!(words.contains("restart the node if the disk is healthy"), "{words}");
         cluster.start_node(follower);
         cluster.await_health();
     }

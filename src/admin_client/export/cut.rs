@@ -20,7 +20,7 @@ use crate::protocol::reports::verification::MarkId;
 use crate::topology::{Catalog, SLOT_COUNT, ShardId, Term};
 
 /// The timeout for asking a node which shards it leads, or telling it which snapshots to retain.
-const NODE_PATIENCE: Duration = Duration::from_secs(1);
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A consistent cut, and the leaders that retain their shards' snapshots at it.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl MarkCut {
             let shards = kept.iter().filter(|it| it.leader.node == node.node).map(|it| it.shard).collect();
             let (operator, request) =
                 (self.operator.clone(), ControlRequest::Export { id, question: ExportRequest::Keep(shards) });
-            told.spawn(async move { operator.ask_all_within(&[node], &request, NODE_PATIENCE).await });
+            told.spawn(async move { operator.ask_all_within(&[node], &request, NODE_TIMEOUT).await });
         }
         // A node that misses this releases its snapshots on a timeout, and reports that if they are read.
         told.join_all().await;
@@ -178,14 +178,14 @@ async fn ask(
 ) -> Result<(ExportAnswer, Vec<u8>), OperatorError> {
     match connection.ask_for_bytes(&ControlRequest::Export { id, question }).await? {
         (ControlReply::Export(answer), bytes) => Ok((answer, bytes)),
-        _ => Err(connection.target().refused("an answer to another question")),
+        _ => Err(connection.target().refused("a response to a different request")),
     }
 }
 
 /// The newest catalog, the nodes that answer, and the leader of each shard.
 async fn find_leaders(exporter: &Exporter) -> Result<(Catalog, Vec<Target>, Vec<Leader>), String> {
     let Exporter { operator, targets, .. } = exporter;
-    let answers = operator.ask_all_within(targets, &ControlRequest::Catalog, NODE_PATIENCE).await;
+    let answers = operator.ask_all_within(targets, &ControlRequest::Catalog, NODE_TIMEOUT).await;
     let problem = answers.iter().find_map(|answer| answer.as_ref().err()).map(ToString::to_string);
     let catalogs = answers.into_iter().filter_map(|answer| match answer {
         Ok(ControlReply::Catalog(catalog)) => catalog,
@@ -199,7 +199,7 @@ async fn find_leaders(exporter: &Exporter) -> Result<(Catalog, Vec<Target>, Vec<
         .iter()
         .map(|(node, record)| known(node.clone()).unwrap_or_else(|| Target::at(node.clone(), record.addr.clone())));
     let all: Vec<Target> = all.collect();
-    let answers = operator.ask_all_within(&all, &ControlRequest::Leaders, NODE_PATIENCE).await;
+    let answers = operator.ask_all_within(&all, &ControlRequest::Leaders, NODE_TIMEOUT).await;
     let reports = all.into_iter().zip(answers).filter_map(|(target, answer)| match answer {
         Ok(ControlReply::Leaders(report)) => Some((target, report.leading)),
         _ => None,

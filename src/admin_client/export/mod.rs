@@ -34,7 +34,7 @@ pub enum ExportError {
     #[error("the cluster cannot be exported now: {0}")]
     NoCut(String),
     /// A node failed while it was read.
-    #[error("the export broke off: {0}")]
+    #[error("the export was interrupted: {0}")]
     Node(OperatorError),
     /// Writing the output failed.
     #[error("{0}")]
@@ -80,12 +80,12 @@ pub struct FrozenCluster {
 }
 
 impl Exporter {
-    /// Snapshots all shards. Waits up to `patience` for elections and slot migrations to finish.
+    /// Snapshots all shards. Waits up to `wait_max` for elections and slot migrations to finish.
     ///
     /// # Errors
     /// [`ExportError::NoCut`].
-    pub async fn freeze(&self, patience: Duration) -> Result<FrozenCluster, ExportError> {
-        let deadline = self.clock.now() + patience;
+    pub async fn freeze(&self, wait_max: Duration) -> Result<FrozenCluster, ExportError> {
+        let deadline = self.clock.now() + wait_max;
         let cut = loop {
             match MarkCut::make(self).await {
                 Ok(cut) => break cut,

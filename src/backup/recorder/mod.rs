@@ -100,7 +100,7 @@ pub async fn record(
     let (progress, told) = watch::channel(None);
     let mut tasks = JoinSet::new();
     tasks.spawn(follow_catalog(cluster.clone(), heard));
-    tasks.spawn(keep_telling(cluster.clone(), told));
+    tasks.spawn(report_progress(cluster.clone(), told));
     let mut recorder = Recorder { store, cluster, options, writers: Vec::new(), found: Vec::new(), progress, stop };
     let mut manifest = recorder.take_over().await?;
     let recorded = recorder.record_spans(&mut manifest).await;
@@ -127,7 +127,7 @@ impl Recorder {
                     tracing::warn!("a gap: no point in time can be restored until a new full copy is stored: {reason}");
                 }
                 Ok(SpanEnd::Gap(reason)) if gaps == GAPS_MAX => {
-                    return Err(BackupError::Unavailable(format!("the backup does not keep up: {reason}")));
+                    return Err(BackupError::Unavailable(format!("the backup cannot keep up: {reason}")));
                 }
                 Ok(SpanEnd::Gap(_)) => gaps += 1,
                 Err(BackupError::Unavailable(trouble)) if follows => *manifest = self.outlast(trouble).await?,
@@ -227,7 +227,7 @@ async fn follow_catalog(cluster: ReadCluster, heard: watch::Sender<Arc<Catalog>>
     }
 }
 
-async fn keep_telling(cluster: ReadCluster, mut progress: watch::Receiver<Option<BackupProgress>>) {
+async fn report_progress(cluster: ReadCluster, mut progress: watch::Receiver<Option<BackupProgress>>) {
     loop {
         drop(tokio::time::timeout(TELL_PAUSE, progress.changed()).await);
         let now = progress.borrow_and_update().clone();

@@ -10,10 +10,10 @@ use tokio::task::JoinSet;
 
 use super::{CLOCK_DISTANCE_MAX, Recorder, check_writer};
 use crate::backup::checkpoints::{Checkpoint, Checkpoints, SealedCheckpoint};
-use crate::backup::copier::{CopiedStates, Copier};
+use crate::backup::copier::{CopiedSnapshots, Copier};
 use crate::backup::manifest::{BackupSpan, FullCopy, LogEnds, Manifest};
 use crate::backup::segment::{self, EntryRun, SegmentHead};
-use crate::backup::tail::{LogTail, TailNews};
+use crate::backup::tail::{LogTail, TailEvent};
 use crate::backup::{BackupError, Store};
 use crate::consensus::{BIRTH_INDEX, BIRTH_TERM};
 use crate::keyspace::{Entry, Step, unpack};
@@ -32,7 +32,7 @@ const REPLAYED_BYTES_MIN: u64 = 1 << 30;
 const LAST_WRITES: Duration = Duration::from_secs(3);
 /// The interval between warnings about an unreadable log.
 const WARN_PAUSE: Duration = Duration::from_secs(10);
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// How a recording ends, unless it fails.
 pub enum SpanEnd {
@@ -54,7 +54,7 @@ struct Copying {
     first_segment: u64,
     next_shard: ShardId,
     /// The snapshots, with the time at which the last one was stored.
-    states: Option<(CopiedStates, Moment)>,
+    states: Option<(CopiedSnapshots, Moment)>,
     /// The checkpoints sealed since then that are complete up to that time: the copy's `settled`, its `floor`, and a restorable one.
     checkpoints: Vec<Checkpoint>,
 }
@@ -68,13 +68,13 @@ pub struct SpanRecording<'a> {
     logs: BTreeMap<ShardId, ReadLog>,
     tails: JoinSet<()>,
     /// Cloned for each new tail.
-    sender: mpsc::Sender<(ShardId, TailNews)>,
-    news: mpsc::Receiver<(ShardId, TailNews)>,
+    sender: mpsc::Sender<(ShardId, TailEvent)>,
+    news: mpsc::Receiver<(ShardId, TailEvent)>,
     /// The entries of the next segment.
     runs: Vec<u8>,
     checkpoints: Checkpoints,
     sealed: Option<SealedCheckpoint>,
-    copier: JoinSet<Result<CopiedStates, BackupError>>,
+    copier: JoinSet<Result<CopiedSnapshots, BackupError>>,
     copying: Option<Copying>,
     /// Bytes of segments since the last full copy began.
     logged_bytes: u64,
@@ -187,7 +187,7 @@ impl<'a> SpanRecording<'a> {
                 self.copying.as_mut().expect("states are taken for a copy").states = Some((copied, now));
             }
             Some(_) = self.tails.join_next() => {}
-            () = tokio::time::sleep(LOOK_PAUSE) => {}
+            () = tokio::time::sleep(POLL_PAUSE) => {}
         }
         Ok(None)
     }
@@ -197,12 +197,12 @@ impl<'a> SpanRecording<'a> {
         (0..self.news.len()).find_map(|_| self.news.try_recv().ok().and_then(|(shard, news)| self.take(shard, news)))
     }
 
-    fn take(&mut self, shard: ShardId, news: TailNews) -> Option<String> {
+    fn take(&mut self, shard: ShardId, news: TailEvent) -> Option<String> {
         let log = self.logs.get_mut(&shard)?;
         match news {
-            TailNews::Gap(reason) => return Some(format!("{}: {reason}", self.recorder.cluster.name(shard))),
-            TailNews::Trouble(trouble) => log.trouble = Some(trouble),
-            TailNews::Entries { bytes, last, complete, is_drained } => {
+            TailEvent::Gap(reason) => return Some(format!("{}: {reason}", self.recorder.cluster.name(shard))),
+            TailEvent::Trouble(trouble) => log.trouble = Some(trouble),
+            TailEvent::Entries { bytes, last, complete, is_drained } => {
                 log.complete = log.complete.max(complete);
                 if let Some(before) = self.ends.last.insert(shard, last).filter(|_| !bytes.is_empty()) {
                     EntryRun { shard, after: before.index, entries: &bytes }.put(&mut self.runs);

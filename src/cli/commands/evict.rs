@@ -15,7 +15,7 @@ use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::{Catalog, NodeName, ShardName, ShardRecord};
 
 /// The polling interval while waiting for the leaders to leave.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
@@ -61,14 +61,14 @@ pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
 async fn wait(args: &EvictArgs, operator: &Operator, mut catalog: Catalog, first: Gathered) -> Vec<Hindrance> {
     let clock = Clock::system();
     let began = clock.now();
-    let patience = Duration::from_millis(args.timeout_ms);
+    let wait_max = Duration::from_millis(args.timeout_ms);
     let mut gathered = first;
     loop {
         let left = hindrances(&catalog, &gathered, &args.node);
-        if left.is_empty() || clock.now().since(began) >= patience {
+        if left.is_empty() || clock.now().since(began) >= wait_max {
             return left;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(config) = config_file::load_cluster(&args.files.config) else { return left };
         gathered = gather(operator, &config).await;
         // Keep the previous catalog if no node responded: the shards still exist.
@@ -96,7 +96,7 @@ fn reason(catalog: &Catalog, gathered: &Gathered, shard: &ShardRecord, node: &No
         return "leaders are being evicted from all of its nodes".to_owned();
     }
     if gathered.leader(shard.id).is_none() {
-        return "no leader of it answers".to_owned();
+        return "its leader does not respond".to_owned();
     }
     let committed = gathered.replicas(shard.id).map(|(_, replica)| replica.committed).max().unwrap_or_default();
     let report_of = |id| gathered.replicas(shard.id).find(|(_, report)| report.replica == id).map(|(_, report)| report);

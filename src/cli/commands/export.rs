@@ -111,8 +111,8 @@ impl Exported {
         let others = [
             (libraries, "libraries of functions", ""),
             (without_field_expiries, "hashes whose fields lost their expiry", "; --for redis-7.4 or valkey-9 keeps it"),
-            (without_flags, "strings that lost memcached's flags", "; RDB has no place for them"),
-            (queues_left_out, "queues and groups that were left out", "; RDB has no form for them, a backup has"),
+            (without_flags, "strings that lost memcached's flags", "; RDB cannot store them"),
+            (queues_left_out, "queues and groups that were left out", "; RDB cannot store them, but a backup can"),
         ];
         let others = others.into_iter().filter(|(count, ..)| *count > 0);
         lines.extend(others.map(|(count, what, advice)| format!("{what}: {count}{advice}")));

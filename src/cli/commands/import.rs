@@ -14,7 +14,7 @@ use crate::cli::{print, print_json};
 use crate::import::account::{ACCOUNT_FILE, LeftOutGroup};
 use crate::import::args::ImportArgs;
 use crate::import::compare::ImportComparison;
-use crate::import::job::{ImportJob, StopAsked};
+use crate::import::job::{ImportJob, StopRequested};
 use crate::import::meter::{ImportPhase, MeterReading};
 use crate::import::{Ending, lock, work};
 use crate::protocol::prose::duration;
@@ -74,7 +74,7 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
         let _ = write!(std::io::stderr(), "\r\x1b[K");
     }
     let (result, comparison) = match ended {
-        Err(error) if error.is::<StopAsked>() => (Ending::Stopped, None),
+        Err(error) if error.is::<StopRequested>() => (Ending::Stopped, None),
         ended => ended?,
     };
     let meter = &job.meter;
@@ -118,8 +118,7 @@ impl Outcome {
             lines.push(format!("{} names them all", job.args.state.join(ACCOUNT_FILE).display()));
         }
         lines.extend(self.way_back.iter().map(|line| format!("to go back: {line}")));
-        let others =
-            [(self.commands, "commands"), (self.libraries, "libraries"), (self.kept, "keys were there already")];
+        let others = [(self.commands, "commands"), (self.libraries, "libraries"), (self.kept, "keys already existed")];
         let others: String =
             others.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}")).collect();
         let (written, to) = (format!("{} keys{others}, in {}", self.keys, duration(self.elapsed_ms)), &job.args.to);

@@ -88,7 +88,7 @@ async fn existing(operator: &Operator, config: &ShardsConfig) -> Result<Option<C
 }
 
 /// Creates the cluster and waits for its leaders. If a node already belongs to a cluster, only waits.
-pub async fn found_if_new(operator: &Operator, config: &ShardsConfig, log: &Log) -> anyhow::Result<()> {
+pub async fn bootstrap_if_new(operator: &Operator, config: &ShardsConfig, log: &Log) -> anyhow::Result<()> {
     complete(operator, config, existing(operator, config).await?, QUIET, log).await.map(drop)
 }
 
@@ -122,12 +122,13 @@ pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Res
     let targets = Target::of_config(config);
     let mut incarnations = BTreeMap::new();
     for answer in operator.ask_all(&targets, &ControlRequest::Identify).await {
-        let ControlReply::Identity(identity) = answer.context("all nodes must run before the cluster is created")?
+        let ControlReply::Identity(identity) =
+            answer.context("all nodes must be running before the cluster is created")?
         else {
             bail!("a node sent an unexpected response");
         };
         if let Some(cluster) = identity.cluster {
-            bail!("node `{}` belongs to cluster {cluster} already: a cluster is created only once", identity.node);
+            bail!("node `{}` already belongs to cluster {cluster}: a cluster is created only once", identity.node);
         }
         if identity.release.level < config.level {
             let (node, needed) = (identity.node, config.level.came_with());
@@ -170,7 +171,7 @@ pub async fn await_leaders(
         loop {
             // Some nodes may not know of the cluster yet.
             let report = StatusReport::of(&gather(operator, config).await);
-            missing = report.leaderless().iter().map(|name| format!("a leader of {name}")).collect();
+            missing = report.leaderless().iter().map(|name| format!("a leader for {name}")).collect();
             missing.extend(report.cluster.is_none().then(|| "the catalog".to_owned()));
             // The catalog starts on one node: until the others are voters too, all cluster metadata is on one disk.
             missing.extend(report.changes.iter().filter(|_| and_voters).map(MemberInTransit::text));
@@ -186,6 +187,6 @@ pub async fn await_leaders(
     };
     timeout(LEADERS_TIMEOUT, watch).await.map_err(|_| {
         let (seconds, missing) = (LEADERS_TIMEOUT.as_secs(), missing.join(", "));
-        anyhow!("cluster {cluster} exists, but after {seconds} s it lacks: {missing}; `pontoon status` shows more")
+        anyhow!("cluster {cluster} exists, but after {seconds} s it is still waiting for: {missing}; `pontoon status` shows more")
     })
 }

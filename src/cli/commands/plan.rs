@@ -19,7 +19,7 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
                 args.config.as_ref().map(|path| AcceptedFile::beside(path).judge(config_file::load_edit(path)));
             let current = match current.transpose()? {
                 Some((ShardsFile::Redis(current), _)) => Some(current),
-                Some((ShardsFile::Cluster(_), _)) => bail!("the file to compare with is one of a cluster of nodes"),
+                Some((ShardsFile::Cluster(_), _)) => bail!("the file to compare with describes a cluster of nodes"),
                 None => None,
             };
             return super::redis_shards::plan(&file, current.as_ref(), args.output.json);

@@ -12,8 +12,8 @@ use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::{Catalog, ShardId, ShardName};
 
 /// The interval and the maximum number of polls while waiting for the locks to be released.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-const LOOKS_MAX: usize = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLLS_MAX: usize = 100;
 
 /// The `--json` output for a shard in which locks were released.
 #[derive(Debug, Serialize)]
@@ -38,12 +38,12 @@ pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
         }
     }
     args.output.show(&released, &text_of(&released, name))?;
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         let gathered = gather(&operator, &config).await;
         if !catalog.data_shards().iter().any(|shard| has_locks(&gathered, shard.id, coordinator)) {
             return all_were_asked(&gathered, catalog, coordinator);
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!("some locks of shard {name} have not ended: `pontoon status` says where")
 }

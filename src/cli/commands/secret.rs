@@ -82,7 +82,7 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
             lines.push(new_secret(&Entropy::system()));
             ", then run `pontoon secret promote`"
         }
-        (Step::Add, _) => bail!("{} has a second secret already: `promote` or `drop-old` comes first", path.display()),
+        (Step::Add, _) => bail!("{} already has a second secret: `promote` or `drop-old` comes first", path.display()),
         (Step::Promote, [_, second, ..]) => {
             check(args, |survey| survey.not_accepted(second)).await?;
             lines.swap(places[0], places[1]);

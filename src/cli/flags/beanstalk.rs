@@ -38,7 +38,7 @@ pub fn drain_on_signal(proxy: &Proxy) -> std::io::Result<()> {
         let (mut signals, drain) = (signal(SignalKind::user_defined1())?, proxy.job_drain());
         tokio::spawn(async move {
             if signals.recv().await.is_some() {
-                tracing::info!("draining: clients of beanstalkd can put no more jobs");
+                tracing::info!("draining: beanstalkd clients can no longer put jobs");
                 drain();
             }
         });

@@ -24,7 +24,8 @@ impl AdminAddress {
     /// Resolves the address for a node that listens on `port`.
     pub fn beside(self, port: u16) -> anyhow::Result<SocketAddr> {
         let (base, given) = (if self.is_distance { port } else { 0 }, self.address.port());
-        let port = base.checked_add(given).with_context(|| format!("--admin-listen: {base} + {given} is no port"))?;
+        let port =
+            base.checked_add(given).with_context(|| format!("--admin-listen: {base} + {given} is not a valid port"))?;
         Ok(SocketAddr::new(self.address.ip(), port))
     }
 }

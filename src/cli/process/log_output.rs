@@ -75,10 +75,10 @@ impl LogOutput {
     }
 
     /// Waits until all lines are written, or the timeout expires.
-    pub fn finish(&self, patience: Duration) {
+    pub fn finish(&self, wait_max: Duration) {
         let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.text.is_empty();
         // The process exits whether or not the wait timed out.
-        drop(self.0.changed.wait_timeout_while(self.0.lock(), patience, is_busy));
+        drop(self.0.changed.wait_timeout_while(self.0.lock(), wait_max, is_busy));
     }
 }
 

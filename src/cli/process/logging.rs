@@ -15,7 +15,7 @@ use crate::cli::args::{LogFormat, LoggingArgs};
 use crate::cluster_view::admin::LostLines;
 
 /// How long an exiting process waits for its last lines to be written.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The log of this process.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ impl Log {
         };
         started.map_err(|error| anyhow::anyhow!("logging cannot be started: {error}"))?;
         let log = Self(output);
-        log.clone().tell_panics();
+        log.clone().log_panics();
         Ok(log)
     }
 
@@ -61,10 +61,10 @@ impl Log {
 
     /// Flushes the log before the process exits.
     pub fn finish(&self) {
-        self.0.finish(FAREWELL_MAX);
+        self.0.finish(FLUSH_TIMEOUT);
     }
 
-    fn tell_panics(self) {
+    fn log_panics(self) {
         std::panic::set_hook(Box::new(move |panic| {
             let thread = std::thread::current();
             self.say(&format!("thread '{}' {panic}", thread.name().unwrap_or("without a name")));

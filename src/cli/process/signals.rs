@@ -13,7 +13,7 @@ const HARMLESS: [libc::c_int; 3] = [
 ];
 
 /// Ignores the signals in `HARMLESS`.
-pub fn live_on() {
+pub fn ignore_harmless() {
     for number in HARMLESS {
         // SAFETY: no handler is installed, the signal is ignored.
         unsafe { libc::signal(number, libc::SIG_IGN) };

@@ -82,7 +82,7 @@ impl TlsSurvey {
             let used: BTreeSet<_> = self.processes.iter().filter_map(|one| one.report.secrets.first()).collect();
             let reason = used.into_iter().find_map(|secret| self.not_accepted(secret)).or_else(|| self.silence());
             let reason = reason.or_else(|| self.plain_links()).filter(|_| found.is_empty());
-            found.extend(reason.map(|reason| format!("`links = \"secret\"` would shut somebody out: {reason}")));
+            found.extend(reason.map(|reason| format!("`links = \"secret\"` would lock out a process: {reason}")));
         }
         if wanted.clients > self.access.clients {
             let proxies = self.processes.iter().filter(|one| one.is_proxy);

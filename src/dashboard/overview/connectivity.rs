@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::reports::vitals::{ProxySign, ProxyState, TroubleKind};
 use crate::status::gather::{Gathered, Insights};
-use crate::status::membership::is_stranger;
+use crate::status::membership::has_other_incarnation;
 use crate::topology::{NodeName, ShardId};
 
 /// A link that has been down for less time than this is assumed to be reconnecting.
@@ -31,7 +31,8 @@ pub struct Connectivity<'a> {
 
 impl<'a> Connectivity<'a> {
     pub fn of(gathered: &'a Gathered, insights: &'a Insights) -> Self {
-        let is_member = |report: &&NodeReport| gathered.catalog.as_ref().is_none_or(|it| !is_stranger(it, report));
+        let is_member =
+            |report: &&NodeReport| gathered.catalog.as_ref().is_none_or(|it| !has_other_incarnation(it, report));
         let members = gathered.reports().filter(is_member).map(|report| (&report.node, report)).collect();
         let mut connectivity = Self { members, ..Self::default() };
         for answer in gathered.answers.iter().filter(|answer| answer.report.is_err()) {

@@ -131,8 +131,8 @@ fn thinned(facts: &ClusterFacts<'_>) -> Option<Finding> {
             None => format!("the disks of {} are all intact", subject(&shards)),
         }
     });
-    let full =
-        data_shards(facts, ShardHealth::is_full).map(|shards| format!("no majority of {} has room", subject(&shards)));
+    let full = data_shards(facts, ShardHealth::is_full)
+        .map(|shards| format!("no majority of {} has free disk space", subject(&shards)));
     let thin = data_shards(facts, ShardHealth::has_no_spare)
         .map(|shards| format!("one more failure stops {}", subject(&shards)));
     let says = stopped.into_iter().chain(full).chain(thin).reduce(|says, more| says + "; " + &more)?;

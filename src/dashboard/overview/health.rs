@@ -27,7 +27,7 @@ pub struct ShardHealth<'a> {
     /// The nodes of the remaining replicas that do not count as working: they stopped, have no leader, or are not initialized yet.
     pub idle: Vec<&'a NodeName>,
     /// Whether so many voters' disks were declared lost that the rest cannot form a majority.
-    pub is_beyond_cure: bool,
+    pub is_unrecoverable: bool,
 }
 
 impl<'a> ShardHealth<'a> {
@@ -68,10 +68,10 @@ impl<'a> ShardHealth<'a> {
         // A replica that has not responded may know of a newer membership.
         let all_told = record.all_replicas().all(|replica| replicas.contains_key(&replica.id));
         let left = record.all_replicas().filter(|replica| voters.contains(&replica.id)).count();
-        let is_beyond_cure = status.lost || leader.is_none() && all_told && left <= voters.len() / 2;
+        let is_unrecoverable = status.lost || leader.is_none() && all_told && left <= voters.len() / 2;
         let (living, working, away, full, idle) = Default::default();
         let mut health =
-            Self { record, status, leader, voters: voters.len(), living, working, away, full, idle, is_beyond_cure };
+            Self { record, status, leader, voters: voters.len(), living, working, away, full, idle, is_unrecoverable };
         for replica in record.all_replicas() {
             health.count(&replica.node, voters.contains(&replica.id), replicas.get(&replica.id).copied(), connectivity);
         }

@@ -46,7 +46,7 @@ pub struct ClusterSnapshot {
     /// What is displayed.
     pub overview: Overview,
     /// The baseline for previewing an edit.
-    pub ground: SeenCluster,
+    pub cluster: SeenCluster,
 }
 
 /// The observed cluster.
@@ -73,7 +73,7 @@ impl ClusterPoller {
     pub async fn look(&mut self) -> Arc<ClusterSnapshot> {
         let began = self.clock.now();
         if let Some((at, last)) = &self.last {
-            let is_large = matches!(last.ground, SeenCluster::Nodes(..)) && last.overview.shards.len() > SHARDS_FEW;
+            let is_large = matches!(last.cluster, SeenCluster::Nodes(..)) && last.overview.shards.len() > SHARDS_FEW;
             if began.since(*at) < if is_large { 2 * FRESH } else { FRESH } {
                 return Arc::clone(last);
             }
@@ -92,7 +92,7 @@ impl ClusterPoller {
     }
 
     fn inquiry(&self, events: usize) -> Inquiry<'_> {
-        let known = self.last.as_ref().and_then(|(_, last)| match &last.ground {
+        let known = self.last.as_ref().and_then(|(_, last)| match &last.cluster {
             SeenCluster::Nodes(gathered, _) => gathered.catalog.as_ref(),
             SeenCluster::Redis(_) => None,
         });
@@ -111,12 +111,12 @@ impl ClusterPoller {
                     troubles.extend(self.refused.as_deref().map(Trouble::of_own_file));
                 }
                 let overview = Overview::of(facts, troubles, &mut self.onsets);
-                ClusterSnapshot { overview, ground: SeenCluster::Nodes(Box::new(gathered), self.operator.clone()) }
+                ClusterSnapshot { overview, cluster: SeenCluster::Nodes(Box::new(gathered), self.operator.clone()) }
             }
             ShardsFile::Redis(config) => {
                 let status = RedisStatus { refused: self.refused.clone(), ..redis::look(config).await };
                 let overview = Overview::of_redis(config, &status, &mut self.onsets, self.clock.wall().get());
-                ClusterSnapshot { overview, ground: SeenCluster::Redis(Box::new(config.clone())) }
+                ClusterSnapshot { overview, cluster: SeenCluster::Redis(Box::new(config.clone())) }
             }
         }
     }

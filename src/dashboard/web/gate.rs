@@ -21,7 +21,7 @@ const KEY_BITS: usize = 128;
 const KEY_CHARS: std::ops::RangeInclusive<usize> = 20..=512;
 
 /// Checks access keys and cookies. Hashes are compared in constant time.
-pub struct PageGate {
+pub struct DashboardAuth {
     key: PasswordHash,
     /// Includes the port, because browsers scope cookies by host only.
     cookie_name: String,
@@ -29,7 +29,7 @@ pub struct PageGate {
     cookie: PasswordHash,
 }
 
-impl PageGate {
+impl DashboardAuth {
     /// Creates the gate for a dashboard on this port.
     pub fn new(key: &str, port: u16) -> Self {
         let cookie = PasswordHash::of(format!("cookie {key}").as_bytes());
@@ -95,7 +95,7 @@ pub fn key_of(path: &Path) -> anyhow::Result<String> {
         KEY_CHARS.end()
     );
     if all_may_read(path) == Some(true) {
-        tracing::warn!("everybody can read {file}, which holds the dashboard's key: chmod o= {file}");
+        tracing::warn!("{file} is world-readable, and holds the dashboard's key: chmod o= {file}");
     }
     Ok(key.to_owned())
 }

@@ -5,7 +5,7 @@
 use maud::{DOCTYPE, Markup, html};
 
 use super::map;
-use super::preview::{self, EditTrial, TriedEdit};
+use super::preview::{self, EditPreview, ProposedEdit};
 use super::runbooks::ManualPage;
 use crate::dashboard::overview::figures::{age, time};
 use crate::dashboard::overview::poller::SeenCluster;
@@ -179,11 +179,11 @@ pub fn manual(page: &ManualPage) -> Markup {
 }
 
 /// The page with the accepted file, and the preview of an edit.
-pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyhow::Result<EditTrial>>) -> Markup {
+pub fn edit(cluster: &SeenCluster, edit: Option<&ProposedEdit>, tried: Option<&anyhow::Result<EditPreview>>) -> Markup {
     let (command, text) = match edit {
-        Some(TriedEdit::Text(text)) => ("", Ok(text.clone())),
-        Some(TriedEdit::Command(command)) => (&**command, preview::draft(ground)),
-        None => ("", preview::draft(ground)),
+        Some(ProposedEdit::Text(text)) => ("", Ok(text.clone())),
+        Some(ProposedEdit::Command(command)) => (&**command, preview::draft(cluster)),
+        None => ("", preview::draft(cluster)),
     };
     let main = html! {
         main {
@@ -195,7 +195,7 @@ pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyho
             section {
                 h2 { "Try an edit" }
                 p.quiet { "This is only a preview. The dashboard changes nothing." }
-                @if matches!(ground, SeenCluster::Nodes(..)) {
+                @if matches!(cluster, SeenCluster::Nodes(..)) {
                     form action="edit" {
                         label for="command" { code { "pontoon reshard" } }
                         input #command name="command" value=(command) placeholder="add-shard c --nodes n1,n2,n3"
@@ -204,7 +204,7 @@ pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyho
                     }
                 }
                 @if let Ok(text) = &text {
-                    details open[!matches!(ground, SeenCluster::Nodes(..)) || matches!(edit, Some(TriedEdit::Text(_)))] {
+                    details open[!matches!(cluster, SeenCluster::Nodes(..)) || matches!(edit, Some(ProposedEdit::Text(_)))] {
                         summary { "Edit the whole file" }
                         form.file action="edit" method="post" {
                             // Browsers drop a leading newline in a `textarea`.
@@ -216,7 +216,7 @@ pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyho
             }
             section #file {
                 h2 { "The accepted file" }
-                @match preview::shown_file(ground) {
+                @match preview::shown_file(cluster) {
                     Ok(text) => { p.quiet { "Passwords and their hashes are not shown." } pre { (text) } }
                     Err(error) => p.critical { (format!("{error:#}")) },
                 }
@@ -226,7 +226,7 @@ pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyho
     frame("File", "./", &html! {}, &main)
 }
 
-fn outcome(trial: &EditTrial) -> Markup {
+fn outcome(trial: &EditPreview) -> Markup {
     html! {
         section #trial {
             @match &trial.says {

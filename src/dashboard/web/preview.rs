@@ -28,7 +28,7 @@ const PASSWORD_KEYS: [&str; 2] = ["password", "sentinel_password"];
 const HIDDEN: &str = "(hidden)";
 
 /// An edit to preview.
-pub enum TriedEdit {
+pub enum ProposedEdit {
     /// A whole file.
     Text(String),
     /// The arguments of a `pontoon reshard` command.
@@ -44,7 +44,7 @@ struct TypedAction {
 
 /// The preview of an edit, and the body of `/api/plan`.
 #[derive(Serialize)]
-pub struct EditTrial {
+pub struct EditPreview {
     /// What `pontoon plan --json` prints.
     #[serde(flatten)]
     plan: serde_json::Value,
@@ -61,16 +61,16 @@ pub struct EditTrial {
 }
 
 /// The accepted file, with its secrets redacted.
-pub fn shown_file(ground: &SeenCluster) -> anyhow::Result<String> {
-    match ground {
+pub fn shown_file(cluster: &SeenCluster) -> anyhow::Result<String> {
+    match cluster {
         SeenCluster::Nodes(gathered, _) => Ok(without_hashes(&catalog_of(gathered)?.config_text)),
         SeenCluster::Redis(config) => Ok(without_hashes(&without_passwords(&config.text)?)),
     }
 }
 
 /// The redacted file with its version incremented, as a starting point for an edit.
-pub fn draft(ground: &SeenCluster) -> anyhow::Result<String> {
-    let file = ShardsFile::parse(&with_stand_ins(&shown_file(ground)?), "the accepted file")?;
+pub fn draft(cluster: &SeenCluster) -> anyhow::Result<String> {
+    let file = ShardsFile::parse(&with_stand_ins(&shown_file(cluster)?), "the accepted file")?;
     Ok(without_hashes(&raised(&file)?))
 }
 
@@ -91,12 +91,12 @@ fn without_passwords(text: &str) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// The input is not a valid edit for this cluster. An edit that the cluster would reject is not an error.
-pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<EditTrial> {
-    let accepted = with_stand_ins(&shown_file(ground)?);
+pub async fn preview_edit(cluster: &SeenCluster, edit: &ProposedEdit) -> anyhow::Result<EditPreview> {
+    let accepted = with_stand_ins(&shown_file(cluster)?);
     let (text, command) = match edit {
-        TriedEdit::Text(text) => (with_stand_ins(text), None),
-        TriedEdit::Command(line) => {
-            let catalog = if let SeenCluster::Nodes(gathered, _) = ground { gathered.catalog.as_ref() } else { None };
+        ProposedEdit::Text(text) => (with_stand_ins(text), None),
+        ProposedEdit::Command(line) => {
+            let catalog = if let SeenCluster::Nodes(gathered, _) = cluster { gathered.catalog.as_ref() } else { None };
             let (text, command) = carried_out(line, &accepted, catalog)?;
             let changes = without_hashes(&changed_lines(&accepted, &text));
             (text, Some((command, changes)))
@@ -104,7 +104,7 @@ pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<E
     };
     let file = ShardsFile::parse(&text, TRIED_FILE)?;
     check_edit(&file, TRIED_FILE)?;
-    let trial = match (ground, file) {
+    let trial = match (cluster, file) {
         (SeenCluster::Nodes(gathered, operator), file) => {
             let catalog = Catalog { config_text: accepted, ..catalog_of(gathered)?.clone() };
             of_nodes(operator, gathered, &catalog, &file.cluster(TRIED_FILE)?).await?
@@ -116,7 +116,7 @@ pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<E
             bail!("the edit has nodes, and these shards are Redis servers")
         }
     };
-    Ok(EditTrial { command, ..trial })
+    Ok(EditPreview { command, ..trial })
 }
 
 /// Applies a `pontoon reshard` command to the file. Returns the new text and the complete command.
@@ -139,11 +139,11 @@ async fn of_nodes(
     gathered: &Gathered,
     catalog: &Catalog,
     file: &ShardsConfig,
-) -> anyhow::Result<EditTrial> {
+) -> anyhow::Result<EditPreview> {
     let estimate = look_ahead(operator, gathered, catalog, file).await;
     let before = SlotMap::of(&accepting(catalog, file).0, &BTreeSet::new());
     let says = estimate.refusal().map_or_else(|| Ok(estimate.text()), Err);
-    Ok(EditTrial { plan: serde_json::to_value(&estimate)?, after: before.arrived(), before, says, command: None })
+    Ok(EditPreview { plan: serde_json::to_value(&estimate)?, after: before.arrived(), before, says, command: None })
 }
 
 fn redis_file(text: &str) -> anyhow::Result<RedisConfig> {
@@ -153,9 +153,9 @@ fn redis_file(text: &str) -> anyhow::Result<RedisConfig> {
     }
 }
 
-fn of_redis(current: &RedisConfig, file: &RedisConfig) -> anyhow::Result<EditTrial> {
+fn of_redis(current: &RedisConfig, file: &RedisConfig) -> anyhow::Result<EditPreview> {
     let plan = RedisPlan::of(file, Some(current));
     let [before, after] = [current, file].map(|config| SlotMap::of_redis(config, |_| false));
     let says = plan.refused.clone().map_or_else(|| Ok(plan.text.clone()), Err);
-    Ok(EditTrial { plan: serde_json::to_value(&plan)?, before, after, says, command: None })
+    Ok(EditPreview { plan: serde_json::to_value(&plan)?, before, after, says, command: None })
 }

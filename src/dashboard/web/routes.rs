@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use super::gate::PageGate;
-use super::preview::{self, TriedEdit};
+use super::gate::DashboardAuth;
+use super::preview::{self, ProposedEdit};
 use super::{html, runbooks};
 use crate::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
 use crate::dashboard::overview::tables;
@@ -48,13 +48,13 @@ const ASSETS: [(&str, &str, &str); 3] = [
 
 /// The state that all requests share.
 pub struct Site {
-    gate: PageGate,
+    gate: DashboardAuth,
     /// A request that arrives during a poll waits for that poll's result.
     poller: Mutex<ClusterPoller>,
 }
 
 impl Site {
-    pub fn new(gate: PageGate, poller: ClusterPoller) -> Self {
+    pub fn new(gate: DashboardAuth, poller: ClusterPoller) -> Self {
         Self { gate, poller: Mutex::new(poller) }
     }
 
@@ -100,7 +100,7 @@ impl Site {
                 }
             }
             "/edit" => {
-                self.edit(field(query, "command").filter(|it| !it.trim().is_empty()).map(TriedEdit::Command)).await
+                self.edit(field(query, "command").filter(|it| !it.trim().is_empty()).map(ProposedEdit::Command)).await
             }
             "/api/cluster" => data(StatusCode::OK, &self.look().await.overview.json()),
             "/api/keys" => {
@@ -116,7 +116,7 @@ impl Site {
                     &json!({ "slow": snapshot.overview.load.as_ref().map_or(&[][..], |load| &load.slow) }),
                 )
             }
-            "/api/file" => match preview::shown_file(&self.look().await.ground) {
+            "/api/file" => match preview::shown_file(&self.look().await.cluster) {
                 Ok(text) => answer(StatusCode::OK, TEXT, text),
                 Err(error) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{error:#}\n")),
             },
@@ -138,11 +138,11 @@ impl Site {
         if is_form {
             // Browsers send all line endings as CR LF.
             return self
-                .edit(Some(TriedEdit::Text(field(&body, "file").unwrap_or_default().replace("\r\n", "\n"))))
+                .edit(Some(ProposedEdit::Text(field(&body, "file").unwrap_or_default().replace("\r\n", "\n"))))
                 .await;
         }
         let tried = match text_of(&body, preview::TRIED_FILE) {
-            Ok(text) => preview::try_out(&self.look().await.ground, &TriedEdit::Text(text.to_owned())).await,
+            Ok(text) => preview::preview_edit(&self.look().await.cluster, &ProposedEdit::Text(text.to_owned())).await,
             Err(error) => Err(error.into()),
         };
         match tried {
@@ -151,13 +151,13 @@ impl Site {
         }
     }
 
-    async fn edit(&self, edit: Option<TriedEdit>) -> HttpAnswer {
+    async fn edit(&self, edit: Option<ProposedEdit>) -> HttpAnswer {
         let snapshot = self.look().await;
         let tried = match &edit {
-            Some(edit) => Some(preview::try_out(&snapshot.ground, edit).await),
+            Some(edit) => Some(preview::preview_edit(&snapshot.cluster, edit).await),
             None => None,
         };
-        page(html::edit(&snapshot.ground, edit.as_ref(), tried.as_ref()))
+        page(html::edit(&snapshot.cluster, edit.as_ref(), tried.as_ref()))
     }
 }
 

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::super::connection::is_refusal;
-use super::super::job::{ImportJob, RETRY_PAUSE, StopAsked};
+use super::super::job::{ImportJob, RETRY_PAUSE, StopRequested};
 use super::super::meter::ImportPhase;
 use super::super::source::SourceKey;
 use super::super::writer::{ClusterWriter, DRAFT_PREFIX};
@@ -26,7 +26,7 @@ use super::server::{SLOTS_MOVED, ServerInfo, cluster_slot};
 use super::spool::{MasterSpool, SpoolHead, Superseded};
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 use crate::net::Moment;
-use crate::net::resp_client::{RespConnection, RespValue, ServerSays};
+use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::resp::reply_scan::ReplyScan;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
 
@@ -137,9 +137,9 @@ impl Follower<'_> {
             (self.at.until, self.at.is_final) = (reach, true);
         }
         self.save()?;
-        ensure!(!is_stopping, StopAsked);
+        ensure!(!is_stopping, StopRequested);
         // Ignore a stop request that arrived meanwhile: the next call handles it, with a final checkpoint.
-        self.job.check_holds().or_else(|error| if error.is::<StopAsked>() { Ok(()) } else { Err(error) })?;
+        self.job.check_holds().or_else(|error| if error.is::<StopRequested>() { Ok(()) } else { Err(error) })?;
         if self.at.items.is_none() { self.spool.forget(self.at.generation, self.at.offset) } else { Ok(()) }
     }
 
@@ -382,9 +382,9 @@ impl Follower<'_> {
                 }
                 Err(error) => error,
             };
-            match error.downcast_ref::<ServerSays>() {
-                Some(ServerSays(text)) if text.starts_with("ASK ") => bail!(SLOTS_MOVED),
-                Some(ServerSays(text)) if text.starts_with("MOVED ") => self.spool.master.find_again()?,
+            match error.downcast_ref::<ErrorReply>() {
+                Some(ErrorReply(text)) if text.starts_with("ASK ") => bail!(SLOTS_MOVED),
+                Some(ErrorReply(text)) if text.starts_with("MOVED ") => self.spool.master.find_again()?,
                 Some(_) if is_refusal(&error) => return Err(error.context(format!("{} refuses", endpoint.address))),
                 None if !error.is::<std::io::Error>() => return Err(error),
                 _ => {}

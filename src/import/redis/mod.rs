@@ -14,7 +14,7 @@ mod switch;
 use anyhow::Result;
 
 use super::compare::ImportComparison;
-use super::job::{ImportJob, StopAsked};
+use super::job::{ImportJob, StopRequested};
 pub use receiver::ReplicaRefused;
 use server::{RedisMaster, ServerInfo};
 use spool::MasterSpool;
@@ -37,7 +37,7 @@ pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparis
     let spools = masters.iter().enumerate().map(|(part, master)| MasterSpool::open(job, master, part));
     let spools = spools.collect::<Result<Vec<_>>>()?;
     if !job.args.switch && job.state().path.join(switch::SWITCH_FILE).exists() {
-        tracing::warn!("a switch was begun, so the source may refuse writes: --switch finishes it");
+        tracing::warn!("a cutover was started, so the source may refuse writes: --switch finishes it");
     }
     // The first thread to exit stops all the others.
     let ending = |result: Result<()>| {
@@ -53,14 +53,14 @@ pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparis
             job.set_halted(true);
         }
         let errors = threads.into_iter().filter_map(|thread| thread.join().expect("a panic ends the process"));
-        (switched, errors.filter(|error| !error.is::<StopAsked>()).collect::<Vec<_>>())
+        (switched, errors.filter(|error| !error.is::<StopRequested>()).collect::<Vec<_>>())
     });
     job.set_halted(false);
     match switched {
         Some(Ok(comparison)) => return Ok(comparison),
-        Some(Err(error)) if !error.is::<StopAsked>() => errors.push(error),
+        Some(Err(error)) if !error.is::<StopRequested>() => errors.push(error),
         _ => {}
     }
     errors.iter().skip(1).for_each(|error| tracing::warn!("{error:#}"));
-    Err(errors.into_iter().next().unwrap_or_else(|| StopAsked.into()))
+    Err(errors.into_iter().next().unwrap_or_else(|| StopRequested.into()))
 }

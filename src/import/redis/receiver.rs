@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::super::connection::{SILENCE_MAX, is_passing, is_refusal};
+use super::super::connection::{SILENCE_MAX, is_refusal, is_transient};
 use super::super::job::RETRY_PAUSE;
 use super::super::meter::ImportPhase;
 use super::spool::{MasterSpool, Superseded};
 use crate::net::Moment;
-use crate::net::resp_client::{RespConnection, ServerSays, closed};
+use crate::net::resp_client::{ErrorReply, RespConnection, closed};
 
 /// The interval between `REPLCONF ACK`s. After a diskless sync, the master sends nothing until the first one.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ const MARK_BYTES: usize = 40;
 
 /// The error of a server that does not accept replicas.
 #[derive(Debug, thiserror::Error)]
-#[error("the source takes no replica: {0}")]
+#[error("the source does not accept replicas: {0}")]
 pub struct ReplicaRefused(String);
 
 /// A failure of the master or the network, as opposed to the local disk.
@@ -85,9 +85,9 @@ impl Receiver<'_> {
         let answer = self.line()?;
         job.meter.set_trouble(address, None);
         match (answer.strip_prefix('-'), &answer.split(' ').collect::<Vec<_>>()[..]) {
-            (Some(error), _) if is_passing(error) => bail!(LinkLost(error.to_owned())),
+            (Some(error), _) if is_transient(error) => bail!(LinkLost(error.to_owned())),
             (Some(error), _) if spool.has_begun() => {
-                bail!(ServerSays(format!("{address} takes no replica any more: {error}")))
+                bail!(ErrorReply(format!("{address} no longer accepts replicas: {error}")))
             }
             (Some(error), _) => bail!(ReplicaRefused(error.to_owned())),
             (_, ["+CONTINUE"]) => {}
@@ -122,7 +122,7 @@ impl Receiver<'_> {
         let mut file = File::create(&path).with_context(failed)?;
         let mark = head.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES);
         let length: Option<u64> = head.strip_prefix('$').and_then(|length| length.parse().ok());
-        ensure!(mark.is_some() || length.is_some(), LinkLost(format!("it says {head:?} in the place of a snapshot")));
+        ensure!(mark.is_some() || length.is_some(), LinkLost(format!("it sent {head:?} instead of a snapshot")));
         // The master sends nothing after the marker until it is acknowledged, so only the last bytes received need checking.
         let (mut done, mut tail) = (0, Vec::new());
         while mark.map_or(Some(done) != length, |mark| tail != mark.as_bytes()) {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::connection::is_refusal;
 use super::super::job::ImportJob;
-use super::super::source::{KeySink, KeySource, SecondLook, SourceKey};
+use super::super::source::{KeySink, KeySource, Reread, SourceKey};
 use super::server::{RedisMaster, ServerInfo};
 use crate::net::Clock;
 use crate::net::resp_client::{RespConnection, RespValue};
@@ -119,13 +119,13 @@ impl KeySource for RedisScan<'_> {
         if self.job.wants_libraries() { self.read_libraries(to) } else { Ok(()) }
     }
 
-    fn look_again(&mut self, database: u32, name: &[u8]) -> Result<SecondLook> {
+    fn look_again(&mut self, database: u32, name: &[u8]) -> Result<Reread> {
         let Some(master) = self.masters.iter().position(|master| master.has(name)) else {
-            return Ok(SecondLook::Absent);
+            return Ok(Reread::Absent);
         };
         let reader = self.masters[master].reader(self.job);
         let mut found = self.ask(master, |connection| reader.read(connection, database, &[name.to_vec()]))?;
-        Ok(found.pop().flatten().map_or(SecondLook::Absent, SecondLook::Found))
+        Ok(found.pop().flatten().map_or(Reread::Absent, Reread::Found))
     }
 }
 

@@ -31,7 +31,7 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The generation being processed has been replaced.
 #[derive(Debug, thiserror::Error)]
-#[error("a new snapshot comes")]
+#[error("a new snapshot replaces this one")]
 pub struct Superseded;
 
 /// The spool of one master, shared by its receiver and its follower.

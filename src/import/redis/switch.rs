@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::super::compare::{self, ImportComparison};
-use super::super::job::{ImportJob, LOOK_INTERVAL, RETRY_PAUSE};
+use super::super::job::{ImportJob, POLL_INTERVAL, RETRY_PAUSE};
 use super::super::lock;
 use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED, ServerInfo};
@@ -93,7 +93,7 @@ impl Switch<'_> {
                 if self.job.clock.now().since(began) > time {
                     return Ok(false);
                 }
-                self.job.pause(LOOK_INTERVAL)?;
+                self.job.pause(POLL_INTERVAL)?;
             }
         }
         Ok(true)

@@ -119,7 +119,7 @@ impl PlanEstimate {
             CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => None,
             CatalogOutcome::Stale { .. } => Some(format!("version {version} is older than the accepted {accepted}")),
             CatalogOutcome::Conflict { reason, .. } => {
-                Some(format!("the accepted file has version {version}, too, and another meaning: {reason}"))
+                Some(format!("the accepted file has version {version}, but different content: {reason}"))
             }
             CatalogOutcome::Refused { reason, .. } => Some(reason.clone()),
             CatalogOutcome::Unready { reason, .. } => Some(format!("not possible right now: {reason}")),
@@ -180,7 +180,7 @@ impl PlanEstimate {
         for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
             line(format!(
-                "warning: the slots of shard {} part ({}): what works over several of its slots now, like MULTI or SMOVE with keys \
+                "warning: the slots of shard {} are split ({}): what works over several of its slots now, like MULTI or SMOVE with keys \
                  without a common {{hash tag}}, fails with CROSSSLOT once they are apart, until `pontoon upgrade` has raised the level",
                 parting.shard,
                 joined(parts)
@@ -324,7 +324,7 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
 ";
         assert_eq!(text, expected);
         let at_first_level = PlanEstimate { parting_breaks: true, ..estimate.clone() }.text();
-        assert!(at_first_level.contains("warning: the slots of shard a part (8193 in a, 8191 in b)"));
+        assert!(at_first_level.contains("warning: the slots of shard a are split (8193 in a, 8191 in b)"));
         assert_eq!(estimate.refusal(), None);
     }
 

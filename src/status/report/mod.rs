@@ -12,7 +12,7 @@ use super::balance::HostLeaders;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::locks::LockStatus;
-use super::membership::{MemberInTransit, StoppedReplica, is_lost, is_stranger};
+use super::membership::{MemberInTransit, StoppedReplica, has_other_incarnation, is_lost};
 use super::memory::MemoryStatus;
 use super::progress::ClusterProgress;
 use super::users::UsersOverview;
@@ -449,7 +449,7 @@ fn trouble(standing: &FileStanding, version: u64) -> Option<String> {
 
 /// A warning for a node whose data directory is not the one that the catalog has under its name.
 fn stranger(gathered: &Gathered, report: &NodeReport) -> Option<String> {
-    let is_other = is_stranger(gathered.catalog.as_ref()?, report);
+    let is_other = has_other_incarnation(gathered.catalog.as_ref()?, report);
     is_other.then(|| "its data directory is not the one the cluster knows: it is asking to rejoin".to_owned())
 }
 

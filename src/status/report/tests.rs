@@ -213,7 +213,7 @@ fn slots_on_their_way_are_told_with_speed_and_stalls() {
     for line in [
         "\na        16384 -> 8193 ",
         "\n0 of 8191 slots have moved, 300 keys/s, 4.4 KiB/s, 2 min 42 s to go\n",
-        "\nslots a -> b: 0 moved, 8191 left, 2 batches copied now, 1 handed over, 300 keys/s, 4.4 KiB/s, 2 min 42 s to go; \
+        "\nslots a -> b: 0 moved, 8191 left, 2 batches copying, 1 frozen, 300 keys/s, 4.4 KiB/s, 2 min 42 s to go; \
          stalled for 2 s: shard b has no leader\n",
     ] {
         assert!(table.contains(line), "{line} is not in {table}");

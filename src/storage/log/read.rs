@@ -160,7 +160,7 @@ pub(super) fn check_header(
         return Err(StorageError::damaged(path, 0, what));
     }
     if header.length != file_bytes {
-        let what = format!("the file is {file_bytes} bytes long, not {} as it was made", header.length);
+        let what = format!("the file is {file_bytes} bytes long, not {} as when it was created", header.length);
         return Err(StorageError::damaged(path, header.length.min(file_bytes), what));
     }
     Ok(header)

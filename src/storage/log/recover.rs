@@ -201,7 +201,7 @@ fn judge_tail(segment: &SegmentContent<'_>, extent: &SegmentExtent) -> Result<u6
         Stop::Blank | Stop::Torn => {}
         Stop::Damaged(what) => return Err(StorageError::damaged(path, end, what)),
         Stop::Sealed => {
-            let evidence = format!("{} says at byte {end} that it was made", path.display());
+            let evidence = format!("{} records at byte {end} that it was created", path.display());
             let next = segment_path(path.parent().unwrap_or(path), segment.header.generation + 1);
             return Err(StorageError::Missing { path: next, evidence });
         }
@@ -239,7 +239,7 @@ fn settle_tail(
 fn open_segment(disk: &Disk, path: &Path, generation: u64) -> Result<DiskFile, StorageError> {
     disk.open(path)?.ok_or_else(|| StorageError::Missing {
         path: path.to_path_buf(),
-        evidence: format!("the log goes on after segment {generation:016x}"),
+        evidence: format!("the log continues after segment {generation:016x}"),
     })
 }
 

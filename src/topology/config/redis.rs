@@ -191,7 +191,7 @@ impl RedisConfig {
             return Ok(Vec::new());
         }
         if self.version == current.version {
-            return Err(format!("version {} is in use with another meaning: raise the version", self.version));
+            return Err(format!("version {} is in use with different content: raise the version", self.version));
         }
         if let Some(base) = self.base.filter(|base| *base != current.version) {
             return Err(format!("it was made from version {base}, and version {} is in use", current.version));
@@ -489,7 +489,7 @@ mod tests {
         let remapped = three("version = 2\nremap = true").may_follow(&two).unwrap();
         assert_eq!(listed(&remapped), "5461 slots from b to c, 2730 slots from a to b");
         for (head, reason) in [
-            ("version = 1\nremap = true", "version 1 is in use with another meaning: raise the version"),
+            ("version = 1\nremap = true", "version 1 is in use with different content: raise the version"),
             ("version = 4\nbase = 3\nremap = true", "it was made from version 3, and version 1 is in use"),
         ] {
             assert_eq!(three(head).may_follow(&two).unwrap_err(), reason);

@@ -110,7 +110,7 @@ fn a_stranger_at_a_nodes_address_takes_nothing_and_the_node_comes_back() {
     fs::write(&file, text.replace(&ports(&cluster)[1].to_string(), &free_ports(1)[0].to_string())).unwrap();
     until("the nodes have read it", || {
         let logs = ["n1", "n3"].map(|node| cluster.log(node));
-        if logs.iter().all(|log| log.contains("another meaning")) { Ok(()) } else { Err(logs.concat()) }
+        if logs.iter().all(|log| log.contains("different content")) { Ok(()) } else { Err(logs.concat()) }
     });
     let (data, log) = (dir.join("left"), dir.join("left.log"));
     let args = ["node", "--config", file.to_str().unwrap(), "--name", "n2", "--data", data.to_str().unwrap()];

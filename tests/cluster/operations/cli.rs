@@ -94,7 +94,7 @@ fn a_cluster_is_created_once_and_shown() {
 
     let again = run(&["init", "--config", &config]);
     assert_eq!(again.status.code(), Some(1));
-    let expected = format!("node `n1` belongs to cluster {} already: a cluster is created only once", catalog.cluster);
+    let expected = format!("node `n1` already belongs to cluster {}: a cluster is created only once", catalog.cluster);
     assert_eq!(err(&again), expected);
 
     let status = run(&["status", "--config", &config, "--json"]);
@@ -132,15 +132,17 @@ fn init_names_the_node_that_is_dead_or_another_one() {
     let refused = run(&["init", "--config", &home.config()]);
     assert_eq!(refused.status.code(), Some(1));
     let expected = format!(
-        "all nodes must run before the cluster is created: node `n3` at {} refused: this is node `n9`",
+        "all nodes must be running before the cluster is created: node `n3` at {} refused: this is node `n9`",
         nodes[2]
     );
     assert_eq!(err(&refused), expected);
     nodes[2] = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let home = ConfigDir::with(&file(1, &nodes));
     let refused = run(&["init", "--config", &home.config()]);
-    let expected =
-        format!("all nodes must run before the cluster is created: node `n3` at {}: connection refused", nodes[2]);
+    let expected = format!(
+        "all nodes must be running before the cluster is created: node `n3` at {}: connection refused",
+        nodes[2]
+    );
     assert_eq!(err(&refused), expected);
     assert_eq!(cluster.version(), 0, "nothing was created");
 }

@@ -86,7 +86,7 @@ fn the_secret_is_turned_on_and_replaced_under_load() {
         await_text(&[&format!("it came with secret {wrong}, and this node has {ours}")], || cluster.log("n1"));
         await_text(&[&format!("it has secret {ours}, and does not accept {wrong}")], || cluster.log("proxy1"));
         demand(&cluster, 2, "links = \"secret\"");
-        await_status(&cluster, "would shut somebody out");
+        await_status(&cluster, "would lock out a process");
         save(&copy, &old[..60]);
         await_status(&cluster, "the secret in line 1 is cut off");
         save(&copy, &old);

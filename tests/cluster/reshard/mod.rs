@@ -172,7 +172,7 @@ fn files_that_are_wrong_or_old_or_in_conflict_change_nothing_during_a_move() {
         until("the edit", || if cluster.status()["version"] == 2 { Ok(()) } else { Err(String::new()) });
         // The same version with another meaning, on another machine.
         put(&other, &text.replace("weight = 1", "weight = 7"));
-        logged("proxy1", "has the accepted version and another meaning");
+        logged("proxy1", "has the accepted version but different content");
         // Half of a file, and one that is older.
         std::fs::write(cluster.config(), &text[..text.len() / 2]).unwrap();
         logged("n1", "rejected");

@@ -103,8 +103,7 @@ fn a_redis_that_takes_no_replica_is_scanned_over_tls() {
 
     say(&mut ours, "SET a ours");
     Importer::start(&cluster, &url).ends(1, "database 0 of");
-    Importer::start(&cluster, &format!("{url} --merge --db 0 --match [ab]"))
-        .ends(0, "1 keys, 1 keys were there already");
+    Importer::start(&cluster, &format!("{url} --merge --db 0 --match [ab]")).ends(0, "1 keys, 1 keys already existed");
     say(&mut ours, "PERSIST b; SET bx 1");
     let said = Importer::start(&cluster, &format!("{url} --compare --db 0 --match [abc]*")).ends(1, "4 keys differ");
     for line in

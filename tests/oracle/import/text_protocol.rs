@@ -56,7 +56,7 @@ fn a_memcached_comes_with_flags_and_expiries() {
     Importer::start(&cluster, &format!("{url} --compare")).ends(0, "all 502 keys are equal");
     tell("ms k1 1 q F2\r\nv\r\nms new 1 q\r\nv\r\n");
     Importer::start(&cluster, &format!("{url} --compare")).ends(1, "\"k1\" has other flags");
-    Importer::start(&cluster, &format!("{url} --merge")).ends(0, "imported 1 keys, 502 keys were there already");
+    Importer::start(&cluster, &format!("{url} --merge")).ends(0, "imported 1 keys, 502 keys already existed");
 
     say(&mut ours, "FLUSHALL");
     let old = stand_in(|line| match line {

@@ -50,7 +50,7 @@ fn servers_of_a_group_come_and_go_without_an_error() {
         ("version = 4\n[[shard", "not TOML"),
         (
             "version = 4\n[[node]]\nname = \"n\"\naddr = \"h:1\"\n[[shard]]\nname = \"a\"\nnodes = [\"n\"]\n",
-            "no groups of Redis servers",
+            "no longer groups of Redis servers",
         ),
         (&file(2, "", &[&[&two]]), "version 2 is older than version 3"),
     ] {

@@ -208,7 +208,7 @@ fn pods_begin_closed_and_find_each_other_at_new_addresses() {
         nodes.extend((0..count).map(node));
         job.process.wait();
         nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
-        assert!(k8s.exec(&job, "init --if-new").1.contains("is there already"));
+        assert!(k8s.exec(&job, "init --if-new").1.contains("already exists"));
 
         // A pod cannot write the file, so it is printed, and comes back by way of the Secret.
         let (code, file, said) = k8s.exec(&proxy, "reshard set-weight a 7 --print");

@@ -34,7 +34,7 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
         patience: Duration::from_millis(args.timeout_ms),
     };
     if args.follow {
-        signals::live_on();
+        signals::ignore_harmless();
     }
     let stop = CancellationToken::new();
     let stopper = stop.clone();

@@ -46,7 +46,7 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let restored = backup::restore(&store, &manifest, args.at).map_err(|error| match error {
         BackupError::Refused(_) => anyhow::anyhow!("{}: {error}\n{}", args.url, times::span_lines(&manifest.times())),
         BackupError::Damaged { .. } => {
-            anyhow::anyhow!("{}: {error}; `pontoon backup --check` says what is left", args.url)
+            anyhow::anyhow!("{}: {error}; `pontoon backup --check` shows what can still be restored", args.url)
         }
         BackupError::Unavailable(_) => anyhow::anyhow!("{}: {error}", args.url),
     })?;
@@ -122,11 +122,12 @@ async fn send(
         let shard = catalog.shard(id).context("states are of the catalog's shards")?;
         let mut sends = JoinSet::new();
         for target in shard.birth.iter().filter_map(|replica| Target::of_node(catalog, config, &replica.node)) {
-            sends.spawn(backup::send_state(operator.clone(), target, (catalog.cluster, id), state.freeze()));
+            sends.spawn(backup::send_snapshot(operator.clone(), target, (catalog.cluster, id), state.freeze()));
         }
         while let Some(sent) = sends.join_next().await {
-            sent?
-                .with_context(|| format!("no cluster was created: the state of shard `{}` was not sent", shard.name))?;
+            sent?.with_context(|| {
+                format!("no cluster was created: the snapshot of shard `{}` was not sent", shard.name)
+            })?;
         }
     }
     Ok(())

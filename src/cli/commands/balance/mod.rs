@@ -22,11 +22,11 @@ use crate::topology::balance::{Placement, Transfer, Weigh};
 use crate::topology::{Catalog, NodeName};
 
 /// The polling interval while waiting for a transfer to take effect.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before polling again: a newly elected leader does not yet know which followers could take over.
 const NEWS_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for a node's response.
-const NODE_PATIENCE: Duration = Duration::from_secs(1);
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this many consecutive refusals, the failure is considered permanent.
 const REFUSALS_MAX: u32 = 5;
 
@@ -39,7 +39,7 @@ pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
     let weigh = args.weigh.unwrap_or(catalog.balance.weigh);
     let (targets, timeout) = (gathered.targets(), Duration::from_millis(args.timeout_ms));
     let hands = Transfers { operator, catalog, targets, weigh, timeout, clock: Clock::system() };
-    let (leaders, placement) = hands.look_known().await;
+    let (leaders, placement) = hands.poll_settled().await;
     let mut view = BalanceView::of(&leaders.situation, &placement, weigh);
     if !args.output.json {
         print(&view.text())?;
@@ -61,7 +61,7 @@ fn conclude(args: &BalanceArgs, view: &BalanceView, stopped: Option<String>, wha
     match stopped {
         Some(reason) => bail!("stopped: {reason}"),
         None if args.dry_run || args.output.json || view.transfers.is_empty() => Ok(()),
-        None => print(&format!("{} done: {what} are spread", view.transfers.len())),
+        None => print(&format!("{} done: {what} are balanced", view.transfers.len())),
     }
 }
 
@@ -77,7 +77,7 @@ struct Transfers {
 
 impl Transfers {
     async fn look(&self) -> (Leaders, Placement) {
-        let answers = self.operator.ask_all_within(&self.targets, &ControlRequest::Leaders, NODE_PATIENCE).await;
+        let answers = self.operator.ask_all_within(&self.targets, &ControlRequest::Leaders, NODE_TIMEOUT).await;
         let reports = self.targets.iter().zip(answers).filter_map(|(target, answer)| match answer {
             Ok(ControlReply::Leaders(report)) => Some((target.node.clone(), report)),
             _ => None,
@@ -89,7 +89,7 @@ impl Transfers {
     }
 
     /// Like `look`, but polls again while the plan is empty and a newly elected leader's information is incomplete.
-    async fn look_known(&self) -> (Leaders, Placement) {
+    async fn poll_settled(&self) -> (Leaders, Placement) {
         let began = self.clock.now();
         loop {
             let (leaders, placement) = self.look().await;
@@ -122,7 +122,7 @@ impl Transfers {
                     tracing::debug!("{}: {refused}", shown.text());
                     refusals += 1;
                     tokio::time::sleep(NEWS_INTERVAL).await;
-                    (leaders, placement) = self.look_known().await;
+                    (leaders, placement) = self.poll_settled().await;
                     continue;
                 }
                 Err(refused) => Some(refused),
@@ -137,7 +137,7 @@ impl Transfers {
             if let Some(reason) = failed {
                 return Ok(Some(format!("shard {}: {reason}", shown.shard)));
             }
-            (leaders, placement) = self.look_known().await;
+            (leaders, placement) = self.poll_settled().await;
         }
         Ok(None)
     }
@@ -172,7 +172,7 @@ impl Transfers {
                     self.timeout.as_millis()
                 ));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

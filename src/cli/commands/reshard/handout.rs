@@ -28,7 +28,7 @@ impl Handout {
     pub fn end(self, path: &Path) -> anyhow::Result<()> {
         if self == Self::ReadOnly {
             bail!(
-                "nothing is changed: {} cannot be written. The edited file was printed: put it where this one comes from \
+                "nothing was changed: {} cannot be written. The edited file was printed: put it where this one comes from \
                  (`--print` does the same with exit code 0)",
                 path.display()
             );

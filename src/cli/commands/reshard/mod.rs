@@ -119,7 +119,7 @@ async fn make(
     if go_on {
         // Prepare the write first, so that the cluster never accepts an edit that cannot be saved.
         let replacement =
-            Replacement::prepare(&options.files.config, &file.text, &text).context("nothing is changed")?;
+            Replacement::prepare(&options.files.config, &file.text, &text).context("nothing was changed")?;
         outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
     }
     if options.output.json {
@@ -187,7 +187,7 @@ pub async fn commit(
         Some(outcome) => {
             format!("the cluster accepted version {}, which `pontoon reshard show` prints", outcome.version())
         }
-        None => "nothing is changed".to_owned(),
+        None => "nothing was changed".to_owned(),
     })?;
     Ok(outcome)
 }
@@ -220,12 +220,12 @@ fn agreed(options: &ReshardOptions) -> anyhow::Result<bool> {
         bail!("cannot ask for confirmation: `--yes` makes the edit, `--dry-run` only shows it");
     }
     let mut out = std::io::stdout();
-    write!(out, "Go on? [y/N] ")?;
+    write!(out, "Continue? [y/N] ")?;
     out.flush()?;
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;
     if matches!(answer.trim(), "y" | "Y" | "yes") {
         return Ok(true);
     }
-    bail!("nothing is changed")
+    bail!("nothing was changed")
 }

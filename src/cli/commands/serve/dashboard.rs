@@ -13,7 +13,7 @@ use crate::cli::announce;
 use crate::cli::args::listen_address;
 use crate::cli::process::{signals, systemd};
 use crate::dashboard::overview::poller::ClusterPoller;
-use crate::dashboard::web::gate::PageGate;
+use crate::dashboard::web::gate::DashboardAuth;
 use crate::dashboard::web::routes::Site;
 use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
@@ -56,7 +56,7 @@ pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
     let local = if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address };
     announce(format!("{name} listens on {address}\nopen http://{local}/?key={shown}"));
     systemd::ready();
-    let site = Arc::new(Site::new(PageGate::new(&key, address.port()), poller));
+    let site = Arc::new(Site::new(DashboardAuth::new(&key, address.port()), poller));
     tokio::select! {
         () = http::serve(listener, LIMITS, move |request| Arc::clone(&site).answer(request)) => {}
         () = signals::stop() => {}

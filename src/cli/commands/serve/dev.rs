@@ -44,7 +44,7 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     let config = config_file::load(&path)?;
     if args.max_memory_policy.is_some_and(|policy| policy != config.memory.policy) {
         bail!(
-            "{}: this cluster is there already, with the policy {}: change `policy` under `[memory]` and raise `version`",
+            "{}: this cluster already exists, with the policy {}: change `policy` under `[memory]` and raise `version`",
             path.display(),
             config.memory.policy.name()
         );
@@ -52,12 +52,12 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     let files = ClusterFiles { config: path.clone(), secret: args.secret.clone() };
     let keyring = args.clients.keys.watch(&files, &config.clone().into())?;
     let mut nodes = start_nodes(&config, &path, args, &keyring, log)?;
-    init::found_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
+    init::bootstrap_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
     announce(summary(&config, &path, &proxy, args)?);
     let ended = stop_or_end(&mut nodes).await;
-    tracing::info!("stopping: open requests are answered");
+    tracing::info!("stopping: finishing open requests");
     proxy.drain().await;
     nodes.into_iter().for_each(NodeHandle::stop);
     ended

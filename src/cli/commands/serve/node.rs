@@ -18,7 +18,7 @@ use crate::storage::LogOptions;
 use crate::storage::disk::BLOCK_BYTES;
 
 /// The polling interval while waiting for the node to catch up.
-const START_LOOK: Duration = Duration::from_millis(50);
+const START_POLL: Duration = Duration::from_millis(50);
 
 pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     let config = config_file::load_cluster(&args.files.config)?;
@@ -94,6 +94,6 @@ async fn await_start(metrics: Arc<NodeMetrics>) {
             systemd::starting(readiness.reason().unwrap_or_default());
             told = Some(readiness);
         }
-        tokio::time::sleep(START_LOOK).await;
+        tokio::time::sleep(START_POLL).await;
     }
 }

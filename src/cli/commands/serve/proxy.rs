@@ -16,7 +16,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     config_file::warn_if_exposed(&file, &args.files.config);
     if let Some(reason) = refused {
         tracing::warn!(
-            "{} is not followed, but {accepted}, which was accepted before: {reason}. To start over, delete the \
+            "{} is not applied; using the previously accepted {accepted}: {reason}. To start over, delete the \
              accepted copy",
             args.files.config.display()
         );
@@ -57,7 +57,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
         // A second signal skips the delay.
         let _ = tokio::time::timeout(Duration::from_millis(args.drain_delay_ms), signals::stop()).await;
     }
-    tracing::info!("stopping: no new connections, open requests are answered");
+    tracing::info!("stopping: no new connections, finishing open requests");
     proxy.drain().await;
     ended
 }

@@ -33,7 +33,7 @@ impl ChangedUsers {
                 let name = settings.account.name.clone();
                 ensure!(
                     find(&mut users, &name).is_err(),
-                    "there is a user `{name}` already: `pontoon user set` changes it"
+                    "user `{name}` already exists: `pontoon user set` changes it"
                 );
                 let mut user = UserConfig { name, rules: UserRules::parse(APPLICATION)?, ..UserConfig::default() };
                 password = add(&mut user, settings)?;

@@ -60,7 +60,7 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     if written {
         hide(args, log);
         let replacement =
-            Replacement::prepare(&args.files.config, file.text(), wanted.text()).context("nothing is changed")?;
+            Replacement::prepare(&args.files.config, file.text(), wanted.text()).context("nothing was changed")?;
         reshard::commit(&operator, &gathered, replacement, wanted.text(), "user").await?;
     }
     let (version, password) = (accepted + u64::from(changes), password.filter(|_| changes));
@@ -79,7 +79,7 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     log.say(&if written {
         format!("{} has version {version}{once}", args.files.config.display())
     } else {
-        "nothing is changed".to_owned()
+        "nothing was changed".to_owned()
     });
     password.map_or(Ok(()), |password| print(&password))
 }
@@ -101,6 +101,6 @@ fn hide(args: &UserArgs, log: &Log) {
     match config_file::hide(&args.files.config) {
         Ok(false) => {}
         Ok(true) => log.say(&format!("only the owner and the group of {file} can read it from now on")),
-        Err(error) => log.say(&format!("warning: everybody can read {file}, and that cannot be changed: {error}")),
+        Err(error) => log.say(&format!("warning: {file} is world-readable, and that cannot be changed: {error}")),
     }
 }

@@ -19,7 +19,7 @@ use crate::topology::{NodeName, ShardId, ShardName, Slot};
 /// The polling and retry interval.
 pub const ASK_INTERVAL: Duration = Duration::from_millis(25);
 /// How long to retry an unreachable node.
-pub const UNREACHABLE_PATIENCE: Duration = Duration::from_secs(3);
+pub const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of differing slots that are compared key by key.
 const SLOTS_EXAMINED_MAX: usize = 32;
 
@@ -48,7 +48,7 @@ pub struct Asker {
 }
 
 /// A replica's final response for a mark.
-enum Said {
+enum MarkReply {
     Ready(Box<StateDigest>),
     Passed,
     Problem(String),
@@ -62,8 +62,8 @@ impl Asker {
                 Ok(marked) => marked,
                 Err(reason) => return unverified(subject, &reason),
             };
-            let said = self.ask_everybody(subject, id, place).await;
-            let passed = said.iter().any(|(_, said)| matches!(said, Said::Passed));
+            let said = self.ask_replicas(subject, id, place).await;
+            let passed = said.iter().any(|(_, said)| matches!(said, MarkReply::Passed));
             if passed && self.left() > ASK_INTERVAL {
                 self.end(subject, id, Verdict::Incomplete).await;
                 sleep(ASK_INTERVAL).await;
@@ -98,7 +98,7 @@ impl Asker {
         Err(last)
     }
 
-    async fn ask_everybody(&self, subject: &Subject, id: MarkId, place: MarkPlace) -> Vec<(Target, Said)> {
+    async fn ask_replicas(&self, subject: &Subject, id: MarkId, place: MarkPlace) -> Vec<(Target, MarkReply)> {
         let ask = |target: Target| {
             let (this, shard) = (self.clone(), subject.shard);
             async move {
@@ -110,7 +110,7 @@ impl Asker {
     }
 
     /// Polls one replica until it reaches the mark.
-    async fn ask_replica(&self, target: &Target, shard: ShardId, id: MarkId, place: MarkPlace) -> Said {
+    async fn ask_replica(&self, target: &Target, shard: ShardId, id: MarkId, place: MarkPlace) -> MarkReply {
         let request = ControlRequest::Digests { shard, id, index: place.index };
         let mut heard = self.clock.now();
         let mut problem = String::new();
@@ -118,15 +118,15 @@ impl Asker {
             match timeout(self.left(), self.ask_while_pending(target, &request, &mut problem, &mut heard)).await {
                 Ok(Ok(said)) => return said,
                 Ok(Err(OperatorError::Unreachable { reason, .. })) => problem = reason,
-                Ok(Err(error)) => return Said::Problem(error.reason().to_owned()),
+                Ok(Err(error)) => return MarkReply::Problem(error.reason().to_owned()),
                 Err(_) => break,
             }
-            if self.clock.now().since(heard) > UNREACHABLE_PATIENCE {
+            if self.clock.now().since(heard) > UNREACHABLE_TIMEOUT {
                 break;
             }
             sleep(ASK_INTERVAL).await;
         }
-        Said::Problem(problem)
+        MarkReply::Problem(problem)
     }
 
     async fn ask_while_pending(
@@ -135,12 +135,12 @@ impl Asker {
         request: &ControlRequest,
         problem: &mut String,
         heard: &mut Moment,
-    ) -> Result<Said, OperatorError> {
+    ) -> Result<MarkReply, OperatorError> {
         let mut connection = self.operator.connect(target).await?;
         loop {
             match connection.ask(request).await? {
-                ControlReply::Digests(MarkDigests::Ready(state)) => return Ok(Said::Ready(state)),
-                ControlReply::Digests(MarkDigests::Passed) => return Ok(Said::Passed),
+                ControlReply::Digests(MarkDigests::Ready(state)) => return Ok(MarkReply::Ready(state)),
+                ControlReply::Digests(MarkDigests::Passed) => return Ok(MarkReply::Passed),
                 ControlReply::Digests(MarkDigests::Pending { applied }) => {
                     *heard = self.clock.now();
                     *problem = format!("it was not done in time; it had applied index {applied}");
@@ -151,17 +151,23 @@ impl Asker {
         }
     }
 
-    async fn judge(&self, subject: &Subject, id: MarkId, place: MarkPlace, said: Vec<(Target, Said)>) -> ShardOutcome {
+    async fn judge(
+        &self,
+        subject: &Subject,
+        id: MarkId,
+        place: MarkPlace,
+        said: Vec<(Target, MarkReply)>,
+    ) -> ShardOutcome {
         let (mut replicas, mut reports): (Vec<ReplicaOutcome>, Vec<FromNode<StateDigest>>) = (Vec::new(), Vec::new());
         for (target, said) in said {
             let node = target.node;
             let problem = match said {
-                Said::Ready(state) => {
+                MarkReply::Ready(state) => {
                     reports.push((node.clone(), *state));
                     None
                 }
-                Said::Passed => Some("it keeps passing the marks without stopping there".to_owned()),
-                Said::Problem(problem) => Some(problem),
+                MarkReply::Passed => Some("it keeps skipping the marks".to_owned()),
+                MarkReply::Problem(problem) => Some(problem),
             };
             replicas.push(ReplicaOutcome { node, problem });
         }
@@ -240,7 +246,7 @@ impl Asker {
     /// Tells the replicas to release their retained state. A node that misses this request releases it by itself.
     async fn end(&self, subject: &Subject, id: MarkId, verdict: Verdict) {
         let request = ControlRequest::EndVerification { shard: subject.shard, id, verdict };
-        let _ = timeout(UNREACHABLE_PATIENCE, self.operator.ask_all(&subject.targets, &request)).await;
+        let _ = timeout(UNREACHABLE_TIMEOUT, self.operator.ask_all(&subject.targets, &request)).await;
     }
 }
 

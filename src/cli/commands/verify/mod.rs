@@ -24,7 +24,7 @@ use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::reports::verification::Verdict;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::ShardRecord;
-use collect::{ASK_INTERVAL, Asker, Subject, UNREACHABLE_PATIENCE};
+use collect::{ASK_INTERVAL, Asker, Subject, UNREACHABLE_TIMEOUT};
 use report::{Report, ShardOutcome};
 
 /// The number of shards compared concurrently. Each comparison makes the shard's replicas read all their data.
@@ -50,8 +50,8 @@ async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
     let operator = args.files.operator("verify")?;
     let mut gathered = gather(&operator, &config).await;
     // Nodes under load, or just starting, may need a moment to answer.
-    let patience = clock.now() + UNREACHABLE_PATIENCE;
-    while gathered.is_silent() && clock.now() < patience.min(deadline) {
+    let wait_max = clock.now() + UNREACHABLE_TIMEOUT;
+    while gathered.is_silent() && clock.now() < wait_max.min(deadline) {
         sleep(ASK_INTERVAL).await;
         gathered = gather(&operator, &config).await;
     }

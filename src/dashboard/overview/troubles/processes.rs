@@ -7,7 +7,7 @@ use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::{named, size};
 use crate::protocol::reports::vitals::{CLOCK_OFF_MS, ProxySign, ProxyState, TroubleKind};
 use crate::status::gather::Insight;
-use crate::status::membership::is_stranger;
+use crate::status::membership::has_other_incarnation;
 use crate::topology::{Catalog, NodeName};
 
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
@@ -93,7 +93,7 @@ fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str
 
 fn stranger(facts: &ClusterFacts<'_>, report: &NodeReport) -> Option<Trouble> {
     let node = &report.node;
-    is_stranger(facts.gathered.catalog.as_ref()?, report).then(|| {
+    has_other_incarnation(facts.gathered.catalog.as_ref()?, report).then(|| {
         let says =
             format!("node {node} has a data directory that the cluster does not recognize, and is asking to rejoin");
         let advice =

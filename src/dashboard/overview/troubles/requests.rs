@@ -27,7 +27,7 @@ fn failing(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let advice = match code {
         "OOM" => "the memory is full: delete keys, raise `maxmemory`, or add nodes",
         "MISCONF" => "the disks are full: free up disk space",
-        _ if facts.shards.iter().any(|shard| shard.is_beyond_cure) => "requests for a lost shard fail permanently",
+        _ if facts.shards.iter().any(|shard| shard.is_unrecoverable) => "requests for a lost shard fail permanently",
         _ if facts.shards.iter().any(|shard| !shard.is_catalog() && facts.is_leaderless(shard)) => {
             "they wait for a leader: this ends when each shard has one"
         }

@@ -25,7 +25,7 @@ impl ClusterFacts<'_> {
         let since = self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
         let is_late = since.is_some_and(|since| self.now_ms.saturating_sub(since) >= ELECTION_MS);
         // Nodes of older releases do not report when the leader was lost.
-        let lasts = shard.lacking() > 0 || is_late || shard.is_beyond_cure || self.insights.is_empty();
+        let lasts = shard.lacking() > 0 || is_late || shard.is_unrecoverable || self.insights.is_empty();
         shard.leader.is_none() && lasts && !self.gathered.is_silent()
     }
 
@@ -87,7 +87,7 @@ fn unborn(facts: &ClusterFacts<'_>) -> Option<Trouble> {
 }
 
 fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
-    let shards: Vec<_> = facts.shards.iter().filter(|shard| shard.is_beyond_cure).collect();
+    let shards: Vec<_> = facts.shards.iter().filter(|shard| shard.is_unrecoverable).collect();
     let why = match shards.iter().all(|shard| shard.status.lost) {
         _ if shards.is_empty() => return None,
         true => "no disk is left that had the data",
@@ -111,7 +111,7 @@ fn leaderless(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let advice = |shard: &ShardHealth<'_>| {
         let start = |count| format!("start {}, with the old disk", some_of(count, &shard.away));
         let cure = match shard.lacking() {
-            _ if !facts.is_leaderless(shard) || shard.is_beyond_cure => return None,
+            _ if !facts.is_leaderless(shard) || shard.is_unrecoverable => return None,
             0 => {
                 let cures = (!shard.away.is_empty()).then(|| start(1)).into_iter().chain(hindrance(facts, shard));
                 let wait = || {

@@ -172,7 +172,7 @@ fn a_missing_or_shortened_segment_is_refused() {
         let short = &content(&machine, &segment(generation))[..8000];
         machine.disk().create(&segment(generation)).unwrap().write_at(0, short).unwrap();
         let error = refusal(&machine).to_string();
-        let expected = "damaged at byte 8000: the file is 8000 bytes long, not 8192 as it was made";
+        let expected = "damaged at byte 8000: the file is 8000 bytes long, not 8192 as when it was created";
         assert_eq!(error, format!("{}: {expected}", named.display()));
     }
 }

@@ -16,7 +16,7 @@ const TASKS: &str = "cluster_slot_migration_active_tasks:";
 pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
     let info = String::from_utf8_lossy(info);
     let tasks = info.lines().find_map(|line| line.trim_end().strip_prefix(TASKS));
-    if tasks.is_some_and(|tasks| tasks != "0") || lists.iter().any(|list| is_any_on_its_way(list)) {
+    if tasks.is_some_and(|tasks| tasks != "0") || lists.iter().any(|list| is_any_in_progress(list)) {
         return Some("slots are moving".to_owned());
     }
     let refused = lists.iter().find(|list| list.starts_with(b"-NOPERM")).filter(|_| tasks.is_none())?;
@@ -25,7 +25,7 @@ pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
 }
 
 /// Whether any migration in the list is in progress.
-fn is_any_on_its_way(list: &[u8]) -> bool {
+fn is_any_in_progress(list: &[u8]) -> bool {
     let moves = elements(list).unwrap_or_default();
     moves.into_iter().filter_map(elements).any(|fields| {
         let state = fields.chunks_exact(2).find(|pair| text(pair[0]) == Some("state"));

@@ -22,7 +22,7 @@ use crate::topology::balance::{Placement, Situation, Transfer, Weigh};
 use view::{ClusterView, InstanceReport, parse_nodes, parse_replication};
 
 /// The polling interval during a failover.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// By this time a replica has abandoned an unsuccessful failover, so the command is retried.
 const ASK_AGAIN: Duration = Duration::from_secs(6);
@@ -123,7 +123,7 @@ impl Failovers {
         let began = self.clock.now();
         let mut asked = began;
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if self.clock.now().since(asked) >= ASK_AGAIN {
                 // Voters that voted recently refuse to vote again, and the replica gives up. If it is the master by now, the retry fails.
                 asked = self.clock.now();
