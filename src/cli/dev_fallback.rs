@@ -7,7 +7,7 @@ use std::path::Path;
 use super::args::Command;
 use super::commands::serve::dev::{CONFIG_FILE, DATA_DEFAULT};
 use crate::status::cluster_files::ClusterFiles;
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 
 /// Points a command without `--config` at the dev cluster if its default file is missing, or if only the dev cluster answers. Returns the
 /// notice for the user then.
@@ -17,8 +17,8 @@ pub fn apply(command: &mut Command) -> Option<String> {
     if !dev.config.is_file() {
         return None;
     }
-    let reason = match look(&files.config) {
-        Sight::Missing => format!("there is no {}", files.config.display()),
+    let reason = match read_small(&files.config) {
+        FileRead::Missing => format!("there is no {}", files.config.display()),
         _ if answers(files) == Some(false) && answers(&dev) == Some(true) => {
             format!("no node of {} answers", files.config.display())
         }

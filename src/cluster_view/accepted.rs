@@ -14,7 +14,7 @@ use std::{fmt, io};
 use super::config_file::{all_may_read, load_known};
 use crate::protocol::prose::os_reason;
 use crate::storage::replacement::Replacement;
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::{ConfigError, RedisConfig, ShardsFile};
 
 /// Appended to the name of the operator's file.
@@ -73,10 +73,10 @@ impl AcceptedFile {
 
     fn read(&self) -> Option<RedisConfig> {
         let name = self.0.display().to_string();
-        let parsed = match look(&self.0) {
-            Sight::Missing => return None,
-            Sight::Unreadable(reason) => Err(ConfigError::unreadable(&name, &reason)),
-            Sight::Bytes(bytes) => ShardsFile::parse_bytes(&bytes, &name),
+        let parsed = match read_small(&self.0) {
+            FileRead::Missing => return None,
+            FileRead::Unreadable(reason) => Err(ConfigError::unreadable(&name, &reason)),
+            FileRead::Bytes(bytes) => ShardsFile::parse_bytes(&bytes, &name),
         };
         match parsed {
             Ok(ShardsFile::Redis(config)) => return Some(config),
@@ -114,22 +114,22 @@ impl AcceptedFile {
         if all_may_read(&self.0) == Some(true) && is_public == Some(false) {
             std::fs::set_permissions(&self.0, Permissions::from_mode(0o600)).map_err(|error| os_reason(&error))?;
         }
-        let known = match look(&self.0) {
-            Sight::Bytes(bytes) if bytes == text.as_bytes() => return Ok(()),
+        let known = match read_small(&self.0) {
+            FileRead::Bytes(bytes) if bytes == text.as_bytes() => return Ok(()),
             // `--accepted` may point to an unrelated file by mistake.
-            Sight::Bytes(bytes) if !bytes.is_empty() && self.read().is_none() => {
+            FileRead::Bytes(bytes) if !bytes.is_empty() && self.read().is_none() => {
                 return Err("it has unrelated content, which is left unchanged".to_owned());
             }
-            Sight::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Sight::Missing => {
+            FileRead::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            FileRead::Missing => {
                 self.create(is_public == Some(true)).map(|()| String::new()).map_err(|error| os_reason(&error))?
             }
-            Sight::Unreadable(reason) => return Err(reason),
+            FileRead::Unreadable(reason) => return Err(reason),
         };
         let replaced = Replacement::prepare(&self.0, &known, text).and_then(Replacement::finish);
-        match look(&self.0) {
+        match read_small(&self.0) {
             // Another proxy may have written it first.
-            Sight::Bytes(bytes) if bytes == text.as_bytes() => Ok(()),
+            FileRead::Bytes(bytes) if bytes == text.as_bytes() => Ok(()),
             _ => replaced.map_err(|error| error.to_string()),
         }
     }
@@ -209,7 +209,7 @@ mod tests {
             let ShardsFile::Redis(config) = accepted.load(&path).unwrap().0 else { panic!("it is one") };
             accepted.keep(&config, &path);
             assert_eq!(std::fs::metadata(&accepted.0).unwrap().permissions().mode() & 0o777, expected);
-            assert_eq!(look(&accepted.0), Sight::Bytes(config.text.as_bytes().to_vec()));
+            assert_eq!(read_small(&accepted.0), FileRead::Bytes(config.text.as_bytes().to_vec()));
             // It got a password, and was hidden.
             std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
             accepted.keep(&config, &path);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::watcher::REST;
 use crate::protocol::access::check_names;
-use crate::storage::small_file::{Sight, look, read_blocking};
+use crate::storage::small_file::{FileRead, read_small, read_small_blocking};
 use crate::topology::config::{FILE_BYTES_MAX, text_of};
 use crate::topology::{ConfigError, ShardsConfig, ShardsFile};
 
@@ -23,7 +23,7 @@ pub fn is_fresh(path: &Path) -> bool {
 /// # Errors
 /// The file is invalid or unreadable, or describes Redis shards.
 pub fn load(path: &Path) -> Result<ShardsConfig, ConfigError> {
-    judge(path, look(path), ShardsFile::parse)?.cluster(&path.display().to_string())
+    judge(path, read_small(path), ShardsFile::parse)?.cluster(&path.display().to_string())
 }
 
 /// Reads and validates a proposed edit of either kind of file. It may come from a pipe, in which case this blocks.
@@ -59,7 +59,7 @@ pub fn check_edit(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
 /// # Errors
 /// The file is unreadable.
 pub fn read_whole(path: &Path) -> Result<String, ConfigError> {
-    judge(path, read_blocking(path), |text, _| Ok(text.to_owned()))
+    judge(path, read_small_blocking(path), |text, _| Ok(text.to_owned()))
 }
 
 /// Whether a file is world-readable, or `None` if its metadata is unavailable.
@@ -92,7 +92,7 @@ pub fn warn_if_exposed(file: &ShardsFile, path: &Path) {
 /// # Errors
 /// As [`load_edit`].
 pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
-    let file = judge(path, look(path), ShardsFile::parse_known)?;
+    let file = judge(path, read_small(path), ShardsFile::parse_known)?;
     // No catalog will validate this file.
     if matches!(file, ShardsFile::Redis(_)) {
         check_names(&file, &path.display().to_string())?;
@@ -111,12 +111,12 @@ pub fn load_cluster(path: &Path) -> Result<ShardsConfig, ConfigError> {
     load_known(path)?.cluster(&path.display().to_string())
 }
 
-fn judge<T>(path: &Path, found: Sight, parse: fn(&str, &str) -> Result<T, ConfigError>) -> Result<T, ConfigError> {
+fn judge<T>(path: &Path, found: FileRead, parse: fn(&str, &str) -> Result<T, ConfigError>) -> Result<T, ConfigError> {
     let file = path.display().to_string();
     match found {
-        Sight::Bytes(bytes) => parse(text_of(&bytes, &file)?, &file),
-        Sight::Missing => Err(ConfigError::unreadable(&file, "there is no such file")),
-        Sight::Unreadable(reason) => Err(ConfigError::unreadable(&file, &reason)),
+        FileRead::Bytes(bytes) => parse(text_of(&bytes, &file)?, &file),
+        FileRead::Missing => Err(ConfigError::unreadable(&file, "there is no such file")),
+        FileRead::Unreadable(reason) => Err(ConfigError::unreadable(&file, &reason)),
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
         assert!(error.contains("pipe:1:1: "), "who waits for it reads it: {error}");
         writer.join().unwrap().unwrap();
         std::fs::write(at("large"), vec![b'#'; 3 << 20]).unwrap();
-        assert_eq!(look(&at("large")), Sight::Bytes(vec![b'#'; FILE_BYTES_MAX + 1]));
+        assert_eq!(read_small(&at("large")), FileRead::Bytes(vec![b'#'; FILE_BYTES_MAX + 1]));
         assert!(load(&at("large")).unwrap_err().to_string().ends_with(":1:1: the file has more than 1048576 bytes"));
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use crate::net::file_events::{FileEvents, Writer};
 use crate::net::{Clock, Moment};
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::{ConfigError, ShardsFile};
 
 /// How long the file must stay unchanged before it counts.
@@ -91,7 +91,7 @@ pub enum Judgement {
 pub struct Judge {
     file: String,
     /// What was reported last.
-    settled: Option<Sight>,
+    settled: Option<FileRead>,
     /// The bytes that were reported last; none once they could not be read.
     text: Option<Vec<u8>>,
     /// A change that has been seen since, but is not stable yet.
@@ -100,7 +100,7 @@ pub struct Judge {
 
 #[derive(Debug)]
 struct Unsettled {
-    sight: Sight,
+    sight: FileRead,
     since: Moment,
     is_told: bool,
 }
@@ -109,11 +109,11 @@ impl Judge {
     /// `file` is the name to use in messages, and `known` is the text that the caller has already read.
     pub fn new(file: &str, known: Option<&str>) -> Self {
         let text = known.map(|text| text.as_bytes().to_vec());
-        Self { file: file.to_owned(), settled: text.clone().map(Sight::Bytes), text, unsettled: None }
+        Self { file: file.to_owned(), settled: text.clone().map(FileRead::Bytes), text, unsettled: None }
     }
 
     /// Processes the result of a read, given the writer's state just before it.
-    pub fn judge(&mut self, sight: Sight, writer: Writer, now: Moment) -> Judgement {
+    pub fn judge(&mut self, sight: FileRead, writer: Writer, now: Moment) -> Judgement {
         if self.settled.as_ref() == Some(&sight) {
             self.unsettled = None;
             return Judgement::Nothing;
@@ -124,9 +124,9 @@ impl Judge {
         };
         let has_rested = now.since(unsettled.since) >= REST;
         let counts = match (&sight, writer) {
-            (Sight::Bytes(_), Writer::Writing) => false,
-            (Sight::Bytes(_), Writer::Unknown) => has_rested,
-            (Sight::Bytes(_), Writer::Done) | (Sight::Missing | Sight::Unreadable(_), _) => true,
+            (FileRead::Bytes(_), Writer::Writing) => false,
+            (FileRead::Bytes(_), Writer::Unknown) => has_rested,
+            (FileRead::Bytes(_), Writer::Done) | (FileRead::Missing | FileRead::Unreadable(_), _) => true,
         };
         if !counts {
             let is_long = has_rested && !std::mem::replace(&mut unsettled.is_told, has_rested);
@@ -136,17 +136,17 @@ impl Judge {
         Judgement::Report(self.settle(sight))
     }
 
-    fn settle(&mut self, sight: Sight) -> Vec<WatchEvent> {
-        let was_absent = matches!(self.settled, Some(Sight::Missing | Sight::Unreadable(_)));
+    fn settle(&mut self, sight: FileRead) -> Vec<WatchEvent> {
+        let was_absent = matches!(self.settled, Some(FileRead::Missing | FileRead::Unreadable(_)));
         let mut events = Vec::new();
         match &sight {
-            Sight::Missing => events.push(WatchEvent::Gone),
-            Sight::Unreadable(reason) => {
+            FileRead::Missing => events.push(WatchEvent::Gone),
+            FileRead::Unreadable(reason) => {
                 // The receiver discards the contents on this event, so report them again even if they are unchanged.
                 self.text = None;
                 events.push(WatchEvent::Rejected(ConfigError::unreadable(&self.file, reason)));
             }
-            Sight::Bytes(bytes) => {
+            FileRead::Bytes(bytes) => {
                 if was_absent {
                     events.push(WatchEvent::Back);
                 }
@@ -172,7 +172,7 @@ fn watch(path: &Path, mut judge: Judge, mut file: FileEvents, events: &mpsc::Sen
     let clock = Clock::system();
     while !events.is_closed() {
         let writer = file.writer();
-        match judge.judge(look(path), writer, clock.now()) {
+        match judge.judge(read_small(path), writer, clock.now()) {
             Judgement::Report(report) => {
                 for event in report {
                     if events.blocking_send(event).is_err() {
@@ -202,15 +202,15 @@ mod tests {
 
     const FILE: &str = "[[node]]\nname = \"n1\"\naddr = \"h:1\"\n[[shard]]\nname = \"a\"\nnodes = [\"n1\"]\n";
 
-    fn bytes(version: u64) -> Sight {
-        Sight::Bytes(format!("version = {version}\n{FILE}").into_bytes())
+    fn bytes(version: u64) -> FileRead {
+        FileRead::Bytes(format!("version = {version}\n{FILE}").into_bytes())
     }
 
-    fn told(judge: &mut Judge, sight: Sight) -> String {
+    fn told(judge: &mut Judge, sight: FileRead) -> String {
         told_at(judge, sight, Writer::Done, 0)
     }
 
-    fn told_at(judge: &mut Judge, sight: Sight, writer: Writer, seconds: u64) -> String {
+    fn told_at(judge: &mut Judge, sight: FileRead, writer: Writer, seconds: u64) -> String {
         match judge.judge(sight, writer, Moment::at(Duration::from_secs(seconds))) {
             Judgement::Nothing => "nothing".to_owned(),
             Judgement::LookAgain => "look again".to_owned(),
@@ -231,7 +231,7 @@ mod tests {
     fn a_change_counts_once_it_lasted() {
         let known = format!("version = 1\n{FILE}");
         let mut judge = Judge::new("f", Some(&known));
-        let half = || Sight::Bytes(b"version = 2\n[[no".to_vec());
+        let half = || FileRead::Bytes(b"version = 2\n[[no".to_vec());
         for (sight, expected) in [
             (bytes(1), "nothing"),
             (half(), "look again"),
@@ -253,15 +253,15 @@ mod tests {
     #[test]
     fn a_file_that_goes_and_returns_is_told_and_changes_nothing() {
         let mut judge = Judge::new("f", None);
-        let unreadable = || Sight::Unreadable("permission denied".to_owned());
+        let unreadable = || FileRead::Unreadable("permission denied".to_owned());
         for (sight, expected) in [
             (bytes(1), "look again"),
             (bytes(1), "changed to 1"),
-            (Sight::Missing, "look again"),
+            (FileRead::Missing, "look again"),
             (bytes(1), "nothing"),
-            (Sight::Missing, "look again"),
-            (Sight::Missing, "gone"),
-            (Sight::Missing, "nothing"),
+            (FileRead::Missing, "look again"),
+            (FileRead::Missing, "gone"),
+            (FileRead::Missing, "nothing"),
             (bytes(1), "look again"),
             (bytes(1), "back"),
             (unreadable(), "look again"),

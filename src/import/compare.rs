@@ -96,7 +96,7 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
     for look in 1..=RECHECKS {
         if !comparer.suspects.is_empty() {
             job.pause(POLL_PAUSE)?;
-            comparer.look_again(source, look == RECHECKS)?;
+            comparer.reread(source, look == RECHECKS)?;
         }
     }
     Ok(comparer.found)
@@ -166,13 +166,13 @@ impl Comparer<'_> {
         }
     }
 
-    fn look_again(&mut self, source: &mut dyn KeySource, is_last: bool) -> Result<()> {
+    fn reread(&mut self, source: &mut dyn KeySource, is_last: bool) -> Result<()> {
         for mut key in std::mem::take(&mut self.suspects) {
             self.job.check()?;
             let ours =
                 self.ours(key.database, std::slice::from_ref(&key.name))?.pop().flatten().as_ref().map(summarize);
             let before = key.theirs;
-            key.theirs = match source.look_again(key.database, &key.name)? {
+            key.theirs = match source.reread(key.database, &key.name)? {
                 Reread::Unchanged => before,
                 Reread::Absent => None,
                 Reread::Found(found) => Some(summarize(&found)),

@@ -135,7 +135,7 @@ impl KeySource for GoBeansDbSource<'_> {
         })
     }
 
-    fn look_again(&mut self, _: u32, name: &[u8]) -> Result<Reread> {
+    fn reread(&mut self, _: u32, name: &[u8]) -> Result<Reread> {
         if is_request(name) || !(1..=KEY_BYTES_MAX).contains(&name.len()) {
             return Ok(Reread::Absent);
         }

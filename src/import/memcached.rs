@@ -86,7 +86,7 @@ impl KeySource for MemcachedSource<'_> {
         Some(format!("a cache at {}", self.opened_ms))
     }
 
-    fn look_again(&mut self, _: u32, name: &[u8]) -> Result<Reread> {
+    fn reread(&mut self, _: u32, name: &[u8]) -> Result<Reread> {
         let key = ListedKey { name: name.to_vec(), expire_at_ms: None };
         if name.is_empty() || name.len() > KEY_BYTES_MAX {
             return Ok(Reread::Absent);

@@ -44,7 +44,7 @@ pub trait KeySource: Send {
     }
 
     /// For a live source: rereads a key. `--compare` calls this for keys that differ.
-    fn look_again(&mut self, _database: u32, _name: &[u8]) -> Result<Reread> {
+    fn reread(&mut self, _database: u32, _name: &[u8]) -> Result<Reread> {
         Ok(Reread::Unchanged)
     }
 }

@@ -10,7 +10,7 @@ use crate::admin_client::operator::Operator;
 use crate::cluster_view::config_file;
 use crate::cluster_view::security::KeyFiles;
 use crate::net::tls::SECRET_PREFIX;
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::{ShardsConfig, ShardsFile};
 
 const SECRET_FILE: &str = "shards.secret";
@@ -57,18 +57,18 @@ impl ClusterFiles {
     /// Builds a client for the nodes. With a secret, it enforces the file's `[access]` policy on them. Without one, the nodes decide.
     pub fn operator(&self, name: &str) -> Result<Operator> {
         let (operator, path) = (Operator::new(name), self.secret_path()?);
-        let found = look(&path);
+        let found = read_small(&path);
         match KeyFiles::secrets(&path, &found) {
             Ok(keys) => {
-                let access = match look(&self.config) {
-                    Sight::Bytes(bytes) => ShardsFile::parse_known(&String::from_utf8_lossy(&bytes), "").ok(),
-                    Sight::Missing | Sight::Unreadable(_) => None,
+                let access = match read_small(&self.config) {
+                    FileRead::Bytes(bytes) => ShardsFile::parse_known(&String::from_utf8_lossy(&bytes), "").ok(),
+                    FileRead::Missing | FileRead::Unreadable(_) => None,
                 };
                 let access = access.map(|file| file.access()).unwrap_or_default();
                 operator.keyring.update(|credentials| (credentials.keys, credentials.access) = (keys, access));
             }
             Err(reason) if self.names_secret() => bail!(reason),
-            Err(_) if found == Sight::Missing => {}
+            Err(_) if found == FileRead::Missing => {}
             Err(reason) => tracing::warn!("no secret is used: {reason}"),
         }
         Ok(operator)

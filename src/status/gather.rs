@@ -152,7 +152,7 @@ pub type Insights = BTreeMap<NodeName, Insight>;
 
 /// The parameters of one poll of the cluster.
 #[derive(Clone, Copy)]
-pub struct Inquiry<'a> {
+pub struct ClusterQuery<'a> {
     /// The client that sends the requests.
     pub operator: &'a Operator,
     /// The catalog from an earlier poll. It is fetched again only if it has changed, and is kept while no node responds.
@@ -163,10 +163,10 @@ pub struct Inquiry<'a> {
 
 /// Asks all nodes for their reports.
 pub async fn gather(operator: &Operator, config: &ShardsConfig) -> Gathered {
-    Inquiry { operator, known: None, events: None }.gather(config).await.0
+    ClusterQuery { operator, known: None, events: None }.gather(config).await.0
 }
 
-impl Inquiry<'_> {
+impl ClusterQuery<'_> {
     /// Asks the nodes of the file, then those that only the catalog knows, or knows at another address.
     pub async fn gather(self, config: &ShardsConfig) -> (Gathered, Insights) {
         let mut insights = Insights::new();
@@ -186,7 +186,7 @@ impl Inquiry<'_> {
             }
         }
         insights.retain(|node, _| answers.iter().any(|answer| answer.target.node == *node));
-        let (later, newer) = Inquiry { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
+        let (later, newer) = ClusterQuery { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
         answers.extend(later);
         answers.sort_by(|a, b| a.target.node.cmp(&b.target.node));
         (Gathered { catalog: newest(Some(known), newer), answers }, insights)

@@ -21,9 +21,8 @@ pub struct LockStatus {
 
 impl LockStatus {
     pub fn of(report: &LockReport, gathered: &Gathered, catalog: &Catalog) -> Self {
-        let name = catalog.shard(report.coordinator).map(|shard| shard.name.clone());
         Self {
-            coordinator: name.unwrap_or_else(|| ShardName::new(&report.coordinator.to_string())),
+            coordinator: ShardName::new(&catalog.label_of(report.coordinator)),
             coordinator_has_leader: gathered.leader(report.coordinator).is_some(),
             slots: report.slots.clone(),
             oldest_ms: report.oldest_ms,

@@ -177,8 +177,6 @@ impl ClosingShard {
 }
 
 fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
-    let name =
-        |id: ShardId| catalog.shard(id).map_or_else(|| ShardName::new(&id.to_string()), |shard| shard.name.clone());
     let mut found = Vec::new();
     for source in catalog.data_shards() {
         let mut left: BTreeMap<ShardId, u32> = BTreeMap::new();
@@ -197,7 +195,7 @@ fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
             let all = report.map_or(0, |report| report.slots_done + report.slots_left).max(slots_left);
             found.push(MoveStatus {
                 from: source.name.clone(),
-                to: report.map_or_else(|| name(target), |report| report.name.clone()),
+                to: report.map_or_else(|| ShardName::new(&catalog.label_of(target)), |report| report.name.clone()),
                 slots_left,
                 slots_done: all - slots_left,
                 keys_moved: report.map_or(0, |report| report.keys_moved),

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::WholeFile;
 use super::disk::{is_mounted, keep_room};
-use super::small_file::{Sight, look};
+use super::small_file::{FileRead, read_small};
 use crate::protocol::prose::os_reason;
 use crate::topology::ConfigError;
 
@@ -97,10 +97,10 @@ impl Way {
 }
 
 fn unchanged(path: &Path, known: &str) -> Result<(), ConfigError> {
-    match look(path) {
-        Sight::Bytes(bytes) if bytes == known.as_bytes() => Ok(()),
-        Sight::Unreadable(reason) => Err(ConfigError::unwritable(&path.display().to_string(), &reason)),
-        Sight::Bytes(_) | Sight::Missing => {
+    match read_small(path) {
+        FileRead::Bytes(bytes) if bytes == known.as_bytes() => Ok(()),
+        FileRead::Unreadable(reason) => Err(ConfigError::unwritable(&path.display().to_string(), &reason)),
+        FileRead::Bytes(_) | FileRead::Missing => {
             Err(ConfigError::unwritable(&path.display().to_string(), "it was edited concurrently"))
         }
     }
@@ -153,7 +153,10 @@ mod tests {
         std::os::unix::fs::symlink(&file, &link).unwrap();
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o640)).unwrap();
         replace(&link, "one", "two").unwrap();
-        assert_eq!((look(&link), look(&file)), (Sight::Bytes(b"two".to_vec()), Sight::Bytes(b"two".to_vec())));
+        assert_eq!(
+            (read_small(&link), read_small(&file)),
+            (FileRead::Bytes(b"two".to_vec()), FileRead::Bytes(b"two".to_vec()))
+        );
         assert!(link.is_symlink());
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
         let error = replace(&link, "one", "three").unwrap_err().to_string();
@@ -161,7 +164,7 @@ mod tests {
         // An abandoned replacement leaves nothing behind.
         drop(Replacement::prepare(&link, "two", "three").unwrap());
         let names: Vec<_> = std::fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!((names.len(), look(&file)), (2, Sight::Bytes(b"two".to_vec())));
+        assert_eq!((names.len(), read_small(&file)), (2, FileRead::Bytes(b"two".to_vec())));
     }
 
     #[test]
@@ -172,10 +175,10 @@ mod tests {
             std::fs::write(&path, old).unwrap();
             let file = File::options().read(true).write(true).open(&path).unwrap();
             keep_room(&file, text.len() as u64).unwrap();
-            assert_eq!(look(&path), Sight::Bytes(old.into()), "reserving changes nothing");
+            assert_eq!(read_small(&path), FileRead::Bytes(old.into()), "reserving changes nothing");
             let way = Way::WriteOver(Reserved(file));
             Replacement { path: path.clone(), known: old.into(), text: text.into(), way }.finish().unwrap();
-            assert_eq!(look(&path), Sight::Bytes(text.into()));
+            assert_eq!(read_small(&path), FileRead::Bytes(text.into()));
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::topology::config::FILE_BYTES_MAX;
 
 /// The result of one attempt to read a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum FileRead {
     /// Its contents. An oversized file is cut off one byte past [`FILE_BYTES_MAX`].
     Bytes(Vec<u8>),
     /// No file.
@@ -19,33 +19,33 @@ pub enum Sight {
 }
 
 /// Reads a regular file once. Never waits for a writer.
-pub fn look(path: &Path) -> Sight {
+pub fn read_small(path: &Path) -> FileRead {
     read_bounded(path, false)
 }
 
-/// Like [`look`], but also reads pipes and terminals, which may block.
-pub fn read_blocking(path: &Path) -> Sight {
+/// Like [`read_small`], but also reads pipes and terminals, which may block.
+pub fn read_small_blocking(path: &Path) -> FileRead {
     read_bounded(path, true)
 }
 
-fn read_bounded(path: &Path, may_block: bool) -> Sight {
-    let read = || -> std::io::Result<Sight> {
+fn read_bounded(path: &Path, may_block: bool) -> FileRead {
+    let read = || -> std::io::Result<FileRead> {
         // Without O_NONBLOCK, opening a pipe blocks until it has a writer.
         let flags = if may_block { 0 } else { libc::O_NONBLOCK };
         let file = std::fs::File::options().read(true).custom_flags(flags).open(path)?;
         let kind = file.metadata()?.file_type();
         if kind.is_dir() {
-            return Ok(Sight::Unreadable("it is a directory".to_owned()));
+            return Ok(FileRead::Unreadable("it is a directory".to_owned()));
         }
         if !kind.is_file() && !may_block {
-            return Ok(Sight::Unreadable("it is not a regular file".to_owned()));
+            return Ok(FileRead::Unreadable("it is not a regular file".to_owned()));
         }
         let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-        Ok(Sight::Bytes(bytes))
+        Ok(FileRead::Bytes(bytes))
     };
     read().unwrap_or_else(|error| match error.kind() {
-        ErrorKind::NotFound => Sight::Missing,
-        _ => Sight::Unreadable(os_reason(&error)),
+        ErrorKind::NotFound => FileRead::Missing,
+        _ => FileRead::Unreadable(os_reason(&error)),
     })
 }

@@ -8,7 +8,7 @@ use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
 use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{catalog_of, gather};
-use crate::status::plan::look_ahead;
+use crate::status::plan::estimate_plan;
 use crate::topology::ShardsFile;
 
 pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         None => gather(&operator, &file).await,
     };
     let catalog = catalog_of(&gathered)?;
-    let estimate = look_ahead(&operator, &gathered, catalog, &file).await;
+    let estimate = estimate_plan(&operator, &gathered, catalog, &file).await;
     match (estimate.refusal(), args.output.json) {
         (_, true) => print_json(&estimate)?,
         (None, false) => print(&estimate.text())?,

@@ -16,7 +16,7 @@ use crate::net::Entropy;
 use crate::net::tls::{new_secret, secret_lines};
 use crate::status::cluster_files::ClusterFiles;
 use crate::storage::replacement::Replacement;
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::config::LinkPolicy;
 
 /// `pontoon secret`.
@@ -47,7 +47,7 @@ enum Step {
 pub async fn run(args: &SecretArgs) -> Result<()> {
     let path = args.files.secret_path()?;
     let next = match args.step {
-        None if look(&path) == Sight::Missing => {
+        None if read_small(&path) == FileRead::Missing => {
             create(&path, &new_secret(&Entropy::system()))
                 .with_context(|| format!("{} cannot be written", path.display()))?;
             let is_demanded =
@@ -57,7 +57,7 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
         None => None,
         Some(step) => Some(take(step, args, &path).await?),
     };
-    let (file, secrets) = (path.display().to_string(), fingerprints(&path, &look(&path))?);
+    let (file, secrets) = (path.display().to_string(), fingerprints(&path, &read_small(&path))?);
     if args.output.json {
         return print_json(&serde_json::json!({ "file": file, "changed": next.is_some(), "secrets": secrets }));
     }
@@ -71,9 +71,9 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
 
 /// Edits the file, preserving its comments. Returns the instruction to follow once it is distributed.
 async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str> {
-    let found = look(path);
+    let found = read_small(path);
     let secrets = fingerprints(path, &found)?;
-    let Sight::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
+    let FileRead::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
     let known = String::from_utf8(bytes).map_err(|_| anyhow!("{}: the file is not UTF-8 text", path.display()))?;
     let places: Vec<usize> = secret_lines(&known).map(|(number, _)| number - 1).collect();
     let mut lines: Vec<String> = known.trim_start_matches('\u{feff}').lines().map(str::to_owned).collect();
@@ -110,7 +110,7 @@ async fn check(args: &SecretArgs, hindrance: impl FnOnce(&TlsSurvey) -> Option<S
     }
 }
 
-fn fingerprints(path: &Path, found: &Sight) -> Result<Vec<String>> {
+fn fingerprints(path: &Path, found: &FileRead) -> Result<Vec<String>> {
     let keys = KeyFiles::secrets(path, found).map_err(anyhow::Error::msg)?;
     Ok(keys.iter().map(|key| key.fingerprint.to_string()).collect())
 }

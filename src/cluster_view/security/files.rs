@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::cluster_view::watcher::QUIET;
 use crate::net::Clock;
 use crate::net::tls::{CERTIFICATE_FILES, Certificate, Keyring, LinkKey, read_secrets};
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::config::{AccessConfig, ClientPolicy};
 
 /// The polling interval.
@@ -30,8 +30,8 @@ pub struct KeyFiles {
 /// The result of one poll.
 #[derive(PartialEq)]
 struct Contents {
-    secret: Option<Sight>,
-    certificate: Option<[Sight; 3]>,
+    secret: Option<FileRead>,
+    certificate: Option<[FileRead; 3]>,
 }
 
 impl KeyFiles {
@@ -59,14 +59,15 @@ impl KeyFiles {
     ///
     /// # Errors
     /// The file is missing, unreadable or invalid. The message includes its name.
-    pub fn secrets(path: &Path, found: &Sight) -> Result<Vec<LinkKey>, String> {
+    pub fn secrets(path: &Path, found: &FileRead) -> Result<Vec<LinkKey>, String> {
         read_secrets(&String::from_utf8_lossy(bytes_of(path, found)?))
             .map_err(|error| format!("{}: {error}", path.display()))
     }
 
     fn look(&self) -> Contents {
-        let certificate = self.certificate.as_ref().map(|dir| CERTIFICATE_FILES.map(|name| look(&dir.join(name))));
-        Contents { secret: self.secret.as_deref().map(look), certificate }
+        let certificate =
+            self.certificate.as_ref().map(|dir| CERTIFICATE_FILES.map(|name| read_small(&dir.join(name))));
+        Contents { secret: self.secret.as_deref().map(read_small), certificate }
     }
 
     fn follow(&self, mut known: Contents, keyring: &Keyring, clock: &Clock) {
@@ -107,7 +108,7 @@ impl KeyFiles {
                 keyring.update(|credentials| (credentials.keys, credentials.secret_trouble) = (keys, None));
                 tracing::info!(secrets = keyring.load().report().secrets.join(", "), "{} is used", path.display());
             }
-            Err(_) if *found == Sight::Missing && keyring.load().keys.is_empty() => {
+            Err(_) if *found == FileRead::Missing && keyring.load().keys.is_empty() => {
                 keyring.update(|credentials| credentials.secret_trouble = None);
             }
             Err(reason) => {
@@ -138,17 +139,17 @@ impl KeyFiles {
     }
 }
 
-fn certificate_of(dir: &Path, found: &[Sight; 3]) -> Result<Certificate, String> {
+fn certificate_of(dir: &Path, found: &[FileRead; 3]) -> Result<Certificate, String> {
     let [chain, key, authorities] = std::array::from_fn(|at| bytes_of(&dir.join(CERTIFICATE_FILES[at]), &found[at]));
     let (chain, key) = (chain?, key?);
-    let authorities = if matches!(found, [.., Sight::Missing]) { &[] } else { authorities? };
+    let authorities = if matches!(found, [.., FileRead::Missing]) { &[] } else { authorities? };
     Certificate::read(chain, key, authorities).map_err(|error| format!("{}: {error}", dir.display()))
 }
 
-fn bytes_of<'a>(path: &Path, found: &'a Sight) -> Result<&'a [u8], String> {
+fn bytes_of<'a>(path: &Path, found: &'a FileRead) -> Result<&'a [u8], String> {
     match found {
-        Sight::Bytes(bytes) => Ok(bytes),
-        Sight::Missing => Err(format!("{}: there is no such file", path.display())),
-        Sight::Unreadable(reason) => Err(format!("{}: {reason}", path.display())),
+        FileRead::Bytes(bytes) => Ok(bytes),
+        FileRead::Missing => Err(format!("{}: there is no such file", path.display())),
+        FileRead::Unreadable(reason) => Err(format!("{}: {reason}", path.display())),
     }
 }

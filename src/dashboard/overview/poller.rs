@@ -14,10 +14,10 @@ use crate::cluster_view::accepted::AcceptedFile;
 use crate::net::{Clock, Moment};
 use crate::protocol::reports::vitals::{EVENTS_MAX, TroubleKind};
 use crate::status::cluster_files::ClusterFiles;
-use crate::status::gather::{Gathered, Inquiry};
+use crate::status::gather::{ClusterQuery, Gathered};
 use crate::status::redis::{self, RedisStatus};
 use crate::status::report::StatusReport;
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::{RedisConfig, ShardsFile};
 
 /// How long a snapshot is cached: slightly less than the viewers' one-second refresh interval.
@@ -32,7 +32,7 @@ pub struct ClusterPoller {
     files: ClusterFiles,
     clock: Clock,
     /// The contents of the configuration file and the secret file when they were last read.
-    sights: [Sight; 2],
+    reads: [FileRead; 2],
     file: ShardsFile,
     /// Why the file on disk is not the one in `file`.
     refused: Option<String>,
@@ -63,10 +63,10 @@ impl ClusterPoller {
     /// # Errors
     /// The file or the secret cannot be used.
     pub fn new(name: &str, files: ClusterFiles) -> anyhow::Result<Self> {
-        let sights = [look(&files.config), look(&files.secret_path()?)];
+        let reads = [read_small(&files.config), read_small(&files.secret_path()?)];
         let (file, refused) = AcceptedFile::beside(&files.config).load(&files.config)?;
         let (operator, clock) = (files.operator(name)?, Clock::system());
-        Ok(Self { files, clock, sights, file, refused, operator, onsets: Onsets::default(), last: None })
+        Ok(Self { files, clock, reads, file, refused, operator, onsets: Onsets::default(), last: None })
     }
 
     /// Returns the cached snapshot if it is fresh, and otherwise polls the cluster.
@@ -91,12 +91,12 @@ impl ClusterPoller {
         events::merged(&self.inquiry(EVENTS_MAX).gather(config).await.1)
     }
 
-    fn inquiry(&self, events: usize) -> Inquiry<'_> {
+    fn inquiry(&self, events: usize) -> ClusterQuery<'_> {
         let known = self.last.as_ref().and_then(|(_, last)| match &last.cluster {
             SeenCluster::Nodes(gathered, _) => gathered.catalog.as_ref(),
             SeenCluster::Redis(_) => None,
         });
-        Inquiry { operator: &self.operator, known, events: Some(events) }
+        ClusterQuery { operator: &self.operator, known, events: Some(events) }
     }
 
     async fn ask(&mut self) -> ClusterSnapshot {
@@ -123,12 +123,15 @@ impl ClusterPoller {
 
     /// Reloads the files if they have changed. If one is invalid, its previous content stays in use.
     fn follow_files(&mut self) {
-        let sights = [look(&self.files.config), self.files.secret_path().map_or(Sight::Missing, |path| look(&path))];
+        let reads = [
+            read_small(&self.files.config),
+            self.files.secret_path().map_or(FileRead::Missing, |path| read_small(&path)),
+        ];
         // A pipe can be read only once.
-        if sights == self.sights || matches!(self.sights[0], Sight::Unreadable(_)) && self.refused.is_none() {
+        if reads == self.reads || matches!(self.reads[0], FileRead::Unreadable(_)) && self.refused.is_none() {
             return;
         }
-        self.sights = sights;
+        self.reads = reads;
         match AcceptedFile::beside(&self.files.config).load(&self.files.config) {
             Ok(loaded) => (self.file, self.refused) = loaded,
             Err(error) => self.refused = Some(error.to_string()),

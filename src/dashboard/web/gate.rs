@@ -13,7 +13,7 @@ use hyper::header::{AUTHORIZATION, COOKIE, HeaderValue};
 use crate::cluster_view::config_file::{all_may_read, create};
 use crate::net::Entropy;
 use crate::protocol::prose::os_reason;
-use crate::storage::small_file::{Sight, look};
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::password::PasswordHash;
 
 const KEY_BITS: usize = 128;
@@ -73,16 +73,16 @@ pub fn new_key(entropy: &Entropy) -> String {
 /// Reads the key from a file, creating the file if it is missing. No error message contains the key.
 pub fn key_of(path: &Path) -> anyhow::Result<String> {
     let file = path.display();
-    if look(path) == Sight::Missing
+    if read_small(path) == FileRead::Missing
         && let Err(error) = create(path, &new_key(&Entropy::system()))
         && error.kind() != ErrorKind::AlreadyExists
     {
         bail!("{file}: there is no key, and none can be written: {}", os_reason(&error));
     }
-    let bytes = match look(path) {
-        Sight::Bytes(bytes) => bytes,
-        Sight::Missing => bail!("{file}: it is a dangling symlink"),
-        Sight::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
+    let bytes = match read_small(path) {
+        FileRead::Bytes(bytes) => bytes,
+        FileRead::Missing => bail!("{file}: it is a dangling symlink"),
+        FileRead::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
     };
     let text = String::from_utf8_lossy(&bytes);
     let key = text.trim_start_matches('\u{feff}').trim();

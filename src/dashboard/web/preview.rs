@@ -14,7 +14,7 @@ use crate::dashboard::overview::poller::SeenCluster;
 use crate::dashboard::overview::slots::SlotMap;
 use crate::status::gather::{Gathered, catalog_of};
 use crate::status::plan::edit::{ReshardAction, changed_lines, with_catalog};
-use crate::status::plan::look_ahead;
+use crate::status::plan::estimate_plan;
 use crate::status::redis::RedisPlan;
 use crate::topology::config::edit::{edited, raised};
 use crate::topology::password::{with_stand_ins, without_hashes};
@@ -140,7 +140,7 @@ async fn of_nodes(
     catalog: &Catalog,
     file: &ShardsConfig,
 ) -> anyhow::Result<EditPreview> {
-    let estimate = look_ahead(operator, gathered, catalog, file).await;
+    let estimate = estimate_plan(operator, gathered, catalog, file).await;
     let before = SlotMap::of(&accepting(catalog, file).0, &BTreeSet::new());
     let says = estimate.refusal().map_or_else(|| Ok(estimate.text()), Err);
     Ok(EditPreview { plan: serde_json::to_value(&estimate)?, after: before.arrived(), before, says, command: None })

@@ -119,7 +119,7 @@ impl KeySource for RedisScan<'_> {
         if self.job.wants_libraries() { self.read_libraries(to) } else { Ok(()) }
     }
 
-    fn look_again(&mut self, database: u32, name: &[u8]) -> Result<Reread> {
+    fn reread(&mut self, database: u32, name: &[u8]) -> Result<Reread> {
         let Some(master) = self.masters.iter().position(|master| master.has(name)) else {
             return Ok(Reread::Absent);
         };

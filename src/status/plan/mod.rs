@@ -268,7 +268,7 @@ fn seconds(plan: &Plan, load: &[Load], gathered: &Gathered) -> Option<u64> {
 }
 
 /// Computes what the file would change, what that would cost, and what would block it.
-pub async fn look_ahead(
+pub async fn estimate_plan(
     operator: &Operator,
     gathered: &Gathered,
     catalog: &Catalog,

@@ -47,24 +47,19 @@ pub struct NodeRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
     /// The node was removed from the file. Its record and address are kept until it has no replicas.
-    #[serde(default, skip_serializing_if = "is_not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
     /// Leaders move off this node, and it is elected only if necessary.
-    #[serde(default, skip_serializing_if = "is_not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub evicted: bool,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "what serde calls takes references")]
-const fn is_not(flag: &bool) -> bool {
-    !*flag
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "what serde calls takes references")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_one(weight: &u32) -> bool {
     *weight == 1
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "what serde calls takes references")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_never(revision: &Revision) -> bool {
     revision.0 == 0
 }
@@ -133,7 +128,7 @@ pub struct ShardRecord {
     pub birth_slots: Vec<SlotRange>,
     /// The shard was removed from the file. It gives its slots away, and its record is deleted when it has none. Another shard may reuse
     /// its name in the meantime.
-    #[serde(default, skip_serializing_if = "is_not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closing: bool,
     /// Removed replicas that may still be members of the group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -22,13 +22,11 @@ impl Catalog {
             Some(known) if known == incarnation => CatalogOutcome::Same { version },
             _ if retired => self.retired_for_ever(name, incarnation),
             Some(known) => {
-                let reason = format!("node `{name}` is known with incarnation {known}, and this is {incarnation}");
-                CatalogOutcome::Refused { version, reason }
+                self.refused(format!("node `{name}` is known with incarnation {known}, and this is {incarnation}"))
             }
             None => {
                 record.incarnation = Some(incarnation);
-                self.revision = self.revision.next();
-                CatalogOutcome::Accepted { version }
+                self.changed()
             }
         }
     }
@@ -41,8 +39,7 @@ impl Catalog {
             _ if retired => return self.retired_for_ever(name, new),
             Some(known) if known == old => record.incarnation = Some(new),
             _ => {
-                let reason = format!("node `{name}` is no longer known with incarnation {old}");
-                return CatalogOutcome::Refused { version, reason };
+                return self.refused(format!("node `{name}` is no longer known with incarnation {old}"));
             }
         }
         self.retired.insert(old);
@@ -55,18 +52,16 @@ impl Catalog {
             shard.leaving.retain(|replica| replica.node != *name);
         }
         self.drop_empty_nodes();
-        self.revision = self.revision.next();
-        CatalogOutcome::Accepted { version }
+        self.changed()
     }
 
     pub(in crate::topology) fn unknown(&self, name: &NodeName) -> CatalogOutcome {
-        let reason = format!("the accepted shards.toml has no node `{name}`");
-        CatalogOutcome::Refused { version: self.version, reason }
+        self.refused(format!("the accepted shards.toml has no node `{name}`"))
     }
 
     fn retired_for_ever(&self, name: &NodeName, incarnation: Incarnation) -> CatalogOutcome {
-        let reason =
-            format!("node `{name}`: incarnation {incarnation} was replaced by another and may never act again");
-        CatalogOutcome::Refused { version: self.version, reason }
+        self.refused(format!(
+            "node `{name}`: incarnation {incarnation} was replaced by another and may never act again"
+        ))
     }
 }

@@ -108,12 +108,12 @@ impl Catalog {
         }
     }
 
-    fn changed(&mut self) -> CatalogOutcome {
+    pub(super) fn changed(&mut self) -> CatalogOutcome {
         self.revision = self.revision.next();
         CatalogOutcome::Accepted { version: self.version }
     }
 
-    fn refused(&self, reason: String) -> CatalogOutcome {
+    pub(super) fn refused(&self, reason: String) -> CatalogOutcome {
         CatalogOutcome::Refused { version: self.version, reason }
     }
 }

@@ -71,13 +71,7 @@ impl Reader<'_> {
     /// Errors never quote an invalid value, because an operator may have mistaken `links = "secret"` for the place to put the secret.
     pub(super) fn access(&mut self, root: &Section<'_>, has_nodes: bool) -> AccessConfig {
         let mut access = AccessConfig::default();
-        let Some(value) = root.get("access") else { return access };
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type(value, "access", "a table, `[access]`");
-            return access;
-        };
-        let section = Section { what: "[access]", known: ACCESS_KEYS, start: value.span().start, table };
-        self.check_keys(&section);
+        let Some(section) = self.table(root, "access", "[access]", ACCESS_KEYS) else { return access };
         if let Some(word) = section.get("clients").and_then(|value| self.word(value, "clients")) {
             let all = [ClientPolicy::Any, ClientPolicy::Tls, ClientPolicy::Certificate];
             match all.into_iter().find(|policy| policy.name() == word.text) {

@@ -1,11 +1,10 @@
 //! Leader balancing settings in `shards.toml`: `[balance]`, and a node's `host` and `weight`.
 
 use serde::{Deserialize, Serialize};
-use toml::Spanned;
 use toml::de::DeValue;
 
+use super::NODE_WEIGHT_MAX;
 use super::parse::{Keys, Reader, Section, shown};
-use super::{NODE_WEIGHT_MAX, check_name};
 use crate::topology::balance::Weigh;
 
 const BALANCE_KEYS: Keys = Keys::of_first_release(&["auto", "weigh"]);
@@ -48,15 +47,6 @@ impl Reader<'_> {
             }
         }
         balance
-    }
-
-    /// Parses a node's `host`, which overrides the host of its address.
-    pub(super) fn host(&mut self, value: &Spanned<DeValue<'_>>) -> Option<String> {
-        let word = self.word(value, "host")?;
-        if let Err(rule) = check_name(word.text) {
-            self.broken(word.start, format!("host `{}`: {rule}", shown(word.text)));
-        }
-        Some(word.text.to_owned())
     }
 
     pub(super) fn node_weight(&mut self, section: &Section<'_>) -> u32 {

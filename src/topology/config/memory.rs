@@ -124,13 +124,7 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
 
 impl Reader<'_> {
     pub(super) fn memory(&mut self, root: &Section<'_>) -> MemoryConfig {
-        let Some(value) = root.get("memory") else { return MemoryConfig::default() };
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type(value, "memory", "a table, `[memory]`");
-            return MemoryConfig::default();
-        };
-        let section = Section { what: "[memory]", known: MEMORY_KEYS, start: value.span().start, table };
-        self.check_keys(&section);
+        let Some(section) = self.table(root, "memory", "[memory]", MEMORY_KEYS) else { return MemoryConfig::default() };
         MemoryConfig {
             limit_bytes: section.get("limit").and_then(|value| self.memory_limit(value)).unwrap_or(0),
             policy: section.get("policy").and_then(|value| self.eviction_policy(value)).unwrap_or_default(),

@@ -265,17 +265,14 @@ impl ShardsConfig {
         if let Some(name) = self.users.difference(&other.users) {
             return Some(format!("user `{name}` differs"));
         }
-        if self.access != other.access {
-            return Some("[access] differs".to_owned());
-        }
-        if self.memory != other.memory {
-            return Some("[memory] differs".to_owned());
-        }
-        if self.balance != other.balance {
-            return Some("[balance] differs".to_owned());
-        }
-        if self.spread != other.spread {
-            return Some("[databases] differs".to_owned());
+        let tables = [
+            ("access", self.access != other.access),
+            ("memory", self.memory != other.memory),
+            ("balance", self.balance != other.balance),
+            ("databases", self.spread != other.spread),
+        ];
+        if let Some((table, _)) = tables.into_iter().find(|(_, differs)| *differs) {
+            return Some(format!("[{table}] differs"));
         }
         let named =
             |config: &Self| config.catalog_nodes.as_deref().map(as_set).map(|s| s.into_iter().cloned().collect());

@@ -195,8 +195,7 @@ impl Reader<'_> {
             self.check_keys(&section);
             let name = self.name(&section, "node", &mut seen_names);
             let addr = self.address(&section, name, &mut seen_addresses);
-            let zone = section.get("zone").and_then(|value| self.zone(value));
-            let host = section.get("host").and_then(|value| self.host(value));
+            let (zone, host) = (self.label(&section, "zone"), self.label(&section, "host"));
             let weight = self.node_weight(&section);
             names.extend(name);
             if let (Some(name), Some(addr)) = (name, addr) {
@@ -206,15 +205,14 @@ impl Reader<'_> {
         (nodes, names)
     }
 
+    pub(super) fn host_port(&mut self, word: &TextValue<'_>) -> Option<HostPort> {
+        let report = |reason| self.broken(word.start, format!("address `{}`: {reason}", shown(word.text)));
+        HostPort::from_str(word.text).map_err(report).ok()
+    }
+
     fn address(&mut self, section: &Section<'_>, name: Option<&str>, seen: &mut Definitions) -> Option<HostPort> {
         let word = self.required_word(section, "addr")?;
-        let addr = match HostPort::from_str(word.text) {
-            Ok(addr) => addr,
-            Err(reason) => {
-                self.broken(word.start, format!("address `{}`: {reason}", shown(word.text)));
-                return None;
-            }
-        };
+        let addr = self.host_port(&word)?;
         let owner = name.unwrap_or("?");
         if let Some((other, start)) = seen.insert(addr.to_string(), owner, word.start) {
             let line = self.line(start);
@@ -223,10 +221,11 @@ impl Reader<'_> {
         Some(addr)
     }
 
-    fn zone(&mut self, value: &Spanned<DeValue<'_>>) -> Option<String> {
-        let word = self.word(value, "zone")?;
+    /// A node's optional `zone` or `host`, which follow the rules for names.
+    fn label(&mut self, section: &Section<'_>, key: &str) -> Option<String> {
+        let word = self.word(section.get(key)?, key)?;
         if let Err(rule) = check_name(word.text) {
-            self.broken(word.start, format!("zone `{}`: {rule}", shown(word.text)));
+            self.broken(word.start, format!("{key} `{}`: {rule}", shown(word.text)));
         }
         Some(word.text.to_owned())
     }
@@ -238,13 +237,7 @@ impl Reader<'_> {
         for section in &sections {
             self.check_keys(section);
             let name = self.name(section, "shard", &mut names);
-            let nodes = match section.get("nodes") {
-                Some(value) => self.members(value, known),
-                None => {
-                    self.missing(section, "nodes");
-                    Vec::new()
-                }
-            };
+            let nodes = self.members(section, known);
             let settings = self.settings(section);
             if let (Some(name), Some(settings)) = (name, settings) {
                 shards.push(ShardConfig { name: ShardName::new(name), nodes, settings });
@@ -273,13 +266,7 @@ impl Reader<'_> {
 
     fn catalog_nodes(&mut self, root: &Section<'_>, known: &[&str]) -> Option<Vec<NodeName>> {
         let section = self.table(root, "catalog", "[catalog]", CATALOG_KEYS)?;
-        match section.get("nodes") {
-            Some(nodes) => Some(self.members(nodes, known)),
-            None => {
-                self.missing(&section, "nodes");
-                None
-            }
-        }
+        Some(self.members(&section, known))
     }
 
     /// A table that the file may have once, with its keys checked.
@@ -339,21 +326,32 @@ impl Reader<'_> {
         sections
     }
 
-    /// The nodes of a shard or of the catalog.
-    fn members(&mut self, value: &Spanned<DeValue<'_>>, known: &[&str]) -> Vec<NodeName> {
+    /// The items of an array of 1 to `count_max` items. Errors call an item `noun`, and the array `form`.
+    pub(super) fn array<'a>(
+        &mut self,
+        value: &'a Spanned<DeValue<'a>>,
+        key: &str,
+        (noun, form): (&str, &str),
+        count_max: usize,
+    ) -> &'a [Spanned<DeValue<'a>>] {
         let Some(items) = value.get_ref().as_array() else {
-            self.wrong_type(value, "nodes", "an array of node names");
-            return Vec::new();
+            self.wrong_type(value, key, form);
+            return &[];
         };
         if items.is_empty() {
-            self.broken(value.span().start, "`nodes` needs at least one node");
+            self.broken(value.span().start, format!("`{key}` needs at least one {noun}"));
         }
-        if let Some(item) = items.get(REPLICAS_MAX) {
-            self.broken(item.span().start, format!("there may be at most {REPLICAS_MAX} `nodes`"));
+        if let Some(item) = items.get(count_max) {
+            self.broken(item.span().start, format!("there may be at most {count_max} `{key}`"));
         }
-        let mut members = BTreeSet::new();
-        let mut in_order = Vec::new();
-        for item in items.iter().take(REPLICAS_MAX) {
+        &items[..items.len().min(count_max)]
+    }
+
+    /// The nodes of a shard or of the catalog.
+    fn members(&mut self, section: &Section<'_>, known: &[&str]) -> Vec<NodeName> {
+        let Some(value) = self.required(section, "nodes") else { return Vec::new() };
+        let (mut members, mut in_order) = (BTreeSet::new(), Vec::new());
+        for item in self.array(value, "nodes", ("node", "an array of node names"), REPLICAS_MAX) {
             let Some(word) = self.word(item, "nodes") else { continue };
             if !known.contains(&word.text) {
                 let hint = nearest(word.text, known.iter().copied()).map(|n| format!("; the nearest is `{n}`"));
@@ -403,13 +401,7 @@ impl Reader<'_> {
     }
 
     pub(super) fn required_word<'a>(&mut self, section: &Section<'a>, key: &'static str) -> Option<TextValue<'a>> {
-        match section.get(key) {
-            Some(value) => self.word(value, key),
-            None => {
-                self.missing(section, key);
-                None
-            }
-        }
+        self.required(section, key).and_then(|value| self.word(value, key))
     }
 
     pub(super) fn word<'a>(&mut self, value: &'a Spanned<DeValue<'a>>, key: &str) -> Option<TextValue<'a>> {
@@ -442,10 +434,13 @@ impl Reader<'_> {
         number
     }
 
-    pub(super) fn missing(&mut self, section: &Section<'_>, key: &str) {
-        if !self.is_misspelled(section, key) {
+    /// The value of a key that must be present.
+    pub(super) fn required<'a>(&mut self, section: &Section<'a>, key: &str) -> Option<&'a Spanned<DeValue<'a>>> {
+        let value = section.get(key);
+        if value.is_none() && !self.is_misspelled(section, key) {
             self.broken(section.start, format!("{} has no `{key}`", section.what));
         }
+        value
     }
 
     pub(super) fn wrong_type(&mut self, value: &Spanned<DeValue<'_>>, key: &str, wanted: &str) {

@@ -7,13 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::parse::{Definitions, Keys, Reader, Section, shown};
+use super::parse::{Definitions, Keys, Reader, Section};
 use super::{AccessConfig, LineColumn, SHARDS_MAX, UserList};
 use crate::topology::assignment::apportion;
 use crate::topology::{HostPort, SLOT_COUNT, ShardName};
@@ -284,13 +283,9 @@ impl Reader<'_> {
         for section in &sections {
             self.check_keys(section);
             let name = self.name(section, "shard", &mut names);
-            let servers = match section.get("servers") {
-                Some(value) => self.servers(value, "servers", name.unwrap_or("?"), &mut addresses),
-                None => {
-                    self.missing(section, "servers");
-                    Vec::new()
-                }
-            };
+            let servers = self.required(section, "servers");
+            let servers = servers
+                .map_or_else(Vec::new, |value| self.servers(value, "servers", name.unwrap_or("?"), &mut addresses));
             let weight = self.weight(section);
             let login = self.login(section, "username", "password");
             let sentinels = self.sentinels(section, name.unwrap_or("?"));
@@ -313,31 +308,16 @@ impl Reader<'_> {
         owner: &str,
         seen: &mut Definitions,
     ) -> Vec<HostPort> {
-        let Some(items) = value.get_ref().as_array() else {
-            self.wrong_type(value, key, "an array of addresses, `[\"host:port\", ...]`");
-            return Vec::new();
-        };
-        if items.is_empty() {
-            self.broken(value.span().start, format!("`{key}` needs at least one address"));
-        }
-        if let Some(item) = items.get(SERVERS_MAX) {
-            self.broken(item.span().start, format!("there may be at most {SERVERS_MAX} `{key}`"));
-        }
         let mut addresses = Vec::new();
-        for item in items.iter().take(SERVERS_MAX) {
+        for item in self.array(value, key, ("address", "an array of addresses, `[\"host:port\", ...]`"), SERVERS_MAX) {
             let Some(word) = self.word(item, key) else { continue };
-            match HostPort::from_str(word.text) {
-                Ok(address) => {
-                    if let Some((other, start)) = seen.insert(address.to_string(), owner, word.start) {
-                        let line = self.line(start);
-                        let rule =
-                            format!("address `{address}` is in `{key}` of shard `{other}` already (line {line})");
-                        self.broken(word.start, rule);
-                    }
-                    addresses.push(address);
-                }
-                Err(reason) => self.broken(word.start, format!("address `{}`: {reason}", shown(word.text))),
+            let Some(address) = self.host_port(&word) else { continue };
+            if let Some((other, start)) = seen.insert(address.to_string(), owner, word.start) {
+                let line = self.line(start);
+                let rule = format!("address `{address}` is in `{key}` of shard `{other}` already (line {line})");
+                self.broken(word.start, rule);
             }
+            addresses.push(address);
         }
         addresses
     }

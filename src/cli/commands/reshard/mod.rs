@@ -21,7 +21,7 @@ use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::status::plan::edit::{ReshardAction, changed_lines, with_catalog};
-use crate::status::plan::{PlanEstimate, look_ahead};
+use crate::status::plan::{PlanEstimate, estimate_plan};
 use crate::storage::Disk;
 use crate::storage::replacement::Replacement;
 use crate::topology::config::edit::{Edit, edited};
@@ -101,7 +101,7 @@ async fn make(
     let text = edited(&with_catalog(file, gathered.catalog.as_ref()), edit, version, accepted)?;
     let wanted = ShardsConfig::parse(&text, "the edited file")?;
     let estimate = match &gathered.catalog {
-        Some(catalog) => Some(look_ahead(operator, gathered, catalog, &wanted).await),
+        Some(catalog) => Some(estimate_plan(operator, gathered, catalog, &wanted).await),
         None => None,
     };
     if let Some(reason) = estimate.as_ref().and_then(PlanEstimate::refusal) {

@@ -11,7 +11,7 @@ use crate::dashboard::overview::text::TextSheet;
 use crate::dashboard::overview::troubles::Trouble;
 use crate::dashboard::overview::{ClusterFacts, StatusWithTroubles};
 use crate::net::Clock;
-use crate::status::gather::Inquiry;
+use crate::status::gather::ClusterQuery;
 use crate::status::report::StatusReport;
 use crate::topology::ShardsFile;
 
@@ -26,7 +26,7 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
         }
     };
     let operator = args.files.operator("status")?;
-    let (gathered, insights) = Inquiry { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
+    let (gathered, insights) = ClusterQuery { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
     let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
     let troubles = ClusterFacts::of(&gathered, &insights, &report, now_ms).troubles();
     let text = || format!("{}\n{}", report.table(), report.tls.lines(now_ms / 1000).join("\n"));

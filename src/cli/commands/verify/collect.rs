@@ -36,7 +36,7 @@ pub struct Subject {
 
 /// The context for querying replicas.
 #[derive(Clone)]
-pub struct Asker {
+pub struct Verifier {
     /// Sends the control requests.
     pub operator: Operator,
     /// The clock for `deadline`.
@@ -54,7 +54,7 @@ enum MarkReply {
     Problem(String),
 }
 
-impl Asker {
+impl Verifier {
     /// Compares the replicas of a shard.
     pub async fn verify(&self, subject: &Subject) -> ShardOutcome {
         loop {

@@ -24,7 +24,7 @@ use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::reports::verification::Verdict;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::ShardRecord;
-use collect::{ASK_INTERVAL, Asker, Subject, UNREACHABLE_TIMEOUT};
+use collect::{ASK_INTERVAL, Subject, UNREACHABLE_TIMEOUT, Verifier};
 use report::{Report, ShardOutcome};
 
 /// The number of shards compared concurrently. Each comparison makes the shard's replicas read all their data.
@@ -50,13 +50,13 @@ async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
     let operator = args.files.operator("verify")?;
     let mut gathered = gather(&operator, &config).await;
     // Nodes under load, or just starting, may need a moment to answer.
-    let wait_max = clock.now() + UNREACHABLE_TIMEOUT;
-    while gathered.is_silent() && clock.now() < wait_max.min(deadline) {
+    let silent_until = clock.now() + UNREACHABLE_TIMEOUT;
+    while gathered.is_silent() && clock.now() < silent_until.min(deadline) {
         sleep(ASK_INTERVAL).await;
         gathered = gather(&operator, &config).await;
     }
     let catalog = catalog_of(&gathered)?;
-    let asker = Asker { operator, clock: clock.clone(), entropy: Entropy::system(), deadline };
+    let asker = Verifier { operator, clock: clock.clone(), entropy: Entropy::system(), deadline };
     let subjects = catalog.data_shards().iter().map(|record| subject(&gathered, record)).collect();
     let outcomes = verify_all(&asker, subjects).await;
     let report = Report::of(outcomes, clock.now().since(Moment::default()).as_millis() as u64);
@@ -70,7 +70,7 @@ fn subject(gathered: &Gathered, record: &ShardRecord) -> Subject {
     Subject { shard: record.id, name: record.name.clone(), targets }
 }
 
-async fn verify_all(asker: &Asker, subjects: Vec<Subject>) -> Vec<ShardOutcome> {
+async fn verify_all(asker: &Verifier, subjects: Vec<Subject>) -> Vec<ShardOutcome> {
     let mut waiting = subjects.into_iter().enumerate();
     let (mut tasks, mut outcomes) = (JoinSet::new(), Vec::new());
     let mut start = |tasks: &mut JoinSet<(usize, ShardOutcome)>| {
