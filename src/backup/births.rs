@@ -2,7 +2,7 @@
 
 use super::BackupError;
 use super::link::{BackupLink, UNEXPECTED};
-use crate::cluster_view::operator::{Operator, Target};
+use crate::admin_client::operator::{Operator, Target};
 use crate::keyspace::Frozen;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, SENT_BYTES_MAX};
 use crate::topology::{ClusterId, ShardId};
@@ -11,7 +11,7 @@ use crate::topology::{ClusterId, ShardId};
 ///
 /// # Errors
 /// The node is unreachable, already belongs to a cluster, or cannot write the snapshot.
-pub async fn send_state(
+pub async fn send_snapshot(
     operator: Operator,
     target: Target,
     (cluster, shard): (ClusterId, ShardId),

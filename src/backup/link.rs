@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::cluster_view::operator::{Operator, OperatorConnection, Target};
+use crate::admin_client::operator::{Operator, OperatorConnection, Target};
 use crate::net::Clock;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
@@ -17,7 +17,7 @@ use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
 pub const PATIENCE: Duration = Duration::from_secs(1);
 /// The delay before retrying a shard's replicas.
 pub const RETRY: Duration = Duration::from_millis(200);
-pub const UNEXPECTED: &str = "an answer to another question";
+pub const UNEXPECTED: &str = "a response to a different request";
 
 /// The view of the cluster that a backup's tasks share.
 #[derive(Clone)]

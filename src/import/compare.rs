@@ -13,22 +13,22 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::account::key_text;
 use super::args::SourceAddress;
-use super::connection::{RespConnection, RespValue, ServerSays};
 use super::job::ImportJob;
 use super::lock;
 use super::meter::ImportPhase;
 use super::redis::scan::{DumpReader, scan_page};
-use super::source::{KeySink, KeySource, SecondLook, SourceKey};
+use super::source::{KeySink, KeySource, Reread, SourceKey};
 use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
+use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;
 /// The tolerance for expiry times, since some sources report only a TTL or whole seconds.
 const EXPIRY_SLACK_MS: u64 = 2000;
 /// The delay before each recheck, so that the cluster can catch up.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
-const FURTHER_LOOKS: usize = 2;
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+const RECHECKS: usize = 2;
 /// The maximum number of keys to recheck. More differences than this are not caused by lag.
 const SUSPECTS_MAX: usize = 100_000;
 const NAMED_MAX: usize = 20;
@@ -93,10 +93,10 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
     if comparer.found.is_whole && !job.args.merge {
         comparer.find_others()?;
     }
-    for look in 1..=FURTHER_LOOKS {
+    for look in 1..=RECHECKS {
         if !comparer.suspects.is_empty() {
-            job.pause(LOOK_PAUSE)?;
-            comparer.look_again(source, look == FURTHER_LOOKS)?;
+            job.pause(POLL_PAUSE)?;
+            comparer.reread(source, look == RECHECKS)?;
         }
     }
     Ok(comparer.found)
@@ -112,7 +112,7 @@ impl Comparer<'_> {
                 keys.iter().flatten().for_each(|key| connection.push(&[b"MC.FLAGS", &key.name[..]]));
                 for key in keys.iter_mut().flatten() {
                     key.flags = match connection.reply()? {
-                        RespValue::Error(error) if !error.starts_with("WRONGTYPE") => bail!(ServerSays(error)),
+                        RespValue::Error(error) if !error.starts_with("WRONGTYPE") => bail!(ErrorReply(error)),
                         reply => reply.into_integer().ok().and_then(|flags| u32::try_from(flags).ok()),
                     };
                 }
@@ -166,16 +166,16 @@ impl Comparer<'_> {
         }
     }
 
-    fn look_again(&mut self, source: &mut dyn KeySource, is_last: bool) -> Result<()> {
+    fn reread(&mut self, source: &mut dyn KeySource, is_last: bool) -> Result<()> {
         for mut key in std::mem::take(&mut self.suspects) {
             self.job.check()?;
             let ours =
                 self.ours(key.database, std::slice::from_ref(&key.name))?.pop().flatten().as_ref().map(summarize);
             let before = key.theirs;
-            key.theirs = match source.look_again(key.database, &key.name)? {
-                SecondLook::Unchanged => before,
-                SecondLook::Absent => None,
-                SecondLook::Found(found) => Some(summarize(&found)),
+            key.theirs = match source.reread(key.database, &key.name)? {
+                Reread::Unchanged => before,
+                Reread::Absent => None,
+                Reread::Found(found) => Some(summarize(&found)),
             };
             let now_ms = self.job.clock.wall().get();
             match difference(key.theirs, ours, now_ms) {
@@ -244,11 +244,9 @@ impl KeySink for Comparer<'_> {
 
 impl ImportComparison {
     pub fn lines(&self) -> Vec<String> {
-        let mut rows = vec![["TYPE", "SOURCE", "CLUSTER"].map(str::to_owned).to_vec()];
         let row =
             |(name, [theirs, ours]): (&&str, &[u64; 2])| vec![name.to_string(), theirs.to_string(), ours.to_string()];
-        rows.extend(self.types.iter().map(row));
-        let mut lines = crate::protocol::prose::rows_aligned(&rows);
+        let mut lines = crate::protocol::prose::table(&["TYPE", "SOURCE", "CLUSTER"], self.types.iter().map(row));
         lines.extend(self.examples.iter().cloned());
         lines.extend((self.changing > 0).then(|| format!("{} keys change too often to be compared", self.changing)));
         let keys: u64 = self.types.values().map(|[theirs, _]| theirs).sum();

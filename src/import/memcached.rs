@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 
-use super::connection::{RespConnection, read_line};
 use super::files::stored::StoredFile;
 use super::job::ImportJob;
 use super::key_list::{KEY_BYTES_MAX, KeyList, ListedKey};
 use super::meter::ImportPhase;
-use super::source::{KeySink, KeySource, SecondLook};
+use super::source::{KeySink, KeySource, Reread};
 use super::text_protocol::{Fetched, TextServer, is_plain_key, number, read_data, refusal, send, source_key};
+use crate::net::resp_client::{RespConnection, read_line};
+use crate::protocol::memcached::base64;
 use crate::topology::HostPort;
 
 /// The delay before retrying a busy crawler.
@@ -85,17 +86,17 @@ impl KeySource for MemcachedSource<'_> {
         Some(format!("a cache at {}", self.opened_ms))
     }
 
-    fn look_again(&mut self, _: u32, name: &[u8]) -> Result<SecondLook> {
+    fn reread(&mut self, _: u32, name: &[u8]) -> Result<Reread> {
         let key = ListedKey { name: name.to_vec(), expire_at_ms: None };
         if name.is_empty() || name.len() > KEY_BYTES_MAX {
-            return Ok(SecondLook::Absent);
+            return Ok(Reread::Absent);
         }
         Ok(match fetch(self.job, &mut self.server, self.has_meta, &[&key])?.pop() {
             Some(Fetched::Hit { flags, data, expire_at_ms }) if self.has_meta => {
-                SecondLook::Found(source_key(name, flags, &data, expire_at_ms))
+                Reread::Found(source_key(name, flags, &data, expire_at_ms))
             }
-            Some(Fetched::Miss) => SecondLook::Absent,
-            _ => SecondLook::Unchanged,
+            Some(Fetched::Miss) => Reread::Absent,
+            _ => Reread::Unchanged,
         })
     }
 }
@@ -162,7 +163,9 @@ fn meta_get(name: &[u8]) -> Option<Vec<u8>> {
     if is_plain_key(name) {
         return Some([b"mg ", name, b" v f t u\r\n"].concat());
     }
-    (name.len() <= BINARY_KEY_BYTES_MAX).then(|| [b"mg ", &base64(name)[..], b" b v f t u\r\n"].concat())
+    let mut encoded = Vec::new();
+    base64::encode(name, &mut encoded);
+    (name.len() <= BINARY_KEY_BYTES_MAX).then(|| [b"mg ", &encoded[..], b" b v f t u\r\n"].concat())
 }
 
 fn read_meta(connection: &mut RespConnection, now_ms: u64) -> Result<Fetched> {
@@ -180,13 +183,4 @@ fn read_meta(connection: &mut RespConnection, now_ms: u64) -> Result<Fetched> {
     let expire_at_ms = u64::try_from(seconds).ok().map(|seconds| now_ms.saturating_add(seconds.saturating_mul(1000)));
     // Skip an invalidated (stale) item, which would look fresh after the import.
     Ok(if mark(b"X").is_some() { Fetched::Miss } else { Fetched::Hit { flags, data, expire_at_ms } })
-}
-
-fn base64(bytes: &[u8]) -> Vec<u8> {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let letters = |three: &[u8]| {
-        let bits = (0..3).fold(0, |bits, at| bits << 8 | three.get(at).map_or(0, |byte| usize::from(*byte)));
-        [0, 1, 2, 3].map(|at| if at <= three.len() { LETTERS[(bits >> (18 - 6 * at)) % 64] } else { b'=' })
-    };
-    bytes.chunks(3).flat_map(letters).collect()
 }

@@ -15,7 +15,7 @@
 pub mod account;
 pub mod args;
 pub mod compare;
-pub mod connection;
+mod connection;
 mod copy;
 mod files;
 mod gobeansdb;
@@ -37,7 +37,7 @@ use serde::Serialize;
 
 use args::SourceAddress;
 use compare::ImportComparison;
-use connection::Endpoint;
+use connection::endpoint;
 use job::{ImportJob, ImportStage};
 use redis::ReplicaRefused;
 use redis::scan::RedisScan;
@@ -65,13 +65,8 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         SourceAddress::Redis { address, is_tls } => {
             let logins = &args.logins;
             let (password, tls) = (logins.source_password_file.as_deref(), logins.source_tls.as_deref());
-            RedisMaster::discover(&Endpoint::new(
-                address.to_string(),
-                logins.source_user.as_deref(),
-                password,
-                tls,
-                *is_tls,
-            )?)?
+            let seed = endpoint(address.to_string(), logins.source_user.as_deref(), password, tls, *is_tls)?;
+            RedisMaster::discover(&seed)?
         }
         _ if args.switch => bail!("--switch is for a running Redis"),
         _ => Vec::new(),
@@ -98,7 +93,7 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         } else {
             match redis::follow(job, &masters) {
                 Err(error) if error.is::<ReplicaRefused>() && !args.switch => {
-                    tracing::warn!("{error}. It is read by SCAN, so writes that come meanwhile may be missed");
+                    tracing::warn!("{error}. It is read by SCAN, so concurrent writes may be missed");
                     copy::run(job, source.as_mut())?;
                 }
                 followed => comparison = Some(followed?),
@@ -115,7 +110,7 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     };
     ensure!(
         is_current,
-        "an import from there is complete, and the source has changed since, or may have: empty its databases to \
+        "an import from that source is complete, and the source has changed since, or may have: empty its databases to \
          import it again, or add to them with --merge"
     );
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))

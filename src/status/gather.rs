@@ -8,14 +8,14 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::plan::SlotUsages;
-use crate::cluster_view::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::Clock;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::measures::MeasuresReport;
 use crate::protocol::reports::vitals::VitalsReport;
-use crate::topology::{Catalog, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
 
 /// A node that takes longer to accept a connection, or to report its status, counts as down.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,6 +49,37 @@ impl Gathered {
         self.answers.iter().map(|answer| answer.target.clone()).collect()
     }
 
+    /// The addresses of one node.
+    pub fn target(&self, node: &NodeName) -> Option<&Target> {
+        self.answers.iter().map(|answer| &answer.target).find(|target| target.node == *node)
+    }
+
+    /// The node of a shard's reported leader.
+    pub fn leader_target(&self, shard: ShardId) -> Option<&Target> {
+        self.target(self.leader(shard)?.0)
+    }
+
+    /// The reports of the nodes that answered.
+    pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
+        self.answers.iter().flat_map(|answer| &answer.report)
+    }
+
+    /// The report of one node, if it answered.
+    pub fn report(&self, node: &NodeName) -> Option<&NodeReport> {
+        self.answers.iter().find(|answer| answer.target.node == *node)?.report.as_ref().ok()
+    }
+
+    /// Has the catalog's leader commit a request. If the catalog rejects it, the error starts with `rejected`.
+    pub async fn commit(&self, operator: &Operator, request: &ControlRequest, rejected: &str) -> anyhow::Result<()> {
+        match operator.ask_leader(&self.targets(), request).await? {
+            ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
+            ControlReply::Decided(CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. }) => {
+                bail!("{rejected}: {reason}")
+            }
+            other => bail!("unexpected response: {other:?}"),
+        }
+    }
+
     /// The reports of a shard's replicas, with their nodes.
     pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (&NodeName, &ReplicaReport)> {
         let reports =
@@ -72,9 +103,7 @@ impl Gathered {
     pub async fn usage(&self, operator: &Operator, shards: impl Iterator<Item = ShardId>) -> SlotUsages {
         let mut usage = SlotUsages::new();
         for shard in shards {
-            let leader = self.leader(shard).map(|(node, _)| node);
-            let target = self.answers.iter().map(|answer| &answer.target).find(|target| Some(&target.node) == leader);
-            let (Some(target), false) = (target, usage.contains_key(&shard)) else { continue };
+            let (Some(target), false) = (self.leader_target(shard), usage.contains_key(&shard)) else { continue };
             if let Ok(ControlReply::SlotUsage(slots)) = operator.ask(target, &ControlRequest::SlotUsage { shard }).await
             {
                 usage.insert(shard, slots);
@@ -123,7 +152,7 @@ pub type Insights = BTreeMap<NodeName, Insight>;
 
 /// The parameters of one poll of the cluster.
 #[derive(Clone, Copy)]
-pub struct Inquiry<'a> {
+pub struct ClusterQuery<'a> {
     /// The client that sends the requests.
     pub operator: &'a Operator,
     /// The catalog from an earlier poll. It is fetched again only if it has changed, and is kept while no node responds.
@@ -134,10 +163,10 @@ pub struct Inquiry<'a> {
 
 /// Asks all nodes for their reports.
 pub async fn gather(operator: &Operator, config: &ShardsConfig) -> Gathered {
-    Inquiry { operator, known: None, events: None }.gather(config).await.0
+    ClusterQuery { operator, known: None, events: None }.gather(config).await.0
 }
 
-impl Inquiry<'_> {
+impl ClusterQuery<'_> {
     /// Asks the nodes of the file, then those that only the catalog knows, or knows at another address.
     pub async fn gather(self, config: &ShardsConfig) -> (Gathered, Insights) {
         let mut insights = Insights::new();
@@ -157,7 +186,7 @@ impl Inquiry<'_> {
             }
         }
         insights.retain(|node, _| answers.iter().any(|answer| answer.target.node == *node));
-        let (later, newer) = Inquiry { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
+        let (later, newer) = ClusterQuery { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
         answers.extend(later);
         answers.sort_by(|a, b| a.target.node.cmp(&b.target.node));
         (Gathered { catalog: newest(Some(known), newer), answers }, insights)

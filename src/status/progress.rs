@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::gather::Gathered;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
 use crate::protocol::internal::frame::Role;
-use crate::protocol::prose::{duration, size};
+use crate::protocol::prose::{duration, joined, size};
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
 /// All ongoing changes except membership changes.
@@ -131,12 +131,12 @@ impl ClusterProgress {
         let moves = self.moves.iter().filter(|status| status.slots_left > 0 || status.stall.is_some());
         let closing = self.closing.iter().map(ClosingShard::text);
         let leaving = self.leaving.iter().map(|node| match &node.shards[..] {
-            [] => format!("node {} goes", node.name),
-            shards => format!("node {} will be removed once its replicas have left: {}", node.name, names(shards)),
+            [] => format!("node {} is about to be removed", node.name),
+            shards => format!("node {} will be removed once its replicas have left: {}", node.name, joined(shards)),
         });
         let evicted = self.evicted.iter().map(|node| match &node.leads[..] {
             [] => format!("leaders are evicted from node {}", node.name),
-            shards => format!("leaders are evicted from node {}, which still leads: {}", node.name, names(shards)),
+            shards => format!("leaders are evicted from node {}, which still leads: {}", node.name, joined(shards)),
         });
         moves.map(MoveStatus::text).chain(closing).chain(leaving).chain(evicted).collect()
     }
@@ -147,7 +147,7 @@ impl MoveStatus {
         let Self { from, to, slots_left, slots_done, copying, frozen, .. } = self;
         let mut text = format!("slots {from} -> {to}: {slots_done} moved, {slots_left} left");
         if copying + frozen > 0 {
-            text += &format!(", {copying} batches copied now, {frozen} handed over");
+            text += &format!(", {copying} batches copying, {frozen} frozen");
         }
         if self.keys_per_second > 0 {
             text += &format!(", {} keys/s, {}/s", self.keys_per_second, size(self.bytes_per_second));
@@ -176,13 +176,7 @@ impl ClosingShard {
     }
 }
 
-fn names(shards: &[ShardName]) -> String {
-    shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
 fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
-    let name =
-        |id: ShardId| catalog.shard(id).map_or_else(|| ShardName::new(&id.to_string()), |shard| shard.name.clone());
     let mut found = Vec::new();
     for source in catalog.data_shards() {
         let mut left: BTreeMap<ShardId, u32> = BTreeMap::new();
@@ -201,7 +195,7 @@ fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
             let all = report.map_or(0, |report| report.slots_done + report.slots_left).max(slots_left);
             found.push(MoveStatus {
                 from: source.name.clone(),
-                to: report.map_or_else(|| name(target), |report| report.name.clone()),
+                to: report.map_or_else(|| ShardName::new(&catalog.label_of(target)), |report| report.name.clone()),
                 slots_left,
                 slots_done: all - slots_left,
                 keys_moved: report.map_or(0, |report| report.keys_moved),

@@ -5,17 +5,17 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Serialize;
 
+use crate::admin_client::operator::Operator;
 use crate::cli::args::EvictArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
 use crate::net::Clock;
-use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::control::ControlRequest;
 use crate::status::gather::{Gathered, catalog_of, gather};
-use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardName, ShardRecord};
+use crate::topology::{Catalog, NodeName, ShardName, ShardRecord};
 
 /// The polling interval while waiting for the leaders to leave.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
@@ -37,22 +37,14 @@ struct Hindrance {
 }
 
 pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("evict-leaders", &args.config)?;
-    let gathered = gather(&operator, &config).await;
+    let (operator, _, gathered) = args.files.gather("evict-leaders").await?;
     let catalog = catalog_of(&gathered)?;
     let (node, evicted) = (args.node.clone(), !args.undo);
     let request = ControlRequest::EvictLeaders { node: node.clone(), evicted };
-    match operator.ask_leader(&gathered.targets(), &request).await? {
-        ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => {}
-        ControlReply::Decided(CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. }) => {
-            bail!("refused: {reason}")
-        }
-        other => bail!("unexpected response: {other:?}"),
-    }
+    gathered.commit(&operator, &request, "refused").await?;
     let left = if evicted { wait(args, &operator, catalog.clone(), gathered).await } else { Vec::new() };
     let result = Evicted { node: node.clone(), evicted, left };
-    if args.json {
+    if args.output.json {
         print_json(&result)?;
     }
     if let Some(first) = result.left.first() {
@@ -62,22 +54,22 @@ pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
         bail!("node {node} {leads} shard {} still: {}{others}", first.shard, first.reason);
     }
     let done = if evicted { "leads no shard, and will not until `--undo`" } else { "may lead again" };
-    if args.json { Ok(()) } else { print(&format!("node {node} {done}")) }
+    if args.output.json { Ok(()) } else { print(&format!("node {node} {done}")) }
 }
 
 /// Waits until every shard of the node is known to have its leader elsewhere. On timeout, returns the remaining shards.
 async fn wait(args: &EvictArgs, operator: &Operator, mut catalog: Catalog, first: Gathered) -> Vec<Hindrance> {
     let clock = Clock::system();
     let began = clock.now();
-    let patience = Duration::from_millis(args.timeout_ms);
+    let wait_max = Duration::from_millis(args.timeout_ms);
     let mut gathered = first;
     loop {
         let left = hindrances(&catalog, &gathered, &args.node);
-        if left.is_empty() || clock.now().since(began) >= patience {
+        if left.is_empty() || clock.now().since(began) >= wait_max {
             return left;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        let Ok(config) = config_file::load_cluster(&args.config) else { return left };
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Ok(config) = config_file::load_cluster(&args.files.config) else { return left };
         gathered = gather(operator, &config).await;
         // Keep the previous catalog if no node responded: the shards still exist.
         catalog = gathered.catalog.take().unwrap_or(catalog);
@@ -104,7 +96,7 @@ fn reason(catalog: &Catalog, gathered: &Gathered, shard: &ShardRecord, node: &No
         return "leaders are being evicted from all of its nodes".to_owned();
     }
     if gathered.leader(shard.id).is_none() {
-        return "no leader of it answers".to_owned();
+        return "its leader does not respond".to_owned();
     }
     let committed = gathered.replicas(shard.id).map(|(_, replica)| replica.committed).max().unwrap_or_default();
     let report_of = |id| gathered.replicas(shard.id).find(|(_, report)| report.replica == id).map(|(_, report)| report);

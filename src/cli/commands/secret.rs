@@ -3,19 +3,20 @@
 //! It edits one copy of the file, which the operator distributes to all machines. Before a step that could break connections, it checks
 //! that the previous step has reached every process.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 
+use crate::cli::flags::output::OutputFlag;
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file::{self, Sight, create, look};
-use crate::cluster_view::replacement::Replacement;
+use crate::cluster_view::config_file::{self, create};
 use crate::cluster_view::security::{KeyFiles, TlsSurvey};
 use crate::net::Entropy;
 use crate::net::tls::{new_secret, secret_lines};
-use crate::status::gather::gather;
-use crate::status::secret::SecretFlag;
+use crate::status::cluster_files::ClusterFiles;
+use crate::storage::replacement::Replacement;
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::config::LinkPolicy;
 
 /// `pontoon secret`.
@@ -24,17 +25,13 @@ pub struct SecretArgs {
     /// Without a step: create the secret file if it is missing, and show its fingerprints
     #[command(subcommand)]
     step: Option<Step>,
-    /// Path to the cluster's shards.toml
-    #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
-    config: PathBuf,
     #[command(flatten)]
-    secret: SecretFlag,
+    files: ClusterFiles,
     /// Skip the check that every process has completed the previous step
     #[arg(long, global = true)]
     force: bool,
-    /// Print the result as JSON
-    #[arg(long, global = true)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputFlag,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -48,19 +45,20 @@ enum Step {
 }
 
 pub async fn run(args: &SecretArgs) -> Result<()> {
-    let path = args.secret.path(&args.config)?;
+    let path = args.files.secret_path()?;
     let next = match args.step {
-        None if look(&path) == Sight::Missing => {
+        None if read_small(&path) == FileRead::Missing => {
             create(&path, &new_secret(&Entropy::system()))
                 .with_context(|| format!("{} cannot be written", path.display()))?;
-            let is_demanded = config_file::load(&args.config).is_ok_and(|it| it.access.links == LinkPolicy::Secret);
+            let is_demanded =
+                config_file::load(&args.files.config).is_ok_and(|it| it.access.links == LinkPolicy::Secret);
             Some(if is_demanded { "" } else { ", then set `links = \"secret\"` under [access]" })
         }
         None => None,
         Some(step) => Some(take(step, args, &path).await?),
     };
-    let (file, secrets) = (path.display().to_string(), fingerprints(&path, &look(&path))?);
-    if args.json {
+    let (file, secrets) = (path.display().to_string(), fingerprints(&path, &read_small(&path))?);
+    if args.output.json {
         return print_json(&serde_json::json!({ "file": file, "changed": next.is_some(), "secrets": secrets }));
     }
     let others: String = secrets[1..].iter().map(|other| format!(", {other} is accepted too")).collect();
@@ -73,9 +71,9 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
 
 /// Edits the file, preserving its comments. Returns the instruction to follow once it is distributed.
 async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str> {
-    let found = look(path);
+    let found = read_small(path);
     let secrets = fingerprints(path, &found)?;
-    let Sight::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
+    let FileRead::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
     let known = String::from_utf8(bytes).map_err(|_| anyhow!("{}: the file is not UTF-8 text", path.display()))?;
     let places: Vec<usize> = secret_lines(&known).map(|(number, _)| number - 1).collect();
     let mut lines: Vec<String> = known.trim_start_matches('\u{feff}').lines().map(str::to_owned).collect();
@@ -84,7 +82,7 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
             lines.push(new_secret(&Entropy::system()));
             ", then run `pontoon secret promote`"
         }
-        (Step::Add, _) => bail!("{} has a second secret already: `promote` or `drop-old` comes first", path.display()),
+        (Step::Add, _) => bail!("{} already has a second secret: `promote` or `drop-old` comes first", path.display()),
         (Step::Promote, [_, second, ..]) => {
             check(args, |survey| survey.not_accepted(second)).await?;
             lines.swap(places[0], places[1]);
@@ -105,15 +103,14 @@ async fn check(args: &SecretArgs, hindrance: impl FnOnce(&TlsSurvey) -> Option<S
     if args.force {
         return Ok(());
     }
-    let config = config_file::load_cluster(&args.config)?;
-    let gathered = gather(&args.secret.operator("secret", &args.config)?, &config).await;
+    let (_, _, gathered) = args.files.gather("secret").await?;
     match hindrance(&gathered.tls_survey()) {
         Some(reason) => bail!("not yet: {reason}. Copy the file and try again; --force continues without them"),
         None => Ok(()),
     }
 }
 
-fn fingerprints(path: &Path, found: &Sight) -> Result<Vec<String>> {
+fn fingerprints(path: &Path, found: &FileRead) -> Result<Vec<String>> {
     let keys = KeyFiles::secrets(path, found).map_err(anyhow::Error::msg)?;
     Ok(keys.iter().map(|key| key.fingerprint.to_string()).collect())
 }

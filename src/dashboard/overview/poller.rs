@@ -2,7 +2,6 @@
 //!
 //! It reloads the operator's `shards.toml` and secret, so it can run for months. It keeps the last known catalog while no node responds.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,15 +9,15 @@ use super::events::{self, ClusterEvent};
 use super::onsets::Onsets;
 use super::troubles::Trouble;
 use super::{ClusterFacts, Overview};
+use crate::admin_client::operator::Operator;
 use crate::cluster_view::accepted::AcceptedFile;
-use crate::cluster_view::config_file::{Sight, look};
-use crate::cluster_view::operator::Operator;
 use crate::net::{Clock, Moment};
 use crate::protocol::reports::vitals::{EVENTS_MAX, TroubleKind};
-use crate::status::gather::{Gathered, Inquiry};
+use crate::status::cluster_files::ClusterFiles;
+use crate::status::gather::{ClusterQuery, Gathered};
 use crate::status::redis::{self, RedisStatus};
 use crate::status::report::StatusReport;
-use crate::status::secret::SecretFlag;
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::{RedisConfig, ShardsFile};
 
 /// How long a snapshot is cached: slightly less than the viewers' one-second refresh interval.
@@ -30,11 +29,10 @@ const EVENTS_NEWEST: usize = 20;
 
 /// Polls the cluster, and caches the latest snapshot.
 pub struct ClusterPoller {
-    config: PathBuf,
-    secret: SecretFlag,
+    files: ClusterFiles,
     clock: Clock,
     /// The contents of the configuration file and the secret file when they were last read.
-    sights: [Sight; 2],
+    reads: [FileRead; 2],
     file: ShardsFile,
     /// Why the file on disk is not the one in `file`.
     refused: Option<String>,
@@ -48,7 +46,7 @@ pub struct ClusterSnapshot {
     /// What is displayed.
     pub overview: Overview,
     /// The baseline for previewing an edit.
-    pub ground: SeenCluster,
+    pub cluster: SeenCluster,
 }
 
 /// The observed cluster.
@@ -64,18 +62,18 @@ impl ClusterPoller {
     ///
     /// # Errors
     /// The file or the secret cannot be used.
-    pub fn new(name: &str, config: PathBuf, secret: SecretFlag) -> anyhow::Result<Self> {
-        let sights = [look(&config), look(&secret.path(&config)?)];
-        let (file, refused) = AcceptedFile::beside(&config).load(&config)?;
-        let (operator, clock) = (secret.operator(name, &config)?, Clock::system());
-        Ok(Self { config, secret, clock, sights, file, refused, operator, onsets: Onsets::default(), last: None })
+    pub fn new(name: &str, files: ClusterFiles) -> anyhow::Result<Self> {
+        let reads = [read_small(&files.config), read_small(&files.secret_path()?)];
+        let (file, refused) = AcceptedFile::beside(&files.config).load(&files.config)?;
+        let (operator, clock) = (files.operator(name)?, Clock::system());
+        Ok(Self { files, clock, reads, file, refused, operator, onsets: Onsets::default(), last: None })
     }
 
     /// Returns the cached snapshot if it is fresh, and otherwise polls the cluster.
     pub async fn look(&mut self) -> Arc<ClusterSnapshot> {
         let began = self.clock.now();
         if let Some((at, last)) = &self.last {
-            let is_large = matches!(last.ground, SeenCluster::Nodes(..)) && last.overview.shards.len() > SHARDS_FEW;
+            let is_large = matches!(last.cluster, SeenCluster::Nodes(..)) && last.overview.shards.len() > SHARDS_FEW;
             if began.since(*at) < if is_large { 2 * FRESH } else { FRESH } {
                 return Arc::clone(last);
             }
@@ -93,12 +91,12 @@ impl ClusterPoller {
         events::merged(&self.inquiry(EVENTS_MAX).gather(config).await.1)
     }
 
-    fn inquiry(&self, events: usize) -> Inquiry<'_> {
-        let known = self.last.as_ref().and_then(|(_, last)| match &last.ground {
+    fn inquiry(&self, events: usize) -> ClusterQuery<'_> {
+        let known = self.last.as_ref().and_then(|(_, last)| match &last.cluster {
             SeenCluster::Nodes(gathered, _) => gathered.catalog.as_ref(),
             SeenCluster::Redis(_) => None,
         });
-        Inquiry { operator: &self.operator, known, events: Some(events) }
+        ClusterQuery { operator: &self.operator, known, events: Some(events) }
     }
 
     async fn ask(&mut self) -> ClusterSnapshot {
@@ -113,29 +111,32 @@ impl ClusterPoller {
                     troubles.extend(self.refused.as_deref().map(Trouble::of_own_file));
                 }
                 let overview = Overview::of(facts, troubles, &mut self.onsets);
-                ClusterSnapshot { overview, ground: SeenCluster::Nodes(Box::new(gathered), self.operator.clone()) }
+                ClusterSnapshot { overview, cluster: SeenCluster::Nodes(Box::new(gathered), self.operator.clone()) }
             }
             ShardsFile::Redis(config) => {
                 let status = RedisStatus { refused: self.refused.clone(), ..redis::look(config).await };
                 let overview = Overview::of_redis(config, &status, &mut self.onsets, self.clock.wall().get());
-                ClusterSnapshot { overview, ground: SeenCluster::Redis(Box::new(config.clone())) }
+                ClusterSnapshot { overview, cluster: SeenCluster::Redis(Box::new(config.clone())) }
             }
         }
     }
 
     /// Reloads the files if they have changed. If one is invalid, its previous content stays in use.
     fn follow_files(&mut self) {
-        let sights = [look(&self.config), self.secret.path(&self.config).map_or(Sight::Missing, |path| look(&path))];
+        let reads = [
+            read_small(&self.files.config),
+            self.files.secret_path().map_or(FileRead::Missing, |path| read_small(&path)),
+        ];
         // A pipe can be read only once.
-        if sights == self.sights || matches!(self.sights[0], Sight::Unreadable(_)) && self.refused.is_none() {
+        if reads == self.reads || matches!(self.reads[0], FileRead::Unreadable(_)) && self.refused.is_none() {
             return;
         }
-        self.sights = sights;
-        match AcceptedFile::beside(&self.config).load(&self.config) {
+        self.reads = reads;
+        match AcceptedFile::beside(&self.files.config).load(&self.files.config) {
             Ok(loaded) => (self.file, self.refused) = loaded,
             Err(error) => self.refused = Some(error.to_string()),
         }
-        match self.secret.operator(&self.operator.name, &self.config) {
+        match self.files.operator(&self.operator.name) {
             Ok(operator) => {
                 // A broken file must not weaken the access policy enforced on the nodes.
                 if !operator.keyring.load().keys.is_empty() {

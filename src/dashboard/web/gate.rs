@@ -10,9 +10,10 @@ use anyhow::{anyhow, bail, ensure};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, COOKIE, HeaderValue};
 
-use crate::cluster_view::config_file::{Sight, all_may_read, create, look};
-use crate::cluster_view::os_reason;
+use crate::cluster_view::config_file::{all_may_read, create};
 use crate::net::Entropy;
+use crate::protocol::prose::os_reason;
+use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::password::PasswordHash;
 
 const KEY_BITS: usize = 128;
@@ -20,7 +21,7 @@ const KEY_BITS: usize = 128;
 const KEY_CHARS: std::ops::RangeInclusive<usize> = 20..=512;
 
 /// Checks access keys and cookies. Hashes are compared in constant time.
-pub struct PageGate {
+pub struct DashboardAuth {
     key: PasswordHash,
     /// Includes the port, because browsers scope cookies by host only.
     cookie_name: String,
@@ -28,7 +29,7 @@ pub struct PageGate {
     cookie: PasswordHash,
 }
 
-impl PageGate {
+impl DashboardAuth {
     /// Creates the gate for a dashboard on this port.
     pub fn new(key: &str, port: u16) -> Self {
         let cookie = PasswordHash::of(format!("cookie {key}").as_bytes());
@@ -72,16 +73,16 @@ pub fn new_key(entropy: &Entropy) -> String {
 /// Reads the key from a file, creating the file if it is missing. No error message contains the key.
 pub fn key_of(path: &Path) -> anyhow::Result<String> {
     let file = path.display();
-    if look(path) == Sight::Missing
+    if read_small(path) == FileRead::Missing
         && let Err(error) = create(path, &new_key(&Entropy::system()))
         && error.kind() != ErrorKind::AlreadyExists
     {
         bail!("{file}: there is no key, and none can be written: {}", os_reason(&error));
     }
-    let bytes = match look(path) {
-        Sight::Bytes(bytes) => bytes,
-        Sight::Missing => bail!("{file}: it is a dangling symlink"),
-        Sight::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
+    let bytes = match read_small(path) {
+        FileRead::Bytes(bytes) => bytes,
+        FileRead::Missing => bail!("{file}: it is a dangling symlink"),
+        FileRead::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
     };
     let text = String::from_utf8_lossy(&bytes);
     let key = text.trim_start_matches('\u{feff}').trim();
@@ -94,7 +95,7 @@ pub fn key_of(path: &Path) -> anyhow::Result<String> {
         KEY_CHARS.end()
     );
     if all_may_read(path) == Some(true) {
-        tracing::warn!("everybody can read {file}, which holds the dashboard's key: chmod o= {file}");
+        tracing::warn!("{file} is world-readable, and holds the dashboard's key: chmod o= {file}");
     }
     Ok(key.to_owned())
 }

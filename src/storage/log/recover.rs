@@ -194,12 +194,14 @@ impl Ended {
 /// remains that must be erased.
 fn judge_tail(segment: &SegmentContent<'_>, extent: &SegmentExtent) -> Result<u64, StorageError> {
     let (path, end) = (segment.path, extent.end as u64);
+    if planted::is(Bug::DamageCut) && matches!(extent.stop, Stop::Damaged(_)) {
+        return Ok(segment.content.len() as u64);
+    }
     match extent.stop {
         Stop::Blank | Stop::Torn => {}
-        Stop::Damaged(_) if planted::is(Bug::DamageCut) => return Ok(segment.content.len() as u64),
         Stop::Damaged(what) => return Err(StorageError::damaged(path, end, what)),
         Stop::Sealed => {
-            let evidence = format!("{} says at byte {end} that it was made", path.display());
+            let evidence = format!("{} records at byte {end} that it was created", path.display());
             let next = segment_path(path.parent().unwrap_or(path), segment.header.generation + 1);
             return Err(StorageError::Missing { path: next, evidence });
         }
@@ -237,7 +239,7 @@ fn settle_tail(
 fn open_segment(disk: &Disk, path: &Path, generation: u64) -> Result<DiskFile, StorageError> {
     disk.open(path)?.ok_or_else(|| StorageError::Missing {
         path: path.to_path_buf(),
-        evidence: format!("the log goes on after segment {generation:016x}"),
+        evidence: format!("the log continues after segment {generation:016x}"),
     })
 }
 

@@ -10,24 +10,23 @@ use std::time::Duration;
 
 use anyhow::bail;
 
+use crate::admin_client::operator::{Operator, Target};
 use crate::cli::args::BalanceArgs;
 use crate::cli::{print, print_json};
-use crate::cluster_view::config_file;
 use crate::cluster_view::leaders::Leaders;
-use crate::cluster_view::operator::{Operator, Target};
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
 use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
-use crate::status::gather::{catalog_of, gather};
+use crate::status::gather::catalog_of;
 use crate::topology::balance::{Placement, Transfer, Weigh};
 use crate::topology::{Catalog, NodeName};
 
 /// The polling interval while waiting for a transfer to take effect.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before polling again: a newly elected leader does not yet know which followers could take over.
 const NEWS_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for a node's response.
-const NODE_PATIENCE: Duration = Duration::from_secs(1);
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this many consecutive refusals, the failure is considered permanent.
 const REFUSALS_MAX: u32 = 5;
 
@@ -35,36 +34,34 @@ pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
     if let Some(seed) = &args.redis_cluster {
         return redis_cluster::run(args, seed).await;
     }
-    let config = config_file::load_cluster(&args.config)?;
-    let operator = args.secret.operator("balance", &args.config)?;
-    let gathered = gather(&operator, &config).await;
+    let (operator, _, gathered) = args.files.gather("balance").await?;
     let catalog = catalog_of(&gathered)?.clone();
     let weigh = args.weigh.unwrap_or(catalog.balance.weigh);
     let (targets, timeout) = (gathered.targets(), Duration::from_millis(args.timeout_ms));
     let hands = Transfers { operator, catalog, targets, weigh, timeout, clock: Clock::system() };
-    let (leaders, placement) = hands.look_known().await;
+    let (leaders, placement) = hands.poll_settled().await;
     let mut view = BalanceView::of(&leaders.situation, &placement, weigh);
-    if !args.json {
+    if !args.output.json {
         print(&view.text())?;
     }
     let failed = if args.dry_run || placement.transfers.is_empty() {
         None
     } else {
         view.transfers.clear();
-        hands.carry_out((leaders, placement), &mut view.transfers, args.json).await?
+        hands.carry_out((leaders, placement), &mut view.transfers, args.output.json).await?
     };
     conclude(args, &view, failed, "leaders")
 }
 
 /// Prints the result. `what` names the things that were balanced, and `stopped` is the reason for an early stop.
 fn conclude(args: &BalanceArgs, view: &BalanceView, stopped: Option<String>, what: &str) -> anyhow::Result<()> {
-    if args.json {
+    if args.output.json {
         print_json(view)?;
     }
     match stopped {
         Some(reason) => bail!("stopped: {reason}"),
-        None if args.dry_run || args.json || view.transfers.is_empty() => Ok(()),
-        None => print(&format!("{} done: {what} are spread", view.transfers.len())),
+        None if args.dry_run || args.output.json || view.transfers.is_empty() => Ok(()),
+        None => print(&format!("{} done: {what} are balanced", view.transfers.len())),
     }
 }
 
@@ -80,7 +77,7 @@ struct Transfers {
 
 impl Transfers {
     async fn look(&self) -> (Leaders, Placement) {
-        let answers = self.operator.ask_all_within(&self.targets, &ControlRequest::Leaders, NODE_PATIENCE).await;
+        let answers = self.operator.ask_all_within(&self.targets, &ControlRequest::Leaders, NODE_TIMEOUT).await;
         let reports = self.targets.iter().zip(answers).filter_map(|(target, answer)| match answer {
             Ok(ControlReply::Leaders(report)) => Some((target.node.clone(), report)),
             _ => None,
@@ -92,7 +89,7 @@ impl Transfers {
     }
 
     /// Like `look`, but polls again while the plan is empty and a newly elected leader's information is incomplete.
-    async fn look_known(&self) -> (Leaders, Placement) {
+    async fn poll_settled(&self) -> (Leaders, Placement) {
         let began = self.clock.now();
         loop {
             let (leaders, placement) = self.look().await;
@@ -125,7 +122,7 @@ impl Transfers {
                     tracing::debug!("{}: {refused}", shown.text());
                     refusals += 1;
                     tokio::time::sleep(NEWS_INTERVAL).await;
-                    (leaders, placement) = self.look_known().await;
+                    (leaders, placement) = self.poll_settled().await;
                     continue;
                 }
                 Err(refused) => Some(refused),
@@ -140,7 +137,7 @@ impl Transfers {
             if let Some(reason) = failed {
                 return Ok(Some(format!("shard {}: {reason}", shown.shard)));
             }
-            (leaders, placement) = self.look_known().await;
+            (leaders, placement) = self.poll_settled().await;
         }
         Ok(None)
     }
@@ -175,7 +172,7 @@ impl Transfers {
                     self.timeout.as_millis()
                 ));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -14,16 +14,16 @@ use anyhow::{Context, bail, ensure};
 use serde::Serialize;
 
 use super::status::watch;
+use crate::admin_client::operator::Operator;
+use crate::admin_client::reload::{FileStanding, standing};
 use crate::cli::process::logging::Log;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
-use crate::cluster_view::reload::{FileStanding, standing};
-use crate::cluster_view::replacement::Replacement;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::status::plan::edit::{ReshardAction, changed_lines, with_catalog};
-use crate::status::plan::{PlanEstimate, look_ahead};
+use crate::status::plan::{PlanEstimate, estimate_plan};
 use crate::storage::Disk;
+use crate::storage::replacement::Replacement;
 use crate::topology::config::edit::{Edit, edited};
 use crate::topology::password::masked;
 use crate::topology::{Catalog, CatalogOutcome, ShardsConfig};
@@ -48,8 +48,8 @@ struct Result<'a> {
 
 pub async fn run(args: &ReshardArgs, log: &Log) -> anyhow::Result<()> {
     let options = &args.options;
-    let operator = options.secret.operator("reshard", &options.config)?;
-    let file = config_file::load(&options.config)?;
+    let operator = options.files.operator("reshard")?;
+    let file = config_file::load(&options.files.config)?;
     let gathered =
         if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };
     match (&args.action, args.action.edit()?) {
@@ -87,9 +87,9 @@ async fn make(
     gathered: &Gathered,
     log: &Log,
 ) -> anyhow::Result<()> {
-    let handout = if options.dry_run { None } else { Handout::of(options.print, &options.config, &file.text) };
+    let handout = if options.dry_run { None } else { Handout::of(options.print, &options.files.config, &file.text) };
     let tell = |text: &str| match handout {
-        _ if options.json => Ok(()),
+        _ if options.output.json => Ok(()),
         Some(_) => {
             log.say(text.trim_end());
             Ok(())
@@ -101,7 +101,7 @@ async fn make(
     let text = edited(&with_catalog(file, gathered.catalog.as_ref()), edit, version, accepted)?;
     let wanted = ShardsConfig::parse(&text, "the edited file")?;
     let estimate = match &gathered.catalog {
-        Some(catalog) => Some(look_ahead(operator, gathered, catalog, &wanted).await),
+        Some(catalog) => Some(estimate_plan(operator, gathered, catalog, &wanted).await),
         None => None,
     };
     if let Some(reason) = estimate.as_ref().and_then(PlanEstimate::refusal) {
@@ -118,11 +118,12 @@ async fn make(
     let go_on = !options.dry_run && handout.is_none() && agreed(options)?;
     if go_on {
         // Prepare the write first, so that the cluster never accepts an edit that cannot be saved.
-        let replacement = Replacement::prepare(&options.config, &file.text, &text).context("nothing is changed")?;
+        let replacement =
+            Replacement::prepare(&options.files.config, &file.text, &text).context("nothing was changed")?;
         outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
     }
-    if options.json {
-        let file = options.config.display().to_string();
+    if options.output.json {
+        let file = options.files.config.display().to_string();
         let (plan, text) = (estimate.as_ref(), handout.map(|_| text.as_str()));
         print_json(&Result { file, version, written: go_on, outcome: outcome.clone(), plan, text })?;
     } else if handout.is_some() {
@@ -130,16 +131,16 @@ async fn make(
     } else if go_on {
         print(&match outcome {
             Some(_) => format!("accepted as version {version}; `pontoon status --watch` shows the progress"),
-            None => format!("{} has version {version}", options.config.display()),
+            None => format!("{} has version {version}", options.files.config.display()),
         })?;
     }
     if let (Edit::AddNodes(nodes), true) = (edit, go_on) {
         tell(&cores::next_steps(nodes))?;
     }
     if go_on && outcome.is_some() && options.watch {
-        watch::until_settled(operator, &wanted, options.json).await?;
+        watch::until_settled(operator, &wanted, options.output.json).await?;
     }
-    handout.map_or(Ok(()), |handout| handout.end(&options.config))
+    handout.map_or(Ok(()), |handout| handout.end(&options.files.config))
 }
 
 fn without_cluster(file: &ShardsConfig) -> String {
@@ -186,7 +187,7 @@ pub async fn commit(
         Some(outcome) => {
             format!("the cluster accepted version {}, which `pontoon reshard show` prints", outcome.version())
         }
-        None => "nothing is changed".to_owned(),
+        None => "nothing was changed".to_owned(),
     })?;
     Ok(outcome)
 }
@@ -219,12 +220,12 @@ fn agreed(options: &ReshardOptions) -> anyhow::Result<bool> {
         bail!("cannot ask for confirmation: `--yes` makes the edit, `--dry-run` only shows it");
     }
     let mut out = std::io::stdout();
-    write!(out, "Go on? [y/N] ")?;
+    write!(out, "Continue? [y/N] ")?;
     out.flush()?;
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;
     if matches!(answer.trim(), "y" | "Y" | "yes") {
         return Ok(true);
     }
-    bail!("nothing is changed")
+    bail!("nothing was changed")
 }

@@ -11,18 +11,19 @@ use std::task::Poll;
 
 use anyhow::{Context, Result, bail};
 
+use crate::admin_client::operator::Operator;
 use crate::cli::announce;
 use crate::cli::args::DevArgs;
 use crate::cli::commands::init;
 use crate::cli::process::logging::Log;
 use crate::cli::process::signals;
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
 use crate::net::Entropy;
 use crate::net::tls::Keyring;
 use crate::node::engine::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
 use crate::proxy::{self, ProxyOptions};
+use crate::status::cluster_files::ClusterFiles;
 use crate::storage::{Disk, DiskLock, LogOptions, StorageError};
 use crate::topology::ShardsConfig;
 
@@ -36,28 +37,27 @@ const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
 pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     // Check for the most common failure, a port in use, before creating anything.
-    for address in
-        std::iter::once(args.listen).chain(args.memcached.memcached_listen).chain(args.beanstalk.beanstalk_listen)
-    {
+    for address in args.clients.addresses() {
         drop(TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?);
     }
     let (_lock, path) = open(args)?;
     let config = config_file::load(&path)?;
     if args.max_memory_policy.is_some_and(|policy| policy != config.memory.policy) {
         bail!(
-            "{}: this cluster is there already, with the policy {}: change `policy` under `[memory]` and raise `version`",
+            "{}: this cluster already exists, with the policy {}: change `policy` under `[memory]` and raise `version`",
             path.display(),
             config.memory.policy.name()
         );
     }
-    let keyring = args.keys.watch(&path, &config.clone().into())?;
+    let files = ClusterFiles { config: path.clone(), secret: args.secret.clone() };
+    let keyring = args.clients.keys.watch(&files, &config.clone().into())?;
     let mut nodes = start_nodes(&config, &path, args, &keyring, log)?;
-    init::found_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
+    init::bootstrap_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
     announce(summary(&config, &path, &proxy, args)?);
     let ended = stop_or_end(&mut nodes).await;
-    tracing::info!("stopping: open requests are answered");
+    tracing::info!("stopping: finishing open requests");
     proxy.drain().await;
     nodes.into_iter().for_each(NodeHandle::stop);
     ended
@@ -99,12 +99,7 @@ fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
         error => error,
     })?;
     if !names.iter().any(|n| n == CONFIG_FILE) {
-        let temporary = dir.join("shards.toml.new");
-        let file = disk.create(&temporary)?;
-        file.write_at(0, new_config(args)?.as_bytes())?;
-        file.sync()?;
-        disk.rename(&temporary, &config)?;
-        disk.sync_dir(dir)?;
+        disk.replace(&config, new_config(args)?.as_bytes())?;
     }
     Ok((lock, config))
 }
@@ -190,14 +185,10 @@ fn start_proxy(
     keyring: &Keyring,
     log: &Log,
 ) -> Result<proxy::Proxy> {
-    let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.listen);
+    let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.clients.listen);
     options.process = "dev".to_owned();
-    options.admin_listen = args.admin_listen;
-    options.reads = args.reads;
     options.workers = 1;
-    args.cluster.apply(&mut options)?;
-    args.memcached.apply(&mut options);
-    args.beanstalk.apply(&mut options);
+    args.clients.apply(&mut options)?;
     options.keyring = keyring.clone();
     options.lost_lines = log.lost();
     Ok(proxy::start(options)?)
@@ -224,7 +215,7 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
         writeln!(text, "  beanstalk {address}")?;
     }
     writeln!(text, "  config    {} (edit it: it is watched)", path.display())?;
-    let tls = args.keys.tls.as_ref().map(|dir| {
+    let tls = args.clients.keys.tls.as_ref().map(|dir| {
         let trusted = Some(dir.join("ca.crt")).filter(|path| path.exists()).unwrap_or_else(|| dir.join("tls.crt"));
         format!(" --tls --cacert {}", trusted.display())
     });

@@ -4,16 +4,14 @@
 //! replica skips the mark (by installing a snapshot or restarting), the comparison starts over with a new mark. At the deadline, replicas
 //! that have not responded are reported with the reason.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::compare::{FromNode, difference_of_digests, differences_of_slot, differences_of_states, differing_slots};
 use super::report::{ReplicaOutcome, ShardOutcome};
-use crate::cluster_view::operator::{Operator, OperatorError, Target};
-use crate::net::{Clock, Entropy, Moment};
+use crate::admin_client::operator::{Operator, OperatorError, Target};
+use crate::net::{Clock, Entropy, Moment, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, StateDigest, Verdict};
 use crate::topology::{NodeName, ShardId, ShardName, Slot};
@@ -21,7 +19,7 @@ use crate::topology::{NodeName, ShardId, ShardName, Slot};
 /// The polling and retry interval.
 pub const ASK_INTERVAL: Duration = Duration::from_millis(25);
 /// How long to retry an unreachable node.
-pub const UNREACHABLE_PATIENCE: Duration = Duration::from_secs(3);
+pub const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of differing slots that are compared key by key.
 const SLOTS_EXAMINED_MAX: usize = 32;
 
@@ -38,7 +36,7 @@ pub struct Subject {
 
 /// The context for querying replicas.
 #[derive(Clone)]
-pub struct Asker {
+pub struct Verifier {
     /// Sends the control requests.
     pub operator: Operator,
     /// The clock for `deadline`.
@@ -50,13 +48,13 @@ pub struct Asker {
 }
 
 /// A replica's final response for a mark.
-enum Said {
+enum MarkReply {
     Ready(Box<StateDigest>),
     Passed,
     Problem(String),
 }
 
-impl Asker {
+impl Verifier {
     /// Compares the replicas of a shard.
     pub async fn verify(&self, subject: &Subject) -> ShardOutcome {
         loop {
@@ -64,8 +62,8 @@ impl Asker {
                 Ok(marked) => marked,
                 Err(reason) => return unverified(subject, &reason),
             };
-            let said = self.ask_everybody(subject, id, place).await;
-            let passed = said.iter().any(|(_, said)| matches!(said, Said::Passed));
+            let said = self.ask_replicas(subject, id, place).await;
+            let passed = said.iter().any(|(_, said)| matches!(said, MarkReply::Passed));
             if passed && self.left() > ASK_INTERVAL {
                 self.end(subject, id, Verdict::Incomplete).await;
                 sleep(ASK_INTERVAL).await;
@@ -100,23 +98,19 @@ impl Asker {
         Err(last)
     }
 
-    async fn ask_everybody(&self, subject: &Subject, id: MarkId, place: MarkPlace) -> Vec<(Target, Said)> {
-        let mut tasks = JoinSet::new();
-        for (i, target) in subject.targets.iter().enumerate() {
-            let (this, target, shard) = (self.clone(), target.clone(), subject.shard);
-            tasks.spawn(async move { (i, this.ask_replica(&target, shard, id, place).await) });
-        }
-        let mut said: BTreeMap<usize, Said> = BTreeMap::new();
-        while let Some(joined) = tasks.join_next().await {
-            said.extend(joined.ok());
-        }
-        let missing = || Said::Problem("the question was cancelled".to_owned());
-        let targets = subject.targets.iter().cloned().enumerate();
-        targets.map(|(i, target)| (target, said.remove(&i).unwrap_or_else(missing))).collect()
+    async fn ask_replicas(&self, subject: &Subject, id: MarkId, place: MarkPlace) -> Vec<(Target, MarkReply)> {
+        let ask = |target: Target| {
+            let (this, shard) = (self.clone(), subject.shard);
+            async move {
+                let said = this.ask_replica(&target, shard, id, place).await;
+                (target, said)
+            }
+        };
+        concurrently(subject.targets.iter().cloned().map(ask).collect()).await
     }
 
     /// Polls one replica until it reaches the mark.
-    async fn ask_replica(&self, target: &Target, shard: ShardId, id: MarkId, place: MarkPlace) -> Said {
+    async fn ask_replica(&self, target: &Target, shard: ShardId, id: MarkId, place: MarkPlace) -> MarkReply {
         let request = ControlRequest::Digests { shard, id, index: place.index };
         let mut heard = self.clock.now();
         let mut problem = String::new();
@@ -124,15 +118,15 @@ impl Asker {
             match timeout(self.left(), self.ask_while_pending(target, &request, &mut problem, &mut heard)).await {
                 Ok(Ok(said)) => return said,
                 Ok(Err(OperatorError::Unreachable { reason, .. })) => problem = reason,
-                Ok(Err(error)) => return Said::Problem(error.reason().to_owned()),
+                Ok(Err(error)) => return MarkReply::Problem(error.reason().to_owned()),
                 Err(_) => break,
             }
-            if self.clock.now().since(heard) > UNREACHABLE_PATIENCE {
+            if self.clock.now().since(heard) > UNREACHABLE_TIMEOUT {
                 break;
             }
             sleep(ASK_INTERVAL).await;
         }
-        Said::Problem(problem)
+        MarkReply::Problem(problem)
     }
 
     async fn ask_while_pending(
@@ -141,12 +135,12 @@ impl Asker {
         request: &ControlRequest,
         problem: &mut String,
         heard: &mut Moment,
-    ) -> Result<Said, OperatorError> {
+    ) -> Result<MarkReply, OperatorError> {
         let mut connection = self.operator.connect(target).await?;
         loop {
             match connection.ask(request).await? {
-                ControlReply::Digests(MarkDigests::Ready(state)) => return Ok(Said::Ready(state)),
-                ControlReply::Digests(MarkDigests::Passed) => return Ok(Said::Passed),
+                ControlReply::Digests(MarkDigests::Ready(state)) => return Ok(MarkReply::Ready(state)),
+                ControlReply::Digests(MarkDigests::Passed) => return Ok(MarkReply::Passed),
                 ControlReply::Digests(MarkDigests::Pending { applied }) => {
                     *heard = self.clock.now();
                     *problem = format!("it was not done in time; it had applied index {applied}");
@@ -157,17 +151,23 @@ impl Asker {
         }
     }
 
-    async fn judge(&self, subject: &Subject, id: MarkId, place: MarkPlace, said: Vec<(Target, Said)>) -> ShardOutcome {
+    async fn judge(
+        &self,
+        subject: &Subject,
+        id: MarkId,
+        place: MarkPlace,
+        said: Vec<(Target, MarkReply)>,
+    ) -> ShardOutcome {
         let (mut replicas, mut reports): (Vec<ReplicaOutcome>, Vec<FromNode<StateDigest>>) = (Vec::new(), Vec::new());
         for (target, said) in said {
             let node = target.node;
             let problem = match said {
-                Said::Ready(state) => {
+                MarkReply::Ready(state) => {
                     reports.push((node.clone(), *state));
                     None
                 }
-                Said::Passed => Some("it keeps passing the marks without stopping there".to_owned()),
-                Said::Problem(problem) => Some(problem),
+                MarkReply::Passed => Some("it keeps skipping the marks".to_owned()),
+                MarkReply::Problem(problem) => Some(problem),
             };
             replicas.push(ReplicaOutcome { node, problem });
         }
@@ -246,7 +246,7 @@ impl Asker {
     /// Tells the replicas to release their retained state. A node that misses this request releases it by itself.
     async fn end(&self, subject: &Subject, id: MarkId, verdict: Verdict) {
         let request = ControlRequest::EndVerification { shard: subject.shard, id, verdict };
-        let _ = timeout(UNREACHABLE_PATIENCE, self.operator.ask_all(&subject.targets, &request)).await;
+        let _ = timeout(UNREACHABLE_TIMEOUT, self.operator.ask_all(&subject.targets, &request)).await;
     }
 }
 

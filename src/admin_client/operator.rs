@@ -13,17 +13,16 @@ use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::os_reason;
-use super::security::dial;
+use super::dial;
 use crate::net::tls::{Keyring, LinkKey, Stream};
-use crate::net::{Resolver, connect};
+use crate::net::{Resolver, concurrently, connect};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
 use crate::protocol::internal::frame::{
     Assembler, FrameError, Kind, PREAMBLE, put_message, put_numbered, split_frame, split_numbered,
 };
+use crate::protocol::prose::os_reason;
 use crate::topology::{Catalog, CatalogOutcome, ClusterId, Incarnation, NodeName, Release, ShardsConfig};
 
 /// How long a node may take to accept a connection.
@@ -271,41 +270,28 @@ impl Operator {
         targets: &[Target],
         request: &ControlRequest,
     ) -> Vec<Result<ControlReply, OperatorError>> {
-        let mut tasks = JoinSet::new();
-        for (i, target) in targets.iter().enumerate() {
-            let (this, target, request) = (self.clone(), target.clone(), request.clone());
-            tasks.spawn(async move { (i, this.ask(&target, &request).await) });
-        }
-        let mut answers: Vec<_> =
-            targets.iter().map(|target| Err(target.unreachable("the question was cancelled"))).collect();
-        while let Some(joined) = tasks.join_next().await {
-            if let Ok((i, answer)) = joined {
-                answers[i] = answer;
-            }
-        }
-        answers
+        let ask = |target: Target| {
+            let (this, request) = (self.clone(), request.clone());
+            async move { this.ask(&target, &request).await }
+        };
+        concurrently(targets.iter().cloned().map(ask).collect()).await
     }
 
-    /// Like `ask_all`, with `patience` as the timeout for connecting, and again for the response.
+    /// Like `ask_all`, with `wait_max` as the timeout for connecting, and again for the response.
     pub async fn ask_all_within(
         &self,
         targets: &[Target],
         request: &ControlRequest,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Vec<Result<ControlReply, OperatorError>> {
         let ask = |target: Target| {
             let (this, request) = (self.clone(), request.clone());
             async move {
-                let mut connection = target.within(patience, this.connect(&target)).await?;
-                target.within(patience, connection.ask(&request)).await
+                let mut connection = target.within(wait_max, this.connect(&target)).await?;
+                target.within(wait_max, connection.ask(&request)).await
             }
         };
-        let mut asked: Vec<_> = targets.iter().map(|target| tokio::spawn(ask(target.clone()))).collect();
-        let mut answers = Vec::with_capacity(targets.len());
-        for (target, answer) in targets.iter().zip(asked.drain(..)) {
-            answers.push(answer.await.unwrap_or_else(|_| Err(target.unreachable("the question was cancelled"))));
-        }
-        answers
+        concurrently(targets.iter().cloned().map(ask).collect()).await
     }
 
     /// Sends a request to the catalog's leader. Tries the targets in order, and follows their leader hints.
@@ -341,7 +327,7 @@ impl Operator {
         let request = ControlRequest::Propose { text: text.to_owned(), origin: origin.to_owned() };
         match self.ask_leader(targets, &request).await? {
             ControlReply::Decided(outcome) => Ok(outcome),
-            other => Err(OperatorError::NoLeader(format!("an answer to another question: {other:?}"))),
+            other => Err(OperatorError::NoLeader(format!("a response to a different request: {other:?}"))),
         }
     }
 
@@ -352,7 +338,7 @@ impl Operator {
     pub async fn foresee(&self, targets: &[Target], text: &str) -> Result<Vec<Hindrance>, OperatorError> {
         match self.ask_leader(targets, &ControlRequest::Foresee { text: text.to_owned() }).await? {
             ControlReply::Foreseen(hindrances) => Ok(hindrances),
-            other => Err(OperatorError::NoLeader(format!("an answer to another question: {other:?}"))),
+            other => Err(OperatorError::NoLeader(format!("a response to a different request: {other:?}"))),
         }
     }
 
@@ -426,7 +412,7 @@ impl OperatorConnection {
         let target = &self.channel.target;
         let (answered, body) = split_numbered(&payload).map_err(|e| target.refused(e))?;
         if answered != id {
-            return Err(target.refused("an answer to another question"));
+            return Err(target.refused("a response to a different request"));
         }
         let (json, bytes) = memchr::memchr(0, body).map_or((body, &[][..]), |at| (&body[..at], &body[at + 1..]));
         match serde_json::from_slice(json).map_err(|e| target.refused(format!("an unknown answer: {e}")))? {
@@ -460,7 +446,7 @@ impl Channel {
         match timeout(ANSWER_TIMEOUT, written).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(self.target.unreachable(os_reason(&error))),
-            Err(_) => return Err(self.target.unreachable("it takes no question")),
+            Err(_) => return Err(self.target.unreachable("it does not read the request")),
         }
         match timeout(ANSWER_TIMEOUT, self.await_message(kind)).await {
             Ok(outcome) => outcome,
@@ -596,7 +582,7 @@ mod tests {
             (vec![welcome("n2")], "refused: node `n2` listens there"),
             (vec![welcome("n1"), reply(&ControlReply::Error("no".to_owned()))], "refused: no"),
             (vec![welcome("n1"), (Kind::ControlReply, vec![0; 4])], "refused: malformed numbered frame"),
-            (vec![welcome("n1"), (Kind::ControlReply, vec![9; 12])], "refused: an answer to another question"),
+            (vec![welcome("n1"), (Kind::ControlReply, vec![9; 12])], "refused: a response to a different request"),
             (vec![welcome("n1"), (Kind::ControlReply, b"\x01\0\0\0\0\0\0\0{}".to_vec())], "refused: an unknown answer"),
             (vec![welcome("n1")], "it closed the connection"),
         ] {

@@ -18,6 +18,7 @@ use super::operator::{Operator, OperatorError, Target};
 use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::internal::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest};
+use crate::protocol::prose::os_reason;
 
 /// The polling interval while a node's answer is pending.
 const ASK_INTERVAL: Duration = Duration::from_millis(1);
@@ -33,7 +34,7 @@ pub enum ExportError {
     #[error("the cluster cannot be exported now: {0}")]
     NoCut(String),
     /// A node failed while it was read.
-    #[error("the export broke off: {0}")]
+    #[error("the export was interrupted: {0}")]
     Node(OperatorError),
     /// Writing the output failed.
     #[error("{0}")]
@@ -48,7 +49,7 @@ impl From<OperatorError> for ExportError {
 
 impl From<std::io::Error> for ExportError {
     fn from(error: std::io::Error) -> Self {
-        Self::Output(super::os_reason(&error))
+        Self::Output(os_reason(&error))
     }
 }
 
@@ -79,12 +80,12 @@ pub struct FrozenCluster {
 }
 
 impl Exporter {
-    /// Snapshots all shards. Waits up to `patience` for elections and slot migrations to finish.
+    /// Snapshots all shards. Waits up to `wait_max` for elections and slot migrations to finish.
     ///
     /// # Errors
     /// [`ExportError::NoCut`].
-    pub async fn freeze(&self, patience: Duration) -> Result<FrozenCluster, ExportError> {
-        let deadline = self.clock.now() + patience;
+    pub async fn freeze(&self, wait_max: Duration) -> Result<FrozenCluster, ExportError> {
+        let deadline = self.clock.now() + wait_max;
         let cut = loop {
             match MarkCut::make(self).await {
                 Ok(cut) => break cut,
