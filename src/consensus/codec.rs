@@ -9,6 +9,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
+use crate::protocol::wire::Wire;
+
 /// Bytes that are not a Raft message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed Raft message: {0}")]
@@ -55,24 +57,24 @@ fn encode(message: &Message, out: &mut Vec<u8>, mut put_data: impl FnMut(&mut Ve
         message.reject_hint,
         message.priority as u64,
     ] {
-        out.extend_from_slice(&number.to_le_bytes());
+        number.put(out);
     }
     out.push(u8::from(message.reject));
-    put_bytes(out, &message.context);
+    message.context.as_ref().put(out);
     out.push(u8::from(message.has_snapshot()));
     if message.has_snapshot() {
         let meta = message.get_snapshot().get_metadata();
-        out.extend_from_slice(&meta.index.to_le_bytes());
-        out.extend_from_slice(&meta.term.to_le_bytes());
+        meta.index.put(out);
+        meta.term.put(out);
         put_members(out, meta.get_conf_state());
-        put_bytes(out, message.get_snapshot().get_data());
+        message.get_snapshot().get_data().put(out);
     }
-    out.extend_from_slice(&(message.entries.len() as u32).to_le_bytes());
+    (message.entries.len() as u32).put(out);
     for entry in message.entries.iter() {
         out.push(entry.get_entry_type() as u8);
-        out.extend_from_slice(&entry.term.to_le_bytes());
-        out.extend_from_slice(&entry.index.to_le_bytes());
-        out.extend_from_slice(&(entry.data.len() as u32).to_le_bytes());
+        entry.term.put(out);
+        entry.index.put(out);
+        (entry.data.len() as u32).put(out);
         put_data(out, &entry.data);
     }
 }
@@ -82,46 +84,46 @@ fn encode(message: &Message, out: &mut Vec<u8>, mut put_data: impl FnMut(&mut Ve
 /// # Errors
 /// [`CodecError`] when anything is missing, out of range or left over.
 pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
-    let mut reader = Reader { bytes, at: 0 };
+    let rest = &mut &bytes[..];
     let mut message = Message::default();
-    message.set_msg_type(message_type(reader.u8()?)?);
-    message.to = reader.u64()?;
-    message.from = reader.u64()?;
-    message.term = reader.u64()?;
-    message.log_term = reader.u64()?;
-    message.index = reader.u64()?;
-    message.commit = reader.u64()?;
-    message.commit_term = reader.u64()?;
-    message.request_snapshot = reader.u64()?;
-    message.reject_hint = reader.u64()?;
-    message.priority = reader.u64()? as i64;
-    message.reject = reader.flag()?;
-    message.context = reader.blob()?;
-    if reader.flag()? {
+    message.set_msg_type(message_type(take(rest)?)?);
+    message.to = take(rest)?;
+    message.from = take(rest)?;
+    message.term = take(rest)?;
+    message.log_term = take(rest)?;
+    message.index = take(rest)?;
+    message.commit = take(rest)?;
+    message.commit_term = take(rest)?;
+    message.request_snapshot = take(rest)?;
+    message.reject_hint = take(rest)?;
+    message.priority = take(rest)?;
+    message.reject = take_flag(rest)?;
+    message.context = bytes.slice_ref(take(rest)?);
+    if take_flag(rest)? {
         let meta = message.mut_snapshot().mut_metadata();
-        meta.index = reader.u64()?;
-        meta.term = reader.u64()?;
-        *meta.mut_conf_state() = reader.members()?;
-        message.mut_snapshot().set_data(reader.blob()?);
+        meta.index = take(rest)?;
+        meta.term = take(rest)?;
+        *meta.mut_conf_state() = take_members(rest)?;
+        message.mut_snapshot().set_data(bytes.slice_ref(take(rest)?));
     }
-    let count = reader.u32()? as usize;
+    let count = take::<u32>(rest)? as usize;
     // Bound the allocation by the actual input length, not by the claimed count.
-    let mut entries = Vec::with_capacity(count.min(reader.left() / ENTRY_BYTES_MIN));
+    let mut entries = Vec::with_capacity(count.min(rest.len() / ENTRY_BYTES_MIN));
     for _ in 0..count {
         let mut entry = Entry::default();
-        entry.set_entry_type(entry_type(reader.u8()?).ok_or(CodecError("entry kind"))?);
-        entry.term = reader.u64()?;
-        entry.index = reader.u64()?;
-        entry.data = reader.blob()?;
+        entry.set_entry_type(entry_type(take(rest)?).ok_or(CodecError("entry kind"))?);
+        entry.term = take(rest)?;
+        entry.index = take(rest)?;
+        entry.data = bytes.slice_ref(take(rest)?);
         entries.push(entry);
     }
     // raft-rs assumes that a ReadIndex message has a first entry.
     let asks = matches!(message.get_msg_type(), MessageType::MsgReadIndex | MessageType::MsgReadIndexResp);
     if asks && entries.len() != 1 {
-        return Err(CodecError("a question without its context"));
+        return Err(CodecError("a ReadIndex message without its context"));
     }
     message.set_entries(entries.into());
-    if reader.left() == 0 { Ok(message) } else { Err(CodecError("bytes left over")) }
+    if rest.is_empty() { Ok(message) } else { Err(CodecError("bytes left over")) }
 }
 
 /// The entry kind of this number.
@@ -157,87 +159,37 @@ fn message_type(number: u8) -> Result<MessageType, CodecError> {
     .ok_or(CodecError("message kind"))
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
-}
-
 fn put_members(out: &mut Vec<u8>, conf: &ConfState) {
     for list in [conf.get_voters(), conf.get_learners(), conf.get_voters_outgoing(), conf.get_learners_next()] {
-        out.extend_from_slice(&(list.len() as u32).to_le_bytes());
-        list.iter().for_each(|id| out.extend_from_slice(&id.to_le_bytes()));
+        (list.len() as u32).put(out);
+        list.iter().for_each(|id| id.put(out));
     }
     out.push(u8::from(conf.get_auto_leave()));
 }
 
-struct Reader {
-    bytes: Bytes,
-    /// The read position, at most `bytes.len()`.
-    at: usize,
+fn take<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Result<T, CodecError> {
+    T::take(rest).ok_or(CodecError("cut short"))
 }
 
-impl Reader {
-    fn left(&self) -> usize {
-        self.bytes.len() - self.at
+fn take_flag(rest: &mut &[u8]) -> Result<bool, CodecError> {
+    match take::<u8>(rest)? {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(CodecError("flag")),
     }
+}
 
-    fn take(&mut self, length: usize) -> Result<Bytes, CodecError> {
-        if self.left() < length {
-            return Err(CodecError("cut short"));
-        }
-        let start = self.at;
-        self.at += length;
-        Ok(self.bytes.slice(start..self.at))
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
-        let found = *self.bytes[self.at..].first_chunk::<N>().ok_or(CodecError("cut short"))?;
-        self.at += N;
-        Ok(found)
-    }
-
-    fn u8(&mut self) -> Result<u8, CodecError> {
-        self.array::<1>().map(|[byte]| byte)
-    }
-
-    fn u32(&mut self) -> Result<u32, CodecError> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, CodecError> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn flag(&mut self) -> Result<bool, CodecError> {
-        match self.u8()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(CodecError("flag")),
-        }
-    }
-
-    fn blob(&mut self) -> Result<Bytes, CodecError> {
-        let length = self.u32()? as usize;
-        self.take(length)
-    }
-
-    fn members(&mut self) -> Result<ConfState, CodecError> {
-        let mut conf = ConfState::default();
-        conf.set_voters(self.ids()?);
-        conf.set_learners(self.ids()?);
-        conf.set_voters_outgoing(self.ids()?);
-        conf.set_learners_next(self.ids()?);
-        conf.set_auto_leave(self.flag()?);
-        Ok(conf)
-    }
-
-    fn ids(&mut self) -> Result<Vec<u64>, CodecError> {
-        let count = self.u32()? as usize;
+fn take_members(rest: &mut &[u8]) -> Result<ConfState, CodecError> {
+    let mut conf = ConfState::default();
+    for list in [&mut conf.voters, &mut conf.learners, &mut conf.voters_outgoing, &mut conf.learners_next] {
+        let count = take::<u32>(rest)? as usize;
         if count > MEMBERS_MAX {
             return Err(CodecError("too many members"));
         }
-        (0..count).map(|_| self.u64()).collect()
+        *list = (0..count).map(|_| take(rest)).collect::<Result<_, _>>()?;
     }
+    conf.set_auto_leave(take_flag(rest)?);
+    Ok(conf)
 }
 
 #[cfg(test)]
@@ -266,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_without_its_context_is_malformed() {
+    fn a_read_index_message_without_its_context_is_malformed() {
         for kind in [MessageType::MsgReadIndex, MessageType::MsgReadIndexResp] {
             for (entries, is_right) in [(0, false), (1, true), (2, false)] {
                 let mut message = Message::default();

@@ -145,7 +145,10 @@ impl LeaderView<'_> {
     fn promote(&self, add: ReplicaId, surplus: Option<ReplicaId>) -> Option<MembershipStep> {
         let mut voters = self.members.voters.clone();
         voters.push(add);
-        let can_transfer = self.members.voters.len() > 1 && !planted::is(Bug::LeaderLeavesThroughFourVoters);
+        let mut can_transfer = self.members.voters.len() > 1;
+        if planted::is(Bug::LeaderLeavesThroughFourVoters) {
+            can_transfer = false;
+        }
         let step = match surplus {
             Some(remove) if remove != self.me => {
                 voters.retain(|id| *id != remove);

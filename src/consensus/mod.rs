@@ -37,6 +37,7 @@ pub use spool::{SpoolBlock, SpoolOutcome, SpoolTask, SpoolUsage};
 
 use raft::eraftpb::Snapshot;
 
+use crate::protocol::wire::Wire;
 use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 
 /// A message between replicas of a group. Opaque except for [`snapshot_point`], and encoded by [`encode_message`].
@@ -186,9 +187,8 @@ impl HardState {
 
     /// Reads what [`encode`](Self::encode) wrote; `None` when it is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; Self::BYTES] = bytes.try_into().ok()?;
-        let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-        Some(Self { term: Term(number(0)), vote: ReplicaId(number(8)), commit: LogIndex(number(16)) })
+        let rest = &mut Some(bytes).filter(|bytes| bytes.len() == Self::BYTES)?;
+        Some(Self { term: Wire::take(rest)?, vote: Wire::take(rest)?, commit: Wire::take(rest)? })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cluster_view::AUDIT;
-use crate::keyspace::{Applied, Entry, Frozen, Garbage, Keyspace, Loader, Read, ReadAt, Served, Usage, level_of};
+use crate::keyspace::{Applied, Entry, Frozen, Keyspace, Loader, Read, ReadAt, Usage, level_of};
 use crate::protocol::internal::control::{ControlReply, DatabaseReport};
 use crate::protocol::internal::coverage::SlotRuns;
 use crate::protocol::internal::frame::RefusalReason;
@@ -111,33 +111,12 @@ impl Machine {
         }
     }
 
-    /// Takes the replies for blocked clients that were served by the entries applied since the last call.
-    pub fn take_served(&mut self) -> Vec<Served> {
-        match self {
-            Self::Data(keyspace) => keyspace.take_served(),
-            Self::Empty | Self::Catalog(_) => Vec::new(),
-        }
-    }
-
-    /// Takes the blocked clients that were detached since the last call, or released because the given slot has moved away.
-    pub fn take_parted(&mut self) -> Vec<(WriteId, Slot)> {
-        match self {
-            Self::Data(keyspace) => keyspace.take_parted(),
-            Self::Empty | Self::Catalog(_) => Vec::new(),
-        }
-    }
-
     /// The data shard's state, if this is one.
     pub const fn keyspace(&self) -> Option<&Keyspace> {
         match self {
             Self::Data(keyspace) => Some(keyspace),
             Self::Empty | Self::Catalog(_) => None,
         }
-    }
-
-    /// Mutable access to the keyspace, only for its non-replicated parts.
-    pub const fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
-        if let Self::Data(keyspace) = self { Some(keyspace) } else { None }
     }
 
     /// The approximate memory usage of the served data and the reply cache.
@@ -161,26 +140,12 @@ impl Machine {
 
     /// The shard's log time. Zero for the catalog, which has none.
     pub fn log_time(&self) -> LogTime {
-        match self {
-            Self::Data(keyspace) => keyspace.log_time(),
-            Self::Empty | Self::Catalog(_) => LogTime(0),
-        }
-    }
-
-    /// Takes the deleted data that is expensive to free.
-    pub fn take_garbage(&mut self) -> Option<Garbage> {
-        match self {
-            Self::Data(keyspace) => keyspace.take_garbage(),
-            Self::Empty | Self::Catalog(_) => None,
-        }
+        self.keyspace().map_or(LogTime(0), Keyspace::log_time)
     }
 
     /// The amount of data. Zero for the catalog.
     pub fn usage(&self) -> Usage {
-        match self {
-            Self::Data(keyspace) => keyspace.usage(),
-            Self::Empty | Self::Catalog(_) => Usage::default(),
-        }
+        self.keyspace().map(Keyspace::usage).unwrap_or_default()
     }
 
     /// The databases that have keys.
@@ -190,10 +155,7 @@ impl Machine {
 
     /// How many slots it owns.
     pub fn slots(&self) -> u32 {
-        match self {
-            Self::Data(keyspace) => Slot::all().filter(|slot| keyspace.owns(*slot).is_some()).count() as u32,
-            Self::Empty | Self::Catalog(_) => 0,
-        }
+        self.keyspace().map_or(0, |keyspace| Slot::all().filter(|slot| keyspace.owns(*slot).is_some()).count() as u32)
     }
 
     /// Whether there is any state.

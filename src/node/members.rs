@@ -3,82 +3,79 @@
 //!
 //! `consensus::next_step` chooses the step. This module decides whether the local copy of the catalog is recent enough to act on.
 
-use super::replica::Replica;
-use crate::consensus::{LagStage, MemberChange, MembershipStep, Standstill};
-use crate::topology::{Catalog, ReplicaId, ReplicaRecord, ShardRecord};
+use crate::consensus::{Group, LagStage, MemberChange, MembershipStep, Standstill};
+use crate::topology::{Catalog, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
 
-impl Replica {
-    /// Takes the next step towards the catalog's membership, if this replica leads and no change is in progress.
-    pub fn reconcile_members(&mut self, catalog: &Catalog) {
-        if !self.group.leads() {
-            return;
-        }
-        let Some(record) = catalog.shard(self.shard) else { return };
-        self.group.settle_members();
-        let wanted: Vec<_> = record.replicas.iter().map(|replica| replica.id).collect();
-        let step = self.group.next_step(&wanted);
-        // Regardless of the catalog, leave joint consensus, and transfer leadership away from a leader that is not a voter.
-        let is_due_anyway = match step {
-            Some(MembershipStep::Change(MemberChange::LeaveJoint)) => true,
-            Some(MembershipStep::Transfer(_)) => !self.group.members().voters.contains(&self.id),
-            _ => false,
-        };
-        // This copy of the catalog is older than the membership. Its target may have been abandoned since, and the replicas that it
-        // lists may have been destroyed.
-        if self.is_older_than_members(catalog) && !is_due_anyway {
-            return;
-        }
-        match step {
-            None if self.may_be_brought_in(record) => self.confirm_members(catalog),
-            None => {}
-            // Promote only a caught-up learner: a lag of a few entries may be gigabytes, and commits would wait for them.
-            Some(MembershipStep::Change(MemberChange::AddVoter(add) | MemberChange::Exchange { add, .. }))
-                if self.group.lags().any(|lag| lag.replica == add && lag.stage != LagStage::CaughtUp) => {}
-            Some(MembershipStep::Transfer(to)) => {
-                tracing::info!(shard = %record.name, replica = %to, "replica gets the leadership because the current leader is being removed");
-                self.group.transfer(to);
-            }
-            Some(MembershipStep::Change(change)) => match self.group.propose_members(change, catalog.revision) {
-                Ok(index) => tracing::info!(shard = %record.name, %index, "members: {change}"),
-                Err(error) => tracing::debug!(shard = %record.name, "members: {change}: {error}"),
-            },
-        }
+/// Takes the next step towards the catalog's membership, if this replica leads and no change is in progress.
+pub fn reconcile((shard, id): (ShardId, ReplicaId), group: &mut Group, catalog: &Catalog) {
+    if !group.leads() {
+        return;
     }
+    let Some(record) = catalog.shard(shard) else { return };
+    group.settle_members();
+    let wanted: Vec<_> = record.replicas.iter().map(|replica| replica.id).collect();
+    let step = group.next_step(&wanted);
+    // Regardless of the catalog, leave joint consensus, and transfer leadership away from a leader that is not a voter.
+    let is_due_anyway = match step {
+        Some(MembershipStep::Change(MemberChange::LeaveJoint)) => true,
+        Some(MembershipStep::Transfer(_)) => !group.members().voters.contains(&id),
+        _ => false,
+    };
+    // This copy of the catalog is older than the membership. Its target may have been abandoned since, and the replicas that it
+    // lists may have been destroyed.
+    if is_older_than_members(group, catalog) && !is_due_anyway {
+        return;
+    }
+    match step {
+        None if may_be_brought_in(group, record) => confirm_members((shard, id), group, catalog),
+        None => {}
+        // Promote only a caught-up learner: a lag of a few entries may be gigabytes, and commits would wait for them.
+        Some(MembershipStep::Change(MemberChange::AddVoter(add) | MemberChange::Exchange { add, .. }))
+            if group.lags().any(|lag| lag.replica == add && lag.stage != LagStage::CaughtUp) => {}
+        Some(MembershipStep::Transfer(to)) => {
+            tracing::info!(shard = %record.name, replica = %to, "transferring leadership because the current leader is being removed");
+            group.transfer(to);
+        }
+        Some(MembershipStep::Change(change)) => match group.propose_members(change, catalog.revision) {
+            Ok(index) => tracing::info!(shard = %record.name, %index, "members: {change}"),
+            Err(error) => tracing::debug!(shard = %record.name, "members: {change}: {error}"),
+        },
+    }
+}
 
-    /// Compares revisions. Earlier releases recorded none with a change, so a member that `catalog` does not know counts too.
-    fn is_older_than_members(&self, catalog: &Catalog) -> bool {
-        let members = self.group.members();
-        catalog.revision < members.revision || members.all().any(|id| id >= catalog.next_replica)
-    }
+/// Compares revisions. Earlier releases recorded none with a change, so a member that `catalog` does not know counts too.
+fn is_older_than_members(group: &Group, catalog: &Catalog) -> bool {
+    let members = group.members();
+    catalog.revision < members.revision || members.all().any(|id| id >= catalog.next_replica)
+}
 
-    /// Whether a leader with a stale catalog could still add a departing replica that is not a member.
-    pub fn may_be_brought_in(&self, record: &ShardRecord) -> bool {
-        let members = self.group.members();
-        let is_out = |replica: &ReplicaRecord| !members.contains(replica.id);
-        members.revision < record.leaving_since && record.leaving.iter().any(is_out)
-    }
+/// Whether a leader with a stale catalog could still add a departing replica that is not a member.
+pub fn may_be_brought_in(group: &Group, record: &ShardRecord) -> bool {
+    let members = group.members();
+    let is_out = |replica: &ReplicaRecord| !members.contains(replica.id);
+    members.revision < record.leaving_since && record.leaving.iter().any(is_out)
+}
 
-    /// Records the catalog revision in the membership. A replica that was removed before it joined causes no change that would do so.
-    fn confirm_members(&mut self, catalog: &Catalog) {
-        let members = self.group.members();
-        // `Confirm` is a no-op only for a current voter. During joint consensus there is another step to take first.
-        let is_plain = members.voters.contains(&self.id) && members.voters_outgoing.is_empty();
-        if !is_plain || !self.group.leads_surely() {
-            return;
-        }
-        match self.group.propose_members(MemberChange::Confirm(self.id), catalog.revision) {
-            Ok(index) => tracing::info!(shard = %self.shard, %index, "members: confirmed by {}", catalog.revision),
-            Err(error) => tracing::debug!(shard = %self.shard, "members: not confirmed: {error}"),
-        }
+/// Records the catalog revision in the membership. A replica that was removed before it joined causes no change that would do so.
+fn confirm_members((shard, id): (ShardId, ReplicaId), group: &mut Group, catalog: &Catalog) {
+    let members = group.members();
+    // `Confirm` is a no-op only for a current voter. During joint consensus there is another step to take first.
+    let is_plain = members.voters.contains(&id) && members.voters_outgoing.is_empty();
+    if !is_plain || !group.leads_surely() {
+        return;
     }
+    match group.propose_members(MemberChange::Confirm(id), catalog.revision) {
+        Ok(index) => tracing::info!(%shard, %index, "members: confirmed by {}", catalog.revision),
+        Err(error) => tracing::debug!(%shard, "members: not confirmed: {error}"),
+    }
+}
 
-    /// Describes the membership change that this leader is making or waiting for. `None` if the members match the catalog.
-    pub fn describe_change(&self, catalog: &Catalog) -> Option<String> {
-        let record = catalog.shard(self.shard)?;
-        let wanted: Vec<_> = record.replicas.iter().map(|replica| replica.id).collect();
-        let words: Vec<String> = self.group.left_to_do(&wanted).iter().map(|left| words(left, record)).collect();
-        (!words.is_empty()).then(|| words.join("; "))
-    }
+/// Describes the membership change that this leader is making or waiting for. `None` if the members match the catalog.
+pub fn describe_change(shard: ShardId, group: &Group, catalog: &Catalog) -> Option<String> {
+    let record = catalog.shard(shard)?;
+    let wanted: Vec<_> = record.replicas.iter().map(|replica| replica.id).collect();
+    let words: Vec<String> = group.left_to_do(&wanted).iter().map(|left| words(left, record)).collect();
+    (!words.is_empty()).then(|| words.join("; "))
 }
 
 fn words(left: &Standstill, record: &ShardRecord) -> String {

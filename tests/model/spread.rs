@@ -348,7 +348,7 @@ fn spread() {
     println!("the catalog: {} bytes", catalog.encode().len());
     let mut world = World::new(&Arc::new(catalog.clone()));
     world.pass(WARM_MS);
-    let led = world.nodes.iter().flat_map(|node| node.engine.replicas()).filter(|r| r.group.leads_surely()).count();
+    let led = world.nodes.iter().flat_map(|node| node.engine.replicas()).filter(|r| r.group().leads_surely()).count();
     assert_eq!(led, SHARDS);
     assert!(world.known.iter().all(|known| *known == catalog.revision), "not all proxies know the catalog");
     world.traffic = Traffic::default();

@@ -32,7 +32,7 @@ impl Clocks {
     /// until the next leader corrects it.
     pub fn note_leaders(&mut self, running: &Running, now_us: u64) {
         let is_fresh = running.since_us > 0 && now_us < running.since_us + FRESH_US;
-        if is_fresh && running.engine.replicas().any(|replica| replica.group.leads()) {
+        if is_fresh && running.engine.replicas().any(|replica| replica.group().leads()) {
             self.inexact_us = self.inexact_us.max(FRESH_US);
         }
     }

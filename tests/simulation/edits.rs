@@ -265,8 +265,8 @@ impl World {
             return Ok(());
         }
         let listed = |shard, id| catalog.shard(shard).is_some_and(|record| record.all_replicas().any(|r| r.id == id));
-        let gone = running.engine.replicas().filter(|replica| !listed(replica.shard, replica.id));
-        let gone: Vec<ShardId> = gone.map(|replica| replica.shard).collect();
+        let gone = running.engine.replicas().filter(|replica| !listed(replica.shard(), replica.id()));
+        let gone: Vec<ShardId> = gone.map(|replica| replica.shard()).collect();
         for shard in gone {
             if running.engine.remove_replica(shard, now, wall, &mut running.connections) {
                 running.removals.insert(shard);
@@ -293,7 +293,7 @@ impl World {
                 Err(error) => return Err(error.to_string()),
             };
             if shard.birth[0].id == record.id {
-                replica.group.campaign();
+                replica.group_mut().campaign();
             }
             running.engine.add_replica(replica);
         }
@@ -321,7 +321,7 @@ impl World {
             // The shard may have advanced without the catalog knowing.
             let keyspace = self
                 .leader(owner)
-                .and_then(|node| self.members[node].running.as_ref()?.engine.replica(owner)?.machine.keyspace());
+                .and_then(|node| self.members[node].running.as_ref()?.engine.replica(owner)?.keyspace());
             if owner != target || keyspace.and_then(|keyspace| keyspace.owns(slot)).is_none() {
                 left.push(format!("slot {slot} is at {owner} and not at {target}"));
             }

@@ -412,7 +412,7 @@ fn set_clocks(world: &mut World) {
     world.members.iter_mut().for_each(|member| member.clock.wall_offset_ms += step_ms);
     world.clocks.inexact_us = SET_CLOCKS_INEXACT_US;
     let mut replicas = world.members.iter().flat_map(|member| &member.running).flat_map(|it| it.engine.replicas());
-    world.clocks.set_during_start |= replicas.any(|replica| replica.starts());
+    world.clocks.set_during_start |= replicas.any(|replica| replica.reads().is_starting());
 }
 
 /// A machine's clock runs a few percent too fast or too slow, from now on.

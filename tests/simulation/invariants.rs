@@ -55,29 +55,32 @@ impl Invariants {
 
     /// Checks a replica after its turn. Returns a fingerprint of what it observed.
     pub fn observe(&mut self, node: usize, now_us: u64, replica: &Replica) -> u64 {
-        assert!(replica.failed.is_none(), "node {node} at {now_us} us: replica stopped: {:?}", replica.failed);
-        let (shard, term) = (replica.shard, replica.group.term());
-        if replica.group.leads() {
+        assert!(replica.failure().is_none(), "node {node} at {now_us} us: replica stopped: {:?}", replica.failure());
+        let (shard, term) = (replica.shard(), replica.group().term());
+        if replica.group().leads() {
             let leader = *self.leaders.entry((shard, term)).or_insert(node);
             assert_eq!(leader, node, "at {now_us} us: two leaders of shard {shard} in term {term}");
         }
         let applied = replica.applied().0;
-        let before = self.applied.insert((shard, replica.id), (node, applied)).map_or(0, |(_, before)| before);
+        let before = self.applied.insert((shard, replica.id()), (node, applied)).map_or(0, |(_, before)| before);
         assert!(before <= applied, "node {node} at {now_us} us: applied went from {before} back to {applied}");
         if before != applied {
             self.note_owned(node, now_us, replica);
             let dropped = self.dropped.get(&shard).into_iter().flatten();
             for (id, _) in dropped.filter(|(_, at)| applied > at.0) {
-                let again = replica.group.members().contains(*id);
+                let again = replica.group().members().contains(*id);
                 assert!(
                     !again,
                     "node {node} at {now_us} us: replica {id} of shard {shard} was dropped, and is a member at {applied}"
                 );
             }
             self.compare_entries(node, before + 1..=applied, replica);
-            assert!(!replica.differs(), "node {node} at {now_us} us: scripts of shard {shard} ran differently");
-            if mixed(applied).is_multiple_of(COMPARED_ONE_IN) && replica.backlog.is_empty() {
-                self.compare_state(&format!("node {node} at {now_us} us"), shard, applied, &replica.machine);
+            assert!(
+                !replica.log().has_diverged(),
+                "node {node} at {now_us} us: scripts of shard {shard} ran differently"
+            );
+            if mixed(applied).is_multiple_of(COMPARED_ONE_IN) && replica.log().backlog().is_empty() {
+                self.compare_state(&format!("node {node} at {now_us} us"), shard, applied, replica.machine());
             }
         }
         mixed(applied) ^ mixed(term.0 << 16 | shard.0 << 8 | node as u64)
@@ -85,12 +88,13 @@ impl Invariants {
 
     /// A slot has one owner per epoch, on every replica and at all times.
     fn note_owned(&mut self, node: usize, now_us: u64, replica: &Replica) {
-        let Some(keyspace) = replica.machine.keyspace() else { return };
+        let Some(keyspace) = replica.keyspace() else { return };
         for slot in keyspace.owned().iter() {
             let Some(epoch) = keyspace.owns(slot) else { continue };
-            let owner = *self.owners.entry((slot, epoch)).or_insert(replica.shard);
+            let owner = *self.owners.entry((slot, epoch)).or_insert(replica.shard());
             assert_eq!(
-                owner, replica.shard,
+                owner,
+                replica.shard(),
                 "node {node} at {now_us} us: slot {slot} has two owners under epoch {epoch}"
             );
         }
@@ -98,10 +102,10 @@ impl Invariants {
     }
 
     fn compare_entries(&mut self, node: usize, indexes: std::ops::RangeInclusive<u64>, replica: &Replica) {
-        let shard = replica.shard;
+        let shard = replica.shard();
         for index in indexes {
             // The state comparison covers entries that came in a snapshot or have since been compacted.
-            let Some((term, data)) = replica.group.entry(LogIndex(index)) else { continue };
+            let Some((term, data)) = replica.group().entry(LogIndex(index)) else { continue };
             let found = (term.0, hash(&data));
             match self.committed.get(&(shard, index)) {
                 Some(known) => {

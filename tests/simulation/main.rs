@@ -205,7 +205,7 @@ fn agreed(world: &World) -> bool {
     world.shards().into_iter().all(|shard| {
         let mut ends = world.homes(shard).into_iter().map(|node| {
             let replica = world.members[node].running.as_ref()?.engine.replica(shard)?;
-            (replica.applied() == replica.group.last_index()).then(|| replica.applied())
+            (replica.applied() == replica.group().last_index()).then(|| replica.applied())
         });
         let first = ends.next().flatten();
         first.is_some() && ends.all(|end| end == first)
@@ -217,7 +217,7 @@ fn compare_states(world: &World) {
     for shard in world.shards() {
         let states = world.homes(shard).into_iter().map(|node| {
             let running = world.members[node].running.as_ref().expect("all are up");
-            (node, invariants::whole(&running.engine.replica(shard).expect("its home").machine))
+            (node, invariants::whole(running.engine.replica(shard).expect("its home").machine()))
         });
         let states: Vec<_> = states.collect();
         for (node, state) in &states {
@@ -236,13 +236,14 @@ fn standing(world: &World) -> Vec<String> {
             continue;
         };
         for replica in running.engine.replicas() {
-            let group = &replica.group;
+            let group = replica.group();
             let (applied, committed, last) = (replica.applied(), group.committed(), group.last_index());
             let (term, leader, matched, waiting) = (group.term(), group.leader(), group.matched(), replica.waiting());
             lines.push(format!(
                 "node {node}, shard {}, replica {} applied {applied} of {committed} of {last}, term {term}, follows \
                  {leader:?}, matched {matched:?}, waiting {waiting:?}",
-                replica.shard, replica.id
+                replica.shard(),
+                replica.id()
             ));
         }
     }
@@ -275,7 +276,7 @@ fn ask_in(world: &World, database: u8, words: &[&str]) -> Reply {
     let node = world.leader(shard).unwrap_or_else(|| world.homes(shard)[0]);
     let replica = world.members[node].running.as_ref().and_then(|running| running.engine.replica(shard));
     let replica = replica.expect("all are up");
-    let (machine, (now, wall)) = (&replica.machine, world.node_now(node));
+    let (machine, (now, wall)) = (replica.machine(), world.node_now(node));
     let (body, mut spans, mut out) = (command(words), Vec::new(), Vec::new());
     parse_array(&body, &mut spans).expect("a request");
     let clock = replica.status(now, wall).log_time;

@@ -203,7 +203,7 @@ impl World {
         let Some(record) = self.catalog.shard(shard) else { return };
         let Some(to) = record.replica_on(&self.members[target].name).map(|r| r.id) else { return };
         if let Some(replica) = self.members[node].running.as_mut().and_then(|r| r.engine.replica_mut(shard)) {
-            replica.group.transfer(to);
+            replica.group_mut().transfer(to);
             self.turn_unless_paused(node);
         }
     }
@@ -318,7 +318,7 @@ impl World {
                 }
             }
             Happening::SnapshotDone { shard, point, state } => {
-                let Some(id) = engine.replica(shard).map(|r| r.id) else { return };
+                let Some(id) = engine.replica(shard).map(|r| r.id()) else { return };
                 let written = running.home.snapshots().write(shard, id, &point, state.pieces());
                 let removed = written.map(|(bytes, replaced)| {
                     engine.snapshot_written(shard, &point, bytes);
@@ -451,7 +451,7 @@ impl World {
         let mut noted = 0;
         if self.tells {
             for replica in running.engine.replicas() {
-                let group = &replica.group;
+                let group = replica.group();
                 let members = group.members();
                 let now = format!(
                     "term {}, leads {}, voters {:?}, outgoing {:?}, learners {:?}",
@@ -461,13 +461,15 @@ impl World {
                     members.voters_outgoing,
                     members.learners
                 );
-                if self.told.get(&(node, replica.shard)) != Some(&now) {
+                if self.told.get(&(node, replica.shard())) != Some(&now) {
                     let (at, end) = (replica.applied(), group.last_index());
                     println!(
                         "{:>9} node {node} shard {} replica {} at {at} of {end}: {now}",
-                        self.now_us, replica.shard, replica.id
+                        self.now_us,
+                        replica.shard(),
+                        replica.id()
                     );
-                    self.told.insert((node, replica.shard), now);
+                    self.told.insert((node, replica.shard()), now);
                 }
             }
         }

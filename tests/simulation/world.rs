@@ -227,8 +227,8 @@ impl World {
     pub fn leader(&self, shard: ShardId) -> Option<usize> {
         let replicas =
             self.members.iter().enumerate().filter_map(|(n, m)| Some((n, m.running.as_ref()?.engine.replica(shard)?)));
-        let leaders = replicas.filter(|(_, replica)| replica.group.leads_surely());
-        leaders.max_by_key(|(_, replica)| replica.group.term()).map(|(node, _)| node)
+        let leaders = replicas.filter(|(_, replica)| replica.group().leads_surely());
+        leaders.max_by_key(|(_, replica)| replica.group().term()).map(|(node, _)| node)
     }
 
     /// The nodes that have replicas of a shard.

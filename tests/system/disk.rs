@@ -181,7 +181,7 @@ fn a_full_disk_lets_its_node_serve_through_an_edit_which_it_follows_when_there_i
     file.save(&cluster);
     until("the node says what it waits for", || {
         let log = cluster.log("n2");
-        if log.contains("no replica comes or goes here until there is room") { Ok(()) } else { Err(log) }
+        if log.contains("no replica can be added or removed here") { Ok(()) } else { Err(log) }
     });
     let mut connection = cluster.connect();
     (0..20).for_each(|number| set(&mut connection, number, b"v"));
@@ -208,7 +208,9 @@ fn a_state_without_room_on_the_disk_leaves_its_node_serve_and_comes_when_there_i
     cluster.start_node("n2");
     until("the state does not fit", || {
         let log = cluster.log("n2");
-        let is_told = |line: &str| line.contains("a state cannot be kept") && line.contains("No space left on device");
+        let is_told = |line: &str| {
+            line.contains("a received snapshot cannot be stored") && line.contains("No space left on device")
+        };
         if log.lines().any(is_told) { Ok(()) } else { Err(log) }
     });
     let role = |shard| {
@@ -221,7 +223,7 @@ fn a_state_without_room_on_the_disk_leaves_its_node_serve_and_comes_when_there_i
     assert_ne!(role(large), "follower");
     disk.make_room();
     await_rebuilt(&cluster, "n2", &["a", "b"]);
-    let tries = ["n1", "n3"].map(|node| cluster.log(node).matches("state not sent").count()).iter().sum::<usize>();
+    let tries = ["n1", "n3"].map(|node| cluster.log(node).matches("snapshot not sent").count()).iter().sum::<usize>();
     let seconds = began.elapsed().as_secs() as usize;
     assert!(
         (1..=2 * seconds + 3).contains(&tries),

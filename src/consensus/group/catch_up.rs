@@ -61,7 +61,10 @@ const fn resumes_after(progress: &Progress) -> u64 {
 impl Group {
     /// Sets the spool's size limit. Zero, the initial value, disables the spool.
     pub fn limit_spool(&mut self, bytes: u64) {
-        self.raw.mut_store().spool.limit(if planted::is(Bug::SpoolUnused) { 0 } else { bytes });
+        if planted::is(Bug::SpoolUnused) {
+            return;
+        }
+        self.raw.mut_store().spool.limit(bytes);
     }
 
     /// The spool's size and counters.

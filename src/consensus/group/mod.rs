@@ -106,7 +106,7 @@ pub struct Group {
     /// Whether it declines leadership transfers.
     declines: bool,
     elections: Elections,
-    questions: ReadIndexRequests,
+    read_requests: ReadIndexRequests,
     succession: Succession,
     acknowledged: LastAcknowledgment,
     terms: DurableTerm,
@@ -174,7 +174,7 @@ impl Group {
             stands_back: false,
             declines: false,
             elections: Elections::default(),
-            questions: ReadIndexRequests::default(),
+            read_requests: ReadIndexRequests::default(),
             succession: Succession::default(),
             acknowledged: LastAcknowledgment::default(),
             terms: DurableTerm::of(hard_state.term),
@@ -219,7 +219,7 @@ impl Group {
             let _ = self.raw.step(message);
         }
         if is_mine && self.raw.raft.pending_read_count() < unanswered {
-            self.questions.quickest.get_or_insert(from);
+            self.read_requests.quickest.get_or_insert(from);
         }
         self.note_transfer();
     }
@@ -284,7 +284,7 @@ impl Group {
     pub fn report_unreachable(&mut self, replica: ReplicaId) {
         self.raw.report_unreachable(replica.0);
         self.acknowledged = LastAcknowledgment::default();
-        if self.questions.quickest == Some(replica) {
+        if self.read_requests.quickest == Some(replica) {
             self.ask_the_others();
         }
     }

@@ -38,17 +38,18 @@ impl Group {
         let unique = [self.boot_nonce.to_le_bytes(), context.to_le_bytes()].concat();
         let sent_before = self.raw.raft.msgs.len();
         self.raw.read_index(unique);
-        if let Some(quickest) = self.questions.quickest.filter(|id| spares && self.is_majority_with(*id)) {
+        if let Some(quickest) = self.read_requests.quickest.filter(|id| spares && self.is_majority_with(*id)) {
             self.ask_only(quickest, sent_before);
-            self.questions.were_spared = true;
+            self.read_requests.were_spared = true;
         }
     }
 
     /// Whether the sender of a ReadIndex request is the only confirmation that this leader needs.
     pub(super) fn is_confirmed_by_sender(&self, request: &Message) -> bool {
-        let is_majority =
-            self.is_majority_with(ReplicaId(request.from)) || planted::is(Bug::FollowerReadWithoutMajority);
-        is_majority && self.leads_surely()
+        if planted::is(Bug::FollowerReadWithoutMajority) {
+            return self.leads_surely();
+        }
+        self.is_majority_with(ReplicaId(request.from)) && self.leads_surely()
     }
 
     /// Answers a ReadIndex request without a round of heartbeats.
@@ -77,7 +78,7 @@ impl Group {
 
     /// Resends to all voters a request that went to only one, which may have stopped. Reads may be waiting for this, so call it often.
     pub(super) fn ask_the_others(&mut self) {
-        let ReadIndexRequests { were_spared, .. } = std::mem::take(&mut self.questions);
+        let ReadIndexRequests { were_spared, .. } = std::mem::take(&mut self.read_requests);
         if were_spared && self.raw.raft.pending_read_count() > 0 {
             self.raw.ping();
         }

@@ -38,7 +38,10 @@ impl BlockedLinks {
 
     /// The connections to detach now; `None` stands for all. Each is reported until [`Self::detached`] is called for it.
     pub fn due(&mut self, term: Term, now: Moment, answers: &dyn Answers) -> Vec<Option<WaiterLink>> {
-        if self.term != Some(term) && !planted::is(Bug::WaitersSurviveElection) {
+        if planted::is(Bug::WaitersSurviveElection) {
+            self.term = Some(term);
+        }
+        if self.term != Some(term) {
             return vec![None];
         }
         let is_recent = |(at, closed)| now.since(at) < TICK && closed == answers.closed_connections();

@@ -17,14 +17,12 @@ use std::time::Duration;
 use self::links::BlockedLinks;
 use self::returning::{Resent, Returning};
 use super::answers::Ticket;
-use super::machine::EntryOutcome;
-use super::replica::{Replica, Turn};
-use crate::keyspace::{CachedAnswer, DETACHING_FROM, Entry, Keyspace, Served};
+use super::replica::{AppliedLog, Context, Incoming, Proposals, Turn};
+use crate::keyspace::{CachedAnswer, DETACHING_FROM, Entry, Keyspace, Served, WaiterLink};
 use crate::net::Moment;
-use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::{CancelHow, Identity};
-use crate::protocol::internal::request_kind::WriteKind;
-use crate::topology::{LogIndex, LogTime, WriteId};
+use crate::topology::{LogIndex, SlotLocation, WriteId};
 
 /// How long a waiter that is not detached may be without a connection before it is cancelled.
 const LOST_MAX: Duration = Duration::from_secs(1);
@@ -38,12 +36,10 @@ const GONE_MAX: usize = 1024;
 pub struct Blocked {
     requests: BTreeMap<WriteId, Request>,
     /// The connections that the requests arrived on.
-    pub links: BlockedLinks,
+    links: BlockedLinks,
     returning: Returning,
     /// How many connections the node had closed when the requests were last checked.
     closed: u64,
-    /// The timers that wake clients waiting for tasks.
-    pub alarms: super::replica::waking::Alarms,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +63,7 @@ impl Blocked {
     }
 
     /// Records a blocked request's ticket. Returns its previous ticket if the request is a retry.
-    pub fn hold(&mut self, id: WriteId, ticket: Ticket) -> Option<Ticket> {
+    fn hold(&mut self, id: WriteId, ticket: Ticket) -> Option<Ticket> {
         let held = Request { ticket: Some(ticket), gone_at: None, has_returned: false };
         self.requests.insert(id, held).and_then(|before| before.ticket)
     }
@@ -89,24 +85,24 @@ impl Blocked {
     }
 
     /// Removes a request that has completed, and returns its ticket.
-    pub fn end(&mut self, id: WriteId) -> Option<Ticket> {
+    fn end(&mut self, id: WriteId) -> Option<Ticket> {
         self.requests.remove(&id)?.ticket
     }
 
     /// Tracks the waiters that a new leader inherits, whose requests must all be resent.
-    pub fn lead(&mut self, waiters: impl Iterator<Item = WriteId>, now: Moment) {
+    fn lead(&mut self, waiters: impl Iterator<Item = WriteId>, now: Moment) {
         waiters.for_each(|id| self.without_ticket(id, now));
     }
 
     /// Removes all requests on losing leadership, and returns their tickets.
-    pub fn release(&mut self) -> Vec<Ticket> {
+    fn release(&mut self) -> Vec<Ticket> {
         self.links = BlockedLinks::default();
         let held = std::mem::take(&mut self.requests).into_values().filter_map(|request| request.ticket);
         held.chain(self.returning.take().map(|request| request.ticket)).collect()
     }
 
     /// The waiters that now count as gone. They stay in the table until their cancellation is applied.
-    pub fn gone(&mut self, now: Moment, is_awaited: impl Fn(Ticket) -> bool) -> Vec<WriteId> {
+    fn gone(&mut self, now: Moment, is_awaited: impl Fn(Ticket) -> bool) -> Vec<WriteId> {
         let mut gone = Vec::new();
         for (id, request) in &mut self.requests {
             match (request.ticket.is_some_and(&is_awaited), request.gone_at) {
@@ -126,178 +122,131 @@ impl Blocked {
         }
         gone
     }
-}
 
-impl Replica {
-    /// The number of blocked requests held here.
-    pub fn blocked(&self) -> usize {
-        self.blocked.len()
+    /// Registers the connection of a blocking command that is about to be proposed.
+    pub fn register_link(&mut self, ticket: Ticket) -> WaiterLink {
+        self.links.register(ticket)
     }
 
-    /// Whether the keyspace knows the request's write ID. Such a retry gets its cached reply, or keeps waiting.
-    pub(super) fn was_taken(&self, kind: &WriteKind) -> bool {
-        let keyspace = self.machine.keyspace();
-        kind.named().is_some_and(|named| keyspace.is_some_and(|keyspace| keyspace.knows_write(named.identity.id)))
-    }
-
-    /// Whether a write is too old to be executed at `time`.
-    pub(super) fn is_forgotten(&self, kind: &WriteKind, time: LogTime) -> bool {
-        let keyspace = self.machine.keyspace();
-        kind.named().is_some_and(|named| keyspace.is_some_and(|keyspace| keyspace.would_refuse(named.identity, time)))
-    }
-
-    /// Answers the blocked clients that the last entry served or cancelled.
-    pub(super) fn answer_blocked(&mut self, index: LogIndex, outcome: EntryOutcome, turn: &mut Turn<'_>) {
-        if let EntryOutcome::Waits(id) = outcome
-            && self.leading.is_some()
-        {
-            self.blocked.without_ticket(id, turn.now);
-        }
-        for Served { id, answer } in self.machine.take_served() {
-            match (self.blocked.end(id), answer) {
-                (Some(ticket), CachedAnswer::Reply(reply)) => {
-                    self.counts.writes += 1;
-                    turn.answers.reply(ticket, index, &reply);
-                }
-                (Some(ticket), CachedAnswer::Gone) => self.refuse(ticket, RefusalReason::Cancelled, turn),
-                (None, _) => {}
+    /// Answers a blocked client that the entry at `index` served or cancelled.
+    pub fn answer_served(&mut self, Served { id, answer }: Served, index: LogIndex, cx: &mut Context<'_, '_>) {
+        match (self.end(id), answer) {
+            (Some(ticket), CachedAnswer::Reply(reply)) => {
+                cx.counts.writes += 1;
+                cx.turn.answers.reply(ticket, index, &reply);
             }
+            (Some(ticket), CachedAnswer::Gone) => cx.refuse(ticket, RefusalReason::Cancelled),
+            (None, _) => {}
         }
     }
 
-    /// Answers the blocked clients that the last entry detached or released. Their proxies retry at the slot's owner with the same write
-    /// IDs.
-    pub(super) fn answer_parted(&mut self, turn: &mut Turn<'_>) {
-        for (id, slot) in self.machine.take_parted() {
-            if self.machine.keyspace().is_some_and(|keyspace| keyspace.waiter_slot(id).is_some()) {
-                self.ask_for_return(id, turn);
-            } else if let Some(ticket) = self.blocked.end(id) {
-                self.redirect(ticket, self.location(slot), turn);
-            }
-        }
-    }
-
-    /// Makes a detached waiter's proxy resend its request. For a client of the node's own port, the leader reattaches the waiter itself.
-    fn ask_for_return(&mut self, id: WriteId, turn: &mut Turn<'_>) {
-        let ticket = self.blocked.requests.get(&id).and_then(|request| request.ticket);
-        if ticket.is_some_and(|ticket| !ticket.is_of_proxy()) {
-            let entry = self.machine.keyspace().and_then(|keyspace| keyspace.reattachment(id, self.entry_level()));
-            self.propose_encoded(entry);
-        } else if let Some(ticket) = self.blocked.detach(id, turn.now) {
-            self.refuse(ticket, RefusalReason::Unknown, turn);
+    /// Answers a blocked client that the last entry detached, or released because its slot has moved to `location`. Its proxy retries at
+    /// the slot's owner with the same write ID. For a client of the node's own port, the leader reattaches the waiter itself.
+    pub fn answer_parted(&mut self, id: WriteId, location: Option<SlotLocation>, cx: &mut Context<'_, '_>) {
+        let Some(keyspace) = cx.log.keyspace().filter(|keyspace| keyspace.waiter_slot(id).is_some()) else {
+            return self.end(id).into_iter().for_each(|ticket| cx.redirect(ticket, location));
+        };
+        if self.requests.get(&id).and_then(|request| request.ticket).is_some_and(|ticket| !ticket.is_of_proxy()) {
+            keyspace
+                .reattachment(id, cx.log.entry_level())
+                .into_iter()
+                .for_each(|entry| cx.proposals.push(entry, None));
+        } else if let Some(ticket) = self.detach(id, cx.turn.now) {
+            cx.refuse(ticket, RefusalReason::Unknown);
         }
     }
 
     /// Holds the ticket of a request that has started to block.
-    pub(super) fn hold_blocked(&mut self, id: WriteId, ticket: Ticket, turn: &mut Turn<'_>) {
-        if self.leading.is_none() {
+    pub fn begin_waiting(&mut self, id: WriteId, ticket: Ticket, cx: &mut Context<'_, '_>) {
+        if !cx.log.is_leading() {
             // The next leader knows the waiter, and the proxy retries there.
-            return self.refuse(ticket, RefusalReason::NotLeader, turn);
-        }
-        if let Some(before) = self.blocked.hold(id, ticket) {
-            self.refuse(before, RefusalReason::Superseded, turn);
+            cx.refuse(ticket, RefusalReason::NotLeader);
+        } else if let Some(before) = self.hold(id, ticket) {
+            cx.refuse(before, RefusalReason::Superseded);
         }
     }
 
     /// Starts tracking all waiters in the keyspace, whose proxies must resend their requests to this leader.
-    pub(super) fn await_blocked(&mut self, now: Moment) {
-        let waiters = self.machine.keyspace().into_iter().flat_map(Keyspace::waiters).map(|(id, _)| id);
-        self.blocked.lead(waiters, now);
+    pub fn inherit(&mut self, log: &AppliedLog, now: Moment) {
+        self.lead(log.keyspace().into_iter().flat_map(Keyspace::waiters).map(|(id, _)| id), now);
     }
 
     /// Refuses all blocked requests, to be retried at the new leader.
-    pub fn release_blocked(&mut self, turn: &mut Turn<'_>) {
-        for ticket in self.blocked.release() {
-            self.refuse(ticket, RefusalReason::NotLeader, turn);
-        }
+    pub fn refuse_all(&mut self, cx: &mut Context<'_, '_>) {
+        cx.refuse_all(self.release(), RefusalReason::NotLeader);
     }
 
     /// On a leader: holds back the resent request of a waiter without a ticket, until the other such waiters have returned too. Returns
     /// whether it was held back.
-    pub(super) fn gather_returning(
-        &mut self,
-        id: WriteId,
-        head: &RequestHead,
-        body: &[u8],
-        ticket: Ticket,
-        turn: &mut Turn<'_>,
-    ) -> bool {
-        let is_away =
-            self.blocked.requests.get(&id).is_some_and(Request::is_away) && self.entry_level() >= DETACHING_FROM;
-        let Some(place) = self.machine.keyspace().filter(|_| is_away).and_then(|keyspace| keyspace.waiter_place(id))
-        else {
+    pub fn gather_returning(&mut self, id: WriteId, request: &Incoming<'_>, cx: &mut Context<'_, '_>) -> bool {
+        let is_away = self.requests.get(&id).is_some_and(Request::is_away) && cx.log.entry_level() >= DETACHING_FROM;
+        let Some(place) = cx.log.keyspace().filter(|_| is_away).and_then(|keyspace| keyspace.waiter_place(id)) else {
             return false;
         };
-        let request = Resent { id, head: *head, body: body.into(), ticket };
-        if let Some(earlier) = self.blocked.returning.hold(place, request, turn.now) {
-            self.refuse(earlier, RefusalReason::Superseded, turn);
+        let request = Resent { id, head: *request.head, body: request.body.into(), ticket: request.ticket };
+        if let Some(earlier) = self.returning.hold(place, request, cx.turn.now) {
+            cx.refuse(earlier, RefusalReason::Superseded);
         }
         true
     }
 
-    /// On a leader, before a turn's entries are proposed: updates the log on which waiters belong to live proxies.
-    pub(super) fn follow_proxies(&mut self, turn: &mut Turn<'_>) {
-        self.detach_unheld(turn);
-        if self.blocked.requests.is_empty() && self.blocked.returning.is_empty() {
-            return;
+    /// Whether this waiter's resent request is held back.
+    pub fn is_returning(&self, id: WriteId, log: &AppliedLog) -> bool {
+        log.keyspace().and_then(|keyspace| keyspace.waiter_place(id)).is_some_and(|place| self.returning.has(place))
+    }
+
+    /// Whether to release the requests that are held back.
+    pub fn have_all_returned(&self, now: Moment) -> bool {
+        self.returning.is_due(now, || self.requests.values().filter(|request| request.is_away()).count())
+    }
+
+    /// Takes the requests that are held back, oldest waiter first, to be processed again.
+    pub fn take_returning(&mut self) -> impl Iterator<Item = Resent> + use<> {
+        self.returning.take()
+    }
+
+    /// Keeps a released request from being held back a second time.
+    pub fn mark_returned(&mut self, id: WriteId) {
+        self.requests.entry(id).and_modify(|request| request.has_returned = true);
+    }
+
+    /// Whether there are blocked requests, and the node has closed a connection since they were last checked.
+    pub fn may_have_lost_clients(&mut self, turn: &Turn<'_>) -> bool {
+        if self.requests.is_empty() && self.returning.is_empty() {
+            return false;
         }
         let closed = turn.answers.closed_connections();
-        if std::mem::replace(&mut self.blocked.closed, closed) != closed {
-            self.cancel_gone(turn);
-        }
-        let Blocked { requests, returning, .. } = &mut self.blocked;
-        if returning.is_due(turn.now, || requests.values().filter(|request| request.is_away()).count()) {
-            self.release_returning(turn);
-        }
-    }
-
-    /// Releases a held-back request before its cancellation is logged. Otherwise a timeout could miss an element that arrived in time.
-    pub(super) fn release_before_cancel(&mut self, id: WriteId, turn: &mut Turn<'_>) {
-        let place = self.machine.keyspace().and_then(|keyspace| keyspace.waiter_place(id));
-        if place.is_some_and(|place| self.blocked.returning.has(place)) {
-            self.release_returning(turn);
-        }
-    }
-
-    fn release_returning(&mut self, turn: &mut Turn<'_>) {
-        for Resent { id, head, body, ticket } in self.blocked.returning.take() {
-            self.blocked.requests.entry(id).and_modify(|request| request.has_returned = true);
-            self.request(&head, &body, ticket, turn);
-        }
+        std::mem::replace(&mut self.closed, closed) != closed
     }
 
     /// Detaches the waiters that no live proxy holds. The entry is logged before this turn's proposals, which may push elements, and again
     /// after them, since they may include blocking commands from the same connection.
-    fn detach_unheld(&mut self, turn: &Turn<'_>) {
-        let Some(keyspace) = self.machine.keyspace().filter(|_| self.entry_level() >= DETACHING_FROM) else { return };
+    pub fn detach_unheld(&mut self, log: &mut AppliedLog, proposals: &mut Proposals, turn: &Turn<'_>) {
+        let level = log.entry_level();
+        let Some(keyspace) = log.keyspace().filter(|_| level >= DETACHING_FROM) else { return };
         // Do not advance log time: the first entry that does determines how long task leases were paused.
-        let (time, term) = (keyspace.log_time(), self.group.term());
-        for link in self.blocked.links.due(term, turn.now, &*turn.answers) {
+        let (time, term) = (keyspace.log_time(), log.group().term());
+        for link in self.links.due(term, turn.now, &*turn.answers) {
             let (entry, mut data) = (Entry::Detach { time, link }, Vec::new());
-            entry.encode(self.entry_level(), &mut data);
-            if self.group.propose([data.into()]).is_err() {
+            entry.encode(level, &mut data);
+            if log.group_mut().propose([data.into()]).is_err() {
                 return;
             }
-            self.blocked.links.detached(term, link);
-            if self.waiting_proposals() > 0 {
-                self.propose_own(&entry);
+            self.links.detached(term, link);
+            if proposals.waiting() > 0 {
+                proposals.push_entry(&entry, level, None);
             }
         }
     }
 
     /// On a leader: cancels the waiters whose clients are gone.
-    pub fn cancel_gone(&mut self, turn: &Turn<'_>) {
-        let (Some(leading), Some(keyspace)) = (self.leading, self.machine.keyspace()) else { return };
-        if self.is_full() {
-            return;
-        }
-        let time = leading.at(turn.now, turn.wall, keyspace.log_time());
-        let born = keyspace.log_time();
-        let gone = self.blocked.gone(turn.now, |ticket| turn.answers.is_awaited(ticket, turn.now));
-        let slots: Vec<_> = gone.into_iter().filter_map(|id| Some((id, keyspace.waiter_slot(id)?))).collect();
-        for (id, slot) in slots {
-            let identity = Identity { id, low: 0, born };
-            self.propose_own(&Entry::Cancel { time, how: CancelHow::Gone, resp3: false, slot, identity });
+    pub fn cancel_gone(&mut self, cx: &mut Context<'_, '_>) {
+        let Some(keyspace) = cx.log.led_keyspace() else { return };
+        let (time, now) = (cx.clock(), cx.turn.now);
+        for id in self.gone(now, |ticket| cx.turn.answers.is_awaited(ticket, now)) {
+            let Some(slot) = keyspace.waiter_slot(id) else { continue };
+            let identity = Identity { id, low: 0, born: keyspace.log_time() };
+            cx.propose(&Entry::Cancel { time, how: CancelHow::Gone, resp3: false, slot, identity });
         }
     }
 }
@@ -330,8 +279,8 @@ mod tests {
         assert_eq!(blocked.gone(at(1099), lost), []);
         assert_eq!(blocked.hold(name(2), ticket(20)), Some(ticket(2)), "sent again over another connection");
         assert_eq!(blocked.gone(at(1100), lost), [name(1)]);
-        assert_eq!(blocked.gone(at(1101), lost), [], "said once");
-        assert_eq!(blocked.gone(at(2100), lost), [name(1)], "and again while nothing came of it");
+        assert_eq!(blocked.gone(at(1101), lost), [], "reported once");
+        assert_eq!(blocked.gone(at(2100), lost), [name(1)], "and again if the cancellation was lost");
         assert_eq!(blocked.gone(at(2101), |_| true), [], "it was only silent");
         assert_eq!(blocked.gone(at(9999), |_| true), []);
         assert_eq!((blocked.end(name(1)), blocked.end(name(1))), (Some(ticket(1)), None));

@@ -47,7 +47,7 @@ pub async fn follow(shared: SharedNode) {
             Ok(()) => None,
             Err(Hindrance::Busy) => Some(RETRY),
             Err(Hindrance::NoRoom) => {
-                tracing::warn!(revision = %catalog.revision, "no replica comes or goes here until there is room on the disk");
+                tracing::warn!(revision = %catalog.revision, "no replica can be added or removed here until disk space is freed");
                 Some(NO_ROOM_RETRY)
             }
             Err(Hindrance::Unheard(error)) => {
@@ -170,13 +170,13 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
         match made {
             Ok(mut replica) => {
                 if born_here && shard.birth_slots.is_empty() {
-                    replica.hold_from_birth(node.clock.now());
+                    replica.hold_whole_log(node.clock.now());
                 }
                 let has_nothing = replica.applied() == LogIndex(0);
                 if has_nothing && shard.all_replicas().count() == 1 {
                     tracing::error!(
                         shard = %shard.name, slots = catalog.slot_count(shard.id),
-                        "the shard is lost: its only replica was on the disk that this node lost; it is not formed again empty"
+                        "the shard is lost: its only replica was on the disk that this node lost; it will not be recreated empty"
                     );
                 }
                 tracing::info!(shard = %shard.name, replica = %record.id, "replica {}", if born_here { "formed" } else { "joins" });
@@ -206,9 +206,9 @@ async fn stand(shared: SharedNode, shard: ShardId, id: ReplicaId) {
         {
             let node = &mut *shared.borrow_mut();
             // Another replica may have replaced it.
-            let is_needed = |replica: &&mut Replica| replica.id == id && replica.group.leader().is_none();
+            let is_needed = |replica: &&mut Replica| replica.id() == id && replica.group().leader().is_none();
             let Some(replica) = node.engine.replica_mut(shard).filter(is_needed) else { return };
-            replica.group.campaign();
+            replica.group_mut().campaign();
             node.wake.notify_one();
         }
         tokio::time::sleep(STAND_AGAIN).await;
@@ -224,8 +224,8 @@ pub async fn hear(shared: SharedNode) {
             let node = shared.borrow();
             // A replica removed from the group receives nothing more, perhaps not even its removal, and then loses its leader. A failed
             // replica applies nothing.
-            let hears = |r: &Replica| r.group.votes() && r.group.leader().is_some();
-            let follows = |r: &Replica| r.failed.is_none() && r.machine.is_readable() && hears(r);
+            let hears = |r: &Replica| r.group().votes() && r.group().leader().is_some();
+            let follows = |r: &Replica| r.failure().is_none() && r.machine().is_readable() && hears(r);
             let is_member = node.engine.replica(ShardId::CATALOG).is_some_and(follows);
             if is_member { Vec::new() } else { members_first(node.engine.catalog(), node.targets()) }
         };

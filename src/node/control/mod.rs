@@ -127,7 +127,8 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             if node.marks.let_go(shard, mark)
                 && let Some(replica) = node.engine.replica_mut(shard)
             {
-                replica.verifications = (replica.verifications.0 + 1, Some(verdict));
+                let counts = replica.counts_mut();
+                (counts.verifications, counts.last_verdict) = (counts.verifications + 1, Some(verdict));
             }
             ControlReply::Done
         }
@@ -154,7 +155,7 @@ fn digests(node: &mut Node, shard: ShardId, mark: MarkId, index: LogIndex) -> Di
     let Some(replica) = node.engine.replica(shard) else {
         return Digests::Not(Box::new(ControlReply::Error("it has no replica of the shard".to_owned())));
     };
-    if let Some(reason) = &replica.failed {
+    if let Some(reason) = replica.failure() {
         return Digests::Not(Box::new(ControlReply::Error(format!("the replica stopped: {reason}"))));
     }
     let applied = replica.applied();
@@ -178,14 +179,14 @@ fn init(node: &mut Node, catalog: Catalog) -> Result<(), NodeDataError> {
     let replica = node.data.found(catalog)?;
     node.engine.add_replica(replica);
     if let Some(replica) = node.engine.replica_mut(ShardId::CATALOG) {
-        replica.group.campaign();
+        replica.group_mut().campaign();
     }
     node.wake.notify_one();
     Ok(())
 }
 
 fn slot_usage(node: &Node, shard: ShardId) -> ControlReply {
-    let Some(keyspace) = node.engine.replica(shard).and_then(|replica| replica.machine.keyspace()) else {
+    let Some(keyspace) = node.engine.replica(shard).and_then(|replica| replica.keyspace()) else {
         return ControlReply::Error("it has no replica of the shard".to_owned());
     };
     let held = keyspace.slot_sizes().filter(|(_, size)| size.keys > 0);
@@ -199,7 +200,7 @@ fn release_locks(node: &mut Node, shard: ShardId, coordinator: ShardId) -> Contr
     let released = node.engine.release_locks((shard, coordinator), now, wall, &mut node.connections);
     node.wake.notify_one();
     let Some((slots, state)) =
-        released.zip(node.engine.replica(shard).and_then(|replica| Some(replica.machine.keyspace()?.freeze())))
+        released.zip(node.engine.replica(shard).and_then(|replica| Some(replica.keyspace()?.freeze())))
     else {
         return ControlReply::Error("it does not lead the shard now".to_owned());
     };
@@ -219,15 +220,15 @@ fn report(node: &Node) -> NodeReport {
     let now = node.clock.now();
     let replicas = node.engine.replicas().map(|replica| {
         let status = replica.status(now, node.clock.wall());
-        let record = catalog.and_then(|c| c.shard(replica.shard));
-        let usage = replica.machine.usage();
+        let record = catalog.and_then(|c| c.shard(replica.shard()));
+        let usage = replica.machine().usage();
         let types = usage.by_type.iter().filter(|(_, held)| held.keys > 0);
         let types =
             types.map(|(kind, held)| (kind.name().to_owned(), TypeReport { keys: held.keys, bytes: held.bytes }));
         ReplicaReport {
-            shard: replica.shard,
-            name: record.map_or_else(|| ShardName::new(&replica.shard.to_string()), |r| r.name.clone()),
-            replica: replica.id,
+            shard: replica.shard(),
+            name: record.map_or_else(|| ShardName::new(&replica.shard().to_string()), |r| r.name.clone()),
+            replica: replica.id(),
             role: status.role,
             term: status.term,
             leader: status.leader,
@@ -236,21 +237,24 @@ fn report(node: &Node) -> NodeReport {
             keys: usage.keys,
             bytes: usage.bytes,
             types: types.collect(),
-            databases: replica.machine.databases(),
-            activity: replica.machine.keyspace().map_or_else(ActivityReport::default, |keyspace| ActivityReport {
-                clients_blocked: keyspace.attached_count() + replica.txn.listeners.count() as u64,
+            databases: replica.machine().databases(),
+            activity: replica.keyspace().map_or_else(ActivityReport::default, |keyspace| ActivityReport {
+                clients_blocked: keyspace.attached_count() + replica.txn().listeners.count() as u64,
                 clients_detached: keyspace.detached_count(),
                 locks: keyspace.ledger().report(status.log_time),
                 queues: replica.queue_reports(now, node.clock.wall(), QUEUES_MAX),
                 scripts: keyspace.scripts_report(),
-                backup_until_ms: replica.backups.until_ms,
+                backup_until_ms: replica.backups().until_ms(),
                 catch_up: record.and_then(|record| replica.catch_up_report(record)),
             }),
-            slots: replica.machine.slots(),
+            slots: replica.machine().slots(),
             readable: status.readable,
-            voters: replica.group.members().all_voters().collect(),
-            change: catalog.and_then(|c| replica.describe_change(c)),
-            failed: replica.failed.clone().or_else(|| replica.differs().then(|| DIFFERS.to_owned())),
+            voters: replica.group().members().all_voters().collect(),
+            change: catalog.and_then(|c| super::members::describe_change(replica.shard(), replica.group(), c)),
+            failed: replica
+                .failure()
+                .map(str::to_owned)
+                .or_else(|| replica.log().has_diverged().then(|| DIFFERS.to_owned())),
             orphan: status.orphan,
             moves: catalog.map_or_else(Vec::new, |catalog| replica.moves(catalog, now)),
         }

@@ -50,7 +50,7 @@ pub struct Claims {
 
 /// Handles a node's registration request.
 pub fn take(node: &mut Node, ticket: Ticket, name: NodeName, incarnation: Incarnation, disk_lost: bool) {
-    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
+    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
     let catalog = node.engine.catalog().filter(|_| leads);
     let Some((target, old)) = catalog.and_then(|catalog| claimed(catalog, &name, incarnation)) else {
         return propose(node, ticket, &CatalogCommand::RegisterNode { name, incarnation });

@@ -40,8 +40,8 @@ impl Removals {
 /// Starts destroying the replicas that this catalog does not list. Returns `false` if some cannot be removed yet, so retry later.
 pub fn destroy_unlisted(node: &mut Node, catalog: &Catalog) -> bool {
     let listed = |shard, id| catalog.shard(shard).is_some_and(|record| record.all_replicas().any(|r| r.id == id));
-    let gone = node.engine.replicas().filter(|replica| !listed(replica.shard, replica.id));
-    let gone: Vec<_> = gone.map(|replica| (replica.shard, replica.id)).collect();
+    let gone = node.engine.replicas().filter(|replica| !listed(replica.shard(), replica.id()));
+    let gone: Vec<_> = gone.map(|replica| (replica.shard(), replica.id())).collect();
     let (now, wall) = (node.clock.now(), node.clock.wall());
     let mut all_go = true;
     for (shard, id) in gone {

@@ -31,7 +31,7 @@ pub struct Upgrade {
 pub fn take(node: &mut Node, ticket: Ticket, level: Level) {
     let (reason, leader) = match node.engine.replica(ShardId::CATALOG) {
         None => (RefusalReason::NoReplica, registration::first_member(node)),
-        Some(replica) if !replica.group.leads_surely() => (RefusalReason::NotLeader, replica.group.leader()),
+        Some(replica) if !replica.group().leads_surely() => (RefusalReason::NotLeader, replica.group().leader()),
         Some(_) if node.upgrade.wished.is_some() || node.upgrade.is_looked_into => (RefusalReason::Busy, None),
         Some(_) => {
             node.upgrade.wished = Some((ticket, level));

@@ -434,7 +434,7 @@ impl NodeData {
         let logged_state = logged.state.as_deref().and_then(HardState::decode);
         let hard_state = logged_state.unwrap_or_default();
         let entries = entries_after(&start, logged);
-        let log_starts_afresh = entries.is_none();
+        let needs_reset = entries.is_none();
         let options = self.group_options(place, logged_state.is_some());
         let restored = Restored { start, hard_state, entries: entries.unwrap_or_default() };
         let group = Group::restore(id, options, restored).map_err(|error| {
@@ -442,7 +442,9 @@ impl NodeData {
             NodeDataError::Restore { dir, shard, error }
         })?;
         let mut replica = Replica::new(shard, id, group, machine, snapshot_bytes);
-        replica.log_starts_afresh = log_starts_afresh;
+        if needs_reset {
+            replica.log_mut().require_reset();
+        }
         Ok(replica)
     }
 

@@ -1,4 +1,4 @@
-//! What a directory holds comes back whole, or is an error: after a crash, with files missing, under other replicas.
+//! A data directory is recovered completely or not at all: after a crash, with files missing, or with other replicas' files.
 
 use super::*;
 use crate::storage::SimulatedDisk;
@@ -8,7 +8,7 @@ fn open(disk: &SimulatedDisk) -> Result<(NodeData, SegmentLog), NodeDataError> {
     NodeData::open(&disk.disk(), Path::new("/data"), &NodeName::new("n1"), &Entropy::seeded(1))
 }
 
-/// The catalog of a cluster in which `n1` has the only replica of a shard, which was formed elsewhere.
+/// The catalog of a cluster in which `n1` has the only replica of a shard, which was bootstrapped elsewhere.
 fn catalog_of_a_newcomer() -> Catalog {
     let file = "version = 1\n[[node]]\nname = 'n1'\naddr = '127.0.0.1:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
     let config = ShardsConfig::parse(file, "test").unwrap();
@@ -18,7 +18,7 @@ fn catalog_of_a_newcomer() -> Catalog {
     catalog
 }
 
-/// A replica that was sent its state at index 9 and has three entries after it.
+/// A replica that received a snapshot at index 9 and has three entries after it.
 fn sent_a_state(disk: &SimulatedDisk) -> (Catalog, ShardId) {
     let catalog = catalog_of_a_newcomer();
     let shard = catalog.data_shards()[0].clone();
@@ -37,7 +37,7 @@ fn sent_a_state(disk: &SimulatedDisk) -> (Catalog, ShardId) {
 
 fn restored(disk: &SimulatedDisk, catalog: &Catalog) -> Result<Vec<LogIndex>, NodeDataError> {
     let (mut data, _log) = open(disk)?;
-    Ok(data.restore_all(Some(catalog))?.iter().map(|replica| replica.group.last_index()).collect())
+    Ok(data.restore_all(Some(catalog))?.iter().map(|replica| replica.group().last_index()).collect())
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_replica_that_was_sent_its_state_never_comes_back_with_less() {
     let (catalog, shard) = sent_a_state(&disk);
     assert_eq!(restored(&disk, &catalog).unwrap(), [LogIndex(12)]);
 
-    // An older state in the place of its own: the entries up to 9 are in neither.
+    // An older snapshot replaces its own, so the entries up to 9 are missing.
     let (data, log) = open(&disk).unwrap();
     let snapshots = data.snapshots();
     snapshots.remove_all(shard).unwrap();
@@ -57,7 +57,7 @@ fn a_replica_that_was_sent_its_state_never_comes_back_with_less() {
     let error = restored(&disk, &catalog).unwrap_err();
     assert!(matches!(error, NodeDataError::State { .. } | NodeDataError::Restore { .. }), "{error}");
 
-    // No state at all.
+    // No snapshot at all.
     snapshots.remove_all(shard).unwrap();
     let error = restored(&disk, &catalog).unwrap_err();
     assert!(matches!(error, NodeDataError::Lost { .. }), "{error}");
@@ -83,7 +83,7 @@ fn a_replica_is_no_newcomer_again_because_the_catalog_was_missing_at_the_start()
     let join = || {
         let (mut data, _log) = open(&disk).unwrap();
         assert!(data.restore_all(None).unwrap().is_empty());
-        data.newcomer(shard, shard.replicas[0].id).map(|replica| replica.group.last_index())
+        data.newcomer(shard, shard.replicas[0].id).map(|replica| replica.group().last_index())
     };
     assert_eq!(join().unwrap(), LogIndex(12));
     let snapshots = open(&disk).unwrap().0.snapshots();
@@ -106,7 +106,7 @@ fn the_state_of_an_earlier_replica_is_not_taken_for_that_of_a_later_one() {
     destroy(&mut data, shard.id).unwrap();
     assert!(data.leftovers(&catalog).unwrap().is_empty());
     let newcomer = data.newcomer(shard, shard.replicas[0].id).unwrap();
-    assert_eq!(newcomer.group.last_index(), LogIndex(0));
+    assert_eq!(newcomer.group().last_index(), LogIndex(0));
 }
 
 fn destroy(data: &mut NodeData, shard: ShardId) -> Result<(), NodeDataError> {
@@ -114,7 +114,7 @@ fn destroy(data: &mut NodeData, shard: ShardId) -> Result<(), NodeDataError> {
     data.end_removal(shard)
 }
 
-/// Forms two shards and gives one up; the machine stops at the nth operation of that. Whether it did.
+/// Bootstraps two shards and removes one, crashing at the nth disk operation. Returns whether it crashed.
 fn given_up(nth: u64) -> (SimulatedDisk, Catalog, bool) {
     let file =
         |version, shards: &str| format!("version = {version}\n[[node]]\nname = 'n1'\naddr = '127.0.0.1:1'\n{shards}");
@@ -161,7 +161,7 @@ fn r16_a_replica_that_is_given_up_never_comes_back_and_its_remains_go_whenever_t
         let kept = data.catalog().unwrap().unwrap();
         let replicas = data.restore_all(Some(&kept)).unwrap();
         let expected: Vec<_> = kept.data_shards().iter().map(|shard| shard.id).collect();
-        let found: Vec<_> = replicas.iter().map(|r| (r.shard, r.group.last_index())).collect();
+        let found: Vec<_> = replicas.iter().map(|r| (r.shard(), r.group().last_index())).collect();
         assert_eq!(found, expected.iter().map(|id| (*id, LogIndex(6))).collect::<Vec<_>>(), "stopped at {nth}");
         let leftovers = data.leftovers(&newest).unwrap();
         assert!(!done || leftovers.is_empty());

@@ -40,9 +40,9 @@ impl Engine {
     /// The nodes that send this one heartbeats, or answer its own.
     pub fn heartbeat_peers(&self) -> BTreeSet<&NodeName> {
         let others = self.replicas().flat_map(|replica| {
-            let leader = replica.group.leader();
-            let speaks = move |id: &_| *id != replica.id && (leader == Some(replica.id) || leader == Some(*id));
-            replica.group.members().all().filter(speaks)
+            let leader = replica.group().leader();
+            let speaks = move |id: &_| *id != replica.id() && (leader == Some(replica.id()) || leader == Some(*id));
+            replica.group().members().all().filter(speaks)
         });
         others.filter_map(|id| self.homes.get(&id)).collect()
     }
@@ -55,11 +55,11 @@ impl Engine {
     /// Whether anything is unsettled: a leaderless shard, a membership change, a slot migration, a transaction, or a disconnected peer.
     pub fn is_restless(&self) -> bool {
         let is_restless = |replica: &super::Replica| {
-            replica.group.leader().is_none()
-                || replica.group.changes_members()
+            replica.group().leader().is_none()
+                || replica.group().changes_members()
                 // Keeps followers awake while clients write.
-                || replica.pulse.is_written()
-                || replica.txn.is_busy()
+                || replica.pulse().is_written()
+                || replica.txn().is_busy()
                 || replica.has_near_alarm()
         };
         let is_away = self.peers.values().any(|peer| !peer.connected);

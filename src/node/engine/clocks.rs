@@ -199,9 +199,9 @@ impl Engine {
         if !self.clocks.is_far() {
             return;
         }
-        for replica in self.replicas.values_mut().filter(|replica| replica.shard != ShardId::CATALOG) {
+        for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {
             let catalog = self.catalog.as_deref();
-            let shard = replica.shard;
+            let shard = replica.shard();
             let stays = |id: &ReplicaId| super::leaders::stays(catalog, shard, *id);
             let is_right =
                 |id: &ReplicaId| stays(id) && self.homes.get(id).is_some_and(|n| self.clocks.is_right(n, limit));
@@ -211,10 +211,10 @@ impl Engine {
 }
 
 fn hand_over(replica: &mut Replica, is_right: impl Fn(&ReplicaId) -> bool) {
-    let able: Vec<ReplicaId> = replica.group.members().voters.iter().copied().filter(is_right).collect();
-    if let Some(to) = replica.group.hand_over(&able) {
+    let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(is_right).collect();
+    if let Some(to) = replica.group_mut().hand_over(&able) {
         replica.count_hand_over(HandOver::Clock);
-        tracing::warn!(shard = %replica.shard, replica = %to, "replica gets the leadership because this node's clock is far off");
+        tracing::warn!(shard = %replica.shard(), replica = %to, "transferring leadership because this node's clock is far off");
     }
 }
 

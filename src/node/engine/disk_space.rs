@@ -178,8 +178,8 @@ impl Engine {
     /// Whether the shard's leader on this node would refuse a write for lack of disk space.
     pub fn is_full_for(&mut self, head: &RequestHead, body: &[u8]) -> bool {
         let RequestKind::Write(kind) = &head.kind else { return false };
-        let replica = self.replicas.get(&head.shard).filter(|replica| replica.room.room < Room::Enough);
-        let reason = replica.and_then(|replica| replica.lacks_room_for(kind, body, &mut self.spans));
+        let replica = self.replicas.get(&head.shard).filter(|replica| replica.room().room < Room::Enough);
+        let reason = replica.and_then(|replica| replica.lacks_room_for(kind, body, &mut self.buffers.spans));
         reason == Some(RefusalReason::DiskFull)
     }
 
@@ -207,7 +207,7 @@ impl Engine {
     fn judge_room(&mut self) {
         let (own, told) = (self.disks.room, &self.disks.told);
         if own == Room::Enough && told.values().all(|room| *room == Room::Enough) {
-            return self.replicas.values_mut().for_each(|replica| replica.room = ShardRoom::default());
+            return self.replicas.values_mut().for_each(|replica| replica.set_room(ShardRoom::default()));
         }
         let (node, homes, peers) = (&self.node, &self.homes, &self.peers);
         // A disconnected node cannot acknowledge writes, however much space it has.
@@ -218,7 +218,7 @@ impl Engine {
             }
             _ => Room::Nothing,
         };
-        for replica in self.replicas.values_mut().filter(|replica| replica.shard != ShardId::CATALOG) {
+        for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {
             let of_majority = |voters: &[ReplicaId]| {
                 let mut rooms: Vec<Room> = voters.iter().copied().map(of).collect();
                 rooms.sort_unstable();
@@ -226,25 +226,25 @@ impl Engine {
                 rooms.len().checked_sub(rooms.len() / 2 + 1).map_or(Room::Enough, |at| rooms[at])
             };
             // While members change a write needs a majority of both sets.
-            let members = replica.group.members();
+            let members = replica.group().members();
             let majority = of_majority(&members.voters).min(of_majority(&members.voters_outgoing));
             // A leader yields to a caught-up voter with more space, or waits for one if a majority has more. A follower lets such voters
             // campaign.
             let has_more = |id| of(id) > own;
-            let leads = replica.group.leads_surely();
+            let leads = replica.group().leads_surely();
             let is_elsewhere = if leads {
                 majority > own || replica.heirs().any(has_more)
             } else {
-                replica.group.members().all_voters().any(has_more)
+                replica.group().members().all_voters().any(has_more)
             };
-            replica.room = ShardRoom { room: own.min(majority), is_elsewhere: own < Room::Enough && is_elsewhere };
+            replica.set_room(ShardRoom { room: own.min(majority), is_elsewhere: own < Room::Enough && is_elsewhere });
         }
     }
 
     /// Writes the snapshot that reclaims the most space.
     fn make_room(&mut self) {
-        let gain = |replica: &Replica| replica.snapshot_bytes + replica.since_snapshot.bytes - state_bytes(replica);
-        let gains = self.replicas.values().map(|replica| (gain(replica), replica.shard));
+        let gain = |replica: &Replica| replica.snapshots().disk_bytes() - state_bytes(replica);
+        let gains = self.replicas.values().map(|replica| (gain(replica), replica.shard()));
         if let Some((_, shard)) = gains.filter(|(gain, _)| *gain >= WORTH_BYTES).max() {
             self.snapshot(shard);
         }
@@ -253,5 +253,5 @@ impl Engine {
 
 /// An upper bound on the size of a replica's next snapshot.
 fn state_bytes(replica: &Replica) -> u64 {
-    (replica.snapshot_bytes + replica.since_snapshot.bytes).min(replica.machine.bytes())
+    replica.snapshots().disk_bytes().min(replica.machine().bytes())
 }

@@ -44,8 +44,8 @@ impl Engine {
             self.activity.note();
         }
         for replica in self.replicas.values_mut() {
-            if replica.evict(now, wall, &mut self.random) && !std::mem::replace(&mut replica.dirty, true) {
-                self.dirty.push(replica.shard);
+            if replica.evict(now, wall, &mut self.random) {
+                replica.schedule(&mut self.dirty);
             }
         }
         !self.dirty.is_empty()
@@ -54,7 +54,7 @@ impl Engine {
     /// At each tick, sends the keys that were read and resends the eviction targets.
     pub(super) fn tick_eviction(&mut self) {
         if self.memory.policy().evicts() {
-            self.replicas.values_mut().for_each(|replica| replica.share.tick());
+            self.replicas.values_mut().for_each(|replica| replica.share_mut().tick());
             self.tell_reads();
             self.tell_debts();
         }
@@ -64,9 +64,9 @@ impl Engine {
     pub fn peer_reads(&mut self, payload: &[u8], now: Moment, wall: LogTime) {
         let Ok((shard, reads)) = split_numbered(payload) else { return };
         if let Some(replica) = self.replicas.get(&ShardId(shard))
-            && let Some(keyspace) = replica.machine.keyspace()
+            && let Some(keyspace) = replica.keyspace()
         {
-            keyspace.merge_reads(reads, replica.clock_at(now, wall));
+            keyspace.merge_reads(reads, replica.log().clock_at(now, wall));
         }
     }
 
@@ -75,26 +75,25 @@ impl Engine {
         let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
         let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
         if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.memory.policy().evicts()) {
-            replica.take_debt(Debt { bytes, held_bytes, index: LogIndex(index) });
+            replica.adopt_debt(Debt { bytes, held_bytes, index: LogIndex(index) });
         }
     }
 
     /// Caps the eviction targets at what is needed and evictable. Returns the part of the excess that is not assigned yet.
     fn weigh_memory(&mut self) -> u64 {
         // A replica that is still catching up may hold data that was deleted long ago. Other shards must not evict for that.
-        let starting = self.replicas().filter(|replica| replica.starts());
-        let mut stuck_bytes: u64 = starting.map(|replica| replica.share.accounted_bytes).sum();
+        let starting = self.replicas().filter(|replica| replica.reads().is_starting());
+        let mut stuck_bytes: u64 = starting.map(|replica| replica.share().accounted_bytes()).sum();
         let excess = self.memory.excess_bytes().saturating_sub(stuck_bytes);
         // Evict a large excess in steps: nodes split it slightly differently, and each shard evicts the most that any node asks for.
         let (mut undivided, mut evictable_bytes) =
             (excess - excess.saturating_sub(self.memory.limit_bytes() / 4) / 4, 0);
         for replica in self.replicas.values_mut() {
-            let (evictable, share) = (evictable(replica), &mut replica.share);
-            share.debt_bytes = share.debt_bytes.min(undivided).min(evictable.bytes);
-            undivided -= share.debt_bytes;
+            let (evictable, share) = (evictable(replica), replica.share_mut());
+            undivided -= share.cap_debt(undivided.min(evictable.bytes));
             evictable_bytes += evictable.bytes;
             // A stalled shard keeps its target, or an election would cost the other shards their keys.
-            stuck_bytes += if share.is_stalled() { share.debt_bytes } else { 0 };
+            stuck_bytes += if share.is_stalled() { share.debt_bytes() } else { 0 };
         }
         self.memory.expect(evictable_bytes, stuck_bytes);
         if evictable_bytes == 0 { 0 } else { undivided }
@@ -103,11 +102,13 @@ impl Engine {
     /// Adds `bytes` to the eviction targets, in proportion to each shard's share of the best victims in a sample across all shards.
     fn divide(&mut self, bytes: u64, now: Moment, wall: LogTime) {
         let can_pay = |replica: &&mut Replica| {
-            !replica.starts() && !replica.share.is_stalled() && evictable(replica).bytes > replica.share.debt_bytes
+            !replica.reads().is_starting()
+                && !replica.share().is_stalled()
+                && evictable(replica).bytes > replica.share().debt_bytes()
         };
         let mut debtors: Vec<&mut Replica> = self.replicas.values_mut().map(Box::as_mut).filter(can_pay).collect();
         if debtors.len() <= 1 {
-            return debtors.into_iter().for_each(|only| only.share.debt_bytes += bytes);
+            return debtors.into_iter().for_each(|only| only.share_mut().add_debt(bytes));
         }
         let held = debtors.iter().map(|replica| evictable(replica));
         let (keys, all_bytes) = held.fold((0, 0), |(keys, bytes), held| (keys + held.keys, bytes + held.bytes));
@@ -116,12 +117,12 @@ impl Engine {
         let part = (samples as f64 / keys as f64).min(1.0);
         let mut found: Vec<(SampledKey<'_>, usize)> = Vec::new();
         for (place, replica) in debtors.iter().enumerate() {
-            let clock = replica.clock_at(now, wall);
-            let Some(keyspace) = replica.machine.keyspace() else { continue };
+            let clock = replica.log().clock_at(now, wall);
+            let Some(keyspace) = replica.keyspace() else { continue };
             let mut sample = keyspace.sample(part, clock, &mut self.random);
             sample.sort_unstable_by_key(|candidate| candidate.worth);
             // Skip the victims that the existing target will already evict.
-            let mut owed = replica.share.debt_bytes as f64 * part;
+            let mut owed = replica.share().debt_bytes() as f64 * part;
             let stays = sample.into_iter().skip_while(|candidate| {
                 owed -= candidate.bytes() as f64;
                 owed >= 0.0
@@ -134,13 +135,17 @@ impl Engine {
         let worst: Vec<_> = found.iter().map(|(candidate, place)| (u128::from(candidate.bytes()), *place)).collect();
         let worst_bytes = worst.iter().map(|(bytes, _)| bytes).sum();
         for (key_bytes, place) in worst {
-            debtors[place].share.debt_bytes += (u128::from(bytes) * key_bytes).div_ceil(worst_bytes) as u64;
+            debtors[place].share_mut().add_debt((u128::from(bytes) * key_bytes).div_ceil(worst_bytes) as u64);
         }
     }
 
     fn tell_debts(&mut self) {
-        let owing = self.replicas().filter(|replica| replica.share.debt_bytes > 0 && !planted::is(Bug::DebtsUntold));
-        let debts: Vec<_> = owing.filter_map(|it| Some((it.shard, it.group.leader()?, it.debt()))).collect();
+        if planted::is(Bug::DebtsUntold) {
+            return;
+        }
+        let owing = self.replicas().filter(|replica| replica.share().debt_bytes() > 0);
+        let debts: Vec<_> =
+            owing.filter_map(|it| Some((it.shard(), it.group().leader()?, it.share().debt(it.log())))).collect();
         for (shard, leader, debt) in debts {
             let numbers = [debt.bytes, debt.held_bytes, debt.index.0].map(u64::to_le_bytes);
             self.advise(leader, Kind::Debt, shard, numbers.as_flattened());
@@ -149,8 +154,8 @@ impl Engine {
 
     fn tell_reads(&mut self) {
         let take = |replica: &mut Box<Replica>| {
-            let reads = replica.machine.keyspace_mut()?.take_reads()?;
-            Some((replica.shard, replica.group.members().all().collect::<Vec<_>>(), reads))
+            let reads = replica.log_mut().keyspace_mut()?.take_reads()?;
+            Some((replica.shard(), replica.group().members().all().collect::<Vec<_>>(), reads))
         };
         for (shard, members, reads) in self.replicas.values_mut().filter_map(take).collect::<Vec<_>>() {
             members.into_iter().for_each(|member| self.advise(member, Kind::Reads, shard, &reads));
@@ -168,5 +173,5 @@ impl Engine {
 }
 
 fn evictable(replica: &Replica) -> Holding {
-    replica.machine.keyspace().filter(|_| replica.failed.is_none()).map_or_else(Holding::default, |it| it.evictable())
+    replica.keyspace().filter(|_| replica.failure().is_none()).map_or_else(Holding::default, |it| it.evictable())
 }

@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::pulse::Reigning;
 use super::{Engine, Room};
 use crate::net::Moment;
+use crate::node::members;
 use crate::node::replica::Replica;
 use crate::protocol::internal::control::{LeaderReport, LeadersReport};
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
@@ -75,39 +75,40 @@ impl Engine {
         let (is_far, evicted) = (self.clocks.is_far(), is_evicted(&self.node));
         let hangs = self.disk_hangs();
         for replica in self.replicas.values_mut() {
-            replica.feel_pulse(now);
+            replica.sample_pulse(now);
             // The catalog has no log time, so it is exempt from the clock check below.
-            let lacks_room = replica.room.is_elsewhere;
-            let is_unfit = hangs || self.stops || lacks_room || replica.differs();
-            let is_wrong = is_unfit || is_far && replica.shard != ShardId::CATALOG;
-            let spares = replica.misses_leader(now);
-            replica.group.stand_back((evicted || is_wrong) && !spares);
+            let lacks_room = replica.room().is_elsewhere;
+            let is_unfit = hangs || self.stops || lacks_room || replica.log().has_diverged();
+            let is_wrong = is_unfit || is_far && replica.shard() != ShardId::CATALOG;
+            // After so long without a leader, one on an unsuitable node is acceptable.
+            let spares = replica.reads().is_leaderless_for(LEADERLESS_MAX, now);
+            replica.group_mut().stand_back((evicted || is_wrong) && !spares);
             // An evicted node still accepts a transfer, since the sender has better information.
-            replica.group.decline(is_wrong && !spares);
+            replica.group_mut().decline(is_wrong && !spares);
             if !evicted && !is_unfit {
                 continue;
             }
             let homes = &self.homes;
-            let stays = |id: &ReplicaId| stays(catalog, replica.shard, *id);
+            let stays = |id: &ReplicaId| stays(catalog, replica.shard(), *id);
             let disks = &self.disks;
             let has_room = |node: &NodeName| !lacks_room || disks.has_more_room(node);
             let welcome =
                 |id: &ReplicaId| stays(id) && homes.get(id).is_some_and(|node| !is_evicted(node) && has_room(node));
-            let able: Vec<ReplicaId> = replica.group.members().voters.iter().copied().filter(welcome).collect();
-            if let Some(to) = replica.group.hand_over(&able) {
+            let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(welcome).collect();
+            if let Some(to) = replica.group_mut().hand_over(&able) {
                 let (why, reason) = if self.stops {
-                    (HandOver::Stop, "this node is about to end")
+                    (HandOver::Stop, "this node is shutting down")
                 } else if hangs {
                     (HandOver::Disk, "this node's disk hangs")
-                } else if replica.differs() {
+                } else if replica.log().has_diverged() {
                     (HandOver::Divergence, "scripts ran differently here")
                 } else if lacks_room {
                     (HandOver::Disk, "this node's disk is nearly full")
                 } else {
-                    (HandOver::Eviction, "leaders are to leave this node")
+                    (HandOver::Eviction, "leaders are being evicted from this node")
                 };
                 replica.count_hand_over(why);
-                tracing::info!(shard = %replica.shard, replica = %to, "replica gets the leadership because {reason}");
+                tracing::info!(shard = %replica.shard(), replica = %to, "transferring leadership because {reason}");
             }
         }
     }
@@ -131,20 +132,20 @@ impl Engine {
 
     /// Whether the node still leads a group that has a possible successor.
     pub fn has_heirs(&self) -> bool {
-        self.replicas().any(|replica| replica.group.leads_surely() && replica.heirs().next().is_some())
+        self.replicas().any(|replica| replica.group().leads_surely() && replica.heirs().next().is_some())
     }
 
     /// Reports this node's leaders and their possible successors.
     pub fn leaders_report(&self) -> LeadersReport {
-        let replicas = self.replicas().filter(|replica| replica.shard != ShardId::CATALOG);
-        let leading = replicas.filter(|replica| replica.group.leads_surely() && replica.failed.is_none());
+        let replicas = self.replicas().filter(|replica| replica.shard() != ShardId::CATALOG);
+        let leading = replicas.filter(|replica| replica.group().leads_surely() && replica.failure().is_none());
         let report = |replica: &Replica| LeaderReport {
-            shard: replica.shard,
-            replica: replica.id,
-            term: replica.group.term(),
-            heirs: replica.pulse.knows().then(|| replica.heirs().collect()),
+            shard: replica.shard(),
+            replica: replica.id(),
+            term: replica.group().term(),
+            heirs: replica.pulse().knows().then(|| replica.heirs().collect()),
             held: replica.holds_leader(self.catalog.as_deref()),
-            writes_per_second: replica.pulse.writes_per_second(),
+            writes_per_second: replica.pulse().writes_per_second(),
         };
         LeadersReport {
             clock_is_far: self.clocks.is_far(),
@@ -162,7 +163,7 @@ impl Engine {
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return Err("it has no replica of the shard".to_owned());
         };
-        if !replica.group.leads_surely() || replica.group.term() != term {
+        if !replica.group().leads_surely() || replica.group().term() != term {
             return Err(format!("it does not lead the shard in term {term}"));
         }
         if let Some(reason) = replica.holds_leader(catalog.as_deref()) {
@@ -171,13 +172,13 @@ impl Engine {
         if !replica.heirs().any(|heir| heir == to) {
             return Err(format!("replica {to} is no voter that is in step"));
         }
-        replica.group.transfer(to);
-        if replica.group.leads() {
+        replica.group_mut().transfer(to);
+        if replica.group().leads() {
             return Err(format!("the group does not take replica {to} for its next leader"));
         }
         replica.count_hand_over(HandOver::Balance);
         let to_node = node.map_or_else(|| "?".to_owned(), |node| node.to_string());
-        tracing::info!(%shard, replica = %to, node = to_node, "replica gets the leadership: {why}");
+        tracing::info!(%shard, replica = %to, node = to_node, "transferring leadership: {why}");
         self.mark(shard);
         Ok(())
     }
@@ -190,36 +191,26 @@ pub(super) fn stays(catalog: Option<&Catalog>, shard: ShardId, id: ReplicaId) ->
 }
 
 impl Replica {
-    /// Whether the shard has been leaderless for so long that a leader on an unsuitable node is acceptable.
-    fn misses_leader(&self, now: Moment) -> bool {
-        self.leaderless_since().is_some_and(|since| now.since(since) >= LEADERLESS_MAX)
-    }
-
     /// Counts the start of a leadership transfer.
     pub(super) fn count_hand_over(&mut self, why: HandOver) {
-        *self.handed_over.entry(why).or_default() += 1;
-    }
-
-    fn feel_pulse(&mut self, now: Moment) {
-        let followers = self.group.matched();
-        let (term, committed) = (self.group.term(), self.group.committed());
-        let reigning = Reigning { term, committed, followers: &followers };
-        self.pulse.look(now, Some(reigning).filter(|_| self.group.leads_surely()));
+        *self.counts_mut().transfers.entry(why).or_default() += 1;
     }
 
     /// The voters that could take over now.
     pub(super) fn heirs(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        let voters = &self.group.members().voters;
-        self.pulse.in_step().filter(move |id| *id != self.id && voters.contains(id))
+        let voters = &self.group().members().voters;
+        self.pulse().in_step().filter(move |id| *id != self.id() && voters.contains(id))
     }
 
     /// The reason not to transfer leadership now, if any: an operation in progress would have to restart.
     fn holds_leader(&self, catalog: Option<&Catalog>) -> Option<String> {
         let Some(catalog) = catalog else { return Some("the catalog is not known".to_owned()) };
-        if let Some(change) = self.describe_change(catalog).or_else(|| self.group.changes_members().then(String::new)) {
+        if let Some(change) = members::describe_change(self.shard(), self.group(), catalog)
+            .or_else(|| self.group().changes_members().then(String::new))
+        {
             return Some(format!("its members are changing{}{change}", if change.is_empty() { "" } else { ": " }));
         }
-        if self.group.lags().any(|lag| lag.stage == crate::consensus::LagStage::Snapshot) {
+        if self.group().lags().any(|lag| lag.stage == crate::consensus::LagStage::Snapshot) {
             return Some("it is sending a snapshot".to_owned());
         }
         let [copying, frozen, coming, held] = self.move_phases();

@@ -16,7 +16,7 @@ use crate::topology::{LogTime, NodeName, ShardId};
 /// Migration and transaction messages are dropped while more than this is queued for a peer, since Raft heartbeats share the link.
 const MOVE_BYTES_MAX: usize = PEER_BYTES_MAX / 16;
 /// The most messages between two leaders on this node that are delivered in one batch.
-const LETTERS_MAX: usize = 64;
+const LOCAL_MESSAGES_MAX: usize = 64;
 /// Ticks between two checks of migration progress.
 pub(super) const LOOK_TICKS: u64 = 10;
 
@@ -45,25 +45,24 @@ impl Engine {
             Err(error) => return tracing::warn!("message dropped: {error}"),
         };
         let (shard, Some(catalog)) = (message.to, self.catalog.clone()) else { return };
-        let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failed.is_none()) else { return };
+        let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { return };
         // Start no import on a nearly full disk: the source retries. Imports in progress continue.
-        if replica.room.room < Room::Enough && matches!(message.body, MoveBody::Start { .. }) {
+        if replica.room().room < Room::Enough && matches!(message.body, MoveBody::Start { .. }) {
             return;
         }
-        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-        let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
-        let letters = replica.hear_of_move(&message, &catalog, &self.bucket, &mut turn);
-        self.post(Kind::Move, letters);
+        let mut turn = self.buffers.turn(now, wall, answers);
+        let messages = replica.receive_move(&message, &catalog, &self.bucket, &mut turn);
+        self.post(Kind::Move, messages);
         self.mark(shard);
     }
 
     /// Delivers messages between leaders on this node. Returns whether there were any.
-    pub(super) fn deliver_letters(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
-        let count = self.letters.len().min(LETTERS_MAX);
+    pub(super) fn deliver_local_messages(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
+        let count = self.local_messages.len().min(LOCAL_MESSAGES_MAX);
         for _ in 0..count {
-            match self.letters.pop_front() {
-                Some((Kind::Move, letter)) => self.peer_move(&letter, now, wall, answers),
-                Some((_, letter)) => self.peer_cross_shard(&letter, now, wall, answers),
+            match self.local_messages.pop_front() {
+                Some((Kind::Move, message)) => self.peer_move(&message, now, wall, answers),
+                Some((_, message)) => self.peer_cross_shard(&message, now, wall, answers),
                 None => break,
             }
         }
@@ -72,12 +71,12 @@ impl Engine {
 
     /// Drives a replica's migrations, if it leads.
     pub(super) fn drive_moves(&mut self, replica: &mut Replica, turn: &mut Turn<'_>) {
-        if replica.shard == ShardId::CATALOG || replica.failed.is_some() {
+        if replica.shard() == ShardId::CATALOG || replica.failure().is_some() {
             return;
         }
         let Some(catalog) = &self.catalog else { return };
-        let letters = replica.drive_moves(catalog, &self.bucket, turn);
-        self.post(Kind::Move, letters);
+        let messages = replica.drive_moves(catalog, &self.bucket, turn);
+        self.post(Kind::Move, messages);
     }
 
     /// Called periodically: updates statistics, and ensures that there are links to all migration peers.
@@ -85,11 +84,10 @@ impl Engine {
         let Some(catalog) = self.catalog.clone() else { return };
         let shards: Vec<ShardId> = self.replicas.keys().copied().filter(|shard| *shard != ShardId::CATALOG).collect();
         for shard in shards {
-            let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failed.is_none()) else { continue };
-            let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-            let mut turn = Turn { now, wall, answers: &mut *answers, scratch, spans, seed: 0 };
-            let letters = replica.look_at_moves(&catalog, &self.bucket, &mut turn);
-            self.post(Kind::Move, letters);
+            let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { continue };
+            let mut turn = self.buffers.turn(now, wall, answers);
+            let messages = replica.review_moves(&catalog, &self.bucket, &mut turn);
+            self.post(Kind::Move, messages);
         }
         self.meet_movers();
     }
@@ -118,16 +116,16 @@ impl Engine {
         }
     }
 
-    pub(super) fn post(&mut self, kind: Kind, letters: Vec<MoveEnvelope>) {
-        for (to, letter) in letters {
+    pub(super) fn post(&mut self, kind: Kind, messages: Vec<MoveEnvelope>) {
+        for (to, message) in messages {
             let Some(node) = self.homes.get(&to) else { continue };
             if *node == self.node {
-                self.letters.push_back((kind, letter));
+                self.local_messages.push_back((kind, message));
                 continue;
             }
             let Some(outbox) = self.peers.get_mut(node) else { continue };
             if outbox.connected && outbox.frames.len() <= MOVE_BYTES_MAX {
-                put_message(&mut outbox.frames, kind, |out| out.extend_from_slice(&letter));
+                put_message(&mut outbox.frames, kind, |out| out.extend_from_slice(&message));
             }
         }
     }

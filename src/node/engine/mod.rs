@@ -34,18 +34,16 @@ use std::time::Duration;
 use self::snapshots::Snapshots;
 use super::answers::{Answers, Ticket};
 use super::machine::{FrozenMachine, Machine, Marked};
+use super::members;
 use super::migration::{Bucket, Waits};
-use super::replica::{REMOVALS_MAX, Replica, Turn};
+use super::replica::{REMOVALS_MAX, Replica, Shared, Tick, Turn, TurnBuffers};
 use super::spool::SpoolJob;
-use crate::consensus::{
-    GroupActions, HardState, Message, PendingMessages, SnapshotPoint, encode_message, snapshot_point,
-};
-use crate::keyspace::{Garbage, Random};
+use crate::consensus::{GroupActions, Message, PendingMessages, SnapshotPoint, encode_message, snapshot_point};
+use crate::keyspace::{Garbage, Keyspace, Random};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, RefusalReason, ReplicaStatus, RequestHead, put_message};
 use crate::protocol::reports::verification::MarkId;
-use crate::protocol::resp::request::Span;
 use crate::storage::WriteBatch;
 use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
 use admission::can_be_logged;
@@ -62,12 +60,8 @@ pub use peers::PeerOutbox;
 
 /// The timer interval.
 pub const TICK: Duration = Duration::from_millis(25);
-/// Ticks between two checks for expired keys.
-const EXPIRED_TICKS: u64 = 4;
-/// Ticks between two checks for requests past their deadline.
-const EXPIRE_TICKS: u64 = 4;
-/// Ticks between two checks for `strong` reads that have waited too long at a follower.
-const HAND_BACK_TICKS: u64 = 4;
+/// Ticks between two checks for expired keys, and for requests that have waited too long.
+const CHECK_TICKS: u64 = 4;
 /// Ticks between two steps of a membership change, and between two checks of leader placement.
 const MEMBERS_TICKS: u64 = 4;
 /// How long an operator's request may wait for its entry.
@@ -156,7 +150,7 @@ pub struct Engine {
     /// When the last tick came.
     ticked: Option<Moment>,
     /// Messages between shards whose leaders are both here.
-    letters: VecDeque<(Kind, Vec<u8>)>,
+    local_messages: VecDeque<(Kind, Vec<u8>)>,
     memory: Memory,
     batch: WriteBatch,
     /// Requests received since the last batch was taken.
@@ -168,8 +162,7 @@ pub struct Engine {
     forgetting: removal::Forgetting,
     actions: Vec<NodeAction>,
     group_actions: GroupActions,
-    scratch: Vec<u8>,
-    spans: Vec<Span>,
+    buffers: TurnBuffers,
     ticks: u64,
     activity: activity::Activity,
     /// The snapshot scheduler.
@@ -201,7 +194,7 @@ impl Engine {
             waits: Waits::default(),
             slots_move: false,
             ticked: None,
-            letters: VecDeque::new(),
+            local_messages: VecDeque::new(),
             memory: Memory::new(options.memory_bytes_max),
             batch: WriteBatch::default(),
             requests: 0,
@@ -211,8 +204,7 @@ impl Engine {
             forgetting: removal::Forgetting::default(),
             actions: Vec::new(),
             group_actions: GroupActions::default(),
-            scratch: Vec::new(),
-            spans: Vec::new(),
+            buffers: TurnBuffers::default(),
             ticks: 0,
             activity: activity::Activity::default(),
             snapshots: Snapshots::default(),
@@ -222,23 +214,17 @@ impl Engine {
 
     /// Adds a replica. Its state machine and its Raft group must be at the same index.
     pub fn add_replica(&mut self, mut replica: Replica) {
-        let shard = replica.shard;
-        replica.memory = self.memory.clone();
-        replica.waits = self.waits.clone();
-        replica.backlog.pace = self.script_pace.clone();
-        replica.reading = self.options.reads;
-        replica.level = self.level;
-        replica.moving.configure(self.options.moves);
-        replica.look_at_slots();
-        replica.follow_policy();
-        replica.begin_questions_at(self.random.next());
-        replica.account();
+        let shard = replica.shard();
+        let shared =
+            Shared { memory: self.memory.clone(), waits: self.waits.clone(), script_pace: self.script_pace.clone() };
+        replica.log_mut().adopt_level(self.level);
+        replica.attach(shared, &self.options, self.random.next());
         spools::limit_spool(&mut replica, &self.options, &self.disks);
-        if replica.log_starts_afresh {
-            let start = replica.group.applied();
+        if replica.log().needs_reset() {
+            let start = replica.group().applied();
             self.batch.reset(shard.0, start.index.0, start.term.0);
         }
-        self.dirty.push(shard);
+        replica.schedule(&mut self.dirty);
         self.replicas.insert(shard, Box::new(replica));
         if shard == ShardId::CATALOG {
             self.follow_catalog_machine();
@@ -284,13 +270,13 @@ impl Engine {
     /// Raises the feature level for logging and sending. The level must already be durable on this node.
     pub fn take_on(&mut self, level: Level) {
         self.level = self.level.max(level);
-        self.replicas.values_mut().for_each(|replica| replica.level = self.level);
+        self.replicas.values_mut().for_each(|replica| replica.log_mut().adopt_level(self.level));
         self.configure_memory();
     }
 
     /// Whether a proxy's request passes the validation in `admission`.
     pub fn can_be_logged(&mut self, head: &RequestHead, body: &[u8]) -> bool {
-        can_be_logged(&head.kind, body, &mut self.spans)
+        can_be_logged(&head.kind, body, &mut self.buffers.spans)
     }
 
     /// Handles a request from a proxy or a client.
@@ -315,8 +301,7 @@ impl Engine {
         if head.kind.is_write() && self.batch.len() > self.options.gathered_bytes_max {
             return answers.refuse(ticket, RefusalReason::Busy, None);
         }
-        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-        replica.request(head, body, ticket, &mut Turn { now, wall, answers, scratch, spans, seed });
+        replica.request(head, body, ticket, &mut Turn { seed, ..self.buffers.turn(now, wall, answers) });
         self.mark(head.shard);
     }
 
@@ -333,8 +318,7 @@ impl Engine {
             return tickets.iter().for_each(|ticket| answers.refuse(*ticket, RefusalReason::NoReplica, None));
         };
         self.activity.note();
-        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-        let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
+        let mut turn = self.buffers.turn(now, wall, answers);
         replica.catalog_commands(commands, tickets, now + CONTROL_PATIENCE, &mut turn);
         self.mark(ShardId::CATALOG);
     }
@@ -351,8 +335,7 @@ impl Engine {
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return answers.refuse(ticket, RefusalReason::NoReplica, None);
         };
-        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-        replica.mark(id, ticket, now + CONTROL_PATIENCE, &mut Turn { now, wall, answers, scratch, spans, seed: 0 });
+        replica.mark(id, ticket, now + CONTROL_PATIENCE, &mut self.buffers.turn(now, wall, answers));
         self.mark(shard);
     }
 
@@ -378,61 +361,36 @@ impl Engine {
             self.note_acknowledged();
         }
         let probe_ticks = self.options.probe_ticks();
-        let sweepers = self.replicas.values().filter(|replica| due(EXPIRED_TICKS) && replica.has_expired()).count();
+        let sweepers = self.replicas.values().filter(|replica| due(CHECK_TICKS) && replica.log().has_expired()).count();
         if sweepers > 0 {
             self.activity.note();
         }
         let removals_max = REMOVALS_MAX / sweepers.clamp(1, REMOVALS_MAX);
         for replica in self.replicas.values_mut() {
-            let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-            let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
-            if replica.failed.is_some() {
+            let mut turn = self.buffers.turn(now, wall, answers);
+            if replica.failure().is_some() {
                 replica.abandon(RefusalReason::Loading, &mut turn);
                 continue;
             }
-            (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group.tick());
-            replica.note_leader(now);
+            (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group_mut().tick());
             let spool_bytes = spools::limit_spool(replica, &self.options, &self.disks);
-            replica.pace_writers(spool_bytes, now);
             let keeps = |id| {
                 let home = self.homes.get(id);
                 home.is_some_and(|home| *home == self.node || self.lease_keepers.contains(home))
             };
-            let all_keep = self.options.reads.lease && replica.group.members().voters.iter().all(keeps);
-            replica.lease.tick(all_keep, now, wall);
-            if due(EXPIRED_TICKS) {
-                replica.follow_time(removals_max, &turn);
-                replica.follow_sums(&turn);
+            let leases = self.options.reads.lease && replica.group().members().voters.iter().all(keeps);
+            let (catalog, checks, probes) = (self.catalog.as_deref(), due(CHECK_TICKS), due(probe_ticks));
+            replica.tick(&Tick { catalog, spool_bytes, leases, checks, removals_max, probes }, &mut turn);
+            if let Some(catalog) = catalog.filter(|_| due(MEMBERS_TICKS)) {
+                members::reconcile((replica.shard(), replica.id()), replica.group_mut(), catalog);
             }
-            replica.tend_queues(&turn);
-            if due(EXPIRE_TICKS) {
-                replica.expire_waiting(&mut turn);
-                replica.cancel_gone(&turn);
-                replica.follow_holds(now);
-            }
-            if let Some(catalog) = &self.catalog {
-                replica.tick_cross_shard(catalog, &mut turn);
-            }
-            if due(HAND_BACK_TICKS) {
-                replica.hand_back_reads(&mut turn);
-            }
-            if due(probe_ticks) || replica.starts() {
-                replica.probe();
-            }
-            if due(MEMBERS_TICKS)
-                && let Some(catalog) = &self.catalog
-            {
-                replica.reconcile_members(catalog);
-            }
-            if !replica.dirty {
-                replica.dirty = true;
-                self.dirty.push(replica.shard);
-            }
+            replica.schedule(&mut self.dirty);
         }
         if scripts_wait {
             self.activity.note();
             // The list is popped from the end, so the replica whose scripts have waited longest runs first.
-            self.dirty.sort_by_key(|shard| std::cmp::Reverse(self.replicas.get(shard).map(|it| it.backlog.ran_at())));
+            self.dirty
+                .sort_by_key(|shard| std::cmp::Reverse(self.replicas.get(shard).map(|it| it.log().backlog().ran_at())));
         }
         if due(migration::LOOK_TICKS) {
             self.look_at_moves(now, wall, answers);
@@ -451,7 +409,9 @@ impl Engine {
             while let Some(shard) = self.dirty.pop() {
                 self.run(shard, now, wall, answers);
             }
-            if self.deliver_letters(now, wall, answers) || (std::mem::take(&mut may_evict) && self.evict(now, wall)) {
+            if self.deliver_local_messages(now, wall, answers)
+                || (std::mem::take(&mut may_evict) && self.evict(now, wall))
+            {
                 continue;
             }
             if self.in_flight.is_some() || !self.batch.is_empty() || self.parts.is_empty() {
@@ -465,8 +425,7 @@ impl Engine {
 
     /// Speculatively executes the reads that wait for a ReadIndex response. Call it after the requests have been sent.
     pub fn read_ahead(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
-        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-        let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
+        let mut turn = self.buffers.turn(now, wall, answers);
         for shard in self.asking.drain(..) {
             self.replicas.get_mut(&shard).into_iter().for_each(|replica| replica.read_ahead(&mut turn));
         }
@@ -514,7 +473,7 @@ impl Engine {
 
     /// The status of each data replica, which proxies use for routing.
     pub fn statuses(&self, now: Moment, wall: LogTime) -> impl Iterator<Item = ReplicaStatus> + '_ {
-        self.replicas.values().filter(|r| r.shard != ShardId::CATALOG).map(move |r| r.status(now, wall))
+        self.replicas.values().filter(|r| r.shard() != ShardId::CATALOG).map(move |r| r.status(now, wall))
     }
 
     fn mark_all(&mut self) {
@@ -523,41 +482,39 @@ impl Engine {
     }
 
     fn mark(&mut self, shard: ShardId) {
-        if let Some(replica) = self.replicas.get_mut(&shard).filter(|r| !r.dirty) {
-            replica.dirty = true;
-            self.dirty.push(shard);
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.schedule(&mut self.dirty);
         }
     }
 
     fn run(&mut self, shard: ShardId, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let Some(mut replica) = self.replicas.remove(&shard) else { return };
-        replica.dirty = false;
+        replica.unschedule();
         let mut group_actions = std::mem::take(&mut self.group_actions);
-        let (mut scratch, mut spans) = (std::mem::take(&mut self.scratch), std::mem::take(&mut self.spans));
-        let mut turn = Turn { now, wall, answers, scratch: &mut scratch, spans: &mut spans, seed: 0 };
+        let mut buffers = std::mem::take(&mut self.buffers);
+        let mut turn = buffers.turn(now, wall, answers);
         replica.propose(self.spares_messages, &mut turn);
-        if !replica.backlog.is_empty() {
+        if !replica.log().backlog().is_empty() {
             self.apply(&mut replica, &mut group_actions, &mut turn);
         }
-        while replica.failed.is_none() && replica.group.collect(&mut group_actions) {
+        while replica.failure().is_none() && replica.group_mut().collect(&mut group_actions) {
             self.carry_out(&mut replica, &mut group_actions, &mut turn);
         }
         if replica.follow_leadership(&mut turn) {
             self.leadership_changed(&replica);
         }
-        replica.go_on_sweeping(&turn);
-        replica.account();
-        replica.answer_reads(&mut turn);
+        replica.after_apply(&mut turn);
         self.drive_moves(&mut replica, &mut turn);
         self.drive_cross_shard(&mut replica, &mut turn);
-        replica.group.compact(self.options.window_bytes_max);
+        replica.group_mut().compact(self.options.window_bytes_max);
         self.start_spool_jobs(&mut replica);
-        let snapshot = replica.is_snapshot_due(&self.options, self.replicas.len() + 1);
-        let more = replica.has_unproposed() && !replica.dirty;
-        if replica.may_read_ahead() {
+        let snapshot =
+            replica.snapshots().is_due(&self.options, replica.share().accounted_bytes(), self.replicas.len() + 1);
+        let more = replica.has_unproposed();
+        if replica.reads().may_read_ahead(replica.log()) {
             self.asking.push(shard);
         }
-        (self.group_actions, self.scratch, self.spans) = (group_actions, scratch, spans);
+        (self.group_actions, self.buffers) = (group_actions, buffers);
         self.replicas.insert(shard, replica);
         self.follow_snapshots(shard, snapshot);
         if more {
@@ -566,13 +523,13 @@ impl Engine {
     }
 
     fn carry_out(&mut self, replica: &mut Replica, group_actions: &mut GroupActions, turn: &mut Turn<'_>) {
-        let shard = replica.shard;
+        let shard = replica.shard();
         for message in group_actions.messages.drain(..) {
             self.send(replica, message);
         }
         if let Some(point) = group_actions.snapshot.take() {
-            tracing::info!(%shard, index = %point.index, "state received");
-            self.actions.extend(replica.installed(&point, turn).map(NodeAction::Discard));
+            tracing::info!(%shard, index = %point.index, "snapshot received");
+            self.actions.extend(replica.install_snapshot(&point, turn).map(NodeAction::Discard));
             self.batch.reset(shard.0, point.index.0, point.term.0);
             self.catalog_applied(replica);
         }
@@ -583,8 +540,8 @@ impl Engine {
         for entry in group_actions.entries.drain(..) {
             self.batch.entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
         }
-        if let Some(state) = group_actions.hard_state.take().or(replica.unwritten) {
-            self.write_hard_state(replica, state, has_entries);
+        if let Some(state) = replica.log_mut().hard_state_to_write(group_actions.hard_state.take(), has_entries) {
+            self.batch.state(shard.0, &state.encode());
         }
         self.parts.extend(group_actions.held.drain(..).map(|held| (shard, held)));
         for answer in group_actions.reads.drain(..) {
@@ -599,26 +556,13 @@ impl Engine {
     }
 
     fn apply(&mut self, replica: &mut Replica, group_actions: &mut GroupActions, turn: &mut Turn<'_>) {
-        let shard = replica.shard;
+        let shard = replica.shard();
         let began = self.apply_begins();
         replica.apply(&mut group_actions.committed, turn);
-        replica.since_snapshot.time += self.apply_time_since(began);
-        self.actions.extend(replica.machine.take_garbage().map(NodeAction::Garbage));
-        self.actions.extend(replica.marked.drain(..).map(|marked| NodeAction::Marked { shard, marked }));
+        replica.snapshots_mut().count_time(self.apply_time_since(began));
+        self.actions.extend(replica.log_mut().keyspace_mut().and_then(Keyspace::take_garbage).map(NodeAction::Garbage));
+        self.actions.extend(replica.snapshots_mut().take_marked().map(|marked| NodeAction::Marked { shard, marked }));
         self.catalog_applied(replica);
-    }
-
-    /// A higher commit index alone is not worth a sync, so it is written with the next entries.
-    fn write_hard_state(&mut self, replica: &mut Replica, state: HardState, has_entries: bool) {
-        let vote = |s: HardState| (s.term, s.vote);
-        let voted = replica.written.map(vote) != Some(vote(state)) && !planted::is(Bug::VoteNotSynced);
-        if has_entries || voted {
-            self.batch.state(replica.shard.0, &state.encode());
-            replica.written = Some(state);
-            replica.unwritten = None;
-        } else {
-            replica.unwritten = Some(state);
-        }
     }
 
     fn complete(&mut self, parts: Vec<(ShardId, PendingMessages)>) {
@@ -627,7 +571,7 @@ impl Engine {
             for message in held.messages {
                 self.send(&mut replica, message);
             }
-            replica.group.persisted(held.number);
+            replica.group_mut().persisted(held.number);
             self.replicas.insert(shard, replica);
             self.mark(shard);
         }
@@ -637,12 +581,12 @@ impl Engine {
         let to = ReplicaId(message.to);
         let Some(node) = self.homes.get(&to) else { return };
         if let Some(point) = snapshot_point(&message) {
-            let (shard, node) = (replica.shard, node.clone());
+            let (shard, node) = (replica.shard(), node.clone());
             // A message that waited for the disk, or was created during apply, may refer to a different index than the state's.
-            match replica.machine.freeze().filter(|_| replica.state_index == point.index && replica.backlog.is_empty())
-            {
+            let is_current = replica.log().state_index() == point.index && replica.log().backlog().is_empty();
+            match replica.machine().freeze().filter(|_| is_current) {
                 Some(state) => self.actions.push(NodeAction::SendSnapshot { shard, to, node, message, state }),
-                None => replica.group.report_snapshot(to, false),
+                None => replica.group_mut().report_snapshot(to, false),
             }
             return;
         }
@@ -651,23 +595,23 @@ impl Engine {
             return;
         }
         if self.level > Level::FIRST {
-            replica.group.tell_matched(&mut message);
+            replica.group().tell_matched(&mut message);
         }
-        if outbox.level > Level::FIRST && outbox.long.want(replica.shard, &message) {
-            return outbox.long.put(replica.shard, &message);
+        if outbox.level > Level::FIRST && outbox.long.want(replica.shard(), &message) {
+            return outbox.long.put(replica.shard(), &message);
         }
         put_message(&mut outbox.frames, Kind::Raft, |out| {
-            out.extend_from_slice(&replica.shard.0.to_le_bytes());
+            out.extend_from_slice(&replica.shard().0.to_le_bytes());
             encode_message(&message, out);
         });
     }
 
     fn leadership_changed(&mut self, replica: &Replica) {
-        let (shard, term) = (replica.shard, replica.group.term());
-        if replica.group.leads_surely() {
-            tracing::info!(%shard, replica = %replica.id, %term, "leads");
+        let (shard, term) = (replica.shard(), replica.group().term());
+        if replica.group().leads_surely() {
+            tracing::info!(%shard, replica = %replica.id(), %term, "became the leader");
         } else {
-            tracing::info!(%shard, replica = %replica.id, %term, leader = ?replica.group.leader(), "leads no more");
+            tracing::info!(%shard, replica = %replica.id(), %term, leader = ?replica.group().leader(), "is no longer the leader");
         }
         self.actions.push(NodeAction::StatusChanged);
     }

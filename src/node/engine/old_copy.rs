@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Engine, NodeAction};
 use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::wire::Wire;
 use crate::topology::{Level, LogIndex, NodeName, ReplicaId, ShardId, Term};
-
-const RECORD_BYTES: usize = 24;
 
 /// A replica's durable progress, which must never regress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,10 +45,10 @@ pub type Acknowledged = BTreeMap<ReplicaId, Extent>;
 impl Engine {
     /// Records the progress of the followers of this node's leaders. Call it periodically.
     pub(super) fn note_acknowledged(&mut self) {
-        for replica in self.replicas.values().filter(|replica| replica.group.leads_surely()) {
-            let (term, committed) = (replica.group.term(), replica.group.committed());
+        for replica in self.replicas.values().filter(|replica| replica.group().leads_surely()) {
+            let (term, committed) = (replica.group().term(), replica.group().committed());
             // Uncommitted entries may be overwritten. A follower that has acknowledged nothing in this term may not know the term.
-            let followers = replica.group.matched().into_iter().filter(|(id, ..)| *id != replica.id);
+            let followers = replica.group().matched().into_iter().filter(|(id, ..)| *id != replica.id());
             for (id, matched, _) in followers.filter(|(_, matched, _)| *matched > LogIndex(0)) {
                 let extent = self.acknowledged.entry(id).or_default();
                 *extent = Extent { term: extent.term.max(term), index: extent.index.max(matched.min(committed)) };
@@ -73,19 +72,18 @@ impl Engine {
 
     /// Handles another node's record of what this node acknowledged.
     pub fn peer_reminds(&mut self, payload: &[u8]) {
-        for record in payload.chunks_exact(RECORD_BYTES) {
-            let number = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
-            let had = Extent { term: Term(number(8)), index: LogIndex(number(16)) };
-            self.is_reminded(ReplicaId(number(0)), had);
+        let rest = &mut &*payload;
+        while let (Some(id), Some(term), Some(index)) = (Wire::take(rest), Wire::take(rest), Wire::take(rest)) {
+            self.is_reminded(id, Extent { term, index });
         }
     }
 
     /// Checks that a local replica still has what a peer says that it acknowledged.
     pub(super) fn is_reminded(&mut self, id: ReplicaId, had: Extent) {
-        let Some(replica) = self.replicas.values().find(|replica| replica.id == id) else { return };
-        let has = Extent { term: replica.group.term(), index: replica.group.last_index() };
+        let Some(replica) = self.replicas.values().find(|replica| replica.id() == id) else { return };
+        let has = Extent { term: replica.group().term(), index: replica.group().last_index() };
         if has.term < had.term || has.index < had.index {
-            self.actions.push(NodeAction::OldCopy(OldCopy { shard: replica.shard, replica: id, had, has }));
+            self.actions.push(NodeAction::OldCopy(OldCopy { shard: replica.shard(), replica: id, had, has }));
             // Stop sending to all peers.
             self.peers.clear();
         }

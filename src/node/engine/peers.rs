@@ -64,7 +64,7 @@ impl Engine {
         let (shard, bytes) = (ShardId(u64::from_le_bytes(*shard)), payload.slice(8..));
         self.take_room(bytes.len());
         let (is_slow, is_full) = (self.batch.len() > self.options.gathered_bytes_max, self.has_no_room_for(shard));
-        let id = self.replicas.get(&shard).map_or(ReplicaId(0), |replica| replica.id);
+        let id = self.replicas.get(&shard).map_or(ReplicaId(0), |replica| replica.id());
         match (decode_message(bytes), self.replicas.get_mut(&shard)) {
             // Snapshots arrive on their own connection, together with their data.
             // A replica must not answer messages addressed to the one that it replaced on this node.
@@ -72,14 +72,14 @@ impl Engine {
             // Drop entries while the disk is too slow or full. The leader will resend them.
             (Ok(message), _) if !message.entries.is_empty() && (is_slow || is_full) => {}
             // Also drop them while the apply backlog is full.
-            (Ok(message), Some(replica)) if replica.backlog.is_full() && !message.entries.is_empty() => {}
-            (Ok(message), Some(replica)) if replica.failed.is_none() && snapshot_point(&message).is_none() => {
+            (Ok(message), Some(replica)) if replica.log().backlog().is_full() && !message.entries.is_empty() => {}
+            (Ok(message), Some(replica)) if replica.failure().is_none() && snapshot_point(&message).is_none() => {
                 // The Raft library assumes that a leader never counts on an entry that the follower lacks.
-                let counted_on = counted_on(&message).filter(|index| *index > replica.group.last_index());
+                let counted_on = counted_on(&message).filter(|index| *index > replica.group().last_index());
                 if let Some(index) = counted_on {
                     return self.is_reminded(id, Extent { term: Term(0), index });
                 }
-                replica.group.step(message);
+                replica.group_mut().step(message);
                 self.mark(shard);
             }
             (Err(error), _) => tracing::warn!(%shard, "message dropped: {error}"),
@@ -142,13 +142,11 @@ impl Engine {
         if was_connected {
             let homes = &self.homes;
             for replica in self.replicas.values_mut() {
-                let there = replica.group.members().all().find(|id| homes.get(id) == Some(node));
+                let there = replica.group().members().all().find(|id| homes.get(id) == Some(node));
                 if let Some(id) = there {
-                    replica.group.report_unreachable(id);
+                    replica.group_mut().report_unreachable(id);
                     // Run the replica, so that requests sent only to that node go to the others.
-                    if !std::mem::replace(&mut replica.dirty, true) {
-                        self.dirty.push(replica.shard);
-                    }
+                    replica.schedule(&mut self.dirty);
                 }
             }
         }
@@ -167,14 +165,14 @@ impl Engine {
             }
             hurry.next_tick = ticks + HURRY_AGAIN_TICKS;
             for replica in self.replicas.values_mut() {
-                let leader = replica.group.leader();
+                let leader = replica.group().leader();
                 if leader.is_some_and(|id| self.homes.get(&id) != Some(node)) {
                     continue;
                 }
                 let (gone, left): (Vec<ReplicaId>, Vec<ReplicaId>) =
-                    replica.group.members().voters.iter().partition(|id| self.homes.get(id) == Some(node));
-                if let Some(order) = left.iter().position(|id| *id == replica.id).filter(|_| !gone.is_empty()) {
-                    replica.group.hurry_election(1 + order * STAGGER_TICKS);
+                    replica.group().members().voters.iter().partition(|id| self.homes.get(id) == Some(node));
+                if let Some(order) = left.iter().position(|id| *id == replica.id()).filter(|_| !gone.is_empty()) {
+                    replica.group_mut().hurry_election(1 + order * STAGGER_TICKS);
                 }
             }
         }

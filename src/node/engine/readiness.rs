@@ -47,20 +47,20 @@ impl NodeReadiness {
     }
 
     fn of_replica(replica: &Replica, catalog: &Catalog, now: Moment) -> Self {
-        let says = |what| about(catalog, replica.shard, what);
+        let says = |what| about(catalog, replica.shard(), what);
         let is_to_vote =
-            catalog.shard(replica.shard).is_some_and(|it| it.replicas.iter().any(|it| it.id == replica.id));
-        if replica.failed.is_some() {
+            catalog.shard(replica.shard()).is_some_and(|it| it.replicas.iter().any(|it| it.id == replica.id()));
+        if replica.failure().is_some() {
             Self::Waits(says("has stopped"))
-        } else if replica.leaderless_since().is_some_and(|since| now.since(since) >= LEADER_HEARD_MAX) {
+        } else if replica.reads().is_leaderless_for(LEADER_HEARD_MAX, now) {
             Self::Waits(says("has no leader"))
-        } else if replica.group.leader().is_none() {
+        } else if replica.group().leader().is_none() {
             Self::CatchesUp(says("has no leader"))
-        } else if !replica.is_readable() {
+        } else if !replica.log().is_readable() {
             Self::CatchesUp(says("has no state"))
-        } else if replica.starts() {
+        } else if replica.reads().is_starting() {
             Self::CatchesUp(says("is catching up"))
-        } else if is_to_vote && !replica.group.votes() {
+        } else if is_to_vote && !replica.group().votes() {
             Self::CatchesUp(says("does not vote yet"))
         } else {
             Self::Ready

@@ -6,7 +6,6 @@
 use super::{Engine, NodeAction};
 use crate::net::Moment;
 use crate::node::answers::Answers;
-use crate::node::replica::Turn;
 use crate::topology::{LogTime, ShardId};
 
 /// Shards whose logs are being dropped.
@@ -22,13 +21,12 @@ impl Engine {
     /// Removes a shard's replica, unless a snapshot of it is being written or received. Returns whether it is gone.
     pub fn remove_replica(&mut self, shard: ShardId, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
         let Some(replica) = self.replicas.get(&shard) else { return true };
-        if self.snapshots.is_writing(shard) || replica.receiving {
+        if self.snapshots.is_writing(shard) || replica.snapshots().is_receiving() {
             return false;
         }
         let mut replica = self.replicas.remove(&shard).expect("just seen");
-        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-        replica.dissolve(&mut Turn { now, wall, answers, scratch, spans, seed: 0 });
-        replica.group.limit_spool(0);
+        replica.dissolve(&mut self.buffers.turn(now, wall, answers));
+        replica.group_mut().limit_spool(0);
         self.start_spool_jobs(&mut replica);
         self.parts.retain(|(of, _)| *of != shard);
         self.dirty.retain(|of| *of != shard);

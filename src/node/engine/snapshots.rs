@@ -11,7 +11,6 @@ use super::{Engine, NodeAction};
 use crate::consensus::{Message, SnapshotPoint, snapshot_point};
 use crate::net::{Clock, Moment};
 use crate::node::machine::Machine;
-use crate::node::replica::SinceSnapshot;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId, ShardId};
 
@@ -106,19 +105,19 @@ impl Engine {
     /// quorum. They must all go into one batch, since writing an entry truncates those after it.
     fn log_again(&mut self, shard: ShardId) {
         let Some(replica) = self.replicas.get(&shard) else { return };
-        let bytes: usize = replica.group.unapplied().map(|entry| entry.data.len()).sum();
+        let bytes: usize = replica.group().unapplied().map(|entry| entry.data.len()).sum();
         // The request is repeated after the next batch.
         if self.batch.len() + bytes > LOGGED_AGAIN_BYTES_MAX {
             return;
         }
-        for entry in replica.group.unapplied() {
+        for entry in replica.group().unapplied() {
             self.batch.entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
         }
     }
 
     /// Whether a snapshot message is addressed to the current replica, rather than an earlier one on this node.
     pub fn is_for(&self, shard: ShardId, message: &Message) -> bool {
-        self.replicas.get(&shard).is_some_and(|replica| replica.id == ReplicaId(message.to))
+        self.replicas.get(&shard).is_some_and(|replica| replica.id() == ReplicaId(message.to))
     }
 
     /// Starts receiving a snapshot at `point`, if the shard's replica can use it. Returns the replica's ID.
@@ -127,38 +126,37 @@ impl Engine {
     /// The reason why the snapshot is declined.
     pub fn begin_receiving(&mut self, shard: ShardId, point: &SnapshotPoint) -> Result<ReplicaId, &'static str> {
         let replica = self.replicas.get_mut(&shard).ok_or("no replica of that shard here")?;
-        let is_news = replica.group.applied().index < point.index || replica.group.has_requested(point.index);
-        if !is_news || replica.failed.is_some() {
+        let is_news = replica.group().applied().index < point.index || replica.group().has_requested(point.index);
+        if !is_news || replica.failure().is_some() {
             return Err("the replica has no use for it");
         }
         // Two snapshots at the same index would be written to the same file.
-        if replica.receiving || self.snapshots.is_writing(shard) {
-            return Err("the replica is writing another state");
+        if replica.snapshots().is_receiving() || self.snapshots.is_writing(shard) {
+            return Err("the replica is writing another snapshot");
         }
         if self.snapshots.finds_no_room(shard, self.ticks) {
             return Err("its disk was full a moment ago");
         }
-        replica.receiving = true;
-        Ok(replica.id)
+        replica.snapshots_mut().set_receiving(true);
+        Ok(replica.id())
     }
 
     /// Cancels a transfer that [`begin_receiving`](Self::begin_receiving) accepted but that did not complete.
     pub fn stop_receiving(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.receiving = false;
+            replica.snapshots_mut().set_receiving(false);
         }
     }
 
     /// Called when a received snapshot is on disk and loaded. `message` has its log position.
     pub fn snapshot_received(&mut self, shard: ShardId, message: Message, state: Machine, bytes: u64) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        replica.receiving = false;
+        replica.snapshots_mut().set_receiving(false);
         let point = snapshot_point(&message);
-        replica.group.step(message);
+        replica.group_mut().step(message);
         // The group may no longer need it. It stays on disk for the next start either way.
-        if let Some(point) = point.filter(|p| replica.group.takes_snapshot(p.index)) {
-            replica.staged = Some((point.index, state));
-            replica.snapshot_bytes = bytes;
+        if let Some(point) = point.filter(|p| replica.group().takes_snapshot(p.index)) {
+            replica.snapshots_mut().stage(point.index, state, bytes);
         } else {
             self.actions.push(NodeAction::Discard(state));
         }
@@ -168,8 +166,8 @@ impl Engine {
     /// Reports whether a snapshot sent to a replica arrived.
     pub fn snapshot_sent(&mut self, shard: ShardId, to: ReplicaId, arrived: bool) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.group.report_snapshot(to, arrived);
-            replica.counts.snapshots_sent += u64::from(arrived);
+            replica.group_mut().report_snapshot(to, arrived);
+            replica.counts_mut().snapshots_sent += u64::from(arrived);
             self.mark(shard);
         }
     }
@@ -177,8 +175,8 @@ impl Engine {
     /// Called when a shard's snapshot is durable, so that its log can be compacted up to `point`.
     pub fn snapshot_written(&mut self, shard: ShardId, point: &SnapshotPoint, bytes: u64) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.counts.snapshots_written += 1;
-            replica.snapshot_bytes = bytes;
+            replica.counts_mut().snapshots_written += 1;
+            replica.snapshots_mut().written(bytes);
             self.snapshots.written.insert(shard, point.index);
             self.batch.compact(shard.0, point.index.0, point.term.0);
         }
@@ -201,7 +199,7 @@ impl Engine {
 
     fn found_no_room(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.counts.snapshots_failed += 1;
+            replica.counts_mut().snapshots_failed += 1;
             self.snapshots.pauses.insert(shard, self.ticks + PAUSE_TICKS);
         }
     }
@@ -212,19 +210,23 @@ impl Engine {
         {
             let Some(replica) = self.replicas.get_mut(&shard) else { continue };
             // A replica that is receiving a snapshot is about to have a newer one on disk. A skipped snapshot comes due again.
-            let is_fit = !replica.receiving && replica.failed.is_none() && !replica.differs();
-            let ignores_backlog = planted::is(Bug::SnapshotBesideBacklog);
-            if is_fit && replica.backlog.is_within_entry() && !ignores_backlog {
-                replica.backlog.pause_after_entry();
+            let is_fit =
+                !replica.snapshots().is_receiving() && replica.failure().is_none() && !replica.log().has_diverged();
+            let (mut point, mut is_within_entry) =
+                (replica.log().state_point(), replica.log().backlog().is_within_entry());
+            if planted::is(Bug::SnapshotBesideBacklog) {
+                (point, is_within_entry) = (Some(replica.group().applied().clone()), false);
+            }
+            if is_fit && is_within_entry {
+                replica.log_mut().backlog_mut().pause_after_entry();
                 return self.snapshots.due.push_front(shard);
             }
-            if replica.backlog.resume() && !std::mem::replace(&mut replica.dirty, true) {
-                self.dirty.push(shard);
+            if replica.log_mut().backlog_mut().resume() {
+                replica.schedule(&mut self.dirty);
             }
-            let point = if ignores_backlog { Some(replica.point()) } else { replica.state_point() };
             let Some(point) = point.filter(|_| is_fit) else { continue };
-            let Some(state) = replica.machine.freeze() else { continue };
-            replica.since_snapshot = SinceSnapshot::default();
+            let Some(state) = replica.machine().freeze() else { continue };
+            replica.snapshots_mut().begin_writing();
             self.snapshots.pauses.remove(&shard);
             self.snapshots.writing = Some(shard);
             if planted::is(Bug::CompactedBeforeSnapshot) {

@@ -17,16 +17,16 @@ const SPARE_BYTES_MIN: u64 = 16 << 20;
 
 /// Sets the limit of a replica's spool, by its data and the free space. Returns the size that writers are paced by.
 pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks: &Disks) -> u64 {
-    let usage = replica.group.spool_usage();
+    let usage = replica.group().spool_usage();
     let room = disks.free_bytes().map_or(u64::MAX, |free| {
         free.saturating_add(usage.bytes - usage.unwritten_bytes).saturating_sub(disks.wanted_bytes() + SPARE_BYTES)
     });
     // At the first feature level, followers are not told what other members lack.
-    let knows_needs = replica.level > Level::FIRST || replica.group.leads_surely();
-    let wanted = options.spool_bytes.max(replica.machine.bytes() / DATA_SHARE);
+    let knows_needs = replica.log().level() > Level::FIRST || replica.group().leads_surely();
+    let wanted = options.spool_bytes.max(replica.machine().bytes() / DATA_SHARE);
     let room = if knows_needs { room } else { 0 };
-    let factor = if replica.throttle.is_slowing() { SLOWED_FACTOR } else { 1 };
-    replica.group.limit_spool(wanted.saturating_mul(factor).min(room));
+    let factor = if replica.is_throttled() { SLOWED_FACTOR } else { 1 };
+    replica.group_mut().limit_spool(wanted.saturating_mul(factor).min(room));
     wanted.min(room)
 }
 
@@ -34,8 +34,8 @@ impl Engine {
     /// Dispatches the file tasks of a replica's spool.
     #[inline]
     pub(super) fn start_spool_jobs(&mut self, replica: &mut Replica) {
-        while let Some(task) = replica.group.next_spool_task() {
-            self.start_spool_job(replica.shard, replica.id, task);
+        while let Some(task) = replica.group_mut().next_spool_task() {
+            self.start_spool_job(replica.shard(), replica.id(), task);
         }
     }
 
@@ -49,20 +49,20 @@ impl Engine {
     /// Handles the result of a [`NodeAction::Spool`].
     pub fn spool_job_done(&mut self, done: SpoolJobDone) {
         let SpoolJobDone { shard, replica: id, outcome, error } = done;
-        let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.id == id) else {
+        let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.id() == id) else {
             // The replica was removed during the write.
             if let SpoolOutcome::Written(block) = outcome {
                 self.start_spool_job(shard, id, SpoolTask::Remove(vec![block]));
             }
             return;
         };
-        let (is_removal, failures) = (matches!(outcome, SpoolOutcome::Removed), replica.group.spool_usage().failures);
-        replica.group.spool_task_done(outcome);
+        let (is_removal, failures) = (matches!(outcome, SpoolOutcome::Removed), replica.group().spool_usage().failures);
+        replica.group_mut().spool_task_done(outcome);
         match error {
             Some(error) if is_removal => {
                 tracing::warn!(%shard, "cannot remove a spool file until the next start: {error}")
             }
-            Some(error) if replica.group.spool_usage().failures > failures => {
+            Some(error) if replica.group().spool_usage().failures > failures => {
                 tracing::warn!(%shard, "spool dropped, so replicas that need it will receive a snapshot: {error}");
             }
             // The block was not needed any more.

@@ -18,9 +18,8 @@ impl Engine {
             return tracing::warn!("message dropped: not a transaction message");
         };
         let Some((catalog, replica)) = self.catalog.as_ref().zip(self.replicas.get_mut(&message.to)) else { return };
-        if replica.failed.is_none() {
-            let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-            replica.hear_cross_shard(&message, catalog, &mut Turn { now, wall, answers, scratch, spans, seed: 0 });
+        if replica.failure().is_none() {
+            replica.receive_cross_shard(&message, catalog, &mut self.buffers.turn(now, wall, answers));
             // The replica's next turn sends its responses.
             self.mark(message.to);
         }
@@ -36,42 +35,40 @@ impl Engine {
     ) -> Option<Vec<Slot>> {
         self.mark(shard);
         let (catalog, replica) = self.catalog.as_ref().zip(self.replicas.get_mut(&shard))?;
-        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
-        replica.release_locks(coordinator, catalog, &mut Turn { now, wall, answers, scratch, spans, seed: 0 })
+        replica.release_locks(coordinator, catalog, &mut self.buffers.turn(now, wall, answers))
     }
 
     /// Pauses new cross-shard work on a leader. Returns `Some(None)` while work is draining, then its term. `None` if it cannot pause.
     pub fn stand_still(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Option<Term>> {
         self.activity.note();
-        let replica = self.replicas.get_mut(&shard)?;
-        let is_still =
-            replica.txn.stand_still(id, replica.machine.keyspace()?, now, self.clocks.farthest().allowance())?;
-        Some(is_still.then(|| replica.group.term()))
+        let (txn, log) = self.replicas.get_mut(&shard)?.txn_mut();
+        let is_still = txn.stand_still(id, log.keyspace()?, now, self.clocks.farthest().allowance())?;
+        Some(is_still.then(|| log.group().term()))
     }
 
     /// Ends the pause. Returns the leader's term if the pause was still in effect.
     pub fn go_on(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Term> {
         self.mark(shard);
-        let replica = self.replicas.get_mut(&shard)?;
-        replica.txn.go_on(id, now).then(|| replica.group.term())
+        let (txn, log) = self.replicas.get_mut(&shard)?.txn_mut();
+        txn.go_on(id, now).then(|| log.group().term())
     }
 
     /// Drives a replica's transactions, if it leads, and sends their messages.
     #[inline]
     pub(super) fn drive_cross_shard(&mut self, replica: &mut Replica, turn: &mut Turn<'_>) {
-        if let Some(catalog) = self.catalog.as_ref().filter(|_| replica.failed.is_none()) {
+        if let Some(catalog) = self.catalog.as_ref().filter(|_| replica.failure().is_none()) {
             replica.drive_cross_shard(catalog, turn);
         }
-        if !replica.txn.letters.is_empty() {
-            let letters = std::mem::take(&mut replica.txn.letters);
-            self.meet(&letters);
-            self.post(Kind::CrossShard, letters);
+        let messages = replica.take_txn_messages();
+        if !messages.is_empty() {
+            self.meet(&messages);
+            self.post(Kind::CrossShard, messages);
         }
     }
 
     /// Links to nodes on demand, at the first transaction that involves their shards. Messages are dropped until then, and resent.
-    fn meet(&mut self, letters: &[MoveEnvelope]) {
-        for node in letters.iter().filter_map(|(to, _)| self.homes.get(to)) {
+    fn meet(&mut self, messages: &[MoveEnvelope]) {
+        for node in messages.iter().filter_map(|(to, _)| self.homes.get(to)) {
             if *node != self.node && !self.peers.contains_key(node) {
                 self.peers.insert(node.clone(), PeerOutbox::default());
                 self.actions.push(NodeAction::PeersChanged);

@@ -8,9 +8,9 @@
 use std::cell::RefCell;
 
 use super::MoveAction;
+use crate::consensus::Group;
 use crate::keyspace::{Entry, ExportEndHow, Step};
 use crate::node::machine::EntryOutcome;
-use crate::node::replica::Replica;
 use crate::protocol::internal::migration::{ImportState, MoveBody, MoveMessage};
 
 /// A step of a handoff. It is reached by the leader of the source or the target, as noted.
@@ -122,8 +122,8 @@ pub fn heard(message: &MoveMessage<'_>) {
 }
 
 /// Records the point for an entry that a leader has applied.
-pub fn applied(replica: &Replica, entry: &[u8], outcome: EntryOutcome) {
-    if !is_armed() || outcome != EntryOutcome::Moved || !replica.group.leads() {
+pub fn applied(group: &Group, entry: &[u8], outcome: EntryOutcome) {
+    if !is_armed() || outcome != EntryOutcome::Moved || !group.leads() {
         return;
     }
     let Ok(Entry::Move { step, .. }) = Entry::decode(entry) else { return };

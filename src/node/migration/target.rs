@@ -241,7 +241,7 @@ impl MoveTarget {
             if stats.is_running() && !self.incoming.values().any(comes) {
                 let (slots, keys, bytes) = (stats.slots, stats.keys, stats.bytes);
                 stats.end(context.now);
-                tracing::info!(shard = %name(context.me.0), from = %name(*source), slots, keys, bytes, "slots have come");
+                tracing::info!(shard = %name(context.me.0), from = %name(*source), slots, keys, bytes, "slots received");
             }
         }
     }

@@ -78,6 +78,9 @@ impl NodeFeed {
 
     /// The retained batches after a position.
     pub fn after(&self, after: FeedPosition) -> impl Iterator<Item = &KeptBatch> {
-        self.kept.range(self.kept.partition_point(|it| it.position <= after || planted::is(Bug::FeedNotReplayed))..)
+        if planted::is(Bug::FeedNotReplayed) {
+            return self.kept.range(..0);
+        }
+        self.kept.range(self.kept.partition_point(|it| it.position <= after)..)
     }
 }

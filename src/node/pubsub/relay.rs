@@ -126,11 +126,12 @@ impl Hub {
         let awaited = connected().filter(|it| now.since(it.since) < PATIENCE).map(|it| it.first).min();
         let lacking = connected().chain(self.away.iter().filter_map(|(listener, _)| listener.unconfirmed));
         let is_young = self.relay.started.is_none_or(|started| now.since(started) < YOUNG);
-        let lacked = if is_young { Some(0) } else { lacking.map(|it| it.first).min() };
+        let mut lacked = if is_young { Some(0) } else { lacking.map(|it| it.first).min() };
+        if planted::is(Bug::SettledUnconfirmed) {
+            lacked = None;
+        }
         let dropped = self.feeds[&RELAY].dropped_index();
-        let settles = |index: u64| {
-            index <= dropped || lacked.is_none_or(|first| index < first) || planted::is(Bug::SettledUnconfirmed)
-        };
+        let settles = |index: u64| index <= dropped || lacked.is_none_or(|first| index < first);
         let Relay { unanswered, unsettled, scratch, .. } = &mut self.relay;
         let due = unsettled.iter().take_while(|(index, _)| settles(*index)).count();
         for (_, (key, lane, sequence)) in unsettled.drain(..due) {

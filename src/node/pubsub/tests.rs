@@ -6,7 +6,7 @@ use crate::protocol::resp::request::write_array;
 const PUBLISHER: u32 = 0;
 const SUBSCRIBER: u32 = 1;
 
-/// The frames that were sent, in words.
+/// The frames that were sent, as text.
 #[derive(Default)]
 struct Sent {
     frames: Vec<String>,

@@ -76,11 +76,13 @@ impl Lease {
 
     /// Whether no other leader can have been elected by `now`. `reign` is the replica's current leadership.
     pub fn holds(&self, reign: Option<Reign>, now: Moment) -> bool {
+        if planted::is(Bug::LeaseForEver) {
+            return self.given.is_some();
+        }
         let runs = self.ticked.is_some_and(|(then, _)| now >= then && now.since(then) <= TICKS_APART_MAX);
         let is_held =
             |(given, asked): (Reign, Moment)| Some(given) == reign && now >= asked && now.since(asked) < self.span;
         self.allowed && runs && self.given.is_some_and(is_held)
-            || self.given.is_some() && planted::is(Bug::LeaseForEver)
     }
 
     /// Whether it is time to renew the lease.
@@ -100,7 +102,7 @@ mod tests {
         Moment::at(Duration::from_millis(ms))
     }
 
-    /// A lease of 70 ms from a question asked at 1000, on a node that ticks every 25 ms.
+    /// A lease of 70 ms from a ReadIndex request sent at 1000, on a node that ticks every 25 ms.
     fn held() -> Lease {
         let mut lease = Lease::new(Duration::from_millis(100));
         for ms in [950, 975, 1000] {
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn it_lasts_for_seven_tenths_of_an_election_from_the_question() {
+    fn it_lasts_for_seven_tenths_of_an_election_from_the_request() {
         let lease = held();
         assert!(lease.holds(Some(REIGN), at(1000)) && lease.holds(Some(REIGN), at(1069)));
         assert!(!lease.holds(Some(REIGN), at(1070)));
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_between_ticks_ends_it_and_the_questions_before_it() {
+    fn a_gap_between_ticks_ends_it_and_the_requests_before_it() {
         let mut lease = held();
         lease.span = Duration::from_secs(10);
         assert!(!lease.holds(Some(REIGN), at(1101)), "the gap is seen before the next tick, too");

@@ -24,12 +24,12 @@ use crate::topology::{LogIndex, Selection, SlotEpoch};
 /// An unanswered ReadIndex request is retried after this time plus two round trips.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The most recent ("young") ReadIndex requests in flight at once. Each costs a round of heartbeats.
-const YOUNG_QUESTIONS_MAX: usize = 2;
+const YOUNG_REQUESTS_MAX: usize = 2;
 /// On a local network a request is young until it is retried. On a slow link it is young for this fraction of a round trip. Otherwise a
 /// read would wait for an earlier response before its own request could be sent.
 const YOUNG_PART_OF_ROUND_TRIP: u32 = 8;
 /// The most outstanding ReadIndex requests. Beyond that, the oldest is dropped and its reads join the next one.
-const QUESTIONS_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 /// A read that could not be answered at once.
 #[derive(Debug)]
@@ -96,8 +96,8 @@ pub struct Confirmed {
 /// The waiting reads of one replica.
 #[derive(Debug, Default)]
 pub struct Reads {
-    unasked: Vec<WaitingRead>,
-    questions: VecDeque<ReadIndexRequest>,
+    unsent: Vec<WaitingRead>,
+    requests: VecDeque<ReadIndexRequest>,
     applied: VecDeque<(LogIndex, WaitingRead)>,
     next_context: u64,
     probe_wanted: bool,
@@ -108,10 +108,12 @@ pub struct Reads {
 impl Reads {
     /// Queues a read for the next ReadIndex request.
     pub fn ask(&mut self, read: WaitingRead) {
-        match self.questions.back_mut().filter(|_| planted::is(Bug::ReadIndexJoinedLate)) {
-            Some(question) => question.reads.push(read),
-            None => self.unasked.push(read),
+        if planted::is(Bug::ReadIndexJoinedLate)
+            && let Some(request) = self.requests.back_mut()
+        {
+            return request.reads.push(read);
         }
+        self.unsent.push(read);
     }
 
     /// Schedules a ReadIndex request even if no read waits, to measure this replica's staleness.
@@ -133,50 +135,44 @@ impl Reads {
     }
 
     /// Returns the context of the next ReadIndex request, if one is due. `reign` is this replica's current leadership, if it leads.
-    pub fn next_question(&mut self, now: Moment, reign: Option<Reign>) -> Option<u64> {
-        let is_due = if !self.unasked.is_empty() || self.probe_wanted {
-            let mut newest_first = self.questions.iter().rev();
-            newest_first.nth(YOUNG_QUESTIONS_MAX - 1).is_none_or(|it| now.since(it.asked) >= self.young_for())
+    pub fn next_request(&mut self, now: Moment, reign: Option<Reign>) -> Option<u64> {
+        let is_due = if !self.unsent.is_empty() || self.probe_wanted {
+            let mut newest_first = self.requests.iter().rev();
+            newest_first.nth(YOUNG_REQUESTS_MAX - 1).is_none_or(|it| now.since(it.asked) >= self.young_for())
         } else {
-            self.questions.back().is_some_and(|it| now.since(it.asked) >= RETRY_AFTER + self.round_trip * 2)
+            self.requests.back().is_some_and(|it| now.since(it.asked) >= RETRY_AFTER + self.round_trip * 2)
         };
         if !is_due {
             return None;
         }
-        if self.questions.len() >= QUESTIONS_MAX
-            && let Some(oldest) = self.questions.pop_front()
+        if self.requests.len() >= REQUESTS_MAX
+            && let Some(oldest) = self.requests.pop_front()
         {
-            self.questions[0].reads.splice(0..0, oldest.reads);
-            self.questions[0].ahead = None;
+            self.requests[0].reads.splice(0..0, oldest.reads);
+            self.requests[0].ahead = None;
         }
         self.probe_wanted = false;
         self.next_context = self.next_context.wrapping_add(1);
-        let reads = std::mem::take(&mut self.unasked);
-        self.questions.push_back(ReadIndexRequest {
-            context: self.next_context,
-            asked: now,
-            reign,
-            reads,
-            ahead: None,
-        });
+        let reads = std::mem::take(&mut self.unsent);
+        self.requests.push_back(ReadIndexRequest { context: self.next_context, asked: now, reign, reads, ahead: None });
         Some(self.next_context)
     }
 
     fn young_for(&self) -> Duration {
         // Answers are late: more requests would push out those that are about to be answered.
-        let is_backed_up = self.questions.len() >= QUESTIONS_MAX / 2;
+        let is_backed_up = self.requests.len() >= REQUESTS_MAX / 2;
         if self.round_trip.is_zero() || is_backed_up { RETRY_AFTER } else { self.round_trip / YOUNG_PART_OF_ROUND_TRIP }
     }
 
     /// The reads of the newest ReadIndex request, unless it already has speculative replies.
-    pub fn newest_asked(&self) -> Option<&[WaitingRead]> {
-        self.questions.back().filter(|question| question.ahead.is_none()).map(|question| &question.reads[..])
+    pub fn newest_reads(&self) -> Option<&[WaitingRead]> {
+        self.requests.back().filter(|request| request.ahead.is_none()).map(|request| &request.reads[..])
     }
 
     /// Stores speculative replies to the first reads of the newest ReadIndex request.
     pub fn keep_ahead(&mut self, ahead: Ahead) {
-        if let Some(question) = self.questions.back_mut() {
-            question.ahead = Some(ahead);
+        if let Some(request) = self.requests.back_mut() {
+            request.ahead = Some(ahead);
         }
     }
 
@@ -188,11 +184,11 @@ impl Reads {
         index: LogIndex,
         mut answer: impl FnMut(&WaitingRead, LogIndex, &[u8]),
     ) -> Option<Confirmed> {
-        let position = self.questions.iter().position(|q| q.context == context)?;
-        let answered = &self.questions[position];
+        let position = self.requests.iter().position(|it| it.context == context)?;
+        let answered = &self.requests[position];
         let confirmed = Confirmed { asked: answered.asked, reign: answered.reign };
         let mut is_ahead = true;
-        for ReadIndexRequest { reads, ahead, .. } in self.questions.drain(..=position).collect::<Vec<_>>() {
+        for ReadIndexRequest { reads, ahead, .. } in self.requests.drain(..=position).collect::<Vec<_>>() {
             let ahead = ahead.filter(|ahead| ahead.index >= index);
             for (number, read) in reads.into_iter().enumerate() {
                 let ahead = ahead.as_ref().filter(|ahead| is_ahead && ahead.index >= read.floor);
@@ -212,7 +208,7 @@ impl Reads {
 
     /// Discards all speculative replies.
     pub fn forget_ahead(&mut self) {
-        self.questions.iter_mut().for_each(|question| question.ahead = None);
+        self.requests.iter_mut().for_each(|request| request.ahead = None);
     }
 
     /// The next read that may be answered at `applied`.
@@ -227,9 +223,9 @@ impl Reads {
 
     /// Removes and returns the reads for which `gone` is true.
     pub fn remove(&mut self, mut gone: impl FnMut(&WaitingRead) -> bool) -> Vec<WaitingRead> {
-        let mut removed: Vec<WaitingRead> = self.unasked.extract_if(.., |r| gone(r)).collect();
-        for question in &mut self.questions {
-            removed.extend(question.reads.extract_if(.., |r| gone(r)));
+        let mut removed: Vec<WaitingRead> = self.unsent.extract_if(.., |r| gone(r)).collect();
+        for request in &mut self.requests {
+            removed.extend(request.reads.extract_if(.., |r| gone(r)));
         }
         let (out, stay): (Vec<_>, Vec<_>) = std::mem::take(&mut self.applied).into_iter().partition(|(_, r)| gone(r));
         self.applied = stay.into();
@@ -247,8 +243,8 @@ impl Reads {
 
     /// Whether any waiting read matches the predicate.
     pub fn any(&self, is_it: impl FnMut(&WaitingRead) -> bool) -> bool {
-        let asked = self.questions.iter().flat_map(|q| &q.reads);
-        self.unasked.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(is_it)
+        let asked = self.requests.iter().flat_map(|it| &it.reads);
+        self.unsent.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(is_it)
     }
 
     /// Whether no read is waiting.
@@ -258,7 +254,7 @@ impl Reads {
 
     /// The number of waiting reads.
     pub fn len(&self) -> usize {
-        self.unasked.len() + self.applied.len() + self.questions.iter().map(|q| q.reads.len()).sum::<usize>()
+        self.unsent.len() + self.applied.len() + self.requests.iter().map(|it| it.reads.len()).sum::<usize>()
     }
 }
 
@@ -291,16 +287,16 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_comes_after_the_question_left_needs_another_one() {
+    fn a_read_that_comes_after_the_request_was_sent_needs_another_one() {
         let mut reads = Reads::default();
         reads.ask(read(1));
-        let first = reads.next_question(at(0), None).unwrap();
+        let first = reads.next_request(at(0), None).unwrap();
         reads.ask(read(2));
         assert_eq!(reads.confirmed(first, LogIndex(7), |_, _, _| ()).map(|c| c.asked), Some(at(0)));
         assert_eq!(reads.pop_ready(LogIndex(6)).map(|r| r.ticket.id), None);
         assert_eq!(reads.pop_ready(LogIndex(7)).map(|r| r.ticket.id), Some(1));
         assert_eq!(reads.pop_ready(LogIndex(7)).map(|r| r.ticket.id), None);
-        assert!(reads.next_question(at(1), None).is_some());
+        assert!(reads.next_request(at(1), None).is_some());
     }
 
     #[test]
@@ -320,18 +316,18 @@ mod tests {
     }
 
     #[test]
-    fn an_unanswered_question_is_asked_again_under_a_new_context_and_either_answer_serves() {
+    fn an_unanswered_request_is_retried_under_a_new_context_and_either_answer_serves() {
         for late in [false, true] {
             let mut reads = Reads::default();
             reads.ask(read(1));
-            let first = reads.next_question(at(0), None).unwrap();
-            assert_eq!(reads.next_question(at(50), None), None);
+            let first = reads.next_request(at(0), None).unwrap();
+            assert_eq!(reads.next_request(at(50), None), None);
             reads.ask(read(2));
-            let second = reads.next_question(at(100), None).unwrap();
+            let second = reads.next_request(at(100), None).unwrap();
             assert_ne!(first, second);
             if late {
                 assert_eq!(reads.confirmed(first, LogIndex(7), |_, _, _| ()).map(|c| c.asked), Some(at(0)));
-                assert_eq!(ready(&mut reads, 9), [1], "the second came after the first question left");
+                assert_eq!(ready(&mut reads, 9), [1], "the second came after the first request left");
             }
             assert_eq!(reads.confirmed(second, LogIndex(8), |_, _, _| ()).map(|c| c.asked), Some(at(100)));
             assert_eq!(ready(&mut reads, 9), if late { vec![2] } else { vec![1, 2] });
@@ -341,27 +337,27 @@ mod tests {
     }
 
     #[test]
-    fn over_a_long_link_questions_overlap_and_none_is_repeated_before_its_answer_is_due() {
+    fn over_a_long_link_requests_overlap_and_none_is_repeated_before_its_answer_is_due() {
         let mut reads = Reads { round_trip: Duration::from_millis(200), ..Reads::default() };
         let mut asks = |ms, is_wanted: bool| {
             if is_wanted {
                 reads.ask(read(ms));
             }
-            reads.next_question(at(ms), None).is_some()
+            reads.next_request(at(ms), None).is_some()
         };
         assert_eq!([0, 1, 2, 25, 26].map(|ms| asks(ms, true)), [true, true, false, true, true]);
         assert_eq!([126, 525, 526].map(|ms| asks(ms, false)), [false, false, true]);
     }
 
     #[test]
-    fn without_any_answer_questions_stay_bounded_and_no_read_is_lost() {
+    fn without_any_answer_requests_stay_bounded_and_no_read_is_lost() {
         let mut reads = Reads::default();
         let mut last = 0;
         for turn in 0..300 {
             reads.ask(read(turn));
-            last = reads.next_question(at(turn * 100), None).unwrap();
+            last = reads.next_request(at(turn * 100), None).unwrap();
         }
-        assert_eq!((reads.questions.len(), reads.len()), (QUESTIONS_MAX, 300));
+        assert_eq!((reads.requests.len(), reads.len()), (REQUESTS_MAX, 300));
         reads.confirmed(last, LogIndex(3), |_, _, _| ()).unwrap();
         assert_eq!(ready(&mut reads, 3), (0..300).collect::<Vec<_>>());
     }
@@ -379,12 +375,12 @@ mod tests {
         {
             let mut reads = Reads::default();
             (1..=3).for_each(|id| reads.ask(read(id)));
-            let first = reads.next_question(at(0), None).unwrap();
-            assert_eq!(reads.newest_asked().map(<[_]>::len), Some(3));
+            let first = reads.next_request(at(0), None).unwrap();
+            assert_eq!(reads.newest_reads().map(<[_]>::len), Some(3));
             reads.keep_ahead(ahead(7, count));
-            assert!(reads.newest_asked().is_none(), "once is enough");
+            assert!(reads.newest_reads().is_none(), "once is enough");
             reads.ask(read(4));
-            let second = reads.next_question(at(1), None).unwrap();
+            let second = reads.next_request(at(1), None).unwrap();
             reads.keep_ahead(ahead(9, 1));
             let mut got = Vec::new();
             reads.confirmed(first, LogIndex(index), |_, _, reply| got.extend_from_slice(reply)).unwrap();
@@ -402,8 +398,8 @@ mod tests {
         anew.begin_at(1 << 60);
         before.ask(read(1));
         anew.ask(read(2));
-        let old = before.next_question(at(0), None).unwrap();
-        anew.next_question(at(1), None).unwrap();
+        let old = before.next_request(at(0), None).unwrap();
+        anew.next_request(at(1), None).unwrap();
         assert_eq!(anew.confirmed(old, LogIndex(5), |_, _, _| ()), None);
     }
 }

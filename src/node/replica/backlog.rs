@@ -1,4 +1,4 @@
-//! The apply loop, and the backlog of committed entries that builds up when scripts exhaust their [time](ScriptPace) budget.
+//! The backlog of committed entries that builds up when scripts exhaust their [time](ScriptPace) budget.
 //!
 //! Only a script is deferred, along with everything behind it in its shard's log. The Raft group counts these entries as applied, although
 //! the state machine has not applied them.
@@ -11,13 +11,8 @@
 
 use std::cell::Cell;
 
-use super::{Part, Replica, Turn};
-use crate::consensus::{Committed, SnapshotPoint};
-use crate::keyspace::{Entry, PREFETCHED_ENTRIES};
+use crate::consensus::Committed;
 use crate::node::engine::script_pace::ScriptPace;
-use crate::protocol::command::{Route, resolve};
-use crate::protocol::internal::request_body::RequestBody;
-use crate::protocol::resp::request::Span;
 use crate::topology::{LogIndex, Term};
 
 /// A follower whose backlog is larger accepts no more entries.
@@ -27,7 +22,7 @@ const BYTES_MAX: usize = 64 << 20;
 #[derive(Debug, Default)]
 pub struct Backlog {
     /// The node's shared time budget for scripts.
-    pub pace: ScriptPace,
+    pace: ScriptPace,
     entries: Vec<Committed>,
     /// How many parts of the first entry have been applied.
     parts_applied: usize,
@@ -37,11 +32,24 @@ pub struct Backlog {
     /// Whether apply stops at the end of the current entry, for a snapshot.
     pauses: bool,
     /// The script steps of this replica that have been charged to the node's budget.
-    told_steps: Cell<u64>,
+    charged_steps: Cell<u64>,
     ran_at: Cell<u64>,
 }
 
+/// The entries that one run of the apply loop may work on.
+pub(super) struct Run {
+    /// How many entries it may apply.
+    pub entries: usize,
+    /// How many parts of the first have been applied before.
+    pub parts_applied: usize,
+    had_backlog: bool,
+}
+
 impl Backlog {
+    pub(super) fn new(pace: ScriptPace) -> Self {
+        Self { pace, ..Self::default() }
+    }
+
     /// Whether all committed entries have been applied.
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -79,95 +87,55 @@ impl Backlog {
 
     /// Drops the backlog after a snapshot that includes it was installed.
     pub(super) fn clear(&mut self) {
-        *self = Self { pace: self.pace.clone(), ..Self::default() };
+        *self = Self::new(self.pace.clone());
     }
-}
 
-impl Replica {
-    /// Applies the backlog and then `committed`, as far as the script budget allows, and sends the replies. Leaves `committed` empty.
-    pub fn apply(&mut self, committed: &mut Vec<Committed>, turn: &mut Turn<'_>) {
-        self.resume_feed(turn);
-        let had_backlog = !self.backlog.is_empty();
+    pub(super) const fn applied_term(&self) -> Option<Term> {
+        self.applied_term
+    }
+
+    /// Moves the backlog to the front of `committed`, to be applied.
+    pub(super) fn begin_run(&mut self, committed: &mut Vec<Committed>) -> Run {
+        let had_backlog = !self.is_empty();
         if had_backlog {
-            self.backlog.bytes += bytes_of(committed);
-            self.backlog.entries.append(committed);
-            std::mem::swap(&mut self.backlog.entries, committed);
+            self.bytes += bytes_of(committed);
+            self.entries.append(committed);
+            std::mem::swap(&mut self.entries, committed);
         }
-        let parts_applied = std::mem::take(&mut self.backlog.parts_applied);
-        let end = if self.backlog.pauses { usize::from(parts_applied > 0) } else { committed.len() };
-        let stop = self.apply_parts(committed[..end].iter().flat_map(Part::all_of).skip(parts_applied), turn);
-        let backlog = &mut self.backlog;
-        if let Some((index, part)) = stop.or_else(|| committed.get(end).map(|entry| (entry.index, 0))) {
+        let parts_applied = std::mem::take(&mut self.parts_applied);
+        let entries = if self.pauses { usize::from(parts_applied > 0) } else { committed.len() };
+        Run { entries, parts_applied, had_backlog }
+    }
+
+    /// Takes back the entries that were not applied, and empties `committed`. `deferred` is the index and part at which the run stopped.
+    pub(super) fn end_run(&mut self, run: &Run, deferred: Option<(LogIndex, u32)>, committed: &mut Vec<Committed>) {
+        if let Some((index, part)) = deferred.or_else(|| committed.get(run.entries).map(|entry| (entry.index, 0))) {
             let (done, left) = committed.split_at(committed.partition_point(|entry| entry.index < index));
-            backlog.bytes = if had_backlog { backlog.bytes - bytes_of(done) } else { bytes_of(left) };
-            backlog.applied_term = done.last().map(|entry| entry.term).or(backlog.applied_term);
+            self.bytes = if run.had_backlog { self.bytes - bytes_of(done) } else { bytes_of(left) };
+            self.applied_term = done.last().map(|entry| entry.term).or(self.applied_term);
             committed.drain(..done.len());
-            (backlog.entries, backlog.parts_applied) = (std::mem::take(committed), part as usize);
+            (self.entries, self.parts_applied) = (std::mem::take(committed), part as usize);
         } else if let Some(last) = committed.last() {
-            (backlog.bytes, backlog.applied_term) = (0, Some(last.term));
+            (self.bytes, self.applied_term) = (0, Some(last.term));
         }
         committed.clear();
-        self.advance_feed(turn);
-        self.hear_time(turn);
-        self.note_evicted();
     }
 
-    /// The log position of the current state. `None` in the middle of a pack, or while a membership change is in the backlog.
-    pub fn state_point(&self) -> Option<SnapshotPoint> {
-        if self.backlog.is_empty() {
-            return Some(self.point());
-        }
-        let (index, term) = (self.applied(), self.backlog.applied_term?);
-        let is_known = !self.backlog.is_within_entry() && self.group.members_changed_at() <= index;
-        is_known.then(|| SnapshotPoint { index, term, members: self.group.members().clone() })
-    }
-
-    /// Returns the log index and number of the first part that was deferred.
-    fn apply_parts<'a>(
-        &mut self,
-        mut parts: impl Iterator<Item = Part<'a>>,
-        turn: &mut Turn<'_>,
-    ) -> Option<(LogIndex, u32)> {
-        let mut ahead = Vec::with_capacity(PREFETCHED_ENTRIES);
-        loop {
-            ahead.extend(parts.by_ref().take(PREFETCHED_ENTRIES));
-            match ahead.len() {
-                0 => return None,
-                1 => {}
-                _ => self.machine.prefetch(ahead.iter().filter_map(|part| part.data.as_ref().ok().copied())),
-            }
-            for part in ahead.drain(..) {
-                let follows_read =
-                    part.number == 0 && !self.answer_reads_at(LogIndex(part.index.0.saturating_sub(1)), turn);
-                if follows_read || !self.backlog.pace.has_room() && has_scripts(&part, turn.spans) {
-                    return Some((part.index, part.number));
-                }
-                self.apply_part(&part, turn);
-                self.tell_steps();
-            }
-        }
-    }
-
-    /// Charges the script steps since the last call to the node's budget.
+    /// Whether the node's budget allows running a script.
     #[inline]
-    pub(super) fn tell_steps(&self) {
-        let steps = self.machine.keyspace().map_or(0, |keyspace| keyspace.script_counts().steps);
-        if steps > self.backlog.told_steps.get() {
-            self.backlog.ran_at.set(self.backlog.pace.spend(steps - self.backlog.told_steps.replace(steps)));
+    pub(super) fn may_run_scripts(&self) -> bool {
+        self.pace.has_room()
+    }
+
+    /// Charges the node's budget up to `steps`, the total that this replica's scripts have taken.
+    #[inline]
+    pub(super) fn charge(&self, steps: u64) {
+        if steps > self.charged_steps.get() {
+            self.ran_at.set(self.pace.spend(steps - self.charged_steps.replace(steps)));
         }
     }
 }
 
 fn bytes_of(entries: &[Committed]) -> usize {
     entries.iter().map(|entry| entry.data.len()).sum()
-}
-
-#[cold]
-fn has_scripts(part: &Part<'_>, spans: &mut Vec<Span>) -> bool {
-    let body = match part.data.clone().and_then(Entry::decode) {
-        Ok(Entry::Write { request, .. }) => RequestBody::Command(request),
-        Ok(Entry::Exec { body, .. }) => RequestBody::Transaction(body),
-        _ => return false,
-    };
-    body.any_command(spans, |args| resolve(args).is_ok_and(|spec| spec.route == Route::Script))
 }

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use super::{Replica, Turn};
 use crate::keyspace::{Entry, Keyspace};
 use crate::net::Moment;
+use crate::node::machine::Machine;
 use crate::topology::{LogIndex, Term};
 
 /// The interval between comparisons while scripts are running.
@@ -24,64 +24,51 @@ pub struct Divergence {
     /// The index of the last `ScriptSum` entry, and this replica's checksum at that index.
     own: (LogIndex, u64),
     /// The checksum in that entry, and the entry's term.
-    told: Option<(u64, Term)>,
+    logged: Option<(u64, Term)>,
     proposed: Option<Moment>,
     /// When the divergence was detected.
     found: Option<Moment>,
 }
 
-impl Replica {
-    /// Whether scripts ran differently here than on the leader.
-    pub const fn differs(&self) -> bool {
-        self.divergence.found.is_some()
+impl Divergence {
+    pub const fn is_found(&self) -> bool {
+        self.found.is_some()
     }
 
-    /// Whether the state may be read. A leader's always may, even if it differs from an earlier leader's.
-    #[inline]
-    pub(super) const fn is_trusted(&self) -> bool {
-        !self.differs() || self.leading.is_some()
-    }
-
-    /// If `entry` is a `ScriptSum`, compares the leader's checksum in it with this replica's at the same earlier index.
-    pub(super) fn compare_sums(&mut self, entry: &[u8], (at, term): (LogIndex, Term), now: Moment) {
-        let Ok(Entry::ScriptSum { index, sum, .. }) = Entry::decode(entry) else { return };
-        let (own_sum, it) = (self.script_sum(), &mut self.divergence);
-        if it.own.0 == index && it.own.1 != sum && it.found.is_none() {
-            tracing::error!(
-                shard = %self.shard, replica = %self.id, %index,
-                "scripts ran differently here than on the leader: restoring this replica from the leader's snapshot; check this machine's memory"
-            );
-            it.found = Some(now);
-            self.counts.divergences += 1;
+    /// If `entry` is a `ScriptSum`, compares the leader's checksum in it with this replica's at the same earlier index. Returns that index
+    /// if this reveals a divergence.
+    pub fn compare(
+        &mut self,
+        entry: &[u8],
+        (at, term): (LogIndex, Term),
+        machine: &Machine,
+        now: Moment,
+    ) -> Option<LogIndex> {
+        let Ok(Entry::ScriptSum { index, sum, .. }) = Entry::decode(entry) else { return None };
+        let is_new = self.own.0 == index && self.own.1 != sum && !self.is_found();
+        if is_new {
+            self.found = Some(now);
         }
-        (it.own, it.told) = ((at, own_sum), Some((sum, term)));
+        (self.own, self.logged) = ((at, script_sum(machine)), Some((sum, term)));
+        is_new.then_some(index)
     }
 
-    /// Called periodically. A leader logs its checksum, and a diverged follower requests a snapshot.
-    pub fn follow_sums(&mut self, turn: &Turn<'_>) {
-        match (self.leading, self.divergence.found) {
-            (None, None) => {}
-            (None, Some(_)) => self.group.request_snapshot(),
-            (Some(_), Some(found)) if turn.now.since(found) < LEADS_MAX => {}
-            (Some(_), _) => {
-                self.divergence.found = None;
-                self.log_sum(turn);
-            }
+    /// On a leader: the index and checksum to log now, if any.
+    pub fn sum_to_log(&mut self, machine: &Machine, term: Term, now: Moment) -> Option<(LogIndex, u64)> {
+        if self.found.is_some_and(|found| now.since(found) < LEADS_MAX) {
+            return None;
         }
-    }
-
-    fn log_sum(&mut self, turn: &Turn<'_>) {
-        let (now, it) = (self.script_sum(), &mut self.divergence);
-        let is_told = now == 0 || it.told == Some((now, self.group.term()));
-        if is_told || it.proposed.is_some_and(|proposed| turn.now.since(proposed) < PERIOD) {
-            return;
+        self.found = None;
+        let sum = script_sum(machine);
+        let is_logged = sum == 0 || self.logged == Some((sum, term));
+        if is_logged || self.proposed.is_some_and(|proposed| now.since(proposed) < PERIOD) {
+            return None;
         }
-        it.proposed = Some(turn.now);
-        let (index, sum) = it.own;
-        self.propose_own(&Entry::ScriptSum { time: self.clock(turn), index, sum });
+        self.proposed = Some(now);
+        Some(self.own)
     }
+}
 
-    fn script_sum(&self) -> u64 {
-        self.machine.keyspace().map_or(0, Keyspace::script_sum)
-    }
+fn script_sum(machine: &Machine) -> u64 {
+    machine.keyspace().map_or(0, Keyspace::script_sum)
 }

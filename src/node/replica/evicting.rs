@@ -5,9 +5,11 @@
 
 use std::collections::VecDeque;
 
-use super::Replica;
+use super::proposals::Proposals;
+use super::{AppliedLog, ReplicaCounts};
 use crate::keyspace::{Entry, Random};
 use crate::net::Moment;
+use crate::node::engine::memory::Memory;
 use crate::topology::{LogIndex, LogTime};
 
 /// Keys per round, in addition to those that offset new keys. Choosing them takes about a millisecond.
@@ -19,13 +21,24 @@ const STALLED_TICKS: u32 = 40;
 /// The number of rounds remembered. Eviction requests from a follower that lags further are ignored.
 const ROUNDS_KEPT: usize = 256;
 
+/// An eviction target, which a follower sends to its leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Debt {
+    /// The bytes to free.
+    pub bytes: u64,
+    /// The data size that the target was computed from, so that bytes freed since then are deducted.
+    pub held_bytes: u64,
+    /// The applied index at that time.
+    pub index: LogIndex,
+}
+
 /// A replica's share of its node's memory, and its eviction target.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct MemoryShare {
-    /// The memory attributed to this replica's state.
-    pub accounted_bytes: u64,
-    /// The eviction target: bytes to free for this node.
-    pub debt_bytes: u64,
+    /// The node's memory.
+    memory: Memory,
+    accounted_bytes: u64,
+    debt_bytes: u64,
     /// On a leader: bytes to free for a follower's node.
     asked_bytes: u64,
     /// Ticks spent with an eviction target but no round.
@@ -39,6 +52,36 @@ pub struct MemoryShare {
 }
 
 impl MemoryShare {
+    pub(super) fn new(memory: Memory) -> Self {
+        Self { memory, ..Self::default() }
+    }
+
+    /// The memory attributed to this replica's state.
+    pub const fn accounted_bytes(&self) -> u64 {
+        self.accounted_bytes
+    }
+
+    /// Updates the node's memory accounting with the state's current size.
+    pub(super) fn account(&mut self, bytes: u64) {
+        self.memory.account(std::mem::replace(&mut self.accounted_bytes, bytes), bytes);
+    }
+
+    /// The eviction target: bytes to free for this node.
+    pub const fn debt_bytes(&self) -> u64 {
+        self.debt_bytes
+    }
+
+    /// Raises the eviction target.
+    pub const fn add_debt(&mut self, bytes: u64) {
+        self.debt_bytes += bytes;
+    }
+
+    /// Limits the eviction target to `bytes_max`, and returns it.
+    pub fn cap_debt(&mut self, bytes_max: u64) -> u64 {
+        self.debt_bytes = self.debt_bytes.min(bytes_max);
+        self.debt_bytes
+    }
+
     /// Whether eviction makes no progress, for example because the shard has no leader.
     pub const fn is_stalled(&self) -> bool {
         self.waited_ticks >= STALLED_TICKS
@@ -48,82 +91,69 @@ impl MemoryShare {
     pub const fn tick(&mut self) {
         self.waited_ticks = if self.debt_bytes == 0 { 0 } else { self.waited_ticks.saturating_add(1) };
     }
-}
 
-/// An eviction target, which a follower sends to its leader.
-#[derive(Clone, Copy, Debug)]
-pub struct Debt {
-    /// The bytes to free.
-    pub bytes: u64,
-    /// The data size that the target was computed from, so that bytes freed since then are deducted.
-    pub held_bytes: u64,
-    /// The applied index at that time.
-    pub index: LogIndex,
-}
-
-impl Replica {
-    /// Applies the node's eviction policy to the keyspace.
-    pub fn follow_policy(&mut self) {
-        self.machine.keyspace_mut().into_iter().for_each(|keyspace| keyspace.set_policy(self.memory.policy()));
-    }
-
-    /// This replica's eviction target.
-    pub fn debt(&self) -> Debt {
-        Debt { bytes: self.share.debt_bytes, held_bytes: self.machine.usage().bytes, index: self.state_index }
+    /// The eviction target to send to the leader.
+    pub fn debt(&self, log: &AppliedLog) -> Debt {
+        Debt { bytes: self.debt_bytes, held_bytes: log.machine().usage().bytes, index: log.state_index() }
     }
 
     /// On a leader: adopts a follower's eviction target.
-    pub fn take_debt(&mut self, debt: Debt) {
-        let since = self.share.rounds.iter().rev().take_while(|(index, _)| *index > debt.index);
-        if self.leading.is_some() && since.clone().count() < ROUNDS_KEPT {
+    pub(super) fn adopt_debt(&mut self, debt: Debt, log: &AppliedLog) {
+        let since = self.rounds.iter().rev().take_while(|(index, _)| *index > debt.index);
+        if log.is_leading() && since.clone().count() < ROUNDS_KEPT {
             let evicted = since.map(|(_, bytes)| bytes).sum();
-            let freed = debt.held_bytes.saturating_sub(self.machine.usage().bytes).max(evicted);
-            self.share.asked_bytes = self.share.asked_bytes.max(debt.bytes.saturating_sub(freed));
+            let freed = debt.held_bytes.saturating_sub(log.machine().usage().bytes).max(evicted);
+            self.asked_bytes = self.asked_bytes.max(debt.bytes.saturating_sub(freed));
         }
     }
 
     /// Accounts for the eviction rounds that were applied.
-    pub(super) fn note_evicted(&mut self) {
-        let Some(evicted) = self.machine.keyspace_mut().and_then(|keyspace| keyspace.take_evicted()) else { return };
-        let share = &mut self.share;
-        share.debt_bytes = share.debt_bytes.saturating_sub(evicted.bytes);
-        share.asked_bytes = share.asked_bytes.saturating_sub(evicted.bytes);
-        share.waited_ticks = 0;
-        if share.rounds.len() == ROUNDS_KEPT {
-            share.rounds.pop_front();
+    pub(super) fn note_evicted(&mut self, log: &mut AppliedLog, counts: &mut ReplicaCounts) {
+        let Some(evicted) = log.keyspace_mut().and_then(|keyspace| keyspace.take_evicted()) else { return };
+        self.debt_bytes = self.debt_bytes.saturating_sub(evicted.bytes);
+        self.asked_bytes = self.asked_bytes.saturating_sub(evicted.bytes);
+        self.waited_ticks = 0;
+        if self.rounds.len() == ROUNDS_KEPT {
+            self.rounds.pop_front();
         }
-        share.rounds.push_back((self.state_index, evicted.bytes));
-        if self.leading.is_some() {
-            self.counts.evicted += evicted.keys;
+        self.rounds.push_back((log.state_index(), evicted.bytes));
+        if log.is_leading() {
+            counts.evicted += evicted.keys;
             self.memory.count_evicted(evicted.keys);
         }
     }
 
     /// On a leader: proposes a round if there is an eviction target and the previous round is applied. Returns whether it did.
-    pub fn evict(&mut self, now: Moment, wall: LogTime, random: &mut Random) -> bool {
-        let Some(leading) = self.leading.filter(|_| self.group.leads()) else {
-            self.share.asked_bytes = 0;
-            return false;
-        };
-        let bytes = self.share.debt_bytes.max(self.share.asked_bytes);
-        // The group may have refused the last round.
-        // The last round may be among proposals that are held back.
-        let logged = if self.throttle.is_holding() { self.share.until } else { self.group.last_index() };
-        if bytes == 0 || self.state_index < self.share.until.min(logged) {
+    pub(super) fn evict(
+        &mut self,
+        log: &AppliedLog,
+        proposals: &mut Proposals,
+        is_throttled: bool,
+        (now, wall): (Moment, LogTime),
+        random: &mut Random,
+    ) -> bool {
+        if !log.accepts_proposals() {
+            self.asked_bytes = 0;
             return false;
         }
-        let Some(keyspace) = self.machine.keyspace() else { return false };
-        let (time, keys) = (leading.at(now, wall, keyspace.log_time()), keyspace.evictable().keys);
-        let keys_max = (ROUND_KEYS_MIN + keys.saturating_sub(self.share.keys_left)).min(ROUND_KEYS_MAX);
+        let bytes = self.debt_bytes.max(self.asked_bytes);
+        // The group may have refused the last round, or it may be among proposals that are held back.
+        let logged = if is_throttled { self.until } else { log.group().last_index() };
+        if bytes == 0 || log.state_index() < self.until.min(logged) {
+            return false;
+        }
+        let Some(keyspace) = log.keyspace() else { return false };
+        let (time, keys) = (log.clock_at(now, wall), keyspace.evictable().keys);
+        let keys_max = (ROUND_KEYS_MIN + keys.saturating_sub(self.keys_left)).min(ROUND_KEYS_MAX);
         let chosen = keyspace.choose_victims(bytes, keys_max, time, random);
-        (self.share.asked_bytes, self.share.keys_left) = (0, keys.saturating_sub(chosen.len() as u64));
+        (self.asked_bytes, self.keys_left) = (0, keys.saturating_sub(chosen.len() as u64));
         if chosen.is_empty() {
             return false;
         }
         let mut victims = Vec::new();
         chosen.iter().for_each(|victim| victim.encode(&mut victims));
-        self.propose_own(&Entry::Evict { time, victims: &victims });
-        self.share.until = LogIndex(self.group.last_index().0 + self.proposals.seal() as u64);
+        proposals.push_entry(&Entry::Evict { time, victims: &victims }, log.entry_level(), None);
+        self.until = LogIndex(log.group().last_index().0 + proposals.seal() as u64);
         true
     }
 }

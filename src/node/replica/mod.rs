@@ -1,5 +1,9 @@
 //! One replica: a Raft group, its state machine, and the requests that wait for them.
 //!
+//! [`Replica`] only coordinates its parts, here and in `apply` and `txn`; `access` is what the rest of the node sees of them. Each part
+//! owns its state. Its methods take a `Context`, to read the log, propose entries and answer requests, and name any other part that they
+//! need.
+//!
 //! Invariants:
 //! - Every ticket is answered exactly once, by the replica or by the code that removes the replica.
 //! - A write succeeds only when it is applied at its own (index, term). If another entry is committed at its index, it definitely did not
@@ -9,311 +13,224 @@
 //! - When a write is refused, so is every later write of the same client in the log (in order, R1), because overwriting an index
 //!   truncates everything after it.
 
+/// Borrows a replica's [`Context`]. Unlike a method, this leaves its other parts free to be borrowed too.
+macro_rules! context {
+    ($replica:ident, $turn:ident) => {
+        &mut Context {
+            log: &$replica.log,
+            proposals: &mut $replica.proposals,
+            counts: &mut $replica.counts,
+            turn: &mut *$turn,
+        }
+    };
+}
+
+mod access;
+mod apply;
 mod backlog;
-mod backpressure;
 mod backups;
-mod catch_up;
-mod counts;
+mod context;
 mod divergence;
 mod evicting;
 mod leader_time;
+mod log;
 mod migration;
-mod notices;
 mod proposals;
 mod reading;
-mod restart;
-mod scripts;
+mod snapshots;
 mod sweeping;
 mod timing;
 mod txn;
-pub mod waking;
+mod waking;
 mod writing;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::answers::{Answers, Ticket};
-use super::audit;
+use super::answers::Ticket;
 use super::blocked::Blocked;
+use super::engine::EngineOptions;
 use super::engine::memory::Memory;
 use super::engine::pulse::Pulse;
-use super::engine::{HandOvers, ShardRoom, TICK};
-use super::machine::{EntryOutcome, Machine, Marked};
-use super::migration::{Waits, failpoints};
-use super::reads::lease::Lease;
-use super::reads::{Reads, WaitingRead};
+use super::engine::script_pace::ScriptPace;
+use super::machine::Machine;
+use super::migration::{Bucket, Waits};
 use super::txn::TwoPhaseCommit;
-use crate::consensus::{Committed, Group, ProposeError, SnapshotPoint};
-use crate::keyspace::{Entry, EntryError, unpack};
+use crate::consensus::Group;
+use crate::keyspace::Entry;
 use crate::net::Moment;
-use crate::planted::{self, Bug};
-use crate::protocol::internal::control::ControlReply;
-use crate::protocol::internal::frame::{RefusalReason, ReplicaStatus, RequestHead, Role};
-use crate::protocol::internal::request_kind::RequestKind;
-use crate::protocol::reports::verification::{MarkId, MarkPlace, Verdict};
-use crate::protocol::resp::request::Span;
-use crate::topology::{Catalog, CatalogCommand, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
-use backpressure::Throttle;
-use leader_time::{HeardTime, LeaderTime};
-use proposals::{EntryWaiter, Proposals};
+use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::migration::MoveMessage;
+use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
+use crate::protocol::reports::verification::MarkId;
+use crate::topology::{Catalog, CatalogCommand, LogIndex, ReplicaId, ShardId, Term};
+use apply::Part;
+use backlog::Backlog;
+use backups::Backups;
+use proposals::EntryWaiter;
+use sweeping::Sweeping;
+use waking::Alarms;
+use writing::Admission;
+use writing::pending::PendingWrites;
 
-pub use counts::ReplicaCounts;
+pub(super) use context::{Context, Incoming, TurnBuffers};
+pub use context::{ReplicaCounts, Turn};
 pub use evicting::{Debt, MemoryShare};
-pub use migration::{MoveEnvelope, Moving};
-pub use reading::{MAX_STALENESS, ReadOptions};
-pub use restart::SinceSnapshot;
+pub use log::AppliedLog;
+pub use migration::{Migration, MoveEnvelope};
+pub(super) use proposals::Proposals;
+pub use reading::{MAX_STALENESS, ReadOptions, ReadPath};
+pub use snapshots::ReplicaSnapshots;
 pub use sweeping::REMOVALS_MAX;
 
-/// The most writes that may await commit in one shard. More are refused as `Busy`.
-const WRITES_WAITING_MAX: usize = 200_000;
-
-/// The context that a replica borrows for one turn of the event loop.
-pub struct Turn<'a> {
-    /// The monotonic clock.
-    pub now: Moment,
-    /// The wall clock.
-    pub wall: LogTime,
-    /// The sink for replies and refusals.
-    pub answers: &'a mut dyn Answers,
-    /// A reusable buffer for replies.
-    pub scratch: &'a mut Vec<u8>,
-    /// A reusable buffer for parsed request arguments.
-    pub spans: &'a mut Vec<Span>,
-    /// Random bits for the next entry.
-    pub seed: u64,
+/// What the replicas of a node share.
+pub(super) struct Shared {
+    pub memory: Memory,
+    pub waits: Waits,
+    pub script_pace: ScriptPace,
 }
 
-struct WaitingWrite {
-    index: LogIndex,
-    term: Term,
-    /// Its position in the pack (the batched log entry).
-    part: u32,
-    /// When it was proposed.
-    since: Moment,
-    waiting: EntryWaiter,
-}
-
-/// What an applied entry implies for a pending write.
-enum Fate {
-    /// The entry is this write.
-    Applied,
-    /// The write cannot take effect any more.
-    Dropped,
-    /// The write is still undecided.
-    Open,
-}
-
-impl WaitingWrite {
-    /// A write can no longer commit once another entry is applied at its index, or an entry of a later term at an earlier index. If a pack
-    /// cannot be decoded, all its remaining writes share that outcome.
-    fn fate_after(&self, applied: &Part<'_>) -> Fate {
-        if (self.index, self.term) == (applied.index, applied.term) {
-            return if self.part == applied.number || applied.data.is_err() { Fate::Applied } else { Fate::Open };
-        }
-        if self.index <= applied.index || self.term < applied.term { Fate::Dropped } else { Fate::Open }
-    }
-}
-
-/// One entry of a pack, which is a Raft log entry that batches several.
-struct Part<'a> {
-    index: LogIndex,
-    term: Term,
-    number: u32,
-    data: Result<&'a [u8], EntryError>,
-}
-
-impl<'a> Part<'a> {
-    fn all_of(entry: &'a Committed) -> impl Iterator<Item = Self> {
-        let (index, term) = (entry.index, entry.term);
-        unpack(&entry.data).zip(0..).map(move |(data, number)| Self { index, term, number, data })
-    }
+/// The inputs of one timer tick.
+pub(super) struct Tick<'a> {
+    pub catalog: Option<&'a Catalog>,
+    /// The spool size by which writers are paced.
+    pub spool_bytes: u64,
+    /// Whether the nodes of all voters have leader leases enabled.
+    pub leases: bool,
+    /// Whether to check for timeouts and expired keys.
+    pub checks: bool,
+    /// How many expired items one batch may remove.
+    pub removals_max: usize,
+    /// Whether to measure the replica's staleness.
+    pub probes: bool,
 }
 
 /// A replica on this node.
 pub struct Replica {
-    /// The shard that it replicates.
-    pub shard: ShardId,
-    /// Its ID in the Raft group.
-    pub id: ReplicaId,
-    /// The Raft state.
-    pub group: Group,
-    /// The state machine.
-    pub machine: Machine,
-    /// Why the replica stopped permanently, if it did.
-    pub failed: Option<String>,
-    /// A received snapshot and its index, kept until the Raft group has processed its snapshot message.
-    pub staged: Option<(LogIndex, Machine)>,
-    /// The state machine's index. It trails the group's applied index while entries are being applied.
-    pub state_index: LogIndex,
-    /// Whether a snapshot is being received from another node.
-    pub receiving: bool,
-    /// What was applied since the last snapshot on disk.
-    pub since_snapshot: SinceSnapshot,
-    /// The size of the last snapshot on disk.
-    pub snapshot_bytes: u64,
-    /// Committed entries that have not been applied yet.
-    pub backlog: backlog::Backlog,
-    /// Log retention for backups.
-    pub backups: backups::Backups,
-    divergence: divergence::Divergence,
-    /// Counters since startup.
-    pub counts: ReplicaCounts,
-    /// The node's memory.
-    pub memory: Memory,
-    /// The write latency that the node's clients see.
-    pub waits: Waits,
-    /// Which writes the shard's disks have space for.
-    pub room: ShardRoom,
-    /// Its share of the node's memory.
-    pub share: MemoryShare,
-    /// The number of comparisons with the other replicas since startup, and the last one's result.
-    pub verifications: (u64, Option<Verdict>),
-    /// Snapshots taken at marks, which the engine has not collected yet.
-    pub marked: Vec<Marked>,
-    /// Whether the log has no entries that continue this state, and must be reset to the state's index.
-    pub log_starts_afresh: bool,
-    /// Whether the replica is in the engine's run queue.
-    pub dirty: bool,
-    /// The Raft hard state last written to the log.
-    pub written: Option<crate::consensus::HardState>,
-    /// A newer hard state, to be written with the next entries.
-    pub unwritten: Option<crate::consensus::HardState>,
+    log: AppliedLog,
+    reads: ReadPath,
+    admission: Admission,
     proposals: Proposals,
-    /// Holds the proposals back while a follower catches up.
-    pub throttle: Throttle,
-    writes: VecDeque<WaitingWrite>,
-    /// Writes whose entries were truncated from this replica's log. Another replica may still have and commit them.
-    displaced: Vec<WaitingWrite>,
-    reads: Reads,
-    /// Reads that follow writes, each with the number of not yet proposed log entries before it.
-    reads_after_proposals: Vec<(usize, WaitingRead)>,
-    pub(super) leading: Option<LeaderTime>,
-    /// The estimate of log time from the entries applied.
-    heard: HeardTime,
-    /// The send time of the latest ReadIndex request whose index is applied. The state is at least that fresh.
-    fresh: Option<Moment>,
-    fresh_when_applied: VecDeque<(LogIndex, Moment)>,
-    /// Clients with a read that waits for a tick entry. Their later reads wait behind it, to keep reads monotonic (in order, R1).
-    deferred: BTreeSet<reading::Line>,
-    /// The node's read options.
-    pub reading: ReadOptions,
-    /// The cluster's feature level, as adopted by this node.
-    pub level: Level,
-    pub(super) lease: Lease,
-    /// Since when no leader has been known.
-    leaderless: Option<Moment>,
-    sweeping: sweeping::Sweeping,
-    /// Cross-shard transactions.
-    pub txn: Box<TwoPhaseCommit>,
-    /// The requests of blocked clients that this replica holds as leader.
-    pub(super) blocked: Blocked,
-    /// Slot migrations from and to this shard.
-    pub moving: migration::Moving,
-    /// The write rate, and which followers are caught up.
-    pub pulse: Pulse,
-    /// Leadership transfers started by this replica, by reason.
-    pub handed_over: HandOvers,
+    writes: PendingWrites,
+    txn: Box<TwoPhaseCommit>,
+    migration: Migration,
+    blocked: Blocked,
+    alarms: Alarms,
+    sweeping: Sweeping,
+    share: MemoryShare,
+    snapshots: ReplicaSnapshots,
+    backups: Backups,
+    pulse: Pulse,
+    counts: ReplicaCounts,
+    /// Whether the replica is in the engine's run queue.
+    is_scheduled: bool,
 }
 
 impl Replica {
     /// Creates a replica. `machine` must be at the group's applied index.
     pub fn new(shard: ShardId, id: ReplicaId, group: Group, machine: Machine, snapshot_bytes: u64) -> Self {
         Self {
-            shard,
-            id,
-            state_index: group.applied().index,
-            lease: Lease::new(TICK * group.lease_ticks() as u32),
-            group,
-            machine,
-            failed: None,
-            staged: None,
-            receiving: false,
-            since_snapshot: SinceSnapshot::default(),
-            snapshot_bytes,
-            backlog: backlog::Backlog::default(),
-            backups: backups::Backups::default(),
-            divergence: divergence::Divergence::default(),
-            counts: ReplicaCounts::default(),
-            memory: Memory::default(),
-            waits: Waits::default(),
-            room: ShardRoom::default(),
-            share: MemoryShare::default(),
-            verifications: (0, None),
-            marked: Vec::new(),
-            log_starts_afresh: false,
-            dirty: true,
-            written: None,
-            unwritten: None,
+            reads: ReadPath::new(&group),
+            log: AppliedLog::new(shard, id, group, machine),
+            admission: Admission::default(),
             proposals: Proposals::default(),
-            throttle: Throttle::default(),
-            writes: VecDeque::new(),
-            displaced: Vec::new(),
-            reads: Reads::default(),
-            reads_after_proposals: Vec::new(),
-            leading: None,
-            heard: HeardTime::default(),
-            fresh: None,
-            fresh_when_applied: VecDeque::new(),
-            deferred: BTreeSet::new(),
-            reading: ReadOptions::default(),
-            level: Level::FIRST,
-            leaderless: None,
-            sweeping: sweeping::Sweeping::default(),
+            writes: PendingWrites::default(),
             txn: Box::default(),
+            migration: Migration::default(),
             blocked: Blocked::default(),
-            moving: migration::Moving::default(),
+            alarms: Alarms::default(),
+            sweeping: Sweeping::default(),
+            share: MemoryShare::default(),
+            snapshots: ReplicaSnapshots::new(snapshot_bytes),
+            backups: Backups::default(),
             pulse: Pulse::default(),
-            handed_over: HandOvers::default(),
+            counts: ReplicaCounts::default(),
+            is_scheduled: false,
         }
     }
 
-    /// The highest fully applied index.
-    pub fn applied(&self) -> LogIndex {
-        self.backlog.first().map_or(self.group.applied().index, |(index, _)| LogIndex(index.0 - 1))
+    /// Connects a new replica to its node. `first_context` is that of its first ReadIndex request.
+    pub(super) fn attach(&mut self, shared: Shared, options: &EngineOptions, first_context: u64) {
+        self.admission = Admission::new(shared.memory.clone());
+        self.share = MemoryShare::new(shared.memory);
+        self.writes = PendingWrites::new(shared.waits);
+        *self.log.backlog_mut() = Backlog::new(shared.script_pace);
+        self.reads.configure(options.reads, first_context);
+        self.migration.configure(options.moves);
+        self.migration.refresh(&self.log);
+        self.follow_policy();
+        self.account();
     }
 
-    /// The feature level at which an entry proposed now will be applied. The state's may be higher than that of the node's catalog.
-    pub(super) fn entry_level(&self) -> Level {
-        self.level.max(self.machine.level())
+    /// Adds the replica to the engine's run queue, unless it is there.
+    pub(super) fn schedule(&mut self, queue: &mut Vec<ShardId>) {
+        if !std::mem::replace(&mut self.is_scheduled, true) {
+            queue.push(self.shard());
+        }
     }
 
-    /// Whether the limit on pending writes is reached.
-    pub(super) fn is_full(&self) -> bool {
-        self.writes.len() + self.proposals.waiting() >= WRITES_WAITING_MAX
-    }
-
-    /// The numbers of pending writes and reads.
-    pub fn waiting(&self) -> (usize, usize) {
-        (
-            self.writes.len() + self.displaced.len() + self.proposals.waiting(),
-            self.reads.len() + self.reads_after_proposals.len(),
-        )
+    /// Called when the engine takes the replica from its run queue.
+    pub(super) const fn unschedule(&mut self) {
+        self.is_scheduled = false;
     }
 
     /// Handles a request from a proxy or a client.
     pub fn request(&mut self, head: &RequestHead, body: &[u8], ticket: Ticket, turn: &mut Turn<'_>) {
-        if self.failed.is_some() || !self.machine.is_readable() || !self.is_trusted() {
-            return self.refuse(ticket, RefusalReason::Loading, turn);
+        if !self.log.is_readable() {
+            return context!(self, turn).refuse(ticket, RefusalReason::Loading);
         }
         if head.remaining_ms == 0 {
-            return self.refuse(ticket, RefusalReason::DeadlinePassed, turn);
+            return context!(self, turn).refuse(ticket, RefusalReason::DeadlinePassed);
         }
         let deadline = turn.now + Duration::from_millis(u64::from(head.remaining_ms));
-        if !self.txn.guards() || self.passes_locks(head, body, (ticket, deadline), turn) {
-            self.take(head, body, ticket, deadline, turn);
+        let request = Incoming { head, body, ticket, deadline };
+        if !self.txn.guards() || self.passes_locks(&request, turn) {
+            self.dispatch(&request, turn);
         }
     }
 
     #[inline]
-    fn take(&mut self, head: &RequestHead, body: &[u8], ticket: Ticket, deadline: Moment, turn: &mut Turn<'_>) {
-        match &head.kind {
-            RequestKind::CrossShard(kind) => self.coordinate(head, *kind, body, (ticket, deadline), turn),
-            RequestKind::Listen => self.listen(head, body, ticket, turn),
-            RequestKind::Read(kind) => self.read(head, *kind, body, ticket, deadline, turn),
-            RequestKind::Write(kind) => self.write(head, kind, body, ticket, deadline, turn),
+    fn dispatch(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) {
+        match &request.head.kind {
+            RequestKind::CrossShard(kind) => txn::coordinate(&mut self.txn, request, *kind, context!(self, turn)),
+            RequestKind::Listen => txn::listen(&mut self.txn.listeners, request, context!(self, turn)),
+            RequestKind::Read(kind) => self.reads.read(request, *kind, &mut self.migration, context!(self, turn)),
+            RequestKind::Write(kind) => self.write(request, kind, turn),
+        }
+    }
+
+    #[inline]
+    fn write(&mut self, request: &Incoming<'_>, kind: &WriteKind, turn: &mut Turn<'_>) {
+        if !self.log.accepts_proposals() {
+            return context!(self, turn).refuse(request.ticket, RefusalReason::NotLeader);
+        }
+        if self.is_full() {
+            return context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
+        }
+        match kind {
+            WriteKind::Block(named)
+                if self.blocked.gather_returning(named.identity.id, request, context!(self, turn)) =>
+            {
+                return;
+            }
+            // Log a held-back request before its cancellation. Otherwise a timeout could miss an element that arrived in time.
+            WriteKind::Cancel { named, .. } if self.blocked.is_returning(named.identity.id, &self.log) => {
+                self.release_returning(turn)
+            }
+            _ => {}
+        }
+        self.admission.write(request, kind, &mut self.migration, &mut self.blocked, &self.alarms, context!(self, turn));
+    }
+
+    fn is_full(&self) -> bool {
+        self.writes.is_full(&self.proposals)
+    }
+
+    fn release_returning(&mut self, turn: &mut Turn<'_>) {
+        for resent in self.blocked.take_returning() {
+            self.blocked.mark_returned(resent.id);
+            self.request(&resent.head, &resent.body, resent.ticket, turn);
         }
     }
 
@@ -325,264 +242,196 @@ impl Replica {
         deadline: Moment,
         turn: &mut Turn<'_>,
     ) {
-        if !self.group.leads_surely() {
-            return tickets.iter().for_each(|ticket| self.refuse(*ticket, RefusalReason::NotLeader, turn));
+        if !self.group().leads_surely() {
+            return context!(self, turn).refuse_all(tickets.iter().copied(), RefusalReason::NotLeader);
         }
         let last = commands.len().saturating_sub(1);
         for (number, command) in commands.iter().enumerate() {
             let data = Bytes::from(serde_json::to_vec(command).expect("a command is plain data"));
             let waiting = tickets.iter().filter(|_| number == last);
-            self.proposals
-                .push(data, waiting.map(|ticket| EntryWaiter { ticket: *ticket, deadline, _in_flight: None }));
+            self.proposals.push(data, waiting.map(|ticket| EntryWaiter::new(*ticket, deadline)));
         }
     }
 
     /// Proposes a mark, at which an operator wants to compare the replicas.
     pub fn mark(&mut self, id: MarkId, ticket: Ticket, deadline: Moment, turn: &mut Turn<'_>) {
-        if self.failed.is_some() || !matches!(self.machine, Machine::Data(_)) {
-            return self.refuse(ticket, RefusalReason::Loading, turn);
+        let cx = context!(self, turn);
+        if cx.log.has_failed() || cx.log.keyspace().is_none() {
+            return cx.refuse(ticket, RefusalReason::Loading);
         }
-        let Some(leading) = self.leading.filter(|_| self.group.leads()) else {
-            return self.refuse(ticket, RefusalReason::NotLeader, turn);
-        };
-        let time = leading.at(turn.now, turn.wall, self.machine.log_time());
-        let mut data = Vec::with_capacity(32);
-        Entry::Mark { time, id }.encode(self.entry_level(), &mut data);
-        self.proposals.push(data, Some(EntryWaiter { ticket, deadline, _in_flight: None }));
-    }
-
-    /// Updates the node's memory accounting with the state's current size.
-    pub fn account(&mut self) {
-        let bytes = self.machine.bytes() + self.moving.aside_bytes(&self.machine);
-        self.memory.account(std::mem::replace(&mut self.share.accounted_bytes, bytes), bytes);
+        if !cx.log.accepts_proposals() {
+            return cx.refuse(ticket, RefusalReason::NotLeader);
+        }
+        let entry = Entry::Mark { time: cx.clock(), id };
+        cx.proposals.push_entry(&entry, cx.log.entry_level(), Some(EntryWaiter::new(ticket, deadline)));
     }
 
     /// Whether there are writes or reads ready for the next `propose`.
     pub fn has_unproposed(&self) -> bool {
-        (!self.proposals.is_empty() || !self.reads_after_proposals.is_empty()) && !self.throttle.is_holding()
+        (!self.proposals.is_empty() || self.reads.follows_proposals()) && !self.writes.throttle().is_holding()
     }
 
     /// Submits what arrived since the last turn to the Raft group: the writes as one batch, then the ReadIndex request for `strong` reads,
     /// which may go to [fewer followers](crate::consensus::Group::read_index).
     pub fn propose(&mut self, spares: bool, turn: &mut Turn<'_>) {
-        if self.leading.is_some() {
+        if self.log.is_leading() {
             self.follow_proxies(turn);
         }
-        let before_first = self.group.last_index();
-        let is_held = self.throttle.is_slowing() && self.holds_proposals(turn.now);
-        if !is_held && (self.proposals.is_empty() || self.propose_writes(turn)) {
-            for (behind, mut read) in std::mem::take(&mut self.reads_after_proposals) {
-                read.floor = read.floor.max(LogIndex(before_first.0 + behind as u64));
-                self.reads.wait_for(read.floor, read);
-            }
+        let last = self.group().last_index();
+        let is_held = self.is_throttled() && self.writes.holds_proposals(self.txn.is_busy(), context!(self, turn));
+        if !is_held && (self.proposals.is_empty() || self.append_proposals(turn)) {
+            self.reads.place_after(last);
         }
-        if let Some(context) = self.reads.next_question(turn.now, self.group.reign()) {
-            self.group.read_index(context, spares);
-        }
+        self.reads.request_index(self.log.group_mut(), spares, turn.now);
     }
 
-    pub(super) fn propose_own(&mut self, entry: &Entry<'_>) {
-        let mut data = Vec::with_capacity(32);
-        entry.encode(self.entry_level(), &mut data);
-        self.proposals.push(data, None);
+    /// On a leader: updates the log on which blocked clients belong to live proxies.
+    fn follow_proxies(&mut self, turn: &mut Turn<'_>) {
+        self.blocked.detach_unheld(&mut self.log, &mut self.proposals, turn);
+        if self.blocked.may_have_lost_clients(turn) && !self.is_full() {
+            self.blocked.cancel_gone(context!(self, turn));
+        }
+        if self.blocked.have_all_returned(turn.now) {
+            self.release_returning(turn);
+        }
     }
 
     /// Returns `false` if the group rejected the batch. Its writes, and the reads that follow them, are then refused.
-    fn propose_writes(&mut self, turn: &mut Turn<'_>) -> bool {
-        let (entries, waiting) = self.proposals.take();
-        let (first, term) = match self.group.propose(entries) {
-            Ok(proposed) => proposed,
-            Err(error) => {
-                let reason = match error {
-                    ProposeError::NotLeader => RefusalReason::NotLeader,
-                    ProposeError::Full => RefusalReason::Busy,
-                };
-                let refused: Vec<Ticket> = waiting.map(|(_, waiting)| waiting.ticket).collect();
-                self.proposals.sources = scripts::LoggedSources::default();
-                refused.into_iter().for_each(|ticket| self.refuse(ticket, reason, turn));
-                // Reads that follow those writes must not be answered without them (in order, R1).
-                for (_, read) in std::mem::take(&mut self.reads_after_proposals) {
-                    self.refuse(read.ticket, reason, turn);
-                }
-                self.txn.proposed(self.group.last_index(), false);
-                self.carry_out_cross_shard(None, turn);
-                return false;
+    fn append_proposals(&mut self, turn: &mut Turn<'_>) -> bool {
+        let appended = self.writes.append(&mut self.proposals, self.log.group_mut(), turn.now);
+        let last = self.group().last_index();
+        self.txn.proposed(last, appended.is_ok());
+        match appended {
+            Ok(()) => self.sweeping.proposed(last),
+            Err(reason) => {
+                self.refuse_proposals(reason, turn);
+                self.reads.refuse_unplaced(reason, context!(self, turn));
+                self.perform_txn_actions(None, turn);
             }
-        };
-        self.sweeping.proposed(self.group.last_index());
-        self.txn.proposed(self.group.last_index(), true);
-        self.writes.extend(waiting.map(|(position, waiting)| {
-            let index = LogIndex(first.0 + position.entry as u64);
-            WaitingWrite { index, term, part: position.part, since: turn.now, waiting }
-        }));
-        true
+        }
+        appended.is_ok()
     }
 
-    /// Called when the entries from `first` on were overwritten by entries of `term`. Their writes stay undecided until an entry is
-    /// committed: the new leader may fail first, and in a group of five a replica that still has the old entries may be elected next.
+    fn refuse_proposals(&mut self, reason: RefusalReason, turn: &mut Turn<'_>) {
+        let tickets = self.proposals.discard();
+        context!(self, turn).refuse_all(tickets, reason);
+    }
+
+    /// Called when the entries from `first` on were overwritten by entries of `term`.
     pub fn overwritten(&mut self, first: LogIndex, term: Term) {
-        while self.writes.back().is_some_and(|w| w.index >= first && w.term != term) {
-            self.displaced.extend(self.writes.pop_back());
-        }
+        self.writes.overwritten(first, term);
     }
 
-    fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) {
-        turn.scratch.clear();
-        self.take_read_nothing();
-        let outcome = match &part.data {
-            Ok(data) => {
-                self.since_snapshot.bytes += data.len() as u64 + 32;
-                self.since_snapshot.entries += 1;
-                self.pulse.count_write();
-                self.apply_entry(data, part, turn)
-            }
-            Err(error) => {
-                self.fail(format!("index {}: {error}", part.index));
-                EntryOutcome::Nothing
-            }
-        };
-        self.answer_write(part, outcome, turn);
-        self.answer_displaced(part, outcome, turn);
-        self.answer_blocked(part.index, outcome, turn);
-        self.tell_notices(part, turn);
-        if outcome == EntryOutcome::Moved {
-            self.step_applied(turn);
-        }
-        self.answer_parted(turn);
-        self.state_index = part.index;
+    /// Handles the ReadIndex response for `context`.
+    pub fn confirmed(&mut self, context: u64, index: LogIndex, turn: &mut Turn<'_>) {
+        self.reads.confirmed(context, index, context!(self, turn));
     }
 
-    fn apply_entry(&mut self, data: &[u8], part: &Part<'_>, turn: &mut Turn<'_>) -> EntryOutcome {
-        if data.is_empty() || self.failed.is_some() {
-            return EntryOutcome::Nothing;
-        }
-        let audited = audit::before(&self.machine, data);
-        let mut outcome = EntryOutcome::Nothing;
-        match self.machine.apply(data, turn.scratch) {
-            Ok(EntryOutcome::Mark(id)) => outcome = self.marked_at(id, part, turn),
-            Ok(EntryOutcome::Nothing) => self.compare_sums(data, (part.index, part.term), turn.now),
-            Ok(done) => outcome = done,
-            Err(error) => self.fail(format!("index {}: {error}", part.index)),
-        }
-        if let Some(step) = Entry::cross_shard_step(data) {
-            self.txn.applied(step);
-        }
-        failpoints::applied(self, data, outcome);
-        if let Some(before) = audited {
-            before.tell(&self.machine, (self.shard, self.id), part.index);
-        }
-        outcome
+    /// Speculatively executes the reads of the newest ReadIndex request while it is in flight.
+    pub fn read_ahead(&mut self, turn: &mut Turn<'_>) {
+        self.reads.read_ahead(&self.migration, context!(self, turn));
     }
 
-    /// Takes a snapshot right after a mark. A starting replica skips this, since it replays marks that are no longer of interest.
-    fn marked_at(&mut self, id: MarkId, part: &Part<'_>, turn: &mut Turn<'_>) -> EntryOutcome {
-        if let Machine::Data(keyspace) = &self.machine
-            && !self.starts()
-        {
-            self.marked.push(Marked { id, index: part.index, state: keyspace.freeze() });
+    /// Called once per turn, after the committed entries were applied: continues active expiry, and answers the reads that are ready.
+    pub fn after_apply(&mut self, turn: &mut Turn<'_>) {
+        if !self.is_full() {
+            self.sweeping.resume(context!(self, turn));
         }
-        let place = ControlReply::Marked(MarkPlace { index: part.index, term: part.term });
-        serde_json::to_writer(&mut *turn.scratch, &place).expect("numbers are JSON, and memory takes them");
-        EntryOutcome::Reply
+        self.account();
+        self.reads.answer_ready(&mut self.migration, context!(self, turn));
     }
 
-    fn answer_write(&mut self, part: &Part<'_>, outcome: EntryOutcome, turn: &mut Turn<'_>) {
-        while let Some(write) = self.writes.pop_front() {
-            match write.fate_after(part) {
-                Fate::Applied => self.answer_applied(&write, part.index, outcome, turn),
-                Fate::Dropped => self.refuse(write.waiting.ticket, RefusalReason::Dropped, turn),
-                Fate::Open => return self.writes.push_front(write),
+    fn account(&mut self) {
+        let machine = self.log.machine();
+        self.share.account(machine.bytes() + self.migration.aside_bytes(machine));
+    }
+
+    /// On a leader: drives this shard's migrations. Returns the messages to send.
+    pub fn drive_moves(&mut self, catalog: &Catalog, bucket: &Bucket, turn: &mut Turn<'_>) -> Vec<MoveEnvelope> {
+        self.migration.drive(catalog, bucket, &mut self.txn, context!(self, turn))
+    }
+
+    /// Handles a migration message from another shard. Returns the messages to send.
+    pub fn receive_move(
+        &mut self,
+        message: &MoveMessage<'_>,
+        catalog: &Catalog,
+        bucket: &Bucket,
+        turn: &mut Turn<'_>,
+    ) -> Vec<MoveEnvelope> {
+        self.migration.receive(message, catalog, bucket, &mut self.txn, context!(self, turn))
+    }
+
+    /// Checks the migrations periodically. Returns the messages to send.
+    pub fn review_moves(&mut self, catalog: &Catalog, bucket: &Bucket, turn: &mut Turn<'_>) -> Vec<MoveEnvelope> {
+        self.migration.review(catalog, bucket, &mut self.txn, context!(self, turn))
+    }
+
+    /// Runs the timers of all parts.
+    pub(super) fn tick(&mut self, tick: &Tick<'_>, turn: &mut Turn<'_>) {
+        self.reads.tick(self.log.group(), tick.leases, turn.now, turn.wall);
+        self.writes.pace_writers(tick.spool_bytes, &self.log, turn.now);
+        if tick.checks {
+            self.follow_time(tick.removals_max, turn);
+            if let Some(entry) = self.log.check_divergence(turn) {
+                context!(self, turn).propose(&entry);
             }
         }
-    }
-
-    fn answer_displaced(&mut self, part: &Part<'_>, outcome: EntryOutcome, turn: &mut Turn<'_>) {
-        if self.displaced.is_empty() {
-            return;
-        }
-        for write in std::mem::take(&mut self.displaced) {
-            match write.fate_after(part) {
-                Fate::Applied => self.answer_applied(&write, part.index, outcome, turn),
-                Fate::Dropped => self.refuse(write.waiting.ticket, RefusalReason::Dropped, turn),
-                Fate::Open => self.displaced.push(write),
+        self.alarms.tick(&mut self.log, &mut self.proposals, turn);
+        if tick.checks {
+            let cx = context!(self, turn);
+            self.migration.expire_held(cx);
+            self.reads.expire(cx);
+            self.writes.expire(cx);
+            if !self.writes.is_full(cx.proposals) {
+                self.blocked.cancel_gone(cx);
             }
+            self.backups.expire_holds(self.log.group_mut(), turn.now);
         }
-    }
-
-    fn answer_applied(&mut self, write: &WaitingWrite, index: LogIndex, outcome: EntryOutcome, turn: &mut Turn<'_>) {
-        let (ticket, deadline) = (write.waiting.ticket, write.waiting.deadline);
-        if self.failed.is_some() {
-            return self.refuse(ticket, RefusalReason::Unknown, turn);
+        if let Some(catalog) = tick.catalog {
+            self.tick_cross_shard(catalog, turn);
         }
-        self.counts.writes += 1;
-        self.waits.note(turn.now.since(write.since));
-        self.counts.repeated += u64::from(outcome == EntryOutcome::Repeated);
-        match outcome {
-            EntryOutcome::Reply | EntryOutcome::Repeated => self.reply(ticket, index, turn),
-            EntryOutcome::Waits(id) => self.hold_blocked(id, ticket, turn),
-            EntryOutcome::Refused(reason) => self.refuse(ticket, reason, turn),
-            EntryOutcome::NotOwner(slot) => self.answer_elsewhere(ticket, slot, deadline, turn),
-            EntryOutcome::Nothing | EntryOutcome::Moved | EntryOutcome::Mark(_) => {
-                turn.answers.reply(ticket, index, b"")
-            }
+        if tick.checks {
+            self.reads.hand_back(context!(self, turn));
+        }
+        if tick.probes || self.reads.is_starting() {
+            self.probe();
         }
     }
 
-    /// Installs the staged snapshot at `point`. The outcome of pending writes up to there becomes unknown (whole states, R12).
-    /// Returns the old state.
-    pub fn installed(&mut self, point: &SnapshotPoint, turn: &mut Turn<'_>) -> Option<Machine> {
-        let mut staged = self.staged.take_if(|(index, _)| *index == point.index);
-        match &mut staged {
-            Some((index, machine)) => {
-                self.state_index = *index;
-                std::mem::swap(&mut self.machine, machine);
-            }
-            None => self.fail(format!("a snapshot at index {} was accepted without its state", point.index)),
+    /// Advances the replica's clock. A leader also logs the time, and removes expired data, `removals_max` items per batch.
+    fn follow_time(&mut self, removals_max: usize, turn: &mut Turn<'_>) {
+        let has_switched = self.log.advance_clock(self.reads.is_starting(), turn);
+        let cx = context!(self, turn);
+        if has_switched {
+            timing::log_first_time(cx);
         }
-        self.backlog.clear();
-        self.divergence = divergence::Divergence::default();
-        self.since_snapshot = SinceSnapshot::default();
-        self.follow_policy();
-        let displaced = std::mem::take(&mut self.displaced);
-        for write in std::mem::take(&mut self.writes).into_iter().chain(displaced) {
-            let surely_not = write.index > point.index && write.term < point.term;
-            let reason = if surely_not || planted::is(Bug::DroppedBySnapshot) {
-                RefusalReason::Dropped
-            } else {
-                RefusalReason::Unknown
-            };
-            self.refuse(write.waiting.ticket, reason, turn);
+        let Some(keyspace) = cx.log.led_keyspace().filter(|_| !self.writes.is_full(cx.proposals)) else { return };
+        let time = cx.clock();
+        timing::log_offset(time, cx);
+        timing::tick_if_idle(keyspace, time, cx);
+        self.sweeping.begin(removals_max, cx);
+        if keyspace.has_old_answers(time) {
+            cx.propose_tick(time);
         }
-        // The snapshot includes whatever happened to blocked clients, so they must retry (whole states, R12).
-        self.release_blocked(turn);
-        self.step_applied(turn);
-        staged.map(|(_, old)| old)
     }
 
     /// Handles gaining or losing leadership. Returns whether either happened.
     pub fn follow_leadership(&mut self, turn: &mut Turn<'_>) -> bool {
-        let leads = self.group.leads_surely() && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
-        if leads == self.leading.is_some() {
+        if !self.log.follow_leadership(turn) {
             return false;
         }
-        self.leading = leads.then(|| self.begin_time(turn));
-        self.sweeping = sweeping::Sweeping::default();
-        self.moving.leadership_changed();
-        self.reset_cross_shard(leads, turn);
-        if leads {
-            self.await_blocked(turn.now);
-            self.log_first_clock(turn);
+        self.sweeping = Sweeping::default();
+        self.migration.leadership_changed();
+        self.reset_cross_shard(self.log.is_leading(), turn);
+        if self.log.is_leading() {
+            self.blocked.inherit(&self.log, turn.now);
+            timing::log_first_time(context!(self, turn));
         } else {
-            self.release_blocked(turn);
-            self.release_held(turn);
-            self.refuse_proposals(turn);
-            for (_, read) in std::mem::take(&mut self.reads_after_proposals) {
-                self.refuse(read.ticket, RefusalReason::NotLeader, turn);
-            }
-            let refused: Vec<Ticket> = self.reads.remove(|r| r.after_writes).into_iter().map(|r| r.ticket).collect();
-            refused.iter().for_each(|ticket| self.refuse(*ticket, RefusalReason::NotLeader, turn));
-            self.refuse_behind(&refused, turn);
-            self.deferred.clear();
+            self.blocked.refuse_all(context!(self, turn));
+            self.migration.refuse_held(context!(self, turn));
+            self.refuse_proposals(RefusalReason::NotLeader, turn);
+            self.reads.step_down(context!(self, turn));
         }
         true
     }
@@ -590,98 +439,17 @@ impl Replica {
     /// Shuts down a replica that is being removed.
     pub fn dissolve(&mut self, turn: &mut Turn<'_>) {
         self.abandon(RefusalReason::NoReplica, turn);
-        self.memory.account(std::mem::take(&mut self.share.accounted_bytes), 0);
+        self.share.account(0);
     }
 
     /// Refuses all pending requests, giving reads this `reason`. Writes that were already proposed may still take effect.
     pub fn abandon(&mut self, reason: RefusalReason, turn: &mut Turn<'_>) {
         self.reset_cross_shard(false, turn);
-        self.release_blocked(turn);
-        self.release_held(turn);
-        let writes = std::mem::take(&mut self.writes).into_iter().chain(std::mem::take(&mut self.displaced));
-        for write in writes.collect::<Vec<_>>() {
-            self.refuse(write.waiting.ticket, RefusalReason::Unknown, turn);
-        }
-        self.refuse_proposals(turn);
-        let behind_writes = std::mem::take(&mut self.reads_after_proposals).into_iter().map(|(_, read)| read);
-        for read in behind_writes.chain(self.reads.remove(|_| true)).collect::<Vec<_>>() {
-            self.refuse(read.ticket, reason, turn);
-        }
-    }
-
-    /// Refuses the writes that were not proposed yet, which definitely take no effect.
-    fn refuse_proposals(&mut self, turn: &mut Turn<'_>) {
-        self.proposals.sources = scripts::LoggedSources::default();
-        let refused: Vec<Ticket> = self.proposals.take().1.map(|(_, waiting)| waiting.ticket).collect();
-        refused.into_iter().for_each(|ticket| self.refuse(ticket, RefusalReason::NotLeader, turn));
-    }
-
-    /// Refuses requests whose deadline has passed. A proposed write may still take effect.
-    pub fn expire_waiting(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now;
-        self.expire_held(turn);
-        for read in self.reads.remove(|r| r.deadline <= now) {
-            self.refuse(read.ticket, RefusalReason::DeadlinePassed, turn);
-        }
-        if self.writes.iter().any(|w| w.waiting.deadline <= now) {
-            let (gone, stay): (VecDeque<_>, VecDeque<_>) =
-                std::mem::take(&mut self.writes).into_iter().partition(|w| w.waiting.deadline <= now);
-            self.writes = stay;
-            gone.iter().for_each(|w| self.refuse(w.waiting.ticket, RefusalReason::Unknown, turn));
-        }
-        for write in self.displaced.extract_if(.., |w| w.waiting.deadline <= now).collect::<Vec<_>>() {
-            self.refuse(write.waiting.ticket, RefusalReason::Unknown, turn);
-        }
-    }
-
-    /// The replica's status, as sent in heartbeats.
-    pub fn status(&self, now: Moment, wall: LogTime) -> ReplicaStatus {
-        let role = if self.group.leads_surely() {
-            Role::Leader
-        } else if self.group.votes() {
-            Role::Follower
-        } else {
-            Role::Learner
-        };
-        ReplicaStatus {
-            shard: self.shard,
-            replica: self.id,
-            role,
-            readable: self.is_readable(),
-            fresh: self.is_fresh_for_long(now),
-            orphan: self.is_orphan(now),
-            leases: self.lease.is_allowed() && self.group.reign().is_some(),
-            term: self.group.term(),
-            leader: self.group.leader(),
-            applied: self.applied(),
-            committed: self.group.committed(),
-            log_time: self.told_time(now, wall),
-        }
-    }
-
-    /// Stops the replica permanently. The node's other replicas keep running.
-    pub fn fail(&mut self, reason: String) {
-        tracing::error!(shard = %self.shard, replica = %self.id, "replica stopped: {reason}");
-        self.failed = Some(reason);
-    }
-
-    /// The catalog, on a replica of shard 0.
-    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
-        match &self.machine {
-            Machine::Catalog(catalog) => Some(catalog),
-            Machine::Empty | Machine::Data(_) => None,
-        }
-    }
-
-    /// The log position of a snapshot taken now.
-    pub fn point(&self) -> SnapshotPoint {
-        self.group.applied().clone()
-    }
-
-    pub(super) fn refuse(&mut self, ticket: Ticket, reason: RefusalReason, turn: &mut Turn<'_>) {
-        self.counts.refusals += 1;
-        self.counts.disk_full += u64::from(reason == RefusalReason::DiskFull);
-        turn.answers.refuse(ticket, reason, self.group.leader());
+        self.blocked.refuse_all(context!(self, turn));
+        self.migration.refuse_held(context!(self, turn));
+        self.writes.abandon(context!(self, turn));
+        self.refuse_proposals(RefusalReason::NotLeader, turn);
+        self.reads.abandon(reason, context!(self, turn));
     }
 }
 

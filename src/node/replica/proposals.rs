@@ -5,14 +5,15 @@
 
 use bytes::Bytes;
 
+use super::writing::scripts::LoggedSources;
 use crate::keyspace::{Entry, Pack};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::memory::InFlight;
-use crate::topology::Level;
+use crate::topology::{Level, LogTime};
 
 /// A larger request gets its own log entry, which saves copying it.
-pub const PACKED_BYTES_MAX: usize = 4 << 10;
+const PACKED_BYTES_MAX: usize = 4 << 10;
 /// A pack is sealed above this size, because messages and disk writes can be split only between log entries.
 const PACK_BYTES_MAX: usize = 64 << 10;
 
@@ -25,6 +26,13 @@ pub struct EntryWaiter {
     pub deadline: Moment,
     /// Counts the entry as used memory while the request waits.
     pub _in_flight: Option<InFlight>,
+}
+
+impl EntryWaiter {
+    /// A waiter whose entry does not count as used memory.
+    pub const fn new(ticket: Ticket, deadline: Moment) -> Self {
+        Self { ticket, deadline, _in_flight: None }
+    }
 }
 
 /// An entry's position in the batch.
@@ -43,11 +51,10 @@ pub struct Proposals {
     pack: Pack,
     waiting: Vec<(Position, EntryWaiter)>,
     /// Whether the batch contains a tick entry.
-    pub(super) has_tick: bool,
+    has_tick: bool,
     /// Whether the batch contains an entry with the wall clock's offset.
-    pub(super) has_distance: bool,
-    /// The script sources logged so far. Must be reset if a batch is dropped instead of proposed.
-    pub(super) sources: super::scripts::LoggedSources,
+    has_offset: bool,
+    sources: LoggedSources,
 }
 
 impl Proposals {
@@ -56,6 +63,45 @@ impl Proposals {
         let position = Position { entry: self.seal(), part: 0 };
         self.sealed.push(entry.into());
         self.waiting.extend(waiting.into_iter().map(|waiting| (position, waiting)));
+    }
+
+    /// Encodes a small entry and adds it unpacked.
+    pub fn push_entry(&mut self, entry: &Entry<'_>, level: Level, waiting: Option<EntryWaiter>) {
+        let mut data = Vec::with_capacity(32);
+        entry.encode(level, &mut data);
+        self.push(data, waiting);
+    }
+
+    /// Adds a tick entry, unless the batch has one.
+    pub fn push_tick(&mut self, time: LogTime, level: Level) {
+        if !std::mem::replace(&mut self.has_tick, true) {
+            self.push_entry(&Entry::Tick { time }, level, None);
+        }
+    }
+
+    /// Adds an entry with the wall clock's offset, unless the batch has one.
+    pub fn push_offset(&mut self, time: LogTime, distance_ms: i64, level: Level) {
+        if !std::mem::replace(&mut self.has_offset, true) {
+            self.push_entry(&Entry::Clock { time, distance_ms }, level, None);
+        }
+    }
+
+    /// Adds an entry with a payload of `payload_bytes`, packed if that is small. `waiting` is called with the entry's length in bytes.
+    #[inline]
+    pub fn add(
+        &mut self,
+        entry: &Entry<'_>,
+        payload_bytes: usize,
+        level: Level,
+        waiting: impl FnOnce(usize) -> Option<EntryWaiter>,
+    ) {
+        if payload_bytes <= PACKED_BYTES_MAX {
+            return self.pack(entry, level, waiting);
+        }
+        let mut data = Vec::with_capacity(payload_bytes + 64);
+        entry.encode(level, &mut data);
+        let waiting = waiting(data.len());
+        self.push(data, waiting);
     }
 
     /// Adds an entry to the current pack. `waiting` is called with its length in bytes.
@@ -94,11 +140,28 @@ impl Proposals {
         (self.sealed.iter().map(Bytes::len).sum::<usize>() + self.pack.bytes()) as u64
     }
 
-    /// Takes the log entries and their waiting requests.
-    pub fn take(&mut self) -> (Vec<Bytes>, impl Iterator<Item = (Position, EntryWaiter)>) {
+    /// The script sources in this batch and in earlier ones.
+    pub const fn sources(&mut self) -> &mut LoggedSources {
+        &mut self.sources
+    }
+
+    /// Takes the log entries. Follow it with [`Self::take_waiting`] if they were appended to the log, and [`Self::discard`] if not.
+    pub fn take_entries(&mut self) -> Vec<Bytes> {
         self.seal();
-        (self.has_tick, self.has_distance) = (false, false);
-        (std::mem::take(&mut self.sealed), self.waiting.drain(..))
+        (self.has_tick, self.has_offset) = (false, false);
+        std::mem::take(&mut self.sealed)
+    }
+
+    /// Takes the requests that wait for those entries.
+    pub fn take_waiting(&mut self) -> impl Iterator<Item = (Position, EntryWaiter)> {
+        self.waiting.drain(..)
+    }
+
+    /// Drops the batch, whose writes definitely take no effect. Returns their tickets.
+    pub fn discard(&mut self) -> Vec<Ticket> {
+        self.take_entries();
+        self.sources = LoggedSources::default();
+        self.take_waiting().map(|(_, waiting)| waiting.ticket).collect()
     }
 }
 
@@ -108,7 +171,7 @@ mod tests {
 
     use super::*;
     use crate::keyspace::unpack;
-    use crate::topology::{LogTime, ShardId};
+    use crate::topology::ShardId;
 
     fn tick(time: u64) -> Entry<'static> {
         Entry::Tick { time: LogTime(time) }
@@ -127,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn each_finds_its_entry_where_it_was_told() {
+    fn each_waiter_has_the_position_of_its_entry() {
         let mut proposals = Proposals::default();
         assert!(proposals.is_empty());
         for id in 0..40 {
@@ -139,13 +202,13 @@ mod tests {
         }
         assert!(!proposals.is_empty());
         assert_eq!(proposals.waiting(), 32);
-        let (entries, waiting) = proposals.take();
+        let entries = proposals.take_entries();
         assert_eq!(entries.len(), 13);
-        for (position, waiting) in waiting {
+        for (position, waiting) in proposals.take_waiting() {
             let found = unpack(&entries[position.entry]).nth(position.part as usize).unwrap();
             assert_eq!(found.unwrap(), encoded(waiting.ticket.id));
         }
-        assert!(proposals.is_empty() && proposals.take().0.is_empty());
+        assert!(proposals.is_empty() && proposals.take_entries().is_empty());
     }
 
     #[test]
@@ -155,16 +218,16 @@ mod tests {
         (0..3).for_each(|id| proposals.pack(&tick(id), Level::FIRST, |_| None));
         assert_eq!((proposals.seal(), proposals.seal()), (1, 1));
         (0..3).for_each(|id| proposals.pack(&tick(id), Level::FIRST, |_| None));
-        assert_eq!(proposals.take().0.len(), 2);
+        assert_eq!(proposals.take_entries().len(), 2);
     }
 
     #[test]
-    fn a_pack_has_an_end() {
+    fn packs_are_limited_in_size() {
         let mut proposals = Proposals::default();
         let each = encoded(0).len();
         let count = 3 * PACK_BYTES_MAX / each;
         (0..count).for_each(|_| proposals.pack(&tick(0), Level::FIRST, |_| None));
-        let (entries, _) = proposals.take();
+        let entries = proposals.take_entries();
         assert!(entries.len() > 3 && entries.iter().all(|entry| entry.len() < PACK_BYTES_MAX + 2 * each));
     }
 }

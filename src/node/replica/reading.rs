@@ -7,14 +7,17 @@
 //! - Proven freshness, R4: a state is as fresh as the send time of the last ReadIndex request whose index is applied. It is never fresh at
 //!   startup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{Replica, Turn};
+use super::{AppliedLog, Context, Incoming, Migration};
+use crate::consensus::Group;
 use crate::keyspace::{Read, ReadAt};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::reads::{Ahead, WaitingRead};
+use crate::node::engine::TICK;
+use crate::node::reads::lease::Lease;
+use crate::node::reads::{Ahead, Reads, WaitingRead};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
@@ -26,11 +29,11 @@ use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 /// The default staleness bound for `any` reads (read levels, P3).
 pub const MAX_STALENESS: Duration = Duration::from_secs(5);
 /// A replica counts as orphaned after this long without a leader. An election takes less.
-const ORPHANED_AFTER: Duration = Duration::from_secs(2);
+pub(super) const ORPHANED_AFTER: Duration = Duration::from_secs(2);
 /// The most reads that may wait in one shard. More are refused as `Busy`.
 const READS_WAITING_MAX: usize = 200_000;
 /// How long a `strong` read may wait at a follower, plus two round trips. The follower may be partitioned while the leader could answer.
-const FOLLOWER_PATIENCE: Duration = Duration::from_millis(400);
+const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The size limit for speculative replies. Further reads wait for the ReadIndex response.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
@@ -52,15 +55,15 @@ impl Default for ReadOptions {
 }
 
 /// Identifies one ordered stream of requests: a connection, a client and a generation.
-pub(super) type Line = (u32, u32, u64, u32);
+type Stream = (u32, u32, u64, u32);
 
-pub(super) const fn line_of(ticket: &Ticket) -> Line {
+const fn stream_of(ticket: &Ticket) -> Stream {
     (ticket.connection, ticket.connection_generation, ticket.client, ticket.generation)
 }
 
 /// A read to execute.
 #[derive(Clone, Copy)]
-struct Asked<'a> {
+struct ReadRequest<'a> {
     body: &'a [u8],
     resp3: bool,
     selection: Selection,
@@ -72,190 +75,255 @@ struct Asked<'a> {
 
 /// The request's slot, with the epoch that its proxy knows.
 fn known(head: &RequestHead) -> Option<SlotEpoch> {
-    head.slot
-        .filter(|_| head.epoch.0 > 0 && !planted::is(Bug::EpochNotCompared))
-        .map(|slot| SlotEpoch { slot, epoch: head.epoch })
+    if planted::is(Bug::EpochNotCompared) {
+        return None;
+    }
+    head.slot.filter(|_| head.epoch.0 > 0).map(|slot| SlotEpoch { slot, epoch: head.epoch })
 }
 
-impl Replica {
+/// A replica's waiting reads, and what it knows about the staleness of its state.
+pub struct ReadPath {
+    options: ReadOptions,
+    waiting: Reads,
+    /// Reads that follow writes, each with the number of not yet proposed log entries before it.
+    after_proposals: Vec<(usize, WaitingRead)>,
+    /// Clients with a read that waits for a tick entry. Their later reads wait behind it, to keep reads monotonic (in order, R1).
+    deferred: BTreeSet<Stream>,
+    /// The send time of the latest ReadIndex request whose index is applied. The state is at least that fresh.
+    fresh: Option<Moment>,
+    fresh_when_applied: VecDeque<(LogIndex, Moment)>,
+    lease: Lease,
+    /// Since when no leader has been known.
+    leaderless: Option<Moment>,
+}
+
+impl ReadPath {
+    pub(super) fn new(group: &Group) -> Self {
+        Self {
+            options: ReadOptions::default(),
+            waiting: Reads::default(),
+            after_proposals: Vec::new(),
+            deferred: BTreeSet::new(),
+            fresh: None,
+            fresh_when_applied: VecDeque::new(),
+            lease: Lease::new(TICK * group.lease_ticks() as u32),
+            leaderless: None,
+        }
+    }
+
+    /// Sets the node's options, and the context of the first ReadIndex request.
+    pub(super) fn configure(&mut self, options: ReadOptions, first_context: u64) {
+        self.options = options;
+        self.waiting.begin_at(first_context);
+    }
+
+    /// The number of waiting reads.
+    pub(super) fn count(&self) -> usize {
+        self.waiting.len() + self.after_proposals.len()
+    }
+
+    /// Serves, queues or refuses a read.
     pub(super) fn read(
         &mut self,
-        head: &RequestHead,
+        request: &Incoming<'_>,
         kind: ReadKind,
-        body: &[u8],
-        ticket: Ticket,
-        deadline: Moment,
-        turn: &mut Turn<'_>,
+        migration: &mut Migration,
+        cx: &mut Context<'_, '_>,
     ) {
+        let &Incoming { head, body, ticket, deadline } = request;
         let (ReadKind { after_writes, covers }, selection) = (kind, head.selection);
-        let leads = self.group.leads_surely();
+        let leads = cx.log.group().leads_surely();
         if after_writes && !leads {
-            return self.refuse(ticket, RefusalReason::NotLeader, turn);
+            return cx.refuse(ticket, RefusalReason::NotLeader);
         }
         let wait = match head.level {
             _ if after_writes => true,
             // ReadIndex needs a leader. The proxy may know one.
-            ReadLevel::Strong if self.group.leader().is_none() => {
-                return self.refuse(ticket, RefusalReason::Behind, turn);
+            ReadLevel::Strong if cx.log.group().leader().is_none() => {
+                return cx.refuse(ticket, RefusalReason::Behind);
             }
-            ReadLevel::Strong if self.has_lease(head.floor, turn.now) => {
-                self.counts.lease_reads += 1;
+            ReadLevel::Strong if self.has_lease(head.floor, cx.log, cx.turn.now) => {
+                cx.counts.lease_reads += 1;
                 false
             }
-            ReadLevel::Strong => !(planted::is(Bug::StrongReadUnasked) && leads),
+            ReadLevel::Strong if planted::is(Bug::StrongReadUnasked) && leads => false,
+            ReadLevel::Strong => true,
             ReadLevel::Session if planted::is(Bug::SessionBelowFloor) => false,
             // After a restart the state may be as old as its snapshot, which a client without a minimum read index would not notice.
-            ReadLevel::Session if self.applied() >= head.floor && (leads || !self.starts()) => false,
+            ReadLevel::Session if cx.log.applied() >= head.floor && (leads || !self.is_starting()) => false,
             // Everything that an earlier leader acknowledged is in this leader's log, and about to be applied.
             ReadLevel::Session if leads => true,
-            ReadLevel::Any if self.is_fresh(turn.now) => false,
+            ReadLevel::Any if self.is_fresh(cx.turn.now) => false,
             // The proof of freshness would expire on its way, so the leader treats the read as a `strong` one.
-            ReadLevel::Any if leads && self.round_trip() * 2 > self.reading.max_staleness => true,
-            ReadLevel::Any if self.is_orphan(turn.now) => {
-                self.counts.orphan_reads += 1;
+            ReadLevel::Any if leads && self.round_trip() * 2 > self.options.max_staleness => true,
+            ReadLevel::Any if self.is_orphan(cx.turn.now) => {
+                cx.counts.orphan_reads += 1;
                 false
             }
-            ReadLevel::Session | ReadLevel::Any => return self.refuse(ticket, RefusalReason::Behind, turn),
+            ReadLevel::Session | ReadLevel::Any => return cx.refuse(ticket, RefusalReason::Behind),
         };
         if !wait {
-            let asked = Asked { body, resp3: head.resp3, selection, covers, at: known(head), ticket, deadline };
-            if self.deferred.contains(&line_of(&ticket)) {
-                return self.defer_read(asked, turn);
+            let asked = ReadRequest { body, resp3: head.resp3, selection, covers, at: known(head), ticket, deadline };
+            if self.deferred.contains(&stream_of(&ticket)) {
+                return self.defer(asked, cx);
             }
-            let clock = self.clock(turn);
-            self.answer_read(asked, clock, turn);
+            let clock = cx.clock();
+            self.answer(asked, clock, migration, cx);
             return;
         }
-        if self.reads.len() + self.reads_after_proposals.len() >= READS_WAITING_MAX {
-            return self.refuse(ticket, RefusalReason::Busy, turn);
+        if self.count() >= READS_WAITING_MAX {
+            return cx.refuse(ticket, RefusalReason::Busy);
         }
         let (request, resp3, at) = (body.to_vec(), head.resp3, known(head));
         let floor = if head.level == ReadLevel::Any { LogIndex(0) } else { head.floor };
-        let came = turn.now;
-        let selection = if planted::is(Bug::WaitingReadLosesDatabase) { Selection::DEFAULT } else { selection };
-        let read = WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline };
+        let came = cx.turn.now;
+        let mut read =
+            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline };
+        if planted::is(Bug::WaitingReadLosesDatabase) {
+            read.selection = Selection::DEFAULT;
+        }
         match head.level {
             level if after_writes => {
                 // The entry before this read is proposed after the read arrived, so its commit confirms leadership as ReadIndex would.
                 // Later writes go into a separate entry.
-                if level == ReadLevel::Strong && self.proposals.is_empty() {
-                    self.propose_tick(self.clock(turn));
+                if level == ReadLevel::Strong && cx.proposals.is_empty() {
+                    cx.propose_tick(cx.clock());
                 }
-                self.reads_after_proposals.push((self.proposals.seal(), read));
+                self.after_proposals.push((cx.proposals.seal(), read));
             }
-            ReadLevel::Strong | ReadLevel::Any => self.reads.ask(read),
-            ReadLevel::Session => self.reads.wait_for(floor, read),
+            ReadLevel::Strong | ReadLevel::Any => self.waiting.ask(read),
+            ReadLevel::Session => self.waiting.wait_for(floor, read),
         }
     }
 
     /// Whether a `strong` read may be served immediately: the lease holds and everything committed is applied. It may not overtake waiting
     /// reads, since one of them could be from the same client.
-    fn has_lease(&mut self, floor: LogIndex, now: Moment) -> bool {
-        if !self.lease.holds(self.group.reign(), now) {
+    fn has_lease(&mut self, floor: LogIndex, log: &AppliedLog, now: Moment) -> bool {
+        if !self.lease.holds(log.group().reign(), now) {
             return false;
         }
         if self.lease.is_half_spent(now) {
-            self.reads.probe();
+            self.waiting.probe();
         }
-        self.reads.is_empty() && self.applied() >= self.group.committed().max(floor)
+        self.waiting.is_empty() && log.applied() >= log.group().committed().max(floor)
     }
 
     /// Executes a read. Returns `false` if it was refused, redirected or held.
-    fn answer_read(&mut self, asked: Asked<'_>, clock: LogTime, turn: &mut Turn<'_>) -> bool {
-        let Asked { body, resp3, selection, covers, ticket, deadline, .. } = asked;
-        if asked.at.is_some_and(|at| self.is_behind(at)) {
-            return self.refuse_read(ticket, RefusalReason::Behind, turn);
+    fn answer(
+        &mut self,
+        asked: ReadRequest<'_>,
+        clock: LogTime,
+        migration: &mut Migration,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
+        let ReadRequest { body, resp3, selection, covers, ticket, deadline, .. } = asked;
+        if asked.at.is_some_and(|at| migration.is_behind(at, cx.log)) {
+            return refuse_read(ticket, RefusalReason::Behind, cx);
         }
-        if self.must_wait(body) || !self.is_trusted() {
-            return self.refuse_read(ticket, RefusalReason::Busy, turn);
+        if must_wait(cx.log, body) || !cx.log.is_trusted() {
+            return refuse_read(ticket, RefusalReason::Busy, cx);
         }
-        if !turn.answers.takes_read(ticket) {
-            return self.refuse_read(ticket, RefusalReason::Backpressure, turn);
+        if !cx.turn.answers.takes_read(ticket) {
+            return refuse_read(ticket, RefusalReason::Backpressure, cx);
         }
-        turn.scratch.clear();
-        match self.execute(body, covers, ReadAt { clock, resp3, selection }, turn.spans, turn.scratch) {
+        cx.turn.scratch.clear();
+        match execute(cx.log, body, covers, ReadAt { clock, resp3, selection }, cx.turn.spans, cx.turn.scratch) {
             Some(Read::Answered) => {
-                self.counts.reads += 1;
-                self.reply(ticket, self.state_index, turn);
+                cx.counts.reads += 1;
+                cx.reply(ticket, cx.log.state_index());
             }
             Some(Read::NotOwner(slot)) => {
-                self.answer_elsewhere(ticket, slot, deadline, turn);
+                migration.redirect_or_hold(ticket, slot, deadline, cx);
                 return false;
             }
-            Some(Read::Unsettled) if self.leading.is_some() && self.group.leads_surely() => {
+            Some(Read::Unsettled) if cx.log.is_leading() && cx.log.group().leads_surely() => {
                 // Log a tick to settle expiries, and run the read after it.
-                self.propose_tick(clock);
-                self.deferred.insert(line_of(&ticket));
-                self.defer_read(asked, turn);
+                cx.propose_tick(clock);
+                self.deferred.insert(stream_of(&ticket));
+                self.defer(asked, cx);
             }
-            Some(Read::Unsettled) => return self.refuse_read(ticket, RefusalReason::ExpiryUnsettled, turn),
-            Some(Read::NoSource) => return self.refuse_read(ticket, RefusalReason::NoSource, turn),
-            None => return self.refuse_read(ticket, RefusalReason::NoReplica, turn),
+            Some(Read::Unsettled) => return refuse_read(ticket, RefusalReason::ExpiryUnsettled, cx),
+            Some(Read::NoSource) => return refuse_read(ticket, RefusalReason::NoSource, cx),
+            None => return refuse_read(ticket, RefusalReason::NoReplica, cx),
         }
         true
     }
 
-    /// Executes a read and appends its reply. `None` if it is malformed or there is no keyspace.
-    fn execute(&self, body: &[u8], covers: bool, at: ReadAt, spans: &mut Vec<Span>, out: &mut Vec<u8>) -> Option<Read> {
-        spans.clear();
-        let (wanted, body) = if covers {
-            let (wanted, body) = coverage::split(body).ok()?;
-            (Some(wanted), body)
-        } else {
-            (None, body)
-        };
-        parse_array(body, spans).ok()?;
-        self.take_read_nothing();
-        let read = self.machine.read(wanted.as_ref(), Args::new(body, spans), at, out);
-        self.tell_steps();
-        read
-    }
-
-    /// Whether the read is a script and the node's script budget is exhausted.
-    #[inline]
-    fn must_wait(&self, request: &[u8]) -> bool {
-        !self.backlog.pace.has_room() && may_have_calls(request)
-    }
-
     /// Queues a read behind the entries that are about to be proposed.
-    fn defer_read(&mut self, asked: Asked<'_>, turn: &Turn<'_>) {
-        let Asked { body, resp3, selection, covers, at, ticket, deadline } = asked;
-        let (request, floor, came) = (body.to_vec(), self.applied(), turn.now);
+    fn defer(&mut self, asked: ReadRequest<'_>, cx: &mut Context<'_, '_>) {
+        let ReadRequest { body, resp3, selection, covers, at, ticket, deadline } = asked;
+        let (request, floor, came) = (body.to_vec(), cx.log.applied(), cx.turn.now);
         let read =
             WaitingRead { ticket, request, resp3, selection, covers, at, after_writes: true, floor, came, deadline };
-        self.reads_after_proposals.push((self.proposals.seal(), read));
+        self.after_proposals.push((cx.proposals.seal(), read));
     }
 
-    fn refuse_read(&mut self, ticket: Ticket, reason: RefusalReason, turn: &mut Turn<'_>) -> bool {
-        self.refuse(ticket, reason, turn);
-        false
+    /// Whether reads wait for the proposals to be appended to the log.
+    pub(super) fn follows_proposals(&self) -> bool {
+        !self.after_proposals.is_empty()
+    }
+
+    /// Gives those reads their positions in the log. The proposals were appended after `last`.
+    pub(super) fn place_after(&mut self, last: LogIndex) {
+        for (behind, mut read) in std::mem::take(&mut self.after_proposals) {
+            read.floor = read.floor.max(LogIndex(last.0 + behind as u64));
+            self.waiting.wait_for(read.floor, read);
+        }
+    }
+
+    /// Refuses those reads because the proposals were dropped. They must not be answered without their writes (in order, R1).
+    pub(super) fn refuse_unplaced(&mut self, reason: RefusalReason, cx: &mut Context<'_, '_>) {
+        cx.refuse_all(self.after_proposals.drain(..).map(|(_, read)| read.ticket), reason);
+    }
+
+    /// Makes a read that waited for a lock hold up its client's later reads. Returns `false` if it would overtake an earlier read of that
+    /// client (in order, R1).
+    pub(super) fn resume_after_lock(&mut self, ticket: &Ticket) -> bool {
+        let stream = stream_of(ticket);
+        let overtakes = self.waiting.any(|read| !read.after_writes && stream_of(&read.ticket) == stream);
+        if !overtakes {
+            self.deferred.insert(stream);
+        }
+        !overtakes
+    }
+
+    /// Sends the next ReadIndex request, if one is due.
+    pub(super) fn request_index(&mut self, group: &mut Group, spares: bool, now: Moment) {
+        if let Some(context) = self.waiting.next_request(now, group.reign()) {
+            group.read_index(context, spares);
+        }
     }
 
     /// Answers the reads whose index has been applied.
-    pub fn answer_reads(&mut self, turn: &mut Turn<'_>) {
-        let applied = self.applied();
+    pub(super) fn answer_ready(&mut self, migration: &mut Migration, cx: &mut Context<'_, '_>) {
+        let applied = cx.log.applied();
         while self.fresh_when_applied.front().is_some_and(|(index, _)| *index <= applied) {
             self.fresh = self.fresh_when_applied.pop_front().map(|(_, asked)| asked);
         }
-        self.answer_reads_at(applied, turn);
-        if !self.deferred.is_empty() && self.reads_after_proposals.is_empty() && !self.reads.follow_writes() {
+        self.answer_up_to(applied, migration, cx);
+        if !self.deferred.is_empty() && self.after_proposals.is_empty() && !self.waiting.follow_writes() {
             self.deferred.clear();
         }
     }
 
     /// Returns `false` if a deferred script must run before any further entry is applied.
-    pub(super) fn answer_reads_at(&mut self, applied: LogIndex, turn: &mut Turn<'_>) -> bool {
+    pub(super) fn answer_up_to(
+        &mut self,
+        applied: LogIndex,
+        migration: &mut Migration,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
         // The state of a failed replica lacks an entry, which others may have acknowledged.
-        if self.failed.is_some() {
+        if cx.log.has_failed() {
             return true;
         }
-        while let Some(read) = self.reads.pop_ready(applied) {
+        while let Some(read) = self.waiting.pop_ready(applied) {
             // If it were refused, its retry would run after later writes of its client.
-            if read.after_writes && self.must_wait(&read.request) {
-                self.reads.put_back(read);
+            if read.after_writes && must_wait(cx.log, &read.request) {
+                self.waiting.put_back(read);
                 return false;
             }
-            let asked = Asked {
+            let asked = ReadRequest {
                 body: &read.request,
                 resp3: read.resp3,
                 selection: read.selection,
@@ -264,15 +332,15 @@ impl Replica {
                 ticket: read.ticket,
                 deadline: read.deadline,
             };
-            if !read.after_writes && self.deferred.contains(&line_of(&read.ticket)) {
-                self.defer_read(asked, turn);
+            if !read.after_writes && self.deferred.contains(&stream_of(&read.ticket)) {
+                self.defer(asked, cx);
                 continue;
             }
             // Use the log time of the preceding writes. Logging a tick to settle more expiries would put it after its client's later
             // writes.
-            let clock = if read.after_writes { self.machine.log_time() } else { self.clock(turn) };
-            if !self.answer_read(asked, clock, turn) {
-                self.refuse_behind(&[read.ticket], turn);
+            let clock = if read.after_writes { cx.log.machine().log_time() } else { cx.clock() };
+            if !self.answer(asked, clock, migration, cx) {
+                self.refuse_behind(&[read.ticket], cx);
             }
         }
         true
@@ -280,47 +348,75 @@ impl Replica {
 
     /// Refuses the other waiting reads of clients that had a read refused. Otherwise the retried read would see a newer state than the
     /// reads after it, which breaks monotonic reads (in order, R1).
-    pub(super) fn refuse_behind(&mut self, refused: &[Ticket], turn: &mut Turn<'_>) {
-        let lines: BTreeSet<Line> = refused.iter().map(line_of).collect();
-        for read in self.reads.remove(|r| lines.contains(&line_of(&r.ticket))) {
-            self.refuse(read.ticket, RefusalReason::Superseded, turn);
-        }
+    fn refuse_behind(&mut self, refused: &[Ticket], cx: &mut Context<'_, '_>) {
+        let streams: BTreeSet<Stream> = refused.iter().map(stream_of).collect();
+        self.refuse_where(|read| streams.contains(&stream_of(&read.ticket)), RefusalReason::Superseded, cx);
+    }
+
+    /// Refuses the waiting reads that match, and returns their tickets.
+    fn refuse_where(
+        &mut self,
+        matches: impl FnMut(&WaitingRead) -> bool,
+        reason: RefusalReason,
+        cx: &mut Context<'_, '_>,
+    ) -> Vec<Ticket> {
+        let tickets: Vec<Ticket> = self.waiting.remove(matches).iter().map(|read| read.ticket).collect();
+        cx.refuse_all(tickets.iter().copied(), reason);
+        tickets
+    }
+
+    /// On losing leadership: refuses the reads that follow writes.
+    pub(super) fn step_down(&mut self, cx: &mut Context<'_, '_>) {
+        self.refuse_unplaced(RefusalReason::NotLeader, cx);
+        let refused = self.refuse_where(|read| read.after_writes, RefusalReason::NotLeader, cx);
+        self.refuse_behind(&refused, cx);
+        self.deferred.clear();
+    }
+
+    pub(super) fn abandon(&mut self, reason: RefusalReason, cx: &mut Context<'_, '_>) {
+        self.refuse_unplaced(reason, cx);
+        self.refuse_where(|_| true, reason, cx);
+    }
+
+    /// Refuses the reads whose deadline has passed.
+    pub(super) fn expire(&mut self, cx: &mut Context<'_, '_>) {
+        let now = cx.turn.now;
+        self.refuse_where(|read| read.deadline <= now, RefusalReason::DeadlinePassed, cx);
     }
 
     /// On a follower: refuses the reads that have waited too long.
-    pub fn hand_back_reads(&mut self, turn: &mut Turn<'_>) {
-        if self.leading.is_some() || self.reads.is_empty() {
+    pub(super) fn hand_back(&mut self, cx: &mut Context<'_, '_>) {
+        if cx.log.is_leading() || self.waiting.is_empty() {
             return;
         }
-        let (now, patience) = (turn.now, FOLLOWER_PATIENCE + self.round_trip() * 2);
-        let gone = self.reads.remove(|r| now.since(r.came) >= patience);
-        let tickets: Vec<Ticket> = gone.iter().map(|r| r.ticket).collect();
-        tickets.iter().for_each(|ticket| self.refuse(*ticket, RefusalReason::Behind, turn));
-        self.refuse_behind(&tickets, turn);
+        let (now, timeout) = (cx.turn.now, FOLLOWER_TIMEOUT + self.round_trip() * 2);
+        let refused = self.refuse_where(|read| now.since(read.came) >= timeout, RefusalReason::Behind, cx);
+        self.refuse_behind(&refused, cx);
     }
 
     /// Whether there are reads to execute speculatively while a ReadIndex request is in flight.
-    pub fn may_read_ahead(&self) -> bool {
-        let is_steady = self.leading.is_some() && self.failed.is_none() && self.deferred.is_empty();
-        is_steady && self.backlog.is_empty() && self.reads.newest_asked().is_some_and(|reads| !reads.is_empty())
+    pub fn may_read_ahead(&self, log: &AppliedLog) -> bool {
+        let is_steady = log.is_leading() && !log.has_failed() && self.deferred.is_empty();
+        is_steady && log.backlog().is_empty() && self.waiting.newest_reads().is_some_and(|reads| !reads.is_empty())
     }
 
     /// Speculatively executes the reads of the newest ReadIndex request while it is in flight.
-    pub fn read_ahead(&mut self, turn: &mut Turn<'_>) {
-        let Some(reads) = self.reads.newest_asked().filter(|_| self.may_read_ahead()) else { return };
-        let (clock, mut ends) = (self.clock(turn), Vec::with_capacity(reads.len()));
+    pub(super) fn read_ahead(&mut self, migration: &Migration, cx: &mut Context<'_, '_>) {
+        let Some(reads) = self.waiting.newest_reads().filter(|_| self.may_read_ahead(cx.log)) else { return };
+        let (clock, mut ends) = (cx.clock(), Vec::with_capacity(reads.len()));
         let mut replies = Vec::new();
         for read in reads {
             let is_here = !read.after_writes
-                && !self.must_wait(&read.request)
-                && !read.at.is_some_and(|at| self.is_behind(at))
-                && turn.answers.takes_read(read.ticket);
-            let (spans, at) = (&mut *turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
-            if !is_here || self.execute(&read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered) {
+                && !must_wait(cx.log, &read.request)
+                && !read.at.is_some_and(|at| migration.is_behind(at, cx.log))
+                && cx.turn.answers.takes_read(read.ticket);
+            let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
+            if !is_here || execute(cx.log, &read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered)
+            {
                 break;
             }
             // A script that read no key must be flagged to its proxy, which a speculative reply cannot do.
-            if self.take_read_nothing() {
+            if cx.log.take_read_nothing() {
                 break;
             }
             ends.push(replies.len());
@@ -328,80 +424,70 @@ impl Replica {
                 break;
             }
         }
-        self.reads.keep_ahead(Ahead { index: self.state_index, replies, ends });
+        self.waiting.keep_ahead(Ahead { index: cx.log.state_index(), replies, ends });
     }
 
     /// Handles the ReadIndex response for `context`.
-    pub fn confirmed(&mut self, context: u64, index: LogIndex, turn: &mut Turn<'_>) {
-        if !self.deferred.is_empty() || self.failed.is_some() {
-            self.reads.forget_ahead();
+    pub(super) fn confirmed(&mut self, context: u64, index: LogIndex, cx: &mut Context<'_, '_>) {
+        if !self.deferred.is_empty() || cx.log.has_failed() {
+            self.waiting.forget_ahead();
         }
-        let answered = &mut self.counts.reads;
+        let answered = &mut cx.counts.reads;
         let answer = |read: &WaitingRead, index, reply: &[u8]| {
             *answered += 1;
-            turn.answers.reply(read.ticket, index, reply);
+            cx.turn.answers.reply(read.ticket, index, reply);
         };
-        if let Some(confirmed) = self.reads.confirmed(context, index, answer) {
+        if let Some(confirmed) = self.waiting.confirmed(context, index, answer) {
             self.fresh_when_applied.push_back((index, confirmed.asked));
             self.lease.confirmed(confirmed);
         }
     }
 
     /// Sets what timeouts allow for one round trip to another node.
-    pub const fn set_round_trip(&mut self, round_trip: Duration) {
-        self.reads.round_trip = round_trip;
-        self.moving.set_round_trip(round_trip);
+    pub(super) const fn set_round_trip(&mut self, round_trip: Duration) {
+        self.waiting.round_trip = round_trip;
     }
 
     pub(super) const fn round_trip(&self) -> Duration {
-        self.reads.round_trip
-    }
-
-    /// Sets the first context of its ReadIndex requests.
-    pub fn begin_questions_at(&mut self, context: u64) {
-        self.reads.begin_at(context);
-    }
-
-    /// Whether it has a state that may be read.
-    pub fn is_readable(&self) -> bool {
-        self.failed.is_none() && self.machine.is_readable() && self.is_trusted()
+        self.waiting.round_trip
     }
 
     /// Whether the replica is still starting: it has not yet applied an index that ReadIndex confirmed, so its staleness is unknown.
-    pub fn starts(&self) -> bool {
+    pub fn is_starting(&self) -> bool {
         self.fresh.is_none()
     }
 
     /// Schedules a ReadIndex request to measure the replica's staleness.
-    pub fn probe(&mut self) {
-        if self.machine.is_readable() && self.group.leader().is_some() {
-            self.reads.probe();
+    pub(super) fn probe(&mut self, log: &AppliedLog) {
+        if log.machine().is_readable() && log.group().leader().is_some() {
+            self.waiting.probe();
         }
     }
 
     /// Whether the replica is fresh enough to serve `any` reads for as long as proxies rely on its reported status.
     pub(super) fn is_fresh_for_long(&self, now: Moment) -> bool {
-        self.is_fresh_within(self.reading.max_staleness / 2, now)
+        self.is_fresh_within(self.options.max_staleness / 2, now)
     }
 
     fn is_fresh(&self, now: Moment) -> bool {
-        self.is_fresh_within(self.reading.max_staleness, now)
+        self.is_fresh_within(self.options.max_staleness, now)
     }
 
     fn is_fresh_within(&self, span: Duration, now: Moment) -> bool {
-        self.fresh.is_some_and(|asked| now.since(asked) <= span) || planted::is(Bug::AnyHoweverOld)
+        if planted::is(Bug::AnyHoweverOld) {
+            return true;
+        }
+        self.age(now).is_some_and(|age| age <= span)
+    }
+
+    /// The replica's staleness: the time since its applied state was last known to include every acknowledged write.
+    pub fn age(&self, now: Moment) -> Option<Duration> {
+        self.fresh.map(|asked| now.since(asked))
     }
 
     /// Whether `any` reads are served here although the staleness is unknown.
     pub fn is_orphan(&self, now: Moment) -> bool {
-        self.reading.orphan_reads
-            && !self.is_fresh(now)
-            && self.leaderless.is_some_and(|since| now.since(since) >= ORPHANED_AFTER)
-    }
-
-    /// Whether it has had no leader for longer than an election takes.
-    pub fn is_long_without_leader(&self, now: Moment) -> bool {
-        self.failed.is_none() && self.leaderless.is_some_and(|since| now.since(since) >= ORPHANED_AFTER)
+        self.options.orphan_reads && !self.is_fresh(now) && self.is_leaderless_for(ORPHANED_AFTER, now)
     }
 
     /// Since when no leader has been known, if none is.
@@ -409,11 +495,52 @@ impl Replica {
         self.leaderless
     }
 
-    /// Records when the replica lost its leader.
-    pub fn note_leader(&mut self, now: Moment) {
-        self.leaderless = match self.group.leader() {
-            Some(_) => None,
-            None => self.leaderless.or(Some(now)),
-        };
+    /// Whether no leader has been known for at least `span`.
+    pub fn is_leaderless_for(&self, span: Duration, now: Moment) -> bool {
+        self.leaderless.is_some_and(|since| now.since(since) >= span)
     }
+
+    pub(super) const fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// Tracks the loss of a leader, and the clocks that the lease depends on. `leases` is whether all voters' nodes have them enabled.
+    pub(super) fn tick(&mut self, group: &Group, leases: bool, now: Moment, wall: LogTime) {
+        self.leaderless = group.leader().is_none().then(|| self.leaderless.unwrap_or(now));
+        self.lease.tick(leases, now, wall);
+    }
+}
+
+fn refuse_read(ticket: Ticket, reason: RefusalReason, cx: &mut Context<'_, '_>) -> bool {
+    cx.refuse(ticket, reason);
+    false
+}
+
+/// Executes a read and appends its reply. `None` if it is malformed or there is no keyspace.
+fn execute(
+    log: &AppliedLog,
+    body: &[u8],
+    covers: bool,
+    at: ReadAt,
+    spans: &mut Vec<Span>,
+    out: &mut Vec<u8>,
+) -> Option<Read> {
+    spans.clear();
+    let (wanted, body) = if covers {
+        let (wanted, body) = coverage::split(body).ok()?;
+        (Some(wanted), body)
+    } else {
+        (None, body)
+    };
+    parse_array(body, spans).ok()?;
+    log.take_read_nothing();
+    let read = log.machine().read(wanted.as_ref(), Args::new(body, spans), at, out);
+    log.charge_script_steps();
+    read
+}
+
+/// Whether the read is a script and the node's script budget is exhausted.
+#[inline]
+fn must_wait(log: &AppliedLog, request: &[u8]) -> bool {
+    !log.backlog().may_run_scripts() && may_have_calls(request)
 }

@@ -3,99 +3,44 @@
 
 use std::time::Duration;
 
-use super::proposals::{EntryWaiter, PACKED_BYTES_MAX};
-use super::reading::line_of;
-use super::{Replica, Turn};
-use crate::keyspace::{Entry, ExecutionStart, Step};
+use super::proposals::EntryWaiter;
+use super::{Context, Incoming, Replica, Turn, migration, timing};
+use crate::keyspace::{Entry, ExecutionStart};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::Room;
-use crate::node::txn::{Addressee, HeldRequest, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest};
+use crate::node::txn::{HeldRequest, Listeners, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest};
 use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, TxnKind, WriteKind};
-use crate::protocol::internal::txn::{ACROSS_FROM, NOTHING_CAME, TxnBody, TxnMessage};
+use crate::protocol::internal::txn::{ACROSS_FROM, NOTHING_CAME, TxnMessage};
 use crate::protocol::resp::request::Span;
-use crate::protocol::script::Shortage;
-use crate::protocol::wire::Wire;
-use crate::topology::{Catalog, ShardId, Slot};
+use crate::topology::{Catalog, ReplicaId, ShardId, Slot};
 
 /// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
 const AWAITED_SLOTS_MAX: usize = 256;
 
 impl Replica {
-    /// Accepts a transaction for this shard to coordinate.
-    pub(super) fn coordinate(
-        &mut self,
-        head: &RequestHead,
-        kind: TxnKind,
-        body: &[u8],
-        (ticket, deadline): (Ticket, Moment),
-        turn: &mut Turn<'_>,
-    ) {
-        if self.leading.is_none() || !self.group.leads() {
-            return self.refuse(ticket, RefusalReason::NotLeader, turn);
-        }
-        if self.entry_level() < ACROSS_FROM {
-            return self.refuse(ticket, RefusalReason::Busy, turn);
-        }
-        let mut slots = Vec::from_iter(head.slot);
-        kind.body(body).put_slots(head.selection, turn.spans, &mut slots);
-        let (TxnKind { named, is_transaction }, RequestHead { selection, resp3, .. }) = (kind, *head);
-        let start =
-            ExecutionStart { body: body.into(), is_transaction, selection, resp3, slots, seed: turn.seed, date_us: 0 };
-        self.txn.coordinate(TxnRequest { identity: named.identity, ticket, came: turn.now, deadline, start });
-    }
-
-    /// Registers a listener. A request without a slot or a read removes the client's listeners.
-    pub(super) fn listen(&mut self, head: &RequestHead, read: &[u8], ticket: Ticket, turn: &mut Turn<'_>) {
-        let Some(slot) = head.slot.filter(|_| !read.is_empty()) else {
-            self.txn.listeners.withdraw(ticket);
-            return turn.answers.reply(ticket, self.state_index, NOTHING_CAME);
-        };
-        if self.leading.is_none() {
-            self.refuse(ticket, RefusalReason::NotLeader, turn);
-        } else if !self.txn.listeners.add(head, slot, read, ticket, turn.now) {
-            self.refuse(ticket, RefusalReason::Busy, turn);
-        }
-    }
-
     /// Whether a read or write can proceed now. If not, it has been queued behind a lock, or refused.
     #[inline(never)]
-    pub(super) fn passes_locks(
-        &mut self,
-        head: &RequestHead,
-        body: &[u8],
-        (ticket, deadline): (Ticket, Moment),
-        turn: &mut Turn<'_>,
-    ) -> bool {
-        let (Some(keyspace), Some(slots)) = (self.machine.keyspace(), slots_of(head, body, turn.spans)) else {
+    pub(super) fn passes_locks(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) -> bool {
+        let &Incoming { head, body, ticket, deadline } = request;
+        let (Some(keyspace), Some(slots)) = (self.log.keyspace(), slots_of(head, body, turn.spans)) else {
             return true;
         };
         let held = |slots| HeldRequest { head: *head, body: body.into(), ticket, deadline, slots };
         let admitted = self.txn.admit(keyspace, (ticket, !head.kind.is_write()), slots, held);
-        self.carry_out_cross_shard(None, turn);
-        admitted.inspect_err(|reason| self.refuse(ticket, *reason, turn)).unwrap_or(false)
-    }
-
-    /// Whether a migration step may be proposed now. A `Freeze` waits for the locks on its slots.
-    pub(super) fn may_log(&mut self, step: &Step<'static>, now: Moment) -> bool {
-        let (Step::Freeze { number, .. }, Some(keyspace)) = (step, self.machine.keyspace()) else { return true };
-        let slots = keyspace.export(*number).into_iter().flat_map(|export| &export.slots).map(|it| it.slot);
-        let may = self.txn.admit_freeze(step, slots.collect(), now, self.round_trip());
-        if may {
-            self.txn.note_unproposed();
-        }
-        may
+        self.perform_txn_actions(None, turn);
+        admitted.inspect_err(|reason| context!(self, turn).refuse(ticket, *reason)).unwrap_or(false)
     }
 
     /// Resets the transaction state after a leader change, or when the replica stops.
     pub(super) fn reset_cross_shard(&mut self, leads: bool, turn: &mut Turn<'_>) {
-        let may_have_locks = self.machine.keyspace().is_some_and(|keyspace| keyspace.ledger().last_lock() > 0);
-        self.txn.reset(leads.then(|| self.group.committed()), may_have_locks);
-        self.txn.listeners.dismiss(|ticket, reply| turn.answers.reply(ticket, self.state_index, reply));
-        self.carry_out_cross_shard(None, turn);
+        let may_have_locks = self.log.keyspace().is_some_and(|keyspace| keyspace.ledger().last_lock() > 0);
+        self.txn.reset(leads.then(|| self.log.group().committed()), may_have_locks);
+        self.txn.listeners.dismiss(|ticket, reply| turn.answers.reply(ticket, self.log.state_index(), reply));
+        self.perform_txn_actions(None, turn);
     }
 
     /// Advances transactions and wakes listeners, once per turn.
@@ -110,8 +55,13 @@ impl Replica {
         }
     }
 
+    /// Takes the transaction messages to send, each with its recipient.
+    pub fn take_txn_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
+        self.txn.take_messages()
+    }
+
     /// Handles the timers of transactions and listeners.
-    pub fn tick_cross_shard(&mut self, catalog: &Catalog, turn: &mut Turn<'_>) {
+    pub(super) fn tick_cross_shard(&mut self, catalog: &Catalog, turn: &mut Turn<'_>) {
         if self.txn.is_busy() {
             self.with_cross_shard(catalog, turn, |txn, context| txn.tick(context));
         }
@@ -119,8 +69,8 @@ impl Replica {
     }
 
     /// Handles a transaction message from a shard's leader.
-    pub fn hear_cross_shard(&mut self, message: &TxnMessage<'_>, catalog: &Catalog, turn: &mut Turn<'_>) {
-        if self.entry_level() >= ACROSS_FROM {
+    pub fn receive_cross_shard(&mut self, message: &TxnMessage<'_>, catalog: &Catalog, turn: &mut Turn<'_>) {
+        if self.log.entry_level() >= ACROSS_FROM {
             self.with_cross_shard(catalog, turn, |txn, context| txn.hear(message, context));
         }
     }
@@ -131,11 +81,11 @@ impl Replica {
     }
 
     fn answer_listeners(&mut self, tick: Option<Moment>, turn: &mut Turn<'_>) {
-        let clock = self.clock(turn);
-        if let Some(keyspace) = self.machine.keyspace() {
-            self.txn
-                .listeners
-                .look(keyspace, (tick, clock), |ticket, reply| turn.answers.reply(ticket, self.state_index, reply));
+        let clock = self.log.clock_at(turn.now, turn.wall);
+        if let Some(keyspace) = self.log.keyspace() {
+            self.txn.listeners.look(keyspace, (tick, clock), |ticket, reply| {
+                turn.answers.reply(ticket, self.log.state_index(), reply)
+            });
         }
     }
 
@@ -146,102 +96,114 @@ impl Replica {
         turn: &mut Turn<'_>,
         work: impl FnOnce(&mut TwoPhaseCommit, &TxnContext<'_>) -> R,
     ) -> Option<R> {
-        let keyspace = self.machine.keyspace().filter(|_| self.leading.is_some() && self.group.leads())?;
-        let shortage = match self.room.room {
-            Room::Enough => self.memory.is_full().then_some(Shortage::Memory),
-            Room::Little | Room::Nothing => Some(Shortage::Disk),
-        };
+        let keyspace = self.log.keyspace().filter(|_| self.log.accepts_proposals())?;
+        let (memory, room) = (self.admission.memory(), self.admission.room());
         let context = TxnContext {
-            shard: self.shard,
-            term: self.group.term(),
+            shard: self.log.shard(),
+            term: self.log.group().term(),
             keyspace,
             catalog,
             now: turn.now,
-            round_trip: self.round_trip(),
-            date_ms: self.clock(turn).get().saturating_add_signed(keyspace.wall_distance_ms()),
-            shortage,
-            room_bytes: self.memory.room_bytes(),
-            may_lock: self.room.room > Room::Nothing && !self.is_full() && !self.memory.is_eviction_behind(),
-            is_disk_full: self.room.room == Room::Nothing && !self.room.is_elsewhere,
-            may_run_scripts: self.backlog.pace.has_room(),
+            round_trip: self.reads.round_trip(),
+            date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),
+            shortage: self.admission.shortage(),
+            room_bytes: memory.room_bytes(),
+            may_lock: room.room > Room::Nothing && !self.is_full() && !memory.is_eviction_behind(),
+            is_disk_full: room.room == Room::Nothing && !room.is_elsewhere,
+            may_run_scripts: self.log.backlog().may_run_scripts(),
         };
         let result = work(&mut self.txn, &context);
-        self.tell_steps();
-        self.carry_out_cross_shard(Some(catalog), turn);
+        self.log.charge_script_steps();
+        self.perform_txn_actions(Some(catalog), turn);
         Some(result)
     }
 
     /// Performs the queued transaction actions. Only callers that pass `catalog` can have messages to send.
-    pub(super) fn carry_out_cross_shard(&mut self, catalog: Option<&Catalog>, turn: &mut Turn<'_>) {
+    pub(super) fn perform_txn_actions(&mut self, catalog: Option<&Catalog>, turn: &mut Turn<'_>) {
         let mut actions = std::mem::take(&mut self.txn.actions.0);
         for action in actions.drain(..) {
             match action {
-                TxnAction::Log(step, waiting) => self.log_cross_shard(&step, waiting, turn),
+                TxnAction::Log(step, waiting) => {
+                    self.txn.note_unproposed();
+                    log_step(&step, waiting, context!(self, turn));
+                }
                 TxnAction::Freeze(step) => {
                     self.txn.note_unproposed();
-                    self.log_step(step, turn);
+                    migration::log_step(step, context!(self, turn));
                 }
-                TxnAction::Send(shard, to, body) => catalog.into_iter().for_each(|it| self.send(shard, to, &body, it)),
-                TxnAction::Refuse(ticket, reason) => self.refuse(ticket, reason, turn),
-                TxnAction::Elsewhere(ticket, slot, deadline) => self.answer_elsewhere(ticket, slot, deadline, turn),
-                TxnAction::Resume(line) => line.into_iter().for_each(|held| self.resume(held, turn)),
+                TxnAction::Send(shard, to, body) => {
+                    let from = (self.shard(), self.id());
+                    catalog.into_iter().for_each(|catalog| self.txn.send(from, shard, to, &body, catalog));
+                }
+                TxnAction::Refuse(ticket, reason) => context!(self, turn).refuse(ticket, reason),
+                TxnAction::Elsewhere(ticket, slot, deadline) => {
+                    self.migration.redirect_or_hold(ticket, slot, deadline, context!(self, turn))
+                }
+                TxnAction::Resume(requests) => requests.into_iter().for_each(|held| self.resume(held, turn)),
             }
         }
         self.txn.actions.0 = actions;
     }
 
-    fn log_cross_shard(&mut self, step: &[u8], waiting: Option<(Ticket, Moment)>, turn: &Turn<'_>) {
-        let time = self.clock(turn);
-        self.log_distance(time, turn);
-        self.txn.note_unproposed();
-        let (entry, level) = (Entry::CrossShard { time, step }, self.entry_level());
-        let waiting = waiting.map(|(ticket, deadline)| EntryWaiter { ticket, deadline, _in_flight: None });
-        if step.len() > PACKED_BYTES_MAX {
-            let mut data = Vec::with_capacity(step.len() + 16);
-            entry.encode(level, &mut data);
-            self.proposals.push(data, waiting);
-        } else {
-            self.proposals.pack(&entry, level, |_| waiting);
-        }
-    }
-
-    fn send(&mut self, shard: ShardId, to: Addressee, body: &[u8], catalog: &Catalog) {
-        let Some(body) = TxnBody::decoded(body) else { return };
-        let message = TxnMessage { to: shard, from: self.shard, replica: self.id, body }.encoded();
-        let one = match to {
-            _ if shard == self.shard => Some(self.id),
-            Addressee::Replica(replica) => Some(replica),
-            Addressee::Leader => self.txn.leader_of(shard),
-            Addressee::All => None,
-        };
-        let all = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());
-        match one {
-            Some(replica) => self.txn.letters.push((replica, message)),
-            None => self.txn.letters.extend(all.map(|replica| (replica.id, message.clone()))),
-        }
-    }
-
     /// Processes a request that waited for a lock. A read gets a position in the log, before the next lock.
     fn resume(&mut self, HeldRequest { mut head, body, ticket, deadline, .. }: HeldRequest, turn: &mut Turn<'_>) {
         if turn.answers.is_refused(ticket) {
-            return self.refuse(ticket, RefusalReason::Superseded, turn);
+            return context!(self, turn).refuse(ticket, RefusalReason::Superseded);
         }
         if let RequestKind::Read(kind) = &mut head.kind {
-            let line = line_of(&ticket);
-            // It would overtake its client's waiting read (docs/internals/consistency.md: in order, R1).
-            if self.reads.any(|read| !read.after_writes && line_of(&read.ticket) == line) {
-                return self.refuse(ticket, RefusalReason::Behind, turn);
+            if !self.reads.resume_after_lock(&ticket) {
+                return context!(self, turn).refuse(ticket, RefusalReason::Behind);
             }
             kind.after_writes = true;
-            self.deferred.insert(line);
         }
         if deadline.since(turn.now) < Duration::from_millis(1) {
-            return self.refuse(ticket, RefusalReason::Locked, turn);
+            return context!(self, turn).refuse(ticket, RefusalReason::Locked);
         }
         // Derive a new seed: the turn's may be unset, or belong to the previous request.
-        turn.seed = xxhash_rust::xxh3::xxh3_64_with_seed(&ticket.id.to_le_bytes(), turn.seed ^ self.clock(turn).get());
-        self.take(&head, &body, ticket, deadline, turn);
+        turn.seed = xxhash_rust::xxh3::xxh3_64_with_seed(
+            &ticket.id.to_le_bytes(),
+            turn.seed ^ self.log.clock_at(turn.now, turn.wall).get(),
+        );
+        self.dispatch(&Incoming { head: &head, body: &body, ticket, deadline }, turn);
     }
+}
+
+/// Accepts a transaction for this shard to coordinate.
+pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKind, cx: &mut Context<'_, '_>) {
+    let &Incoming { head, body, ticket, deadline } = request;
+    if !cx.log.accepts_proposals() {
+        return cx.refuse(ticket, RefusalReason::NotLeader);
+    }
+    if cx.log.entry_level() < ACROSS_FROM {
+        return cx.refuse(ticket, RefusalReason::Busy);
+    }
+    let mut slots = Vec::from_iter(head.slot);
+    kind.body(body).put_slots(head.selection, cx.turn.spans, &mut slots);
+    let (TxnKind { named, is_transaction }, RequestHead { selection, resp3, .. }) = (kind, *head);
+    let start =
+        ExecutionStart { body: body.into(), is_transaction, selection, resp3, slots, seed: cx.turn.seed, date_us: 0 };
+    txn.coordinate(TxnRequest { identity: named.identity, ticket, came: cx.turn.now, deadline, start });
+}
+
+/// Registers a listener. A request without a slot or a read removes the client's listeners.
+pub fn listen(listeners: &mut Listeners, request: &Incoming<'_>, cx: &mut Context<'_, '_>) {
+    let &Incoming { head, body: read, ticket, .. } = request;
+    let Some(slot) = head.slot.filter(|_| !read.is_empty()) else {
+        listeners.withdraw(ticket);
+        return cx.turn.answers.reply(ticket, cx.log.state_index(), NOTHING_CAME);
+    };
+    if !cx.log.is_leading() {
+        cx.refuse(ticket, RefusalReason::NotLeader);
+    } else if !listeners.add(head, slot, read, ticket, cx.turn.now) {
+        cx.refuse(ticket, RefusalReason::Busy);
+    }
+}
+
+fn log_step(step: &[u8], waiting: Option<(Ticket, Moment)>, cx: &mut Context<'_, '_>) {
+    let time = cx.clock();
+    timing::log_offset(time, cx);
+    let waiting = |_| waiting.map(|(ticket, deadline)| EntryWaiter::new(ticket, deadline));
+    cx.proposals.add(&Entry::CrossShard { time, step }, step.len(), cx.log.entry_level(), waiting);
 }
 
 /// The slots whose locks a request must wait for. `None` for kinds of request that never wait.

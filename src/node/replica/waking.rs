@@ -6,15 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Replica, Turn};
+use super::proposals::Proposals;
+use super::{AppliedLog, Context, ReplicaCounts, Turn};
 use crate::keyspace::{Entry, FullKey, Keyspace, OwnedKey, QueueAttention, QueueStep};
-use crate::net::Moment;
 use crate::net::time_zones::time_zone;
 use crate::protocol::command::resolve;
 use crate::protocol::cron::Cron;
 use crate::protocol::internal::orphan::OrphanResult;
 use crate::protocol::internal::request_body::RequestBody;
-use crate::protocol::reports::queues::QueueReport;
 use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, Selection};
 
@@ -44,9 +43,29 @@ impl Alarms {
         self.is_one_near
     }
 
-    /// Whether any queue may have a backlog of due tasks at this time.
-    pub fn may_have_backlog(&self, time: LogTime) -> bool {
-        self.first_backlog.is_some_and(|first| first <= time)
+    /// Whether a write names a queue that has a backlog of due tasks. Apply would move all of them at once, and stall the node.
+    #[inline]
+    pub fn meets_backlog<'a>(
+        &self,
+        body: impl FnOnce() -> RequestBody<'a>,
+        selection: Selection,
+        time: LogTime,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
+        self.first_backlog.is_some_and(|first| first <= time) && names_backlog(body(), selection, time, cx)
+    }
+
+    /// On a leader: logs the queue steps that are due.
+    pub fn tick(&mut self, log: &mut AppliedLog, proposals: &mut Proposals, turn: &Turn<'_>) {
+        if !log.led_keyspace().is_some_and(Keyspace::has_queues) {
+            *self = Self::default();
+            return;
+        }
+        let (time, level) = (log.clock_at(turn.now, turn.wall), log.entry_level());
+        let Some(keyspace) = log.keyspace_mut() else { return };
+        for step in self.ring(keyspace, time) {
+            proposals.pack(&Entry::Queue { time, step: &step }, level, |_| None);
+        }
     }
 
     fn set(&mut self, key: OwnedKey, at: Option<LogTime>) {
@@ -109,62 +128,33 @@ fn look_at(attention: &QueueAttention, key: &OwnedKey, steps: &mut Vec<Vec<u8>>)
     }
 }
 
-impl Replica {
-    /// On a leader: logs the queue steps that are due.
-    pub fn tend_queues(&mut self, turn: &Turn<'_>) {
-        let has_queues = self.machine.keyspace().is_some_and(Keyspace::has_queues);
-        if self.leading.is_none() || !has_queues {
-            self.blocked.alarms = Alarms::default();
-            return;
-        }
-        let (time, level) = (self.clock(turn), self.entry_level());
-        let Some(keyspace) = self.machine.keyspace_mut() else { return };
-        for step in self.blocked.alarms.ring(keyspace, time) {
-            self.proposals.pack(&Entry::Queue { time, step: &step }, level, |_| None);
-        }
-    }
+#[cold]
+fn names_backlog(body: RequestBody<'_>, selection: Selection, time: LogTime, cx: &mut Context<'_, '_>) -> bool {
+    let Some(keyspace) = cx.log.keyspace() else { return false };
+    body.any_selected(selection, cx.turn.spans, |args, selection| {
+        let has_backlog = |position| keyspace.has_backlog(FullKey::new(selection.database, args.get(position)), time);
+        resolve(args).is_ok_and(|spec| spec.key_positions(args).any(has_backlog))
+    })
+}
 
-    /// Whether a write names a queue that has a backlog of due tasks. Apply would move all of them at once, and stall the node.
-    #[cold]
-    pub(super) fn meets_backlog(
-        &self,
-        body: RequestBody<'_>,
-        selection: Selection,
-        time: LogTime,
-        turn: &mut Turn<'_>,
-    ) -> bool {
-        let Some(keyspace) = self.machine.keyspace() else { return false };
-        body.any_selected(selection, turn.spans, |args, selection| {
-            let has_backlog =
-                |position| keyspace.has_backlog(FullKey::new(selection.database, args.get(position)), time);
-            resolve(args).is_ok_and(|spec| spec.key_positions(args).any(has_backlog))
-        })
-    }
-
-    /// On a leader: logs the results of orphaned tasks that would change something. Returns, for each, whether it needs no further work.
-    pub fn merge_results(&mut self, results: &[OrphanResult], now: Moment, wall: LogTime) -> Option<Vec<bool>> {
-        let keyspace = self.machine.keyspace().filter(|_| self.leading.is_some())?;
-        let (time, level) = (self.clock_at(now, wall), self.entry_level());
-        let wanted: Vec<Option<bool>> = results.iter().map(|result| keyspace.wants_result(result)).collect();
-        for (result, _) in results.iter().zip(&wanted).filter(|(_, is_wanted)| **is_wanted == Some(true)) {
+/// On a leader: logs the results of orphaned tasks that would change something. Returns, for each, whether it needs no further work.
+pub fn merge_results(
+    results: &[OrphanResult],
+    time: LogTime,
+    log: &AppliedLog,
+    proposals: &mut Proposals,
+    counts: &mut ReplicaCounts,
+) -> Option<Vec<bool>> {
+    let keyspace = log.led_keyspace()?;
+    let merge = |result: &OrphanResult| {
+        let is_wanted = keyspace.wants_result(result);
+        if is_wanted == Some(true) {
             let OrphanResult { database, ref key, ref id, number, deadline_ms, ref data } = *result;
-            let (step, mut entry) =
-                (QueueStep::Merge { database, key, id, number, deadline_ms, data }.encoded(), Vec::new());
-            Entry::Queue { time, step: &step }.encode(level, &mut entry);
-            self.proposals.push(entry, None);
-            self.counts.orphan_results += 1;
+            let step = QueueStep::Merge { database, key, id, number, deadline_ms, data }.encoded();
+            proposals.push_entry(&Entry::Queue { time, step: &step }, log.entry_level(), None);
+            counts.orphan_results += 1;
         }
-        Some(wanted.into_iter().map(|is_wanted| is_wanted == Some(false)).collect())
-    }
-
-    /// On a leader: reports the current contents of up to `most` queues.
-    pub fn queue_reports(&self, now: Moment, wall: LogTime, most: usize) -> Vec<QueueReport> {
-        let keyspace = self.machine.keyspace().filter(|_| self.leading.is_some());
-        keyspace.map_or_else(Vec::new, |keyspace| keyspace.queue_reports(self.clock_at(now, wall), most))
-    }
-
-    /// Whether the node must stay awake because a client waits for a task that is nearly due.
-    pub const fn has_near_alarm(&self) -> bool {
-        self.blocked.alarms.is_one_near()
-    }
+        is_wanted == Some(false)
+    };
+    Some(results.iter().map(merge).collect())
 }

@@ -234,7 +234,7 @@ pub fn take_for_hub<S>(
         hub.start_relay(now, wall);
         // The replica may have applied nothing since its snapshot was loaded.
         if let ToHub::Follow { feed, .. } = frame
-            && let Some(progress) = engine.replica(feed).and_then(|replica| replica.log_progress())
+            && let Some(progress) = engine.replica(feed).and_then(|replica| replica.log().progress())
         {
             hub.resume(progress, now);
         }

@@ -40,7 +40,7 @@ const PIECES_AHEAD: usize = 4;
 pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPoint, state: FrozenMachine) {
     let (snapshots, mut pace) = (node.data.snapshots(), Pace::new(node.clock.clone()));
     // A replica is not removed while its snapshot is being written.
-    let id = node.engine.replica(shard).expect("its state was just frozen").id;
+    let id = node.engine.replica(shard).expect("its state was just frozen").id();
     let shared = Rc::clone(shared);
     spawn_local(async move {
         let write = move || {
@@ -85,9 +85,9 @@ pub fn send(
             None => Err(io::Error::other("its address is not known")),
         };
         match &sent {
-            Ok(()) => tracing::info!(%shard, replica = %to, node = %name, "state sent"),
+            Ok(()) => tracing::info!(%shard, replica = %to, node = %name, "snapshot sent"),
             Err(error) => {
-                tracing::warn!(%shard, replica = %to, node = %name, "state not sent: {error}");
+                tracing::warn!(%shard, replica = %to, node = %name, "snapshot not sent: {error}");
                 sleep(SEND_AGAIN_AFTER).await;
             }
         }
@@ -167,7 +167,7 @@ pub async fn receive(shared: &SharedNode, stream: &Stream, header: &[u8], unread
     match &received {
         Ok(_) => put_message(&mut out, Kind::ControlReply, |out| out.extend_from_slice(&0_u64.to_le_bytes())),
         Err(error) => {
-            tracing::warn!("state not received: {error}");
+            tracing::warn!("snapshot not received: {error}");
             put_message(&mut out, Kind::Goodbye, |out| out.extend_from_slice(error.to_string().as_bytes()));
         }
     }
@@ -187,7 +187,7 @@ async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
             tracing::warn!(%shard, "an obsolete snapshot stays on disk until the next one is written: {error}");
         }
         Ok(Err(error)) => shared.borrow_mut().fail(format!("{error}{}", error.advice())),
-        Err(error) => shared.borrow_mut().fail(format!("the thread that removes a state ended: {error}")),
+        Err(error) => shared.borrow_mut().fail(format!("the thread that removes a snapshot ended: {error}")),
     }
 }
 
@@ -216,7 +216,7 @@ async fn stream_in(
         }
         // The replica continues with its current state, and the node with its other shards.
         Err(NotKept::Disk(error)) if error.is_out_of_space() => {
-            tracing::error!(%shard, "a state cannot be kept until disk space is freed: {error}");
+            tracing::error!(%shard, "a received snapshot cannot be stored until disk space is freed: {error}");
             node.engine.no_room_to_receive(shard);
             return Err(io::Error::other("its disk is full"));
         }

@@ -66,9 +66,9 @@ fn current_loads<S>(connections: &Connections<S>, now: Moment) -> Vec<LoadReport
 
 fn big_keys(engine: &Engine) -> Vec<BigKey> {
     let mut keys = Vec::new();
-    for replica in engine.replicas().filter(|replica| replica.group.leads() || replica.group.leader().is_none()) {
-        let Some(keyspace) = replica.machine.keyspace() else { continue };
-        keys.extend(keyspace.big_keys(replica.shard, BIG_KEYS_OF_SHARD_MAX));
+    for replica in engine.replicas().filter(|replica| replica.group().leads() || replica.group().leader().is_none()) {
+        let Some(keyspace) = replica.keyspace() else { continue };
+        keys.extend(keyspace.big_keys(replica.shard(), BIG_KEYS_OF_SHARD_MAX));
     }
     keys.sort_by_key(|key| Reverse(key.bytes));
     keys.truncate(BIG_KEYS_MAX);

@@ -57,12 +57,12 @@ impl Approach {
 struct PartProgress {
     lock: Option<u64>,
     shortage: Option<Shortage>,
-    question: Option<Question>,
+    inquiry: Option<Inquiry>,
 }
 
 /// An unanswered message to a participant.
 #[derive(Clone, Copy, Debug)]
-struct Question {
+struct Inquiry {
     patience_ms: u32,
     repeat_at: Moment,
     /// When a response from the shard became due.
@@ -120,19 +120,19 @@ impl TxnAttempt {
 
     /// The locks that it holds or has requested: the shard, the lock's name, and the lock's number once granted.
     pub fn locks(&self) -> impl Iterator<Item = (ShardId, LockName, Option<u64>)> {
-        let asked = self.parts.iter().enumerate().filter(|(_, it)| it.lock.is_some() || it.question.is_some());
+        let asked = self.parts.iter().enumerate().filter(|(_, it)| it.lock.is_some() || it.inquiry.is_some());
         asked.map(|(part, it)| (self.execution.parts()[part].shard, self.name_of(part), it.lock))
     }
 
     /// Whether a part's lock request may wait without limit, so that a refusal cannot be due to lock ordering.
     pub fn could_wait(&self, part: usize) -> bool {
-        self.parts.get(part).and_then(|it| it.question).is_some_and(|question| question.patience_ms == u32::MAX)
+        self.parts.get(part).and_then(|it| it.inquiry).is_some_and(|inquiry| inquiry.patience_ms == u32::MAX)
     }
 
     /// What the request spent most of its time on, when its deadline has passed.
     pub fn cause_of_timeout(&self, now: Moment) -> RefusalReason {
         let is_long = |since: Moment| now.since(since) >= now.since(self.request.came) / 2;
-        let mut silences = self.parts.iter().filter_map(|part| part.question?.silent_since);
+        let mut silences = self.parts.iter().filter_map(|part| part.inquiry?.silent_since);
         if silences.any(is_long) {
             RefusalReason::ShardSilent
         } else if self.working_since.is_some_and(is_long) {
@@ -150,7 +150,7 @@ impl TxnAttempt {
 
     /// Sends the next lock or prepare requests. When none are left, logs the commit decision.
     pub fn advance(&mut self, context: &TxnContext<'_>, owner: &dyn Fn(Slot) -> ShardId, actions: &mut TxnActions) {
-        while !self.is_deciding && self.parts.iter().all(|part| part.question.is_none()) {
+        while !self.is_deciding && self.parts.iter().all(|part| part.inquiry.is_none()) {
             if self.has_run && self.ask_next(context, actions) {
                 return;
             }
@@ -215,22 +215,22 @@ impl TxnAttempt {
         self.working_since = self.working_since.or(progress.lock.map(|_| context.now));
         let sending = time_for(operations.len());
         let answer_due = context.now + sending + context.round_trip * 3;
-        let silent_since = progress.question.and_then(|before| before.silent_since).or(Some(answer_due));
+        let silent_since = progress.inquiry.and_then(|before| before.silent_since).or(Some(answer_due));
         let repeat_at = context.repeat_at().min(context.now + REPEAT_MAX) + sending;
-        progress.question = Some(Question { patience_ms, repeat_at, silent_since });
+        progress.inquiry = Some(Inquiry { patience_ms, repeat_at, silent_since });
     }
 
     /// Handles a participant's response for one part.
     pub fn hear(&mut self, shard: ShardId, part: usize, body: TxnBody<'_>) -> AttemptFate {
         let Some(progress) = self.parts.get_mut(part).filter(|_| !self.is_deciding) else { return AttemptFate::GoesOn };
-        let Some(question) = &mut progress.question else { return AttemptFate::GoesOn };
+        let Some(inquiry) = &mut progress.inquiry else { return AttemptFate::GoesOn };
         match body {
-            TxnBody::Waiting { .. } => question.silent_since = None,
+            TxnBody::Waiting { .. } => inquiry.silent_since = None,
             TxnBody::Tried { lock, .. } if progress.lock.is_some_and(|known| known != lock) => {
                 return AttemptFate::Fails(shard);
             }
             TxnBody::Tried { lock, from, shortage, answers, .. } if from == self.execution.parts()[part].answered() => {
-                *progress = PartProgress { lock: Some(lock), shortage, question: None };
+                *progress = PartProgress { lock: Some(lock), shortage, inquiry: None };
                 self.execution.take_answers(part, answers);
             }
             TxnBody::Refused { .. } => return AttemptFate::Fails(shard),
@@ -248,17 +248,17 @@ impl TxnAttempt {
     ) -> AttemptFate {
         let (now, holds_others) = (context.now, self.locks().nth(1).is_some());
         for part in 0..self.parts.len() {
-            let Some(question) = self.parts[part].question.filter(|question| question.repeat_at <= now) else {
+            let Some(inquiry) = self.parts[part].inquiry.filter(|inquiry| inquiry.repeat_at <= now) else {
                 continue;
             };
             let of = &self.execution.parts()[part];
-            let is_silent = question.silent_since.is_some_and(|since| now.since(since) >= self.approach.patience);
+            let is_silent = inquiry.silent_since.is_some_and(|since| now.since(since) >= self.approach.patience);
             // Release the locks, or clients of the other slots would wait for a shard that they do not use.
             if is_silent && holds_others || owner(of.slots[0]) != of.shard {
                 return AttemptFate::Fails(of.shard);
             }
-            let to = if question.silent_since.is_some() { Addressee::All } else { Addressee::Leader };
-            self.ask(part, question.patience_ms, to, context, actions);
+            let to = if inquiry.silent_since.is_some() { Addressee::All } else { Addressee::Leader };
+            self.ask(part, inquiry.patience_ms, to, context, actions);
         }
         AttemptFate::GoesOn
     }

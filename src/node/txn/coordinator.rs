@@ -208,7 +208,10 @@ impl Coordinator {
 
     fn runs(&self, name: LockName, context: &TxnContext<'_>) -> bool {
         let attempt = self.attempts.get(&name.attempt).filter(|_| name.term == context.term);
-        attempt.is_some_and(|attempt| !(attempt.is_deciding && planted::is(Bug::AbortedWhileDeciding)))
+        if planted::is(Bug::AbortedWhileDeciding) {
+            return attempt.is_some_and(|attempt| !attempt.is_deciding);
+        }
+        attempt.is_some()
     }
 
     /// Resolves a participant's in-doubt lock, whose attempt is not running here. Without a decision, it is aborted (presumed abort).
@@ -222,7 +225,10 @@ impl Coordinator {
     ) {
         let (shard, asker) = (message.from, Addressee::Replica(message.replica));
         // A later leader may be running it, or have decided it.
-        let is_later = name.term > context.term && !planted::is(Bug::AbortedByStaleLeader);
+        let mut is_later = name.term > context.term;
+        if planted::is(Bug::AbortedByStaleLeader) {
+            is_later = false;
+        }
         // If there is a commit decision, `tick` keeps resending it.
         if !is_later && !context.keyspace.ledger().decisions().contains_key(&(shard, lock)) {
             actions.send(shard, asker, TxnBody::Withdraw { name });

@@ -26,7 +26,7 @@ const LISTENERS_MAX: usize = 200_000;
 const WATCHED_MAX: usize = 1024;
 
 /// A read, and the database that it is for.
-type Question = (Database, Arc<[u8]>);
+type Query = (Database, Arc<[u8]>);
 /// Identifies one client on one connection.
 type Client = (u32, u32, u64);
 
@@ -44,9 +44,9 @@ struct Audience {
 /// A shard's listeners, grouped by the read that they wait on.
 #[derive(Debug, Default)]
 pub struct Listeners {
-    audiences: BTreeMap<Question, Audience>,
+    audiences: BTreeMap<Query, Audience>,
     /// Each listener's read, by client and request ID.
-    questions: BTreeMap<(Client, u64), Question>,
+    queries: BTreeMap<(Client, u64), Query>,
 }
 
 const fn place_of(ticket: &Ticket) -> (Client, u64) {
@@ -57,7 +57,7 @@ impl Listeners {
     /// The number of listeners.
     #[inline]
     pub fn count(&self) -> usize {
-        self.questions.len()
+        self.queries.len()
     }
 
     /// Registers a listener, which a later [`look`](Self::look) answers. Returns `false` if there are too many.
@@ -66,20 +66,19 @@ impl Listeners {
             return false;
         }
         let (selection, until) = (head.selection, now + LEASE.min(Duration::from_millis(head.remaining_ms.into()) / 2));
-        let question = (selection.database, Arc::from(read));
+        let query = (selection.database, Arc::from(read));
         let audience = Audience { selection, slot, version: None, has_found: false, listeners: VecDeque::new() };
-        let audience = self.audiences.entry(question.clone()).or_insert(audience);
+        let audience = self.audiences.entry(query.clone()).or_insert(audience);
         audience.listeners.push_back((ticket, until));
-        self.questions.insert(place_of(&ticket), question);
+        self.queries.insert(place_of(&ticket), query);
         true
     }
 
     /// Removes a client's listeners without a reply. Its proxy has already dropped them.
     pub fn withdraw(&mut self, of: Ticket) {
         let (client, _) = place_of(&of);
-        for place in self.questions.range((client, 0)..=(client, u64::MAX)).map(|(place, _)| *place).collect::<Vec<_>>()
-        {
-            let audience = self.questions.remove(&place).and_then(|question| self.audiences.get_mut(&question));
+        for place in self.queries.range((client, 0)..=(client, u64::MAX)).map(|(place, _)| *place).collect::<Vec<_>>() {
+            let audience = self.queries.remove(&place).and_then(|query| self.audiences.get_mut(&query));
             audience.into_iter().for_each(|it| it.listeners.retain(|(ticket, _)| place_of(ticket) != place));
         }
     }
@@ -106,7 +105,7 @@ impl Listeners {
             }
             let over = audience.listeners.iter().skip(told).take_while(|(_, until)| Some(*until) <= tick).count();
             for (number, (ticket, _)) in audience.listeners.drain(..told + over).enumerate() {
-                self.questions.remove(&place_of(&ticket));
+                self.queries.remove(&place_of(&ticket));
                 answer(ticket, if number < told { LOOK_AGAIN } else { NOTHING_CAME });
             }
             !audience.listeners.is_empty()

@@ -98,8 +98,10 @@ impl TxnContext<'_> {
 
     /// Whether a shard has been removed permanently. A shard that is too new for this catalog has not.
     fn is_retired(&self, shard: ShardId) -> bool {
-        let was_known = shard < self.catalog.next_shard || planted::is(Bug::UnknownShardRetired);
-        was_known && self.catalog.shard(shard).is_none()
+        if planted::is(Bug::UnknownShardRetired) {
+            return self.catalog.shard(shard).is_none();
+        }
+        shard < self.catalog.next_shard && self.catalog.shard(shard).is_none()
     }
 }
 
@@ -197,7 +199,7 @@ pub struct TwoPhaseCommit {
     /// Actions for the replica to perform.
     pub actions: TxnActions,
     /// Outgoing messages, each with its recipient.
-    pub letters: Vec<(ReplicaId, Vec<u8>)>,
+    outgoing: Vec<(ReplicaId, Vec<u8>)>,
     /// Clients that block on keys of several shards.
     pub listeners: Listeners,
 }
@@ -233,9 +235,33 @@ impl TwoPhaseCommit {
         self.participant.waiting.len()
     }
 
-    /// The replica that last sent a message as leader of `shard`.
-    pub fn leader_of(&self, shard: ShardId) -> Option<ReplicaId> {
-        self.leaders.get(&shard).copied()
+    /// Addresses the message of a [`TxnAction::Send`] from this replica to `shard`.
+    pub fn send(
+        &mut self,
+        (from, replica): (ShardId, ReplicaId),
+        shard: ShardId,
+        to: Addressee,
+        body: &[u8],
+        catalog: &Catalog,
+    ) {
+        let Some(body) = TxnBody::decoded(body) else { return };
+        let message = TxnMessage { to: shard, from, replica, body }.encoded();
+        let one = match to {
+            _ if shard == from => Some(replica),
+            Addressee::Replica(replica) => Some(replica),
+            Addressee::Leader => self.leaders.get(&shard).copied(),
+            Addressee::All => None,
+        };
+        let all = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());
+        match one {
+            Some(replica) => self.outgoing.push((replica, message)),
+            None => self.outgoing.extend(all.map(|replica| (replica.id, message.clone()))),
+        }
+    }
+
+    /// Takes the addressed messages.
+    pub fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
+        std::mem::take(&mut self.outgoing)
     }
 
     /// Drops all in-memory state. A leader passes `until`, and resumes once that index is applied. If it `may_have_locks`, it accepts no

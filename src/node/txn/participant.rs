@@ -109,7 +109,10 @@ impl Participant {
         held: impl FnOnce(Vec<Slot>) -> HeldRequest,
         actions: &mut TxnActions,
     ) -> Result<bool, RefusalReason> {
-        let is_behind = self.waiting.has_line(ticket, actions) && !planted::is(Bug::HeldLineOvertaken);
+        let mut is_behind = self.waiting.has_line(ticket, actions);
+        if planted::is(Bug::HeldLineOvertaken) {
+            is_behind = false;
+        }
         // A read must also wait for a lock whose release is logged but not applied yet.
         let is_closed = |slot: &Slot| self.closed.contains_key(slot) || is_read && keyspace.ledger().closes(*slot);
         if !is_behind && !slots.iter().any(is_closed) {
@@ -301,7 +304,10 @@ impl Participant {
             lock = self.locks.iter().find(|(_, it)| it.name.coordinator == shard).map_or(lock, |(number, _)| *number);
         }
         let ledger = context.keyspace.ledger();
-        let is_known = lock <= ledger.last_lock() || planted::is(Bug::FinishedByWhoIsBehind);
+        let mut is_known = lock <= ledger.last_lock();
+        if planted::is(Bug::FinishedByWhoIsBehind) {
+            is_known = true;
+        }
         if is_known && !ledger.locks().contains_key(&lock) {
             actions.send(shard, asker, TxnBody::Finished { lock });
         } else if is_known && self.end(lock) {

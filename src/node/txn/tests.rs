@@ -1,4 +1,4 @@
-//! Two leaders, and messages that are lost, late or come to the wrong one: each rule with the interleaving that it closes.
+//! Two leaders, and messages that are lost, late or misdirected: each rule with the interleaving that it prevents.
 
 use super::*;
 use crate::keyspace::{Entry, ExecutionStart, Read, ReadAt};
@@ -30,7 +30,7 @@ struct Leader {
     /// The ids of requests that have waited.
     resumed: Vec<u64>,
     refused: Vec<RefusalReason>,
-    /// How many `Freeze` steps have come out of waiting.
+    /// How many `Freeze` steps were released after waiting.
     freezes: usize,
     is_disk_full: bool,
 }
@@ -79,7 +79,7 @@ impl Leader {
             .unwrap()
     }
 
-    /// What its own key holds.
+    /// The value of its own key.
     fn count(&self) -> String {
         let (get, mut spans, mut out) = (request(&["GET", &self.key_of(self.shard)]), Vec::new(), Vec::new());
         parse_array(&get, &mut spans).unwrap();
@@ -143,7 +143,7 @@ impl Leader {
         self.with(TwoPhaseCommit::tick);
     }
 
-    /// Takes a transaction that adds to its own key and to the other shard's.
+    /// Starts a transaction that increments its own key and the other shard's.
     fn add(&mut self, amount: u64) {
         self.arrive(amount);
         self.commit();
@@ -164,7 +164,7 @@ impl Leader {
     }
 }
 
-/// Goes on until the decision is in the coordinator's log.
+/// Runs until the decision is in the coordinator's log.
 fn deciding(a: &mut Leader, b: &mut Leader, amount: u64) {
     a.add(amount);
     a.commit();
@@ -180,7 +180,7 @@ fn pair_deciding() -> (Leader, Leader) {
     (a, b)
 }
 
-/// Lets a second go by in which nothing is lost. Both keys have to be at this count then, and nothing may be left.
+/// Runs for a second without losses. Both keys must then have this count, and no lock or decision may remain.
 #[track_caller]
 fn settle(a: &mut Leader, b: &mut Leader, count: &str) {
     for _ in 0..100 {
@@ -325,7 +325,7 @@ const TICK: Duration = Duration::from_millis(25);
 /// Two leaders that are far from each other, and from their followers.
 struct FarPair {
     leaders: [Leader; 2],
-    /// For each leader: the messages that are on their way to it, and the entries that it waits to commit, each with its moment.
+    /// For each leader: the messages in flight to it, and the entries that it waits to commit, each with its due time.
     messages: [Vec<(Moment, Vec<u8>)>; 2],
     entries: [Vec<(Moment, Vec<u8>)>; 2],
     round_trip: Duration,
@@ -385,7 +385,7 @@ fn over_long_links_a_freeze_keeps_its_place_among_transactions_that_never_leave_
     let (slot, freeze) = (Slot::of_key(pair.leaders[0].key_of(A).as_bytes()), Step::Freeze { number: 1, round: 1 });
     (1..=3).for_each(|amount| pair.leaders[0].arrive(amount));
     pair.run(TICK * 4);
-    // The move asks once a second, and each transaction holds the slot for more than half of that.
+    // The migration retries once a second, and each transaction holds the slot for more than half of that.
     for second in 0..4 {
         let (a, round_trip) = (&mut pair.leaders[0], pair.round_trip);
         if a.freezes == 0 {

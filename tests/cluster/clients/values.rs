@@ -86,7 +86,7 @@ fn every_type_survives_kills_restarts_and_snapshots_alike_on_all_replicas() {
     cluster.await_health();
     until("the states sent", || {
         let log = cluster.log("n3");
-        if log.contains("state received") { Ok(()) } else { Err(log) }
+        if log.contains("snapshot received") { Ok(()) } else { Err(log) }
     });
     verify(&cluster.dir.path().join("operators.toml"));
     for name in ["n1", "n2", "n3"] {

@@ -24,7 +24,7 @@ fn files(cluster: &Cluster, node: &str, dir: &str) -> Vec<std::ffi::OsString> {
 
 /// How often a node has installed a snapshot of shard `a`.
 fn snapshots_received(cluster: &Cluster, node: &str) -> usize {
-    cluster.log(node).lines().filter(|line| line.contains("state received") && line.contains("shard=1 ")).count()
+    cluster.log(node).lines().filter(|line| line.contains("snapshot received") && line.contains("shard=1 ")).count()
 }
 
 #[test]

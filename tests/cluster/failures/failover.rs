@@ -79,7 +79,7 @@ fn a_replica_that_is_far_behind_catches_up_by_a_snapshot() {
     }
     cluster.start_node(follower);
     cluster.await_health();
-    assert!(cluster.log(follower).contains("state received"), "{}", cluster.log(follower));
+    assert!(cluster.log(follower).contains("snapshot received"), "{}", cluster.log(follower));
     // With one more gone, the majority needs the one that caught up.
     let other = ["n1", "n2", "n3"].into_iter().find(|n| *n != follower && **n != *cluster.leader("a")).unwrap();
     cluster.nodes.get_mut(other).unwrap().kill();
@@ -220,8 +220,13 @@ fn idle_nodes_sleep_and_replace_a_leader_that_hangs_though_nobody_asks() {
         if counts.iter().all(|count| *count < 55) { Ok(()) } else { Err(format!("{counts:?}")) }
     });
     let leader = cluster.leader("a");
-    let elected =
-        || cluster.nodes.keys().map(|node| cluster.log(node).matches(": leads shard=1 ").count()).sum::<usize>();
+    let elected = || {
+        cluster
+            .nodes
+            .keys()
+            .map(|node| cluster.log(node).matches(": became the leader shard=1 ").count())
+            .sum::<usize>()
+    };
     let (before, began) = (elected(), Instant::now());
     cluster.nodes[&leader].signal("STOP");
     until("another leader", || if elected() > before { Ok(()) } else { Err(cluster.log("n2")) });

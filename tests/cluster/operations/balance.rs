@@ -85,7 +85,7 @@ fn shards_of_one_machine_are_led_by_all_its_nodes() {
 /// How many leaders gave way so that leaders are spread, since the cluster was started.
 fn transfers(cluster: &Cluster) -> usize {
     let logs = ["n1", "n2", "n3"].map(|node| cluster.log(node));
-    logs.iter().map(|log| log.matches("gets the leadership: host").count()).sum()
+    logs.iter().map(|log| log.matches("transferring leadership: host").count()).sum()
 }
 
 /// Waits until the cluster sees nothing more to do, for a while.

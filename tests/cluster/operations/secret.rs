@@ -146,8 +146,8 @@ fn snapshots_and_slots_travel_over_secured_links() {
         &cluster.config(),
         &(text.replace("[\"n1\"]", "[\"n1\", \"n2\"]\nweight = 15") + "[[shard]]\nname = \"b\"\nnodes = [\"n2\"]\n"),
     );
-    await_text(&["state sent"], || cluster.log("n1"));
-    await_text(&["slots have come"], || cluster.log("n2"));
+    await_text(&["snapshot sent"], || cluster.log("n1"));
+    await_text(&["slots received"], || cluster.log("n2"));
     await_text(&["true"], || (cluster.shard("b")["keys"].as_u64() > Some(0)).to_string());
     assert!((1..60).all(|number| connection.get::<_, String>(number).unwrap() == value(number)));
 

@@ -78,10 +78,10 @@ impl SpoolRule {
 
     /// Looks at a replica after its turn.
     pub fn observe(&mut self, node: usize, now_us: u64, replica: &Replica, limits: Limits) {
-        let (shard, group) = (replica.shard, &replica.group);
+        let (shard, group) = (replica.shard(), replica.group());
         let (log, applied, usage) = (self.logs.entry(shard).or_default(), group.applied().index.0, group.spool_usage());
         let first = Keeper { seen: applied, origin: applied, failures: 0, was_at_first_level: false };
-        let keeper = self.keepers.entry((node, replica.id)).or_insert(first);
+        let keeper = self.keepers.entry((node, replica.id())).or_insert(first);
         for index in std::mem::replace(&mut keeper.seen, applied) + 1..=applied {
             let Some(entry) = group.committed_entry(LogIndex(index)) else { continue };
             // A change of members shows no data.
@@ -90,7 +90,7 @@ impl SpoolRule {
             log.largest = log.largest.max(size);
         }
         log.applied = log.applied.max(applied);
-        keeper.was_at_first_level |= replica.level == Level::FIRST;
+        keeper.was_at_first_level |= replica.log().level() == Level::FIRST;
         let has_failed = std::mem::replace(&mut keeper.failures, usage.failures) < usage.failures;
         if has_failed || keeper.was_at_first_level && usage.limit_bytes == 0 {
             keeper.origin = applied;
@@ -227,7 +227,7 @@ impl Story {
     }
 
     fn leader_sees(&self, follower: ReplicaId, stage: LagStage) -> bool {
-        let sees = |leader: &Replica| leader.group.lags().any(|lag| (lag.replica, lag.stage) == (follower, stage));
+        let sees = |leader: &Replica| leader.group().lags().any(|lag| (lag.replica, lag.stage) == (follower, stage));
         self.leader().is_some_and(sees)
     }
 
@@ -239,7 +239,7 @@ impl Story {
     fn stop_follower(&mut self) -> (usize, ReplicaId) {
         let leads = |node: &usize| self.world.shards().iter().any(|shard| self.world.leader(*shard) == Some(*node));
         let node = (0..3).find(|node| !leads(node)).expect("two shards, three nodes");
-        let id = self.replica(node).id;
+        let id = self.replica(node).id();
         self.world.end(node, false);
         (node, id)
     }
@@ -255,15 +255,15 @@ fn a_follower_that_was_away_gets_its_entries_from_the_next_leader() {
     for seed in 0..2 {
         let mut story = Story::new(seed, 0);
         let (away, _) = story.stop_follower();
-        story.until("the spool grows", 10, |it| it.leader().is_some_and(|it| it.group.spool_usage().bytes > 150_000));
+        story.until("the spool grows", 10, |it| it.leader().is_some_and(|it| it.group().spool_usage().bytes > 150_000));
         let first = story.world.leader(story.shard).expect("just seen");
         let next = 3 - first - away;
         story.world.transfer(story.shard, first, next);
         story.until("the other one leads", 5, |it| it.world.leader(it.shard) == Some(next));
         story.world.start(away);
         story.until("it catches up", 10, |it| it.has_caught_up(away));
-        assert!(story.replica(next).group.spool_usage().read_bytes > 150_000);
-        assert_eq!([first, next].map(|node| story.replica(node).counts.snapshots_sent), [0, 0]);
+        assert!(story.replica(next).group().spool_usage().read_bytes > 150_000);
+        assert_eq!([first, next].map(|node| story.replica(node).counts().snapshots_sent), [0, 0]);
         story.until("all spools are removed", 10, |it| it.spool_files() == 0);
         judge(&mut story.world, &mut story.clients);
     }
@@ -276,23 +276,23 @@ fn a_catch_up_ends_although_the_writers_would_fill_the_spool_during_the_transfer
         let (away, id) = story.stop_follower();
         let began_us = story.world.now_us;
         story.until("the spool overflows", 10, |it| {
-            assert!(it.leader().is_none_or(|it| !it.throttle.is_slowing()), "a dead member slows the writers");
+            assert!(it.leader().is_none_or(|it| !it.is_throttled()), "a dead member slows the writers");
             it.leader_sees(id, LagStage::NeedsSnapshot)
         });
         assert!(story.world.now_us - began_us < 2_000_000, "the writers are too slow for this test");
         story.until("nothing is spooled for it", 5, |it| {
-            it.leader().is_some_and(|it| it.group.spool_usage().bytes == 0)
+            it.leader().is_some_and(|it| it.group().spool_usage().bytes == 0)
         });
         let earlier = story.clients.operations.len();
         story.world.start(away);
         story.until("it catches up", 10, |it| it.has_caught_up(away));
-        let counts = story.leader().expect("just seen").counts;
+        let counts = story.leader().expect("just seen").counts();
         assert!(counts.snapshots_sent == 1 && counts.writes_slowed > 0, "{counts:?}");
         let failed = story.clients.operations[earlier..].iter().find(|operation| {
             matches!(operation.outcome, Some(Outcome::Unknown | Outcome::NotApplied)) && operation.action.is_write()
         });
         assert!(failed.is_none(), "{failed:?}");
-        story.until("the writers are free", 3, |it| it.leader().is_some_and(|it| !it.throttle.is_slowing()));
+        story.until("the writers are free", 3, |it| it.leader().is_some_and(|it| !it.is_throttled()));
         judge(&mut story.world, &mut story.clients);
     }
 }

@@ -118,7 +118,7 @@ impl FarCluster {
 
     fn terms(&self) -> Vec<Term> {
         let nodes = self.world.members.iter().flat_map(|member| &member.running);
-        nodes.flat_map(|running| running.engine.replicas()).map(|replica| replica.group.term()).collect()
+        nodes.flat_map(|running| running.engine.replicas()).map(|replica| replica.group().term()).collect()
     }
 
     fn move_slots(&mut self) {
@@ -138,7 +138,7 @@ impl FarCluster {
         self.await_within("a replacement", (2_500, 20), |world| {
             let nodes = world.members.iter().flat_map(|member| &member.running);
             let mut replicas = nodes.filter_map(|running| running.engine.replica(shard));
-            assert!(replicas.all(|replica| replica.group.members().voters.len() <= 3), "there are four voters");
+            assert!(replicas.all(|replica| replica.group().members().voters.len() <= 3), "there are four voters");
             world.unsettled().is_empty()
         });
     }

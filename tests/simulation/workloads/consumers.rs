@@ -242,7 +242,7 @@ fn length_while_held(world: &World, key: &str, mark: &str) -> Option<usize> {
     let at = ReadAt { clock: LogTime(0), resp3: false, selection: Selection::DEFAULT };
     let running = world.members.iter().filter_map(|member| member.running.as_ref());
     running.flat_map(|running| running.engine.replicas()).find_map(|replica| {
-        let keyspace = replica.machine.keyspace().filter(|it| it.is_awaited(at.selection.database, mark.as_bytes()))?;
+        let keyspace = replica.keyspace().filter(|it| it.is_awaited(at.selection.database, mark.as_bytes()))?;
         // The stream grows past a waiter that is detached.
         let keyspace = Some(keyspace).filter(|it| it.detached_count() == 0)?;
         let mut out = Vec::new();

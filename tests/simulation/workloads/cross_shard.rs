@@ -187,7 +187,7 @@ pub fn look(key: &Key, ask: &dyn Fn(&[&str]) -> Reply) -> Reply {
 pub fn is_over(world: &World) -> bool {
     let replicas =
         world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.engine.replicas());
-    let mut ledgers = replicas.filter_map(|replica| Some(replica.machine.keyspace()?.ledger()));
+    let mut ledgers = replicas.filter_map(|replica| Some(replica.keyspace()?.ledger()));
     ledgers.all(|ledger| ledger.locks().is_empty() && ledger.decisions().is_empty())
 }
 
@@ -195,5 +195,5 @@ pub fn is_over(world: &World) -> bool {
 pub fn decided(world: &World) -> u64 {
     let replicas =
         world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.engine.replicas());
-    replicas.map(|replica| replica.txn.counts().decided).sum()
+    replicas.map(|replica| replica.txn().counts().decided).sum()
 }

@@ -46,8 +46,8 @@ pub fn squeeze(world: &mut World, clients: &mut Clients) {
         world.members[node].running.as_ref().is_some_and(|running| {
             running.engine.memory().limit(1);
             // Queues and groups stay.
-            let queues = |replica: &Replica| replica.machine.keyspace().map_or(0, |it| it.queues().count() as u64);
-            running.engine.replicas().all(|replica| replica.machine.usage().keys == queues(replica))
+            let queues = |replica: &Replica| replica.keyspace().map_or(0, |it| it.queues().count() as u64);
+            running.engine.replicas().all(|replica| replica.machine().usage().keys == queues(replica))
         })
     };
     while !(is_empty(world) && agreed(world)) {

@@ -138,7 +138,7 @@ impl Cluster {
     /// The log lines about snapshots that replicas of data shards have installed.
     pub fn snapshots_received(&self) -> Vec<String> {
         let text: String = self.logs().iter().map(|log| std::fs::read_to_string(log).unwrap_or_default()).collect();
-        let lines = text.lines().filter(|line| line.contains("state received") && !line.contains("shard=0 "));
+        let lines = text.lines().filter(|line| line.contains("snapshot received") && !line.contains("shard=0 "));
         lines.map(str::to_owned).collect()
     }
 

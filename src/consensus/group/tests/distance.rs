@@ -3,10 +3,10 @@
 use super::*;
 use crate::consensus::MembershipStep;
 
-/// One way of a round trip of 200 ms.
+/// Half of a round trip of 200 ms.
 const FAR: usize = 4;
 
-/// Replicas numbered from one. Each message takes as long as the more distant of its two ends says.
+/// Replicas numbered from one. A message has the delay of the more distant of its two ends.
 struct Spread {
     groups: Vec<Group>,
     one_way_ticks: Vec<usize>,
@@ -20,7 +20,7 @@ struct Spread {
 }
 
 impl Spread {
-    /// With the first as the leader.
+    /// The first replica leads.
     fn led(members: &Members, one_way_ticks: &[usize]) -> Self {
         let restore = |number: u64| {
             let start = SnapshotPoint { members: members.clone(), ..SnapshotPoint::birth([]) };
@@ -77,7 +77,7 @@ impl Spread {
         }
     }
 
-    /// The ticks that pass until `is_done` holds. It is asked once in each.
+    /// The ticks that pass until `is_done` holds. It is checked once per tick.
     #[track_caller]
     fn ticks_until(&mut self, mut is_done: impl FnMut(&mut Self) -> bool) -> usize {
         let began = self.now;

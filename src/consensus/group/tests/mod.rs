@@ -1,4 +1,4 @@
-//! Groups without disks or nodes around them, in orders of events that those seldom come to.
+//! Raft groups without disks or nodes, in event orders that those rarely produce.
 
 mod distance;
 
@@ -19,18 +19,18 @@ fn an_answered_entry_is_on_a_majority_before_and_after_a_change() {
 }
 
 const LEASE_TICKS: usize = 18;
-/// More than any election time.
+/// Longer than any election timeout.
 const ELECTION: usize = 80;
 
 /// Three replicas whose messages arrive at once.
 struct Trio {
     groups: Vec<Group>,
-    /// Whom no message reaches or leaves.
+    /// The isolated replicas.
     cut_off: Option<u64>,
-    /// Whose disk does not come to an end, and what it was given.
+    /// The replica whose disk hangs, and its pending writes.
     slow_disk: Option<u64>,
     unsynced: Vec<PendingMessages>,
-    /// Questions that were answered.
+    /// The ReadIndex requests that were answered.
     answered: Vec<u64>,
     /// How many messages went to each.
     sent_to: [usize; 5],
@@ -72,7 +72,7 @@ impl Trio {
         Self { groups, cut_off: None, slow_disk: None, unsynced, answered, sent_to: [0; 5] }
     }
 
-    /// With the first as the leader.
+    /// The first replica leads.
     fn led() -> Self {
         let mut trio = Self::of_groups((1..=3).map(group).collect());
         trio.tick(ELECTION);
@@ -91,7 +91,7 @@ impl Trio {
         }
     }
 
-    /// Until nobody has anything to say.
+    /// Delivers messages until there are none.
     fn exchange(&mut self) {
         loop {
             let mut said = Vec::new();
@@ -122,7 +122,7 @@ impl Trio {
         }
     }
 
-    /// The slow disk comes to an end with what it was given first.
+    /// Completes the slow disk's oldest write.
     fn sync(&mut self) {
         let (number, held) = (self.slow_disk.unwrap(), self.unsynced.remove(0));
         self.of(number).persisted(held.number);
@@ -133,7 +133,7 @@ impl Trio {
 #[test]
 fn a_link_that_breaks_between_a_commit_and_a_write_makes_nobody_acknowledge_what_he_lacks() {
     let mut trio = Trio::led();
-    // Both followers get an entry, and the leader hears that of one.
+    // Both followers get an entry, and the leader receives one acknowledgement.
     trio.of(1).propose([WRITE]).unwrap();
     let mut sent = GroupActions::default();
     trio.of(1).collect(&mut sent);
@@ -225,7 +225,7 @@ fn to_confirm_the_members_changes_nothing_but_the_revision() {
     assert!(trio.of(1).members_are_settled() && trio.of(1).leads_surely());
 }
 
-/// Gives the leadership from one to another, whom all reach.
+/// Transfers the leadership to a replica that all can reach.
 fn hand_to(trio: &mut Trio, from: u64, to: u64) {
     trio.of(from).transfer(id(to));
     trio.exchange();
@@ -264,7 +264,7 @@ fn members_are_settled_though_the_log_was_longer_when_they_changed() {
         trio.cut_off = Some(2);
         let at = trio.of(1).propose_members(MemberChange::Confirm(id(1)), Revision(1)).unwrap();
         trio.exchange();
-        // It reaches the second with entries after it that nobody else has in the end.
+        // It reaches the second replica, followed by entries that no other replica keeps.
         let store = trio.of(1).raw.store();
         let mut entries = store.entries(at.0, at.0 + 1, None, GetEntriesContext::empty(false)).unwrap();
         let (before, term) = (store.term(at.0 - 1).unwrap(), entries[0].term);
@@ -307,7 +307,7 @@ fn a_newcomer_without_a_state_stands_for_nothing() {
     assert!(trio.of(1).leads(), "who is not to lead does not try");
 }
 
-/// The leader's question, and how many messages went to the second and the third since.
+/// The leader's ReadIndex request, and how many messages went to the second and the third since.
 fn ask(trio: &mut Trio, context: u64) -> [usize; 2] {
     trio.sent_to = [0; 5];
     trio.of(1).read_index(context, true);

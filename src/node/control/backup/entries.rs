@@ -17,13 +17,13 @@ pub fn answer(
     spooled: &[LogEntry],
     now: Moment,
 ) -> Result<Vec<u8>, &'static str> {
-    let is_drained = replica.trusted_state()?.is_drained();
-    let applied = EntryId { index: replica.group.applied().index, term: replica.group.applied().term };
+    let is_drained = replica.log().trusted_state()?.is_drained();
+    let applied = EntryId { index: replica.group().applied().index, term: replica.group().applied().term };
     let mut last = after.unwrap_or(applied);
     if last.index > applied.index {
         return Err(BEHIND);
     }
-    if replica.group.term_at(last.index) != Some(last.term) {
+    if replica.group().term_at(last.index) != Some(last.term) {
         return Ok(BackupAnswer::Forgotten.encoded());
     }
     replica.hold_for(backup, last.index, now);
@@ -33,7 +33,7 @@ pub fn answer(
     while last.index < applied.index && bytes.len() < ANSWERED_BYTES {
         let next = last.index.next();
         let was_read = || Some(Committed::from(&spooled[spooled.binary_search_by_key(&next, |it| it.index).ok()?]));
-        let Some(entry) = replica.group.committed_entry(next).or_else(was_read) else {
+        let Some(entry) = replica.group().committed_entry(next).or_else(was_read) else {
             if bytes.is_empty() {
                 return Err("an applied entry is missing");
             }
@@ -54,6 +54,6 @@ pub fn answer(
         last = EntryId { index: entry.index, term: entry.term };
     }
     let is_all = last.index == applied.index;
-    let age = replica.age(now).filter(|_| is_all);
+    let age = replica.reads().age(now).filter(|_| is_all);
     Ok(BackupAnswer::Entries { last, age, is_drained: is_drained && is_all, bytes: &bytes }.encoded())
 }

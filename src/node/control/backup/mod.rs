@@ -64,9 +64,9 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
 /// Handles a backup's progress report.
 pub fn hear(node: &mut Node, progress: &BackupProgress) {
     let now = node.clock.now();
-    let shards: Vec<ShardId> = node.engine.replicas().map(|replica| replica.shard).collect();
+    let shards: Vec<ShardId> = node.engine.replicas().map(|replica| replica.shard()).collect();
     for shard in shards.into_iter().filter(|shard| *shard != ShardId::CATALOG) {
-        node.engine.replica_mut(shard).into_iter().for_each(|replica| replica.hear_backup(progress, now));
+        node.engine.replica_mut(shard).into_iter().for_each(|replica| replica.record_backup_progress(progress, now));
     }
 }
 
@@ -105,11 +105,11 @@ impl Conversation {
         let (dir, job) = {
             let node = shared.borrow();
             let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
-            let block = next.and_then(|next| replica.group.block_to_read(next));
+            let block = next.and_then(|next| replica.group().block_to_read(next));
             let first = block.map(|block| block.first);
             self.spooled.take_if(|(of, entries)| *of != shard || entries.first().map(|entry| entry.index) != first);
             let Some(block) = block.filter(|_| self.spooled.is_none()) else { return Ok(()) };
-            (node.data.spools(), SpoolJob { shard, replica: replica.id, task: SpoolTask::Read(block), keep_free: 0 })
+            (node.data.spools(), SpoolJob { shard, replica: replica.id(), task: SpoolTask::Read(block), keep_free: 0 })
         };
         let done = spawn_blocking(move || job.run(&dir)).await.map_err(|error| error.to_string())?;
         match done.outcome {
@@ -123,9 +123,9 @@ impl Conversation {
     fn freeze(&mut self, node: &Node, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {
         check_level(node)?;
         let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
-        let (keyspace, index) = (replica.trusted_state()?, replica.applied());
+        let (keyspace, index) = (replica.log().trusted_state()?, replica.applied());
         // With a backlog, the state may be in the middle of a pack.
-        if index < at_least || !replica.backlog.is_empty() {
+        if index < at_least || !replica.log().backlog().is_empty() {
             return Err(BEHIND.to_owned());
         }
         let (sender, pieces) = mpsc::channel(1);

@@ -65,7 +65,7 @@ pub async fn spread(shared: SharedNode) {
 
 /// The catalog, if this node leads its group, automatic balancing is on, and there is more than one node.
 fn conducts(node: &Node) -> Option<Arc<Catalog>> {
-    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
+    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
     let catalog = node.engine.catalog().filter(|catalog| leads && catalog.balance.auto && catalog.nodes.len() > 1)?;
     Some(Arc::clone(catalog))
 }

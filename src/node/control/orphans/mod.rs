@@ -81,7 +81,7 @@ pub fn take_question(node: &mut Node, connection: usize, payload: &[u8]) -> Resu
         None => send(node, ticket, &reply),
     }
     if let Some((replica, count)) = handed.and_then(|(shard, count)| Some((node.engine.replica_mut(shard)?, count))) {
-        replica.counts.orphan_tasks += count;
+        replica.counts_mut().orphan_tasks += count;
     }
     Ok(())
 }
@@ -98,13 +98,13 @@ fn answer(
     let (now, date_ms, orphans) = (node.clock.now(), node.clock.wall().get(), &mut node.data.orphans);
     let find = |key| {
         let mut orphaned = node.engine.replicas().filter(|replica| replica.is_long_without_leader(now));
-        orphaned.find_map(|replica| Some((replica, replica.machine.keyspace()?.orphan_queue(database, key)?)))
+        orphaned.find_map(|replica| Some((replica, replica.keyspace()?.orphan_queue(database, key)?)))
     };
     if args.is(0, "task.take") {
         let take = TakeRequest::parse(args).ok()?;
         for (key, (replica, queue)) in take.queues(args).filter_map(|key| Some((key, find(key)?))) {
             let (shard, tasks) =
-                (replica.shard, orphans.take(queue, (database, key), (replica.applied(), date_ms), take.count));
+                (replica.shard(), orphans.take(queue, (database, key), (replica.applied(), date_ms), take.count));
             if !tasks.is_empty() {
                 queue.write_taken(&tasks, reply);
                 *handed = Some((shard, tasks.len() as u64));

@@ -110,8 +110,8 @@ pub fn foresee(node: &mut Node, ticket: Ticket, text: &str) {
     let Some(replica) = node.engine.replica(ShardId::CATALOG) else {
         return node.connections.refuse(ticket, RefusalReason::NoReplica, registration::first_member(node));
     };
-    if !replica.group.leads_surely() {
-        let leader = replica.group.leader();
+    if !replica.group().leads_surely() {
+        let leader = replica.group().leader();
         return node.connections.refuse(ticket, RefusalReason::NotLeader, leader);
     }
     if inquire(node, text.to_owned(), Asker { ticket, origin: None }).is_some() {
@@ -137,7 +137,7 @@ fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker
 /// What the file needs. `None` if this node does not lead the catalog, or if the catalog would reject the file.
 fn needs(node: &Node, text: &str) -> Option<Needs> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
-    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
+    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
     let catalog = node.engine.catalog().filter(|_| leads)?;
     Some(Needs::of(catalog, &catalog.after(&config)?))
 }

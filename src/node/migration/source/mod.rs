@@ -281,11 +281,11 @@ impl Source {
             if runs && !progress.stats.is_running() {
                 progress.stats.begin(context.now);
                 self.idle_since = context.now;
-                tracing::info!(shard = %name(context.me.0), to = %name(*to), slots = left[to], "slots begin to move");
+                tracing::info!(shard = %name(context.me.0), to = %name(*to), slots = left[to], "started moving slots");
             } else if !runs && progress.stats.is_running() {
                 let TransferStats { slots, keys, bytes, .. } = progress.stats;
                 let took = progress.stats.end(context.now).unwrap_or_default();
-                tracing::info!(shard = %name(context.me.0), to = %name(*to), slots, keys, bytes, ?took, "slots have moved");
+                tracing::info!(shard = %name(context.me.0), to = %name(*to), slots, keys, bytes, ?took, "finished moving slots");
             }
             let of_attempts = self
                 .attempts

@@ -1,4 +1,4 @@
-//! Slots move between two shards on three nodes while leaders change, messages are lost and the catalog changes its mind.
+//! Slots move between two shards on three nodes while leaders change, messages are lost and the catalog's plan changes.
 
 mod nodes;
 mod stuck;
@@ -125,12 +125,12 @@ fn counters_count_each_increment_once_while_their_slots_go_to_and_fro() {
     }
 }
 
-/// Lets rounds pass until the slot is frozen at the leader of `a`, and its decision is not made.
+/// Runs until the slot is frozen at the leader of `a`, with its owner still undecided.
 fn until_frozen(nodes: &mut Nodes, slot: Slot) -> usize {
     nodes.lost_once_frozen = Some(slot);
     for _ in 0..400 {
         let leader = nodes.leader(A).unwrap();
-        if nodes.replica(A, leader).moving.is_frozen(slot) {
+        if nodes.replica(A, leader).migration().is_frozen(slot) {
             return leader;
         }
         nodes.rounds_pass(1);
@@ -148,7 +148,7 @@ fn r13_without_a_word_of_the_target_a_frozen_slot_stays_frozen_and_goes_on_later
     let (key, held) = (keys[0].0.clone(), |nodes: &Nodes, id| nodes.told.held.contains(&id));
     let write = nodes.send(A, leader, &["SET", &key, "new"], Some(900), Epoch(0));
     let read = nodes.send(A, leader, &["GET", &key], None, Epoch(0));
-    // The catalog wants them back: who decides is the target, which is not heard.
+    // The catalog assigns them back, but the decision is the target's, which is unreachable.
     nodes.want(slots.clone(), A);
     nodes.ticks(120);
     assert!(held(&nodes, write) && held(&nodes, read), "{:?}", nodes.told.answers.get(&write));
@@ -176,7 +176,7 @@ fn r13_a_frozen_slot_comes_back_when_the_target_has_refused_it_and_requests_are_
     let message = crate::protocol::internal::migration::MoveMessage {
         to: B,
         from: A,
-        replica: nodes.replica(A, leader).id,
+        replica: nodes.replica(A, leader).id(),
         id: export.id(A),
         body: crate::protocol::internal::migration::MoveBody::Refuse { slots: export.slots.clone() },
     };
@@ -204,10 +204,10 @@ fn who_waits_for_a_frozen_slot_of_a_replica_that_fails_is_told() {
     let read = nodes.send(A, leader, &["GET", &keys[0].0], None, Epoch(0));
     assert!(nodes.told.held.contains(&read));
     let unreadable = vec![bytes::Bytes::from_static(b"?")];
-    nodes.engines[leader].replica_mut(A).unwrap().group.propose(unreadable).unwrap();
+    nodes.engines[leader].replica_mut(A).unwrap().group_mut().propose(unreadable).unwrap();
     nodes.exchange();
     nodes.tick();
-    assert!(nodes.replica(A, leader).failed.is_some());
+    assert!(nodes.replica(A, leader).failure().is_some());
     assert_eq!(nodes.told.answers.get(&read), Some(&Answer::Refused(RefusalReason::NotLeader)));
 }
 
@@ -223,7 +223,7 @@ fn an_old_answer_that_knows_nothing_of_it_does_not_end_a_frozen_move() {
     let message = crate::protocol::internal::migration::MoveMessage {
         to: A,
         from: B,
-        replica: nodes.replica(B, target).id,
+        replica: nodes.replica(B, target).id(),
         id: export.id(A),
         body: crate::protocol::internal::migration::MoveBody::State {
             leads: true,
@@ -251,7 +251,7 @@ fn r1_what_was_refused_at_the_freeze_is_not_overtaken_when_the_slot_comes_back()
     let key = keys[0].0.clone();
     nodes.want(slots.clone(), B);
     let leader = until_frozen(&mut nodes, keys[0].1);
-    // Proposed before the freeze was seen, and applied behind it: as if the log had them in this order.
+    // Proposed before the freeze was seen and applied after it, as if the log had them in this order.
     let first = nodes.send(A, leader, &["APPEND", &key, "1"], Some(900), Epoch(0));
     let second = nodes.send(A, leader, &["APPEND", &key, "2"], Some(901), Epoch(0));
     nodes.lost = 0;
@@ -267,7 +267,7 @@ fn a_follower_that_is_behind_what_a_proxy_knows_does_not_answer() {
     let slots = slots_of(&keys);
     nodes.want(slots.clone(), B);
     nodes.until_served(B, &slots);
-    // Followers hear with a heartbeat that it is committed.
+    // Followers learn from a heartbeat that it is committed.
     nodes.ticks(4);
     nodes.isolate(2);
     nodes.want(slots.clone(), A);
@@ -327,7 +327,7 @@ fn a_slot_moves_though_a_long_reply_is_remembered_in_it() {
 #[test]
 fn leaders_that_are_to_leave_a_node_stay_where_their_shard_has_no_other() {
     let mut nodes = Nodes::led();
-    let last = nodes.replica(A, 2).id;
+    let last = nodes.replica(A, 2).id();
     nodes.catalog.nodes.get_mut(&NodeName::new("n3")).unwrap().evicted = true;
     let record = nodes.catalog.shards.iter_mut().find(|shard| shard.id == A).unwrap();
     let (wanted, leaving) = record.replicas.drain(..).partition(|replica| replica.id == last);
@@ -335,7 +335,7 @@ fn leaders_that_are_to_leave_a_node_stay_where_their_shard_has_no_other() {
     nodes.spread();
     nodes.ticks(200);
     assert_eq!(nodes.leader(A), Some(2));
-    assert_eq!(nodes.replica(A, 2).group.members().voters, [last]);
+    assert_eq!(nodes.replica(A, 2).group().members().voters, [last]);
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn r14_nor_before_its_decisions_are_carried_out() {
     let apply = |nodes: &mut Nodes, step: TxnStep<'_>| {
         let mut entry = Vec::new();
         crate::keyspace::Entry::CrossShard { time, step: &step.encoded() }.encode(Level::FIRST, &mut entry);
-        nodes.engines[leader].replica_mut(A).unwrap().machine.apply(&entry, &mut Vec::new()).unwrap();
+        nodes.engines[leader].replica_mut(A).unwrap().log_mut().machine_mut().apply(&entry, &mut Vec::new()).unwrap();
     };
     let identity = Identity { id: WriteId { session: SessionId(99), sequence: 0 }, low: 0, born: time };
     let decisions = &LockDecision::There { shard: B, lock: 1, work: &[] }.encoded();
@@ -411,7 +411,7 @@ fn a_slot_whose_last_piece_is_sent_again_keeps_its_time_though_log_time_was_rais
     ] {
         let mut entry = Vec::new();
         Entry::Move { time, step }.encode(Level::NEWEST, &mut entry);
-        nodes.engines[leader].replica_mut(A).unwrap().group.propose(vec![entry.into()]).unwrap();
+        nodes.engines[leader].replica_mut(A).unwrap().group_mut().propose(vec![entry.into()]).unwrap();
     }
     nodes.exchange();
     assert!(nodes.keyspace(A, leader).log_time() >= log_time);

@@ -1,4 +1,4 @@
-//! Two shards on three nodes in memory, their messages carried by hand, and a catalog that says what a test wants.
+//! Two shards on three in-memory nodes, with manual message delivery and a catalog that the test controls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,12 +73,12 @@ pub(super) struct Nodes {
     pub(super) next_id: u64,
     pub(super) next_sequence: u64,
     pub(super) random: u64,
-    /// Of a thousand messages about moves, so many are lost, and so many come twice.
+    /// How many migration messages in a thousand are lost, and how many are duplicated.
     pub(super) lost: u64,
     pub(super) doubled: u64,
     /// Once this slot is frozen all messages about moves are lost.
     pub(super) lost_once_frozen: Option<Slot>,
-    /// Messages about moves that come late.
+    /// Delayed migration messages.
     pub(super) late: Vec<(usize, Vec<u8>)>,
 }
 
@@ -174,24 +174,24 @@ impl Nodes {
     }
 
     pub(super) fn keyspace(&self, shard: ShardId, node: usize) -> &Keyspace {
-        self.replica(shard, node).machine.keyspace().unwrap()
+        self.replica(shard, node).keyspace().unwrap()
     }
 
-    /// The one that surely leads, of those that can talk to another.
+    /// The established leader, among the nodes that are not isolated.
     pub(super) fn leader(&self, shard: ShardId) -> Option<usize> {
-        let leads = |node: &usize| self.replica(shard, *node).group.leads_surely();
-        (0..NODES).filter(leads).max_by_key(|node| self.replica(shard, *node).group.term())
+        let leads = |node: &usize| self.replica(shard, *node).group().leads_surely();
+        (0..NODES).filter(leads).max_by_key(|node| self.replica(shard, *node).group().term())
     }
 
     /// Makes a node lead a shard.
     pub(super) fn lead(&mut self, shard: ShardId, node: usize) {
-        let id = self.replica(shard, node).id;
+        let id = self.replica(shard, node).id();
         for _ in 0..40 {
             if self.leader(shard) == Some(node) {
                 return;
             }
             if let Some(leader) = self.leader(shard) {
-                self.engines[leader].replica_mut(shard).unwrap().group.transfer(id);
+                self.engines[leader].replica_mut(shard).unwrap().group_mut().transfer(id);
             }
             self.ticks(5);
         }
@@ -204,7 +204,7 @@ impl Nodes {
         }
     }
 
-    /// One round: every engine has its turn, and what it said is carried. Returns whether anything was.
+    /// Runs every engine once and delivers its messages. Returns whether there were any.
     pub(super) fn round(&mut self) -> bool {
         let (now, wall) = self.now();
         let mut carried = Vec::new();
@@ -222,7 +222,7 @@ impl Nodes {
         }
         carried.retain(|(from, to, frames)| !frames.is_empty() && !self.cut.contains(&(*from, *to)));
         let any = !carried.is_empty();
-        let is_frozen = |slot| (0..NODES).any(|node| self.replica(A, node).moving.is_frozen(slot));
+        let is_frozen = |slot| (0..NODES).any(|node| self.replica(A, node).migration().is_frozen(slot));
         if self.lost_once_frozen.is_some_and(is_frozen) {
             (self.lost, self.lost_once_frozen) = (1000, None);
         }
@@ -253,7 +253,7 @@ impl Nodes {
         any
     }
 
-    /// So many rounds, with the ticks that they take.
+    /// Runs this many rounds, with their ticks.
     pub(super) fn rounds_pass(&mut self, count: usize) {
         for _ in 0..count {
             if !self.round() {
@@ -282,7 +282,7 @@ impl Nodes {
         (0..count).for_each(|_| self.tick());
     }
 
-    /// The catalog hears from leaders what they own, as their nodes tell it.
+    /// Reports the leaders' slots to the catalog, as their nodes would.
     pub(super) fn report(&mut self) {
         let leaders: Vec<_> = [A, B].into_iter().filter_map(|shard| Some((shard, self.leader(shard)?))).collect();
         let known = |(shard, node): (ShardId, usize)| self.replica(shard, node).unreported_slots(&self.catalog);
@@ -316,7 +316,7 @@ impl Nodes {
         self.engines.iter_mut().for_each(|engine| engine.adopt_catalog(Arc::clone(&catalog)));
     }
 
-    /// The catalog wants these slots to be there.
+    /// Assigns these slots to a shard in the catalog.
     pub(super) fn want(&mut self, slots: impl IntoIterator<Item = Slot>, shard: ShardId) {
         let mut targets: Vec<ShardId> = Slot::all().map(|slot| self.catalog.target(slot)).collect();
         slots.into_iter().for_each(|slot| targets[slot.index()] = shard);
@@ -405,7 +405,7 @@ impl Nodes {
         self.told.answers[&id].clone()
     }
 
-    /// Whether a shard's leader serves these slots and nothing of them is under way.
+    /// Whether a shard's leader serves these slots, and none of them is migrating.
     pub(super) fn serves(&self, shard: ShardId, slots: &[Slot]) -> bool {
         let Some(leader) = self.leader(shard) else { return false };
         let other = if shard == A { B } else { A };

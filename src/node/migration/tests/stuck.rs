@@ -1,4 +1,4 @@
-//! A shard that does not answer takes no places of those that do.
+//! An unresponsive target does not use up the migration batches of responsive ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const A: ShardId = ShardId(1);
 const DEAD: ShardId = ShardId(2);
 const SLOTS_EACH: u16 = 300;
 
-/// The state of a shard that is to give that many others their slots, which come first.
+/// The state of a shard that must move its first slots to that many other shards.
 fn shard_that_gives_to(others: u16) -> Keyspace {
     let mut shard = Keyspace::new(1);
     (0..others * SLOTS_EACH).filter_map(Slot::new).for_each(|slot| shard.own(slot, Epoch(1)));
@@ -46,7 +46,7 @@ fn fill(shard: &mut Keyspace, slot: Slot, bytes: usize) {
     );
 }
 
-/// Shard A has everything, and the next `others` shards are to have some slots each.
+/// Shard A owns all slots, and the next `others` shards are assigned some each.
 fn catalog(others: u16) -> Catalog {
     let numbers = || 1..=u64::from(others) + 1;
     let nodes: String = numbers().map(|n| format!("[[node]]\nname = 'n{n}'\naddr = 'h:{n}'\n")).collect();
@@ -62,7 +62,7 @@ fn catalog(others: u16) -> Catalog {
     catalog
 }
 
-/// What a target that has nothing to do answers at once.
+/// The immediate response of an idle target.
 fn answer(message: &MoveMessage<'_>) -> ImportState {
     match message.body {
         MoveBody::Finish { .. } => ImportState::Taken,
@@ -73,8 +73,8 @@ fn answer(message: &MoveMessage<'_>) -> ImportState {
     }
 }
 
-/// Lets a shard give its slots away for a while, with two batches at a time. `hears`: whether a message is answered; `look`: at the
-/// shard, after each step.
+/// Runs a shard's migrations for a while, two batches at a time. `hears` decides whether a message is answered, and `look` inspects the
+/// shard after each step.
 fn give_away(
     shard: &mut Keyspace,
     catalog: &Catalog,
@@ -154,7 +154,7 @@ fn shards_that_die_one_after_the_other_do_not_leave_more_and_more_slots_frozen()
 #[test]
 fn a_shard_that_waits_for_its_share_of_the_rate_is_not_taken_for_dead() {
     let (catalog, mut shard, mut most) = (catalog(2), shard_that_gives_to(2), 0);
-    // What is to go at one time takes two seconds.
+    // One batch takes two seconds to send.
     let firsts = [0, SLOTS_EACH].into_iter().flat_map(|first| (first..first + SLOTS_EACH).step_by(MOVE_SLOTS_MAX));
     firsts.filter_map(Slot::new).for_each(|slot| fill(&mut shard, slot, 32 * 1024));
     let alive = |_: &MoveMessage<'_>| true;

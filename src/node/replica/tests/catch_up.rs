@@ -35,7 +35,7 @@ impl Story {
         story
     }
 
-    /// Does the leader's file work once.
+    /// Runs the leader's spool jobs once.
     fn work(&mut self) {
         self.trio.exchange();
         for action in self.trio.engines[0].take_actions() {
@@ -87,7 +87,7 @@ fn a_damaged_block_costs_a_snapshot() {
     story.disk.flip(&std::path::Path::new("/spool").join(&story.files()[3]), 1000, 1);
     story.trio.cut.clear();
     story.ticks(30);
-    let usage = story.trio.replica(0).group.spool_usage();
+    let usage = story.trio.replica(0).group().spool_usage();
     assert_eq!((story.snapshots, usage.failures, usage.bytes, story.files().len()), (1, 1, 0, 0));
 }
 
@@ -99,7 +99,7 @@ fn a_disk_without_room_for_the_spool_costs_a_snapshot_and_no_write() {
         let mut story = Story::new(prepare);
         story.trio.cut.clear();
         story.ticks(10);
-        let usage = story.trio.replica(0).group.spool_usage();
+        let usage = story.trio.replica(0).group().spool_usage();
         assert_eq!((story.snapshots, usage.failures, story.files().len()), (1, failures, 0));
     }
 }
@@ -114,7 +114,7 @@ fn r12_a_state_comes_as_a_whole_and_who_waits_for_what_was_before_it_asks_again(
     let born = trio.wall();
     let (asked, other) = (trio.write_named(0, 1, born, &["INCR", "n"]), trio.write_named(0, 2, born, &["INCR", "n"]));
     trio.exchange();
-    // What the others did meanwhile, the first of the two writes included.
+    // The entries that the others committed meanwhile, including the first of the two writes.
     let mut state = Keyspace::new(1);
     Slot::all().for_each(|slot| state.own(slot, Epoch(1)));
     let id = WriteId { session: SessionId(1), sequence: 1 };
@@ -136,12 +136,13 @@ fn r12_a_state_comes_as_a_whole_and_who_waits_for_what_was_before_it_asks_again(
     let mut turn =
         Turn { now, wall, answers: &mut trio.told, scratch: &mut Vec::new(), spans: &mut Vec::new(), seed: 0 };
     let replica = trio.engines[0].replica_mut(SHARD).unwrap();
-    let point = SnapshotPoint { index: LogIndex(replica.group.last_index().0 + 5), ..replica.point() };
-    replica.staged = Some((point.index, Machine::Data(state.into())));
-    replica.installed(&point, &mut turn);
-    let keyspace = replica.machine.keyspace().unwrap();
+    let point =
+        SnapshotPoint { index: LogIndex(replica.group().last_index().0 + 5), ..replica.group().applied().clone() };
+    replica.snapshots_mut().stage(point.index, Machine::Data(state.into()), 0);
+    replica.install_snapshot(&point, &mut turn);
+    let keyspace = replica.keyspace().unwrap();
     assert_eq!(keyspace.freeze().digest(LogIndex(0)), expected, "data, records, lows and log time");
-    assert!(keyspace.knows_write(id) && replica.state_index == point.index);
+    assert!(keyspace.knows_write(id) && replica.log().state_index() == point.index);
     assert_eq!([asked, other].map(|id| trio.refusal(id)), [Some(RefusalReason::Unknown); 2]);
     assert_eq!(trio.refusal(wait), Some(RefusalReason::NotLeader));
 }

@@ -1,4 +1,4 @@
-//! Eviction between nodes: who knows what is in use, whose limit counts, and what writers are told.
+//! Eviction across nodes: which keys count as used, whose limit applies, and what writers see.
 
 use super::*;
 use crate::topology::EvictionPolicy::{self, *};
@@ -14,7 +14,7 @@ fn under(policy: EvictionPolicy) -> Trio {
     trio
 }
 
-/// All at once, 1000 bytes each.
+/// Writes the keys in one turn, 1000 bytes each.
 fn fill(trio: &mut Trio, prefix: &str, count: usize, options: &[&str]) -> Vec<u64> {
     let (leader, value) = (*trio.leaders().last().unwrap(), "v".repeat(1000));
     let set = |number| {
@@ -33,7 +33,7 @@ fn hits(trio: &mut Trio, node: usize, prefix: &str, count: usize) -> usize {
 }
 
 fn keys(trio: &Trio) -> [u64; 3] {
-    [0, 1, 2].map(|node| trio.replica(node).machine.usage().keys)
+    [0, 1, 2].map(|node| trio.replica(node).machine().usage().keys)
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_full_follower_has_its_leader_evict_what_is_needed_and_no_more() {
     memory.limit(memory.used_bytes());
     fill(&mut trio, "new", 300, &[]);
     trio.ticks(100);
-    assert_eq!((keys(&trio), trio.replica(0).counts.evicted), ([100; 3], 300));
+    assert_eq!((keys(&trio), trio.replica(0).counts().evicted), ([100; 3], 300));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn writes_in_flight_are_taken_and_evict_only_for_what_they_add() {
     for (count, evicted) in [(20, 0), (500, 480)] {
         let asked = fill(&mut trio, "k", count, &[]);
         assert!(asked.iter().all(|id| trio.reply(*id) == Some("+OK\r\n")));
-        assert_eq!((keys(&trio), trio.replica(0).counts.evicted), ([20; 3], evicted));
+        assert_eq!((keys(&trio), trio.replica(0).counts().evicted), ([20; 3], evicted));
     }
 }
 
@@ -93,10 +93,10 @@ fn a_volatile_policy_takes_what_it_can_make_up_for_and_is_out_of_memory_then() {
 fn a_debt_that_is_told_late_is_not_paid_again() {
     let mut trio = under(AllkeysLru);
     fill(&mut trio, "old", 100, &[]);
-    let mut debt = trio.replica(1).debt();
+    let mut debt = trio.replica(1).share().debt(trio.replica(1).log());
     debt.bytes = debt.held_bytes / 2;
     for prefix in ["one", "two"] {
-        trio.engines[0].replica_mut(SHARD).unwrap().take_debt(debt);
+        trio.engines[0].replica_mut(SHARD).unwrap().adopt_debt(debt);
         fill(&mut trio, prefix, 50, &[]);
     }
     assert_eq!(keys(&trio), [150; 3]);

@@ -1,9 +1,9 @@
-//! A leader that stood still while others elected another: nothing that it hears next tells it so. And disks that stand still.
+//! A leader that was paused while the others elected another, and has not learned of it. Also hung disks.
 
 use super::*;
 
 impl Trio {
-    /// Ticks of the others alone.
+    /// Ticks only the other nodes.
     fn ticks_without(&mut self, hung: usize, count: usize) {
         for _ in 0..count {
             self.now_ms += TICK.as_millis() as u64;

@@ -1,4 +1,4 @@
-//! Members change by what a leader knows of the catalog, which may be old.
+//! Membership changes follow the leader's copy of the catalog, which may be stale.
 
 use super::*;
 use crate::consensus::{MemberChange, Members, snapshot_message};
@@ -22,19 +22,19 @@ fn r16_a_leader_with_an_old_catalog_brings_nobody_back_who_was_given_up() {
     let two = edited(&trio.catalog, 2, "'n1', 'n2'");
     trio.engines[0].adopt_catalog(Arc::clone(&two));
     trio.ticks(60);
-    let voters = |trio: &Trio, node: usize| trio.replica(node).group.members().voters.len();
+    let voters = |trio: &Trio, node: usize| trio.replica(node).group().members().voters.len();
     assert_eq!((voters(&trio, 0), voters(&trio, 1)), (2, 2));
 
-    let to = trio.replica(1).id;
-    trio.engines[0].replica_mut(SHARD).unwrap().group.transfer(to);
+    let to = trio.replica(1).id();
+    trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(to);
     trio.ticks(200);
     assert_eq!(trio.leaders(), [1]);
-    let members = trio.replica(1).group.members().clone();
+    let members = trio.replica(1).group().members().clone();
     assert_eq!((members.voters.len(), members.learners.len()), (2, 0), "it has heard of no edit");
     assert_eq!(members.revision, two.revision);
 
-    // Nor does it after a start from a snapshot, or as a newcomer to whom one was sent.
-    let point = trio.replica(1).point();
+    // The same holds after a restart from a snapshot, and for a new replica that received one.
+    let point = trio.replica(1).group().applied().clone();
     assert_eq!(point.members.revision, two.revision);
     trio.engines[1].adopt_catalog(edited(&two, 3, "'n2'"));
     trio.ticks(200);
@@ -51,21 +51,21 @@ fn r16_who_never_was_a_member_is_reported_gone_once_no_leader_can_bring_it_in() 
     let due = |trio: &Trio| reports::due(trio.replica(0), &back);
     assert_eq!(due(&trio), [], "another leader might still make it a member");
     trio.ticks(60);
-    let members = trio.replica(0).group.members().clone();
+    let members = trio.replica(0).group().members().clone();
     assert_eq!((members.voters.len(), members.learners.len(), members.revision), (3, 0, back.revision));
     assert!(matches!(due(&trio)[..], [CatalogCommand::RecordMembers { .. }]), "{:?}", due(&trio));
 
-    let last = trio.replica(0).group.last_index();
+    let last = trio.replica(0).group().last_index();
     trio.ticks(60);
-    assert_eq!(trio.replica(0).group.last_index(), last, "once is enough");
-    let to = trio.replica(1).id;
-    trio.engines[0].replica_mut(SHARD).unwrap().group.transfer(to);
+    assert_eq!(trio.replica(0).group().last_index(), last, "once is enough");
+    let to = trio.replica(1).id();
+    trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(to);
     trio.ticks(200);
     assert_eq!(trio.leaders(), [1]);
-    assert_eq!(trio.replica(1).group.members(), &members, "it has not heard that it was taken back");
+    assert_eq!(trio.replica(1).group().members(), &members, "it has not heard that it was taken back");
 }
 
-/// Someone of whom no catalog here knows, and a revision that is newer than all of them.
+/// A replica that no catalog here knows, and a revision that is newer than all of them.
 const NEWER: (ReplicaId, Revision) = (ReplicaId(99), Revision(100));
 
 /// The replica of the catalog on a node.
@@ -96,7 +96,7 @@ fn a_catalog_that_comes_as_a_state_is_what_the_node_knows() {
     let catalog = Arc::clone(&trio.catalog);
     let voters = catalog.catalog_shard().birth.iter().map(|replica| replica.id);
     let replica = of_catalog(&catalog, 0);
-    let (me, engine) = (replica.id, &mut trio.engines[0]);
+    let (me, engine) = (replica.id(), &mut trio.engines[0]);
     engine.add_replica(replica);
 
     let newer = edited(&edited(&catalog, 2, "'n1', 'n2'"), 3, "'n1', 'n3'");
@@ -105,28 +105,28 @@ fn a_catalog_that_comes_as_a_state_is_what_the_node_knows() {
     let message = snapshot_message(NEWER.0, me, &point);
     engine.snapshot_received(ShardId::CATALOG, message, Machine::Catalog(Arc::clone(&newer)), 1);
     engine.turn(now, wall, &mut trio.told);
-    assert_eq!(engine.replica(ShardId::CATALOG).unwrap().state_index, point.index);
+    assert_eq!(engine.replica(ShardId::CATALOG).unwrap().log().state_index(), point.index);
     assert_eq!(engine.revision(), newer.revision);
 }
 
 fn change(trio: &mut Trio, node: usize, change: MemberChange, by: Revision) {
-    trio.engines[node].replica_mut(SHARD).unwrap().group.propose_members(change, by).unwrap();
+    trio.engines[node].replica_mut(SHARD).unwrap().group_mut().propose_members(change, by).unwrap();
     trio.exchange();
 }
 
 #[test]
 fn what_needs_no_catalog_waits_for_none() {
-    // The voter that goes is a follower, or the leader.
+    // The departing voter is a follower, or the leader.
     for goes in [2, 0] {
         let mut trio = Trio::led(second(), true);
         let (add, by) = NEWER;
-        let remove = trio.replica(goes).id;
+        let remove = trio.replica(goes).id();
         change(&mut trio, 0, MemberChange::Exchange { add, remove }, by);
-        assert_eq!(trio.replica(0).group.members().voters_outgoing.len(), 3);
+        assert_eq!(trio.replica(0).group().members().voters_outgoing.len(), 3);
         trio.ticks(300);
         let [leader] = trio.leaders()[..] else { panic!("{:?}", trio.leaders()) };
         assert_ne!(leader, goes);
-        let group = &trio.replica(leader).group;
+        let group = trio.replica(leader).group();
         assert!(group.members().voters_outgoing.is_empty() && group.members_are_settled());
         let members = group.members();
         assert!(members.contains(add) && !members.contains(remove) && members.revision == by, "{members:?}");
@@ -138,5 +138,5 @@ fn a_member_of_whom_the_catalog_does_not_know_is_left_alone_though_no_revision_i
     let mut trio = Trio::led(second(), true);
     change(&mut trio, 0, MemberChange::AddLearner(NEWER.0), Revision(0));
     trio.ticks(60);
-    assert_eq!(trio.replica(0).group.members().learners, [NEWER.0], "an earlier release named none");
+    assert_eq!(trio.replica(0).group().members().learners, [NEWER.0], "an earlier release named none");
 }

@@ -1,4 +1,4 @@
-//! The memory limit: what adds is refused above it, and what is on its way to the state counts as far as it will go.
+//! The memory limit: writes that add data are rejected above it, and writes in flight count with their worst-case growth.
 
 use super::*;
 use crate::protocol::internal::split::put_ordinal;
@@ -13,7 +13,7 @@ fn far(key: &str) -> Vec<u8> {
     request
 }
 
-/// Three and a half of them may be there.
+/// The limit fits three and a half of them.
 fn limited() -> Trio {
     let mut trio = Trio::led(second(), true);
     trio.write(0, "1");

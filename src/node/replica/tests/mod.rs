@@ -1,4 +1,4 @@
-//! Three nodes in memory, their messages carried by hand: what reads promise while links are cut and nodes start again.
+//! Three in-memory nodes with manual message delivery: the read guarantees under partitions and restarts.
 
 mod arrival;
 mod catch_up;
@@ -70,7 +70,7 @@ struct Trio {
     engines: Vec<Engine>,
     catalog: Arc<Catalog>,
     reads: ReadOptions,
-    /// Whether the followers keep what they announce about leases.
+    /// Whether the followers honour the leases that they announce.
     honest: bool,
     now_ms: u64,
     /// How far each node's clock is off.
@@ -78,7 +78,7 @@ struct Trio {
     cut: BTreeSet<(usize, usize)>,
     told: Told,
     next_id: u64,
-    /// Nodes whose disk does not end to write, and what it has to.
+    /// Nodes whose disk hangs, and the batch that it is writing.
     hanging: BTreeMap<usize, Option<WriteBatch>>,
 }
 
@@ -103,7 +103,7 @@ impl Trio {
         trio
     }
 
-    /// With the first node as the leader, and everybody fresh.
+    /// The first node leads, and all replicas are fresh.
     fn led(reads: ReadOptions, honest: bool) -> Self {
         let mut trio = Self::new(reads, honest);
         trio.ticks(60);
@@ -148,9 +148,9 @@ impl Trio {
         engine
     }
 
-    /// The process ends and starts again with all that was on its disk.
+    /// Restarts a node from what is on its disk.
     fn restart(&mut self, node: usize) {
-        let group = &self.replica(node).group;
+        let group = self.replica(node).group();
         let hard_state = HardState { term: group.term(), vote: group.leader().unwrap(), commit: group.committed() };
         let indexes = (6..=group.last_index().0).map(LogIndex);
         let entry = |index| {
@@ -174,14 +174,14 @@ impl Trio {
     }
 
     fn leaders(&self) -> Vec<usize> {
-        (0..3).filter(|node| self.replica(*node).group.leads_surely()).collect()
+        (0..3).filter(|node| self.replica(*node).group().leads_surely()).collect()
     }
 
     fn separate(&mut self, one: usize, other: usize) {
         self.cut.extend([(one, other), (other, one)]);
     }
 
-    /// Everything is carried until nobody has anything to say.
+    /// Delivers messages until there are none.
     fn exchange(&mut self) {
         let (now, wall) = (self.now(), self.wall());
         loop {
@@ -200,7 +200,7 @@ impl Trio {
                 for (to, outbox) in engine.peers_mut() {
                     let mut frames = std::mem::take(&mut outbox.frames);
                     while outbox.long.take_piece(&mut frames) {}
-                    // A fourth node, which an edit may name, is not there.
+                    // An edit may name a fourth node, which does not exist.
                     carried.extend((0..3).find(|n| name(*n) == *to).map(|to| (node, to, frames)));
                 }
             }
@@ -245,7 +245,7 @@ impl Trio {
         (0..count).for_each(|_| self.tick());
     }
 
-    /// Hands a request to a node; what it comes to is in `told` under the number that is returned.
+    /// Sends a request to a node. Returns the number under which its outcome appears in `told`.
     fn ask(&mut self, node: usize, words: &[&str], set: impl FnOnce(&mut RequestHead)) -> u64 {
         let mut body = Vec::new();
         write_array(&mut body, words.iter().map(|w| w.as_bytes()));
@@ -297,7 +297,7 @@ impl Trio {
         self.ask(node, words, |head| head.kind = RequestKind::Write(WriteKind::Command(Some(named))))
     }
 
-    /// What a proxy is told that log time is.
+    /// The log time that is reported to proxies.
     fn told_time(&self, node: usize) -> LogTime {
         self.engines[node].statuses(self.now(), self.wall()).next().unwrap().log_time
     }
@@ -310,10 +310,10 @@ impl Trio {
         self.told.refusals.iter().find(|(refused, _)| *refused == id).map(|(_, reason)| *reason)
     }
 
-    /// Whether somebody answers `strong` reads alone while somebody else leads in a later term: what he answers may be stale.
+    /// Whether a replica holds a lease while another leads in a later term, so that its `strong` reads may be stale.
     fn overlaps(&self) -> bool {
-        let group = |node: usize| &self.replica(node).group;
-        let holds = |node: usize| self.replica(node).lease.holds(group(node).reign(), self.now());
+        let group = |node: usize| self.replica(node).group();
+        let holds = |node: usize| self.replica(node).reads().lease().holds(group(node).reign(), self.now());
         let later = |one: usize, other: usize| group(other).leads_surely() && group(other).term() > group(one).term();
         (0..3).any(|one| holds(one) && (0..3).any(|other| later(one, other)))
     }
@@ -409,7 +409,7 @@ fn r4_any_is_answered_only_as_long_as_an_answered_question_is_young_and_never_at
         }
         trio.tick();
     };
-    // Its last question was asked at most a probe's period before the cut.
+    // Its last ReadIndex request was sent at most one probe interval before the partition.
     assert!((cut_at + 800..=cut_at + 1025).contains(&last), "{}", last - cut_at);
     trio.restart(1);
     let restarted = trio.read(1, ReadLevel::Any);
@@ -461,7 +461,7 @@ fn r1_a_follower_that_is_cut_off_hands_strong_reads_back_with_all_behind_them() 
     assert_eq!(trio.refusal(other), None);
     trio.ticks(20);
     assert_eq!(trio.refusal(other), Some(RefusalReason::Behind));
-    // By now it has noticed that there is nobody to ask.
+    // By now it has noticed that there is no leader.
     let last = trio.read(2, ReadLevel::Strong);
     assert_eq!(trio.refusal(last), Some(RefusalReason::Behind));
 }
@@ -481,7 +481,7 @@ fn orphans_answer_any_only_where_that_is_wanted_and_only_without_a_leader() {
         let late = trio.read(2, ReadLevel::Any);
         assert_eq!(trio.reply(late).is_some(), orphan_reads);
         assert_eq!(trio.replica(2).status(trio.now(), trio.wall()).orphan, orphan_reads);
-        assert_eq!(trio.replica(2).counts.orphan_reads, u64::from(orphan_reads));
+        assert_eq!(trio.replica(2).counts().orphan_reads, u64::from(orphan_reads));
         let session = trio.ask(2, &["GET", "k"], |head| head.floor = LogIndex(1000));
         assert_eq!(trio.refusal(session), Some(RefusalReason::Behind));
         trio.cut.clear();
@@ -494,7 +494,10 @@ fn orphans_answer_any_only_where_that_is_wanted_and_only_without_a_leader() {
 fn a_lease_answers_at_once_and_is_kept_alive_by_reads() {
     let mut trio = Trio::led(leases(), true);
     let first = trio.read(0, ReadLevel::Strong);
-    assert_eq!(trio.reply(first).is_some(), trio.replica(0).lease.holds(trio.replica(0).group.reign(), trio.now()));
+    assert_eq!(
+        trio.reply(first).is_some(),
+        trio.replica(0).reads().lease().holds(trio.replica(0).group().reign(), trio.now())
+    );
     trio.exchange();
     for _ in 0..100 {
         trio.tick();
@@ -523,10 +526,10 @@ fn a_transfer_ends_the_lease_for_the_rest_of_the_term() {
     let read = trio.read(0, ReadLevel::Strong);
     trio.exchange();
     assert!(trio.reply(read).is_some());
-    // The message that lets the other stand is lost, or late.
+    // The message that makes the other replica campaign is lost or late.
     trio.separate(0, 1);
-    let to = trio.replica(1).id;
-    trio.engines[0].replica_mut(SHARD).unwrap().group.transfer(to);
+    let to = trio.replica(1).id();
+    trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(to);
     trio.exchange();
     trio.cut.clear();
     for _ in 0..60 {
@@ -539,11 +542,11 @@ fn a_transfer_ends_the_lease_for_the_rest_of_the_term() {
     }
 }
 
-/// Whether a leader that is cut off, the others being told or started again in some way, believes in its lease for too long.
+/// Whether a partitioned leader trusts its lease for too long while the others are notified or restarted.
 fn lease_outlives_its_leader(honest: bool, fault: impl Fn(&mut Trio)) -> bool {
     (0..30).any(|offset| {
         let mut trio = Trio::led(leases(), honest);
-        // The third hears the leader no more, and stands again and again.
+        // The third node loses contact with the leader, and keeps campaigning.
         trio.separate(0, 2);
         trio.ticks(40 + offset);
         trio.read(0, ReadLevel::Strong);
@@ -594,17 +597,17 @@ fn r9_no_proxy_is_told_that_it_is_much_later_than_the_log_says_and_what_it_is_to
     let mut trio = Trio::new(second(), true);
     // The leader has logged nothing yet, and another one may have an earlier clock.
     while trio.leaders() != [0] || trio.told_time(0) == LogTime(0) {
-        let log_time = trio.replica(0).machine.log_time();
+        let log_time = trio.replica(0).machine().log_time();
         assert!(trio.told_time(0).0 <= log_time.0 + NEWS_AHEAD_MS);
         trio.tick();
     }
-    // A write at any time of a long silence is as young as its clock says.
+    // A write during a long idle period is dated by the leader's clock.
     for _ in 0..100 {
         trio.ticks(40);
         let told = trio.told_time(0);
         assert!(told.0 + 1000 >= trio.wall().0, "{told:?} at {:?}", trio.wall());
     }
-    let entries = trio.replica(0).group.last_index().0;
+    let entries = trio.replica(0).group().last_index().0;
     assert!(entries < 20, "and hardly anything was logged for that: {entries}");
 }
 
@@ -617,13 +620,13 @@ fn r8_a_node_far_off_the_median_clock_does_not_lead_unless_nobody_else_can() {
         assert!(trio.engines[0].clocks().is_far() && trio.leaders() != [0], "it hands over what it leads");
         let (leader, other) = if trio.leaders() == [1] { (1, 2) } else { (2, 1) };
         assert_eq!(trio.engines[leader].clocks().off_ms(), 0);
-        // Its election time runs out before that of the others, and it lets them go first.
+        // Its election timeout expires first, but it lets the others campaign.
         trio.separate(leader, 0);
         trio.separate(leader, other);
         trio.ticks(100);
         let leaders = trio.leaders();
         assert!(leaders.contains(&other) && !leaders.contains(&0), "{off_ms}: {leaders:?}");
-        // The third is back and the second is gone: only one with this clock has all that is committed.
+        // The third is back and the second is down: only the node with this clock has all committed entries.
         let done = trio.write(other, "1");
         trio.exchange();
         assert_eq!(trio.reply(done), Some("+OK\r\n"));
@@ -632,7 +635,7 @@ fn r8_a_node_far_off_the_median_clock_does_not_lead_unless_nobody_else_can() {
         trio.separate(other, leader);
         trio.ticks(600);
         assert!(trio.leaders().contains(&0), "{off_ms}: {:?}", trio.leaders());
-        // Its clock is put right: it may lead for good.
+        // Once its clock is fixed, it may keep the leadership.
         trio.off_ms[0] = 0;
         trio.cut.clear();
         trio.ticks(300);
@@ -647,8 +650,8 @@ fn r8_where_only_wrong_clocks_are_left_one_of_them_leads_after_a_while() {
     trio.ticks(300);
     assert!(trio.leaders() == [0] && trio.engines[1].clocks().is_far() && trio.engines[2].clocks().is_far());
     for follower in [1, 2] {
-        // As long as it stands back it does not go on following somebody who is gone.
-        let group = &mut trio.engines[follower].replica_mut(SHARD).unwrap().group;
+        // A replica that does not campaign must still forget a leader that is gone.
+        let group = trio.engines[follower].replica_mut(SHARD).unwrap().group_mut();
         group.stand_back(true);
         (0..100).for_each(|_| group.tick());
         assert_eq!(group.leader(), None);

@@ -1,4 +1,4 @@
-//! A node that comes back with less than it had.
+//! A node that restarts from a rolled-back data directory.
 
 use super::*;
 
@@ -10,9 +10,9 @@ fn found(trio: &mut Trio, node: usize) -> Vec<(Term, LogIndex)> {
     found.collect()
 }
 
-/// The node comes back as it was when the log ended there.
+/// Restarts the node with its log truncated at that index.
 fn roll_back(trio: &mut Trio, node: usize, end: LogIndex, term: Term) {
-    let group = &trio.replica(node).group;
+    let group = trio.replica(node).group();
     let entry = |index| {
         let (term, data) = group.entry(index).unwrap();
         LogEntry { index, term, kind: 0, data }
@@ -30,14 +30,14 @@ fn roll_back(trio: &mut Trio, node: usize, end: LogIndex, term: Term) {
 #[test]
 fn who_has_less_than_it_acknowledged_is_told_before_all_else_and_falls_silent() {
     let mut trio = Trio::led(second(), true);
-    let (end, term) = (trio.replica(2).group.last_index(), trio.replica(2).group.term());
+    let (end, term) = (trio.replica(2).group().last_index(), trio.replica(2).group().term());
     for number in 0..5 {
         trio.write(0, &number.to_string());
     }
     trio.ticks(8);
     roll_back(&mut trio, 2, end, term);
     trio.ticks(1);
-    let committed = trio.replica(0).group.committed();
+    let committed = trio.replica(0).group().committed();
     assert_eq!(found(&mut trio, 2)[0], (term, committed));
     assert!(trio.engines[2].peer_names().next().is_none());
     assert!(found(&mut trio, 0).is_empty() && found(&mut trio, 1).is_empty());
@@ -47,7 +47,7 @@ fn who_has_less_than_it_acknowledged_is_told_before_all_else_and_falls_silent() 
 fn a_term_that_is_gone_gives_a_copy_away_too() {
     let mut trio = Trio::led(second(), true);
     trio.ticks(8);
-    let (end, term) = (trio.replica(2).group.last_index(), trio.replica(2).group.term());
+    let (end, term) = (trio.replica(2).group().last_index(), trio.replica(2).group().term());
     roll_back(&mut trio, 2, end, Term(term.0 - 1));
     trio.ticks(1);
     assert_eq!(found(&mut trio, 2)[0].0, term);
@@ -60,11 +60,11 @@ fn a_crash_is_no_old_copy_nor_are_all_nodes_of_one_backup() {
         trio.write(0, &number.to_string());
     }
     trio.ticks(8);
-    let (end, term) = (trio.replica(2).group.last_index(), trio.replica(2).group.term());
+    let (end, term) = (trio.replica(2).group().last_index(), trio.replica(2).group().term());
     roll_back(&mut trio, 2, end, term);
     trio.ticks(8);
     assert!((0..3).all(|node| found(&mut trio, node).is_empty()));
-    // All go back to the same place.
+    // All nodes are rolled back to the same index.
     let early = LogIndex(end.0 - 3);
     (0..3).for_each(|node| roll_back(&mut trio, node, early, term));
     trio.ticks(60);

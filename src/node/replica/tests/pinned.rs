@@ -1,4 +1,4 @@
-//! What keeps a node's log from being let go of: here a shard that has lost its majority, beside one that is written to.
+//! What pins a node's log segments: here a shard that has lost its quorum, next to one that takes writes.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ fn an_entry_that_is_never_committed_does_not_keep_the_log() {
     let written = trio.write(0, "new");
     trio.exchange();
     assert_eq!(trio.reply(written), None);
-    let group = &trio.replica(0).group;
+    let group = trio.replica(0).group();
     let (last, disk) = (group.last_index(), SimulatedDisk::new(1));
     assert!(last > group.applied().index);
     let (mut log, _) = open(&disk);

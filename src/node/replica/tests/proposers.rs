@@ -1,4 +1,4 @@
-//! Many who propose the same file to the catalog.
+//! Several processes propose the same file to the catalog.
 
 use super::*;
 use crate::topology::CatalogCommand;
@@ -29,7 +29,7 @@ fn give_catalog(trio: &mut Trio, node: usize) {
 fn all_who_propose_a_file_hear_that_it_is_refused() {
     let mut trio = Trio::new(second(), true);
     give_catalog(&mut trio, 0);
-    // Others were quicker: what it was made from is not what is accepted by now.
+    // Another proposal won, so this one's base is no longer the accepted version.
     let text = trio.catalog.config_text.replace("version = 1", "version = 3\nbase = 2");
     let file = CatalogCommand::ProposeConfig { text, origin: "f".to_owned(), level: trio.catalog.level };
     let (connection, connection_generation, client, generation, shard) = (0, 0, 0, 0, ShardId::CATALOG);

@@ -23,11 +23,11 @@ impl TimeSource for SlowMachine {
 }
 
 impl Trio {
-    /// Ends the snapshot that a node began, if it did. Returns its index, and the value of `k` in it.
+    /// Finishes the snapshot that a node began, if any. Returns its index, and the value of `k` in it.
     fn finish_snapshot(&mut self, node: usize) -> Option<(LogIndex, String)> {
         self.engines[node].take_actions().into_iter().find_map(|action| {
             let NodeAction::WriteSnapshot { point, state, .. } = action else { return None };
-            assert_eq!(self.replica(node).group.term_at(point.index), Some(point.term));
+            assert_eq!(self.replica(node).group().term_at(point.index), Some(point.term));
             self.engines[node].snapshot_written(SHARD, &point, 100);
             let (mut loader, mut spans, mut value) = (MachineLoader::new(SHARD), Vec::new(), Vec::new());
             state.pieces().for_each(|piece| loader.push(&piece).unwrap());
@@ -68,7 +68,7 @@ fn a_replay_of_scripts_is_cut_short_by_snapshots_between_its_packs() {
     trio.restart(1);
     let mut snapshots = 0;
     trio.exchange();
-    while !trio.replica(1).backlog.is_empty() {
+    while !trio.replica(1).log().backlog().is_empty() {
         trio.tick();
         if let Some((index, value)) = trio.finish_snapshot(1) {
             assert_eq!(Some(&value), packs.range(..=index).next_back().map(|(_, value)| value));

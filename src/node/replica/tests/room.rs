@@ -1,4 +1,4 @@
-//! Disks that fill up: what is refused, by whom, and what goes on.
+//! Disks that fill up: which node refuses which requests, and what keeps working.
 
 use super::*;
 use crate::node::engine::Room;
@@ -6,7 +6,7 @@ use crate::node::engine::Room;
 const MIB: u64 = 1 << 20;
 
 impl Trio {
-    /// So much is free on each node's disk.
+    /// Sets the free space on each node's disk.
     fn disks_have(&mut self, mib: [u64; 3]) {
         for (engine, mib) in self.engines.iter_mut().zip(mib) {
             engine.disk_has(mib * MIB);
@@ -56,7 +56,7 @@ fn one_full_disk_falls_behind_and_comes_back() {
     let applied = trio.replica(1).applied();
     assert_eq!(trio.outcome(0, SET).unwrap(), "+OK\r\n");
     assert_eq!(trio.replica(1).applied(), applied);
-    // Where a second one is needed, its disk counts.
+    // If the quorum needs a second node, its disk counts.
     trio.separate(0, 2);
     trio.separate(1, 2);
     trio.engines[0].peer_lost(&name(2), false);

@@ -1,11 +1,11 @@
-//! Long scripts take their turns, and a replica whose scripts ran differently gets the leader's state.
+//! Long scripts share a time budget, and a replica whose scripts diverged gets a snapshot from the leader.
 
 use super::*;
 use crate::node::machine::MachineLoader;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, Sha};
 
-/// Has more steps than a tick, and takes no time: each call pays for 250,000 draws.
+/// Exceeds one tick's step budget but takes no time: each call is charged for 250,000 draws.
 pub(super) const LONG: &str = "redis.call('srandmember', 'none', -250000) return redis.call('get', 'k')";
 const READS: &str = "return redis.call('get', 'k')";
 
@@ -29,9 +29,9 @@ impl Trio {
         self.ask_body(node, &body, Slot::of_key(b"k"), |head| head.kind = kind)
     }
 
-    /// As a flipped bit would.
+    /// Corrupts the state, as a flipped bit would.
     fn damage(&mut self, node: usize) {
-        let Machine::Data(keyspace) = &mut self.engines[node].replica_mut(SHARD).unwrap().machine else {
+        let Machine::Data(keyspace) = self.engines[node].replica_mut(SHARD).unwrap().log_mut().machine_mut() else {
             panic!("a shard")
         };
         let request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nx\r\n";
@@ -75,7 +75,7 @@ fn long_scripts_run_one_a_tick_and_each_request_keeps_its_place() {
         trio.tick();
     }
     assert_eq!(trio.reply(strong), Some("$1\r\n6\r\n"));
-    let sums = [0, 1, 2].map(|node| trio.replica(node).machine.keyspace().unwrap().script_sum());
+    let sums = [0, 1, 2].map(|node| trio.replica(node).keyspace().unwrap().script_sum());
     assert_eq!(sums, [sums[0]; 3]);
 }
 
@@ -86,8 +86,8 @@ fn a_new_leader_takes_nothing_before_it_has_applied_the_scripts_of_the_old_one()
         trio.call(0, LONG, WRITE);
     }
     trio.exchange();
-    let heir = trio.replica(1).id;
-    trio.engines[0].replica_mut(SHARD).unwrap().group.transfer(heir);
+    let heir = trio.replica(1).id();
+    trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(heir);
     trio.exchange();
     let early = trio.write(1, "2");
     assert_eq!((trio.leaders(), trio.refusal(early)), (vec![1], Some(RefusalReason::NotLeader)));
@@ -105,7 +105,10 @@ fn replicas_that_differ_from_their_leader_answer_no_reads_until_they_have_its_st
         trio.damage(damaged);
         let call = trio.call(0, READS, WRITE);
         trio.ticks(32);
-        assert_eq!((trio.reply(call), [0, 1, 2].map(|node| trio.replica(node).differs())), (Some(value), differ));
+        assert_eq!(
+            (trio.reply(call), [0, 1, 2].map(|node| trio.replica(node).log().has_diverged())),
+            (Some(value), differ)
+        );
         let read = trio.read(2, ReadLevel::Any);
         assert_eq!(trio.refusal(read), Some(RefusalReason::Loading));
         trio.carry_states(0);
@@ -114,6 +117,10 @@ fn replicas_that_differ_from_their_leader_answer_no_reads_until_they_have_its_st
         let (read, last) = (trio.read(2, ReadLevel::Strong), trio.replica(0).applied());
         trio.ticks(60);
         assert_eq!([trio.reply(call), trio.reply(read)], [Some(value); 2]);
-        assert_eq!((trio.replica(2).counts.divergences, trio.replica(2).applied()), (1, last), "and then it is quiet");
+        assert_eq!(
+            (trio.replica(2).counts().divergences, trio.replica(2).applied()),
+            (1, last),
+            "and then it is quiet"
+        );
     }
 }

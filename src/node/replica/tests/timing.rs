@@ -1,17 +1,17 @@
-//! Log time from level 1 on, as leaders change.
+//! Log time from feature level 1 on, across leader changes.
 
 use super::*;
 use crate::topology::Level;
 
 impl Trio {
     fn hand_over(&mut self, from: usize, to: usize) {
-        let id = self.replica(to).id;
-        self.engines[from].replica_mut(SHARD).unwrap().group.transfer(id);
+        let id = self.replica(to).id();
+        self.engines[from].replica_mut(SHARD).unwrap().group_mut().transfer(id);
         self.ticks(40);
         assert_eq!(self.leaders(), [to]);
     }
 
-    /// How much of the time since then log time has counted, and how much went by.
+    /// How far log time has advanced since then, and how much time has really passed.
     fn counted_ms(&self, leader: usize, since_ms: u64, before: LogTime) -> (u64, u64) {
         (self.told_time(leader).0 - before.0, self.now_ms - since_ms)
     }
@@ -39,8 +39,8 @@ fn r8_who_leads_next_goes_on_with_log_time_though_all_clocks_were_set() {
         trio.ticks(40);
         let (since_ms, before) = (trio.now_ms, trio.told_time(0));
         trio.off_ms = [set_ms; 3];
-        let to = trio.replica(1).id;
-        trio.engines[0].replica_mut(SHARD).unwrap().group.transfer(to);
+        let to = trio.replica(1).id();
+        trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(to);
         trio.ticks(200);
         assert_eq!(trio.leaders(), [1]);
         let (took_ms, counted_ms) = (trio.now_ms - since_ms, trio.told_time(1).0 - before.0);
@@ -48,7 +48,7 @@ fn r8_who_leads_next_goes_on_with_log_time_though_all_clocks_were_set() {
             counted_ms.abs_diff(took_ms) <= took_ms / 50,
             "{set_ms}: {took_ms} ms, of which {counted_ms} were counted"
         );
-        let distance_ms = trio.replica(1).machine.keyspace().unwrap().wall_distance_ms();
+        let distance_ms = trio.replica(1).keyspace().unwrap().wall_distance_ms();
         assert!(distance_ms.abs_diff(set_ms) < 1000, "{set_ms}: the log says {distance_ms}");
     }
 }
@@ -63,21 +63,23 @@ fn the_catalog_has_no_time_to_be_logged() {
     }
     trio.ticks(100);
     let replicas = || trio.engines.iter().map(|engine| engine.replica(ShardId::CATALOG).unwrap());
-    assert_eq!(replicas().filter(|replica| replica.group.leads_surely()).count(), 1);
-    assert_eq!(replicas().find_map(|replica| replica.failed.clone()), None);
+    assert_eq!(replicas().filter(|replica| replica.group().leads_surely()).count(), 1);
+    assert_eq!(replicas().find_map(|replica| replica.failure().map(str::to_owned)), None);
 }
 
 #[test]
 fn r9_a_shard_that_never_had_a_slot_tells_no_time_that_writes_would_be_dated_by() {
     let mut trio = Trio::new(second(), true);
     for engine in &mut trio.engines {
-        engine.replica_mut(SHARD).unwrap().machine = Machine::Data(Keyspace::new(1).into());
+        *engine.replica_mut(SHARD).unwrap().log_mut().machine_mut() = Machine::Data(Keyspace::new(1).into());
         engine.take_on(Level::NEWEST);
     }
     trio.ticks(60);
     assert_eq!((trio.leaders(), trio.told_time(0)), (vec![0], LogTime(0)));
     trio.engines.iter_mut().for_each(|engine| {
-        let Machine::Data(keyspace) = &mut engine.replica_mut(SHARD).unwrap().machine else { unreachable!() };
+        let Machine::Data(keyspace) = engine.replica_mut(SHARD).unwrap().log_mut().machine_mut() else {
+            unreachable!()
+        };
         keyspace.own(Slot::of_key(b"k"), Epoch(2));
     });
     assert!(trio.told_time(0) > LogTime(0));

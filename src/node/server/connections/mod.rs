@@ -128,7 +128,10 @@ impl Refused {
 
     /// Whether a frame of this generation may be accepted.
     pub fn admits(&mut self, client: u64, shard: ShardId, generation: u32) -> bool {
-        if self.young.is_empty() && self.old.is_empty() || planted::is(Bug::RefusalsForgotten) {
+        if planted::is(Bug::RefusalsForgotten) {
+            return true;
+        }
+        if self.young.is_empty() && self.old.is_empty() {
             return true;
         }
         let key = (client, shard);
@@ -145,9 +148,12 @@ impl Refused {
 
     /// Whether a frame of this generation, or of a later one, was refused.
     pub fn is_refused(&self, client: u64, shard: ShardId, generation: u32) -> bool {
+        if planted::is(Bug::RefusalsForgotten) {
+            return false;
+        }
         let of = |known: &HashMap<(u64, ShardId), u32>| known.get(&(client, shard)).is_some_and(|g| generation <= *g);
         let knows = !(self.young.is_empty() && self.old.is_empty());
-        knows && !planted::is(Bug::RefusalsForgotten) && (of(&self.young) || of(&self.old))
+        knows && (of(&self.young) || of(&self.old))
     }
 
     /// Records that the proxy is alive.
@@ -523,8 +529,11 @@ impl<S> Answers for Connections<S> {
         let Some(connection) = self.slab.get(ticket.connection as usize) else {
             return self.clients.as_ref().is_some_and(|clients| clients.awaits(ticket));
         };
-        let is_stalled = matches!(&connection.dialect, Dialect::Proxy(proxy) if now.since(proxy.heard) > STALLED_AFTER)
-            && !planted::is(Bug::SilentProxyServed);
+        let mut is_stalled =
+            matches!(&connection.dialect, Dialect::Proxy(proxy) if now.since(proxy.heard) > STALLED_AFTER);
+        if planted::is(Bug::SilentProxyServed) {
+            is_stalled = false;
+        }
         connection.generation == ticket.connection_generation && !connection.closing && !is_stalled
     }
 

@@ -215,8 +215,8 @@ fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
 }
 
 fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
-    let keyspaces = || engine.replicas().filter_map(|replica| replica.machine.keyspace());
-    let led = engine.replicas().filter(|replica| replica.shard != ShardId::CATALOG && replica.group.leads());
+    let keyspaces = || engine.replicas().filter_map(|replica| replica.keyspace());
+    let led = engine.replicas().filter(|replica| replica.shard() != ShardId::CATALOG && replica.group().leads());
     let databases = engine.catalog().map(|catalog| catalog.spread).unwrap_or_default().databases();
     let keys = databases.map(|it| (it.number().into(), keyspaces().map(|keyspace| keyspace.keys_of(it)).sum()));
     NodeFacts {
@@ -225,7 +225,7 @@ fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
         data_bytes: keyspaces().map(|keyspace| keyspace.usage().bytes).sum(),
         memory: engine.memory().report(),
         keys: keys.collect(),
-        replicas_acknowledging: led.map(|replica| replica.group.members().acknowledging()).min().unwrap_or(0),
+        replicas_acknowledging: led.map(|replica| replica.group().members().acknowledging()).min().unwrap_or(0),
     }
 }
 

@@ -99,12 +99,12 @@ impl NodeMetrics {
         let replicas = engine.replicas().map(|replica| {
             let of = OfReplica::new(replica, catalog, now);
             PublishedReplica {
-                shard: of.record.map_or_else(|| replica.shard.to_string(), |shard| shard.name.to_string()),
-                handed_over: replica.handed_over.clone(),
+                shard: of.record.map_or_else(|| replica.shard().to_string(), |shard| shard.name.to_string()),
+                handed_over: replica.counts().transfers.clone(),
                 gauges: read(REPLICA_GAUGES, |value| value(&of)),
                 counters: read(REPLICA_COUNTERS, |value| value(&of)),
                 held: of.usage.by_type,
-                databases: replica.machine.databases(),
+                databases: replica.machine().databases(),
             }
         });
         self.published.store(Arc::new(Published {

@@ -47,32 +47,32 @@ pub struct OfReplica<'a> {
 
 impl<'a> OfReplica<'a> {
     pub fn new(replica: &'a Replica, catalog: Option<&'a Catalog>, now: Moment) -> Self {
-        let remembered = replica.machine.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
-        let (status, usage) = (replica.status(now, LogTime(0)), replica.machine.usage());
-        let scripts = replica.machine.keyspace().map(Keyspace::script_counts).unwrap_or_default();
-        let locks = replica.machine.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
-        let record = catalog.and_then(|catalog| catalog.shard(replica.shard));
+        let remembered = replica.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
+        let (status, usage) = (replica.status(now, LogTime(0)), replica.machine().usage());
+        let scripts = replica.keyspace().map(Keyspace::script_counts).unwrap_or_default();
+        let locks = replica.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
+        let record = catalog.and_then(|catalog| catalog.shard(replica.shard()));
         Self { replica, status, usage, remembered, scripts, locks, catalog, record, now }
     }
 
     /// The group's voters on a leader. Empty on a follower, whose view may be stale.
     fn voters(&self) -> &[ReplicaId] {
-        if self.status.role == Role::Leader { &self.replica.group.members().voters } else { &[] }
+        if self.status.role == Role::Leader { &self.replica.group().members().voters } else { &[] }
     }
 
     /// raft-rs periodically resets its activity flags, so this also counts the voters that the pulse remembers as caught up.
     fn voters_in_step(&self) -> u64 {
-        let followers = self.replica.group.matched();
+        let followers = self.replica.group().matched();
         let near =
             followers.iter().filter(|(_, has, is_heard)| *is_heard && has.0 + LAG_MAX >= self.status.committed.0);
-        let in_step: Vec<_> = near.map(|(id, ..)| *id).chain(self.replica.pulse.in_step()).collect();
-        self.voters().iter().filter(|id| **id == self.replica.id || in_step.contains(id)).count() as u64
+        let in_step: Vec<_> = near.map(|(id, ..)| *id).chain(self.replica.pulse().in_step()).collect();
+        self.voters().iter().filter(|id| **id == self.replica.id() || in_step.contains(id)).count() as u64
     }
 
     /// Whether it joined an existing shard, and has not received a snapshot yet.
     fn awaits_state(&self) -> bool {
         let joined = |record: &ShardRecord| {
-            let is_this = |other: &ReplicaRecord| other.id == self.replica.id;
+            let is_this = |other: &ReplicaRecord| other.id == self.replica.id();
             record.all_replicas().any(is_this) && !record.birth.iter().any(is_this)
         };
         self.status.applied == LogIndex(0) && self.record.is_some_and(joined)
@@ -133,7 +133,7 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("apply_lag", "Committed entries not yet applied",
         |of| of.status.committed.0.saturating_sub(of.status.applied.0)),
     ("votes", "Whether the replica is a voter; 0 while it is being rebuilt",
-        |of| u64::from(of.replica.group.votes())),
+        |of| u64::from(of.replica.group().votes())),
     ("voters", "Voters of the shard; 0 unless the replica leads", |of| of.voters().len() as u64),
     ("voters_in_step", "Voters that are responsive and caught up", |of| of.voters_in_step()),
     ("replicas_wanted", "Replicas that the shard should have", |of| of.record.map_or(0, |it| it.replicas.len() as u64)),
@@ -141,42 +141,42 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
         |of| of.record.map_or(0, |it| it.all_replicas().count() as u64)),
     ("awaits_state", "Whether the replica has joined but has no data yet", |of| u64::from(of.awaits_state())),
     ("stopped", "Whether the replica stopped at an unsupported log entry, or its scripts diverged from the leader's",
-        |of| u64::from(of.replica.failed.is_some() || of.replica.differs())),
+        |of| u64::from(of.replica.failure().is_some() || of.replica.log().has_diverged())),
     ("leaderless_milliseconds", "Time without a known leader; 0 if the replica knows one",
-        |of| of.replica.leaderless_since().map_or(0, |since| (of.now.since(since).as_millis() as u64).max(1))),
+        |of| of.replica.reads().leaderless_since().map_or(0, |since| (of.now.since(since).as_millis() as u64).max(1))),
     ("keys", "Keys", |of| of.usage.keys),
     ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
     ("biggest_key_bytes", "Size of the biggest key, including its value; 0 if no key reaches 1 MiB",
-        |of| of.replica.machine.keyspace().map_or(0, Keyspace::biggest_key_bytes)),
-    ("log_window_bytes", "Bytes of log entries in memory", |of| of.replica.group.window_bytes() as u64),
+        |of| of.replica.keyspace().map_or(0, Keyspace::biggest_key_bytes)),
+    ("log_window_bytes", "Bytes of log entries in memory", |of| of.replica.group().window_bytes() as u64),
     ("spool_bytes", "Bytes of older entries that are kept on disk for replicas or backups that are behind",
-        |of| of.replica.group.spool_usage().bytes),
-    ("spool_limit_bytes", "Current size limit of the spool", |of| of.replica.group.spool_usage().limit_bytes),
+        |of| of.replica.group().spool_usage().bytes),
+    ("spool_limit_bytes", "Current size limit of the spool", |of| of.replica.group().spool_usage().limit_bytes),
     ("writers_slowed", "Whether this leader is throttling writers so that a replica can catch up",
-        |of| u64::from(of.replica.throttle.is_slowing())),
+        |of| u64::from(of.replica.is_throttled())),
     ("replay_milliseconds", "Apply time of the entries since the last snapshot, which a restart would repeat",
-        |of| of.replica.since_snapshot.time.as_millis() as u64),
+        |of| of.replica.snapshots().since_last().time.as_millis() as u64),
     ("backup_until_seconds",
         "Latest Unix time that a backup reported as restorable; 0 if none has since the node started",
-        |of| of.replica.backups.until_ms.unwrap_or(0) / 1000),
+        |of| of.replica.backups().until_ms().unwrap_or(0) / 1000),
     ("writes_waiting", "Writes waiting for their log entries", |of| of.replica.waiting().0 as u64),
     ("reads_waiting", "Reads waiting for entries to be applied", |of| of.replica.waiting().1 as u64),
     ("last_verification",
         "Result of the last replica comparison: 0 none yet, 1 identical, 2 different, 3 incomplete",
-        |of| of.replica.verifications.1.map_or(0, verdict_number)),
+        |of| of.replica.counts().last_verdict.map_or(0, verdict_number)),
     ("clients_blocked", "Clients blocked on a key",
-        |of| of.replica.machine.keyspace().map_or(0, Keyspace::attached_count)),
+        |of| of.replica.keyspace().map_or(0, Keyspace::attached_count)),
     ("clients_detached", "Blocked clients that keep their place but get nothing, because no live proxy holds their request",
-        |of| of.replica.machine.keyspace().map_or(0, Keyspace::detached_count)),
+        |of| of.replica.keyspace().map_or(0, Keyspace::detached_count)),
     ("clients_held", "Requests of blocked clients that this leader holds", |of| of.replica.blocked() as u64),
     ("clients_listening", "Keys of this shard that clients wait for together with keys of other shards",
-        |of| of.replica.txn.listeners.count() as u64),
+        |of| of.replica.txn().listeners.count() as u64),
     ("locked_slots", "Slots locked by cross-shard transactions",
         |of| of.locks.iter().map(|it| it.slots.len() as u64).sum()),
     ("oldest_lock_milliseconds", "The age of the oldest lock", |of| of.locks.iter().map(|it| it.oldest_ms).max().unwrap_or(0)),
-    ("lock_waiters", "Requests and transactions waiting for a lock", |of| of.replica.txn.waiting() as u64),
+    ("lock_waiters", "Requests and transactions waiting for a lock", |of| of.replica.txn().waiting() as u64),
     ("open_decisions", "Committed cross-shard transactions that other shards have yet to confirm",
-        |of| of.replica.machine.keyspace().map_or(0, |it| it.ledger().decisions().len() as u64)),
+        |of| of.replica.keyspace().map_or(0, |it| it.ledger().decisions().len() as u64)),
     ("moves_copying", "Batches of slots being copied to other shards", |of| of.replica.move_phases()[0]),
     ("moves_frozen", "Batches of slots frozen while their owner changes", |of| of.replica.move_phases()[1]),
     ("moves_coming", "Batches of slots arriving from other shards", |of| of.replica.move_phases()[2]),
@@ -194,50 +194,50 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
 
 #[rustfmt::skip]
 pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
-    ("reads", "Reads answered", |of| of.replica.counts.reads),
-    ("writes", "Writes answered", |of| of.replica.counts.writes),
-    ("writes_repeated", "Answered writes that were retries of an executed write", |of| of.replica.counts.repeated),
-    ("refusals", "Requests refused", |of| of.replica.counts.refusals),
-    ("lease_reads", "Strong reads served under a lease", |of| of.replica.counts.lease_reads),
+    ("reads", "Reads answered", |of| of.replica.counts().reads),
+    ("writes", "Writes answered", |of| of.replica.counts().writes),
+    ("writes_repeated", "Answered writes that were retries of an executed write", |of| of.replica.counts().repeated),
+    ("refusals", "Requests refused", |of| of.replica.counts().refusals),
+    ("lease_reads", "Strong reads served under a lease", |of| of.replica.counts().lease_reads),
     ("orphan_reads", "Reads at read level any served without a leader, from data of unknown age",
-        |of| of.replica.counts.orphan_reads),
-    ("orphan_tasks", "Tasks that were handed out without a leader", |of| of.replica.counts.orphan_tasks),
+        |of| of.replica.counts().orphan_reads),
+    ("orphan_tasks", "Tasks that were handed out without a leader", |of| of.replica.counts().orphan_tasks),
     ("orphan_results", "Results merged by this leader for tasks handed out without a leader",
-        |of| of.replica.counts.orphan_results),
+        |of| of.replica.counts().orphan_results),
     ("writes_out_of_memory", "Writes answered with an error because the node's memory was full",
-        |of| of.replica.counts.out_of_memory),
-    ("evicted_keys", "Keys evicted while this replica led", |of| of.replica.counts.evicted),
+        |of| of.replica.counts().out_of_memory),
+    ("evicted_keys", "Keys evicted while this replica led", |of| of.replica.counts().evicted),
     ("eviction_waits", "Writes that were sent back to wait because eviction was behind",
-        |of| of.replica.counts.eviction_waits),
+        |of| of.replica.counts().eviction_waits),
     ("writes_disk_full", "Writes refused because the disks of the shard were nearly full",
-        |of| of.replica.counts.disk_full),
+        |of| of.replica.counts().disk_full),
     ("moved_slots", "Slots moved to other shards while this replica led",
-        |of| of.replica.moving.moved().slots),
-    ("moved_keys", "Keys in the slots moved to other shards", |of| of.replica.moving.moved().keys),
+        |of| of.replica.migration().moved().slots),
+    ("moved_keys", "Keys in the slots moved to other shards", |of| of.replica.migration().moved().keys),
     ("moved_bytes", "Bytes sent for slot moves, including changes made during the move",
-        |of| of.replica.moving.moved().bytes),
+        |of| of.replica.migration().moved().bytes),
     ("coordinated_requests", "Cross-shard requests that this replica decided as coordinator",
-        |of| of.replica.txn.counts().decided),
+        |of| of.replica.txn().counts().decided),
     ("coordinated_microseconds", "Total duration of the cross-shard requests coordinated here",
-        |of| of.replica.txn.counts().took.as_micros() as u64),
+        |of| of.replica.txn().counts().took.as_micros() as u64),
     ("coordinated_restarts", "Restarts of cross-shard requests coordinated here",
-        |of| of.replica.txn.counts().restarts),
+        |of| of.replica.txn().counts().restarts),
     ("script_runs", "Script and function calls run on this replica, including reads", |of| of.scripts.runs),
     ("script_steps", "Interpreter steps taken by scripts and functions", |of| of.scripts.steps),
     ("script_stops_over_budget", "Script calls stopped at the step or memory limit", |of| of.scripts.over_budget),
     ("script_stops_foreign_keys", "Script calls stopped for accessing keys of other shards",
         |of| of.scripts.foreign_keys),
-    ("script_divergences", "Times that scripts ran differently than on the leader", |of| of.replica.counts.divergences),
-    ("snapshots_written", "Snapshots written to disk", |of| of.replica.counts.snapshots_written),
-    ("snapshots_failed", "Snapshots that failed for lack of disk space", |of| of.replica.counts.snapshots_failed),
-    ("snapshots_sent", "Snapshots that other replicas received from this one", |of| of.replica.counts.snapshots_sent),
-    ("spool_read_bytes", "Bytes read from the spool for followers", |of| of.replica.group.spool_usage().read_bytes),
+    ("script_divergences", "Times that scripts ran differently than on the leader", |of| of.replica.counts().divergences),
+    ("snapshots_written", "Snapshots written to disk", |of| of.replica.counts().snapshots_written),
+    ("snapshots_failed", "Snapshots that failed for lack of disk space", |of| of.replica.counts().snapshots_failed),
+    ("snapshots_sent", "Snapshots that other replicas received from this one", |of| of.replica.counts().snapshots_sent),
+    ("spool_read_bytes", "Bytes read from the spool for followers", |of| of.replica.group().spool_usage().read_bytes),
     ("spool_dropped_bytes", "Bytes dropped from the spool while still needed, at its limit or after a failure",
-        |of| of.replica.group.spool_usage().dropped_bytes),
+        |of| of.replica.group().spool_usage().dropped_bytes),
     ("spool_failures", "Times that the spool was dropped because its disk was full, slow or damaged",
-        |of| of.replica.group.spool_usage().failures),
-    ("writes_slowed", "Writes that were held back so that a replica could catch up", |of| of.replica.counts.writes_slowed),
-    ("verifications", "Comparisons with the other replicas", |of| of.replica.verifications.0),
+        |of| of.replica.group().spool_usage().failures),
+    ("writes_slowed", "Writes that were held back so that a replica could catch up", |of| of.replica.counts().writes_slowed),
+    ("verifications", "Comparisons with the other replicas", |of| of.replica.counts().verifications),
 ];
 
 const fn verdict_number(verdict: Verdict) -> u64 {

@@ -83,8 +83,8 @@ impl Vitals {
     }
 
     fn follow_leaders(&mut self, name: &NodeName, engine: &Engine, now: Moment) {
-        let led = engine.replicas().filter(|replica| replica.group.leader() == Some(replica.id));
-        let mut led: Vec<ShardId> = led.map(|replica| replica.shard).collect();
+        let led = engine.replicas().filter(|replica| replica.group().leader() == Some(replica.id()));
+        let mut led: Vec<ShardId> = led.map(|replica| replica.shard()).collect();
         led.sort_unstable();
         let new = led.iter().filter(|shard| self.led.binary_search(shard).is_err());
         if let Some(shards) = named(new.map(|shard| shard_name(engine, *shard))) {
@@ -152,13 +152,13 @@ fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
     let mut present: BTreeMap<NodeCondition, Moment> =
         own.into_iter().filter(|(_, holds)| *holds).map(|(kind, _)| ((kind, node.name.to_string()), now)).collect();
     for replica in engine.replicas() {
-        let differs = replica.verifications.1 == Some(Verdict::Different) || replica.failed.is_some();
+        let differs = replica.counts().last_verdict == Some(Verdict::Different) || replica.failure().is_some();
         let of_shard = [
-            (TroubleKind::ShardWithoutLeader, replica.group.leader().is_none()),
-            (TroubleKind::ReplicasDiffer, differs || replica.differs()),
+            (TroubleKind::ShardWithoutLeader, replica.group().leader().is_none()),
+            (TroubleKind::ReplicasDiffer, differs || replica.log().has_diverged()),
         ];
         for (kind, _) in of_shard.into_iter().filter(|(_, holds)| *holds) {
-            present.insert((kind, shard_name(engine, replica.shard)), now);
+            present.insert((kind, shard_name(engine, replica.shard())), now);
         }
     }
     for (peer, last) in peers_heard(node).filter(|(_, last)| last.is_none_or(|last| now.since(last) > PEER_SILENT_MAX))

@@ -1,0 +1,146 @@
+//! What the parts of a replica work with: the turn's inputs, the request at hand, and the [`Context`] through which they act.
+
+use super::log::AppliedLog;
+use super::proposals::Proposals;
+use crate::keyspace::Entry;
+use crate::net::Moment;
+use crate::node::answers::{Answers, Ticket};
+use crate::node::engine::HandOvers;
+use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::reports::verification::Verdict;
+use crate::protocol::resp::request::Span;
+use crate::topology::{LogIndex, LogTime, SlotLocation};
+
+/// What a replica borrows for one turn of the event loop.
+pub struct Turn<'a> {
+    /// The monotonic clock.
+    pub now: Moment,
+    /// The wall clock.
+    pub wall: LogTime,
+    /// The sink for replies and refusals.
+    pub answers: &'a mut dyn Answers,
+    /// A reusable buffer for replies.
+    pub scratch: &'a mut Vec<u8>,
+    /// A reusable buffer for parsed request arguments.
+    pub spans: &'a mut Vec<Span>,
+    /// Random bits for the next entry.
+    pub seed: u64,
+}
+
+/// The reusable buffers of a [`Turn`].
+#[derive(Default)]
+pub struct TurnBuffers {
+    pub scratch: Vec<u8>,
+    pub spans: Vec<Span>,
+}
+
+impl TurnBuffers {
+    /// Starts a turn without random bits.
+    pub fn turn<'a>(&'a mut self, now: Moment, wall: LogTime, answers: &'a mut dyn Answers) -> Turn<'a> {
+        Turn { now, wall, answers, scratch: &mut self.scratch, spans: &mut self.spans, seed: 0 }
+    }
+}
+
+/// A request from a proxy or a client.
+pub struct Incoming<'a> {
+    pub head: &'a RequestHead,
+    pub body: &'a [u8],
+    pub ticket: Ticket,
+    pub deadline: Moment,
+}
+
+/// Lets a part read the log and its state, propose entries, answer requests and count events. It can change neither the Raft group nor the
+/// state machine, and any other part that it needs is a parameter of its own.
+pub struct Context<'a, 't> {
+    pub log: &'a AppliedLog,
+    pub proposals: &'a mut Proposals,
+    pub counts: &'a mut ReplicaCounts,
+    pub turn: &'a mut Turn<'t>,
+}
+
+impl Context<'_, '_> {
+    /// The current time. On a leader it is the next entry's timestamp, so that a tick settles every expiry up to it.
+    #[inline]
+    pub fn clock(&self) -> LogTime {
+        self.log.clock_at(self.turn.now, self.turn.wall)
+    }
+
+    /// Proposes an entry that no request waits for.
+    pub fn propose(&mut self, entry: &Entry<'_>) {
+        self.proposals.push_entry(entry, self.log.entry_level(), None);
+    }
+
+    /// Proposes a tick entry, unless this batch has one.
+    pub fn propose_tick(&mut self, time: LogTime) {
+        self.proposals.push_tick(time, self.log.entry_level());
+    }
+
+    /// Sends the reply to the request that was just executed, which is in the turn's buffer.
+    #[inline]
+    pub fn reply(&mut self, ticket: Ticket, index: LogIndex) {
+        if self.log.take_read_nothing() {
+            self.turn.answers.read_nothing(ticket);
+        }
+        self.turn.answers.reply(ticket, index, self.turn.scratch);
+    }
+
+    pub fn refuse(&mut self, ticket: Ticket, reason: RefusalReason) {
+        self.counts.refusals += 1;
+        self.counts.disk_full += u64::from(reason == RefusalReason::DiskFull);
+        self.turn.answers.refuse(ticket, reason, self.log.group().leader());
+    }
+
+    pub fn refuse_all(&mut self, tickets: impl IntoIterator<Item = Ticket>, reason: RefusalReason) {
+        tickets.into_iter().for_each(|ticket| self.refuse(ticket, reason));
+    }
+
+    pub fn redirect(&mut self, ticket: Ticket, location: Option<SlotLocation>) {
+        self.counts.refusals += 1;
+        self.turn.answers.redirect(ticket, location);
+    }
+}
+
+/// Counts of requests by outcome, and of other events.
+#[derive(Debug, Default)]
+pub struct ReplicaCounts {
+    /// Snapshots written.
+    pub snapshots_written: u64,
+    /// Snapshots that failed for lack of disk space.
+    pub snapshots_failed: u64,
+    /// Snapshots that other replicas have received from this one.
+    pub snapshots_sent: u64,
+    /// Writes that were held back so that a follower could catch up.
+    pub writes_slowed: u64,
+    /// Times that script execution was found to have diverged from the leader's.
+    pub divergences: u64,
+    /// Reads answered.
+    pub reads: u64,
+    /// Writes answered.
+    pub writes: u64,
+    /// Of the writes, retries that had already been executed.
+    pub repeated: u64,
+    /// Requests refused.
+    pub refusals: u64,
+    /// Reads at read level `any` that were served from a state of unknown staleness, because there was no leader.
+    pub orphan_reads: u64,
+    /// Tasks that were handed out without a leader.
+    pub orphan_tasks: u64,
+    /// Results of such tasks that this replica logged as leader.
+    pub orphan_results: u64,
+    /// `strong` reads that were served under the leader lease.
+    pub lease_reads: u64,
+    /// Writes answered with an error because the node's memory was full.
+    pub out_of_memory: u64,
+    /// Keys evicted while this replica led.
+    pub evicted: u64,
+    /// Writes refused for a later retry because eviction was behind.
+    pub eviction_waits: u64,
+    /// Writes refused because the shard's disks were nearly full.
+    pub disk_full: u64,
+    /// Comparisons with the other replicas.
+    pub verifications: u64,
+    /// The result of the last comparison.
+    pub last_verdict: Option<Verdict>,
+    /// Leadership transfers started by this replica, by reason.
+    pub transfers: HandOvers,
+}

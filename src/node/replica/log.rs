@@ -1,0 +1,350 @@
+//! Log progress: a replica's Raft log, the state machine that results from it, and how far the one has been applied to the other.
+//!
+//! Invariant: once an entry cannot be applied the replica has failed, and applies no further entry.
+
+use std::sync::Arc;
+
+use super::backlog::Backlog;
+use super::divergence::Divergence;
+use super::timing::ShardClock;
+use super::{Part, ReplicaCounts, Turn};
+use crate::consensus::{Group, HardState, SnapshotPoint};
+use crate::keyspace::{Entry, Keyspace};
+use crate::net::Moment;
+use crate::node::machine::{EntryOutcome, Machine};
+use crate::node::pubsub::LogProgress;
+use crate::planted::{self, Bug};
+use crate::protocol::internal::pubsub::FeedPosition;
+use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId};
+
+/// A Raft group with its state machine. All other parts of a replica read it.
+pub struct AppliedLog {
+    shard: ShardId,
+    id: ReplicaId,
+    group: Group,
+    machine: Machine,
+    state_index: LogIndex,
+    backlog: Backlog,
+    level: Level,
+    clock: ShardClock,
+    divergence: Divergence,
+    failure: Option<String>,
+    /// The Raft hard state last written to the log.
+    written: Option<HardState>,
+    /// A newer hard state, to be written with the next entries.
+    unwritten: Option<HardState>,
+    needs_reset: bool,
+}
+
+impl AppliedLog {
+    pub(super) fn new(shard: ShardId, id: ReplicaId, group: Group, machine: Machine) -> Self {
+        Self {
+            shard,
+            id,
+            state_index: group.applied().index,
+            group,
+            machine,
+            backlog: Backlog::default(),
+            level: Level::FIRST,
+            clock: ShardClock::default(),
+            divergence: Divergence::default(),
+            failure: None,
+            written: None,
+            unwritten: None,
+            needs_reset: false,
+        }
+    }
+
+    pub(in crate::node) const fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    pub(in crate::node) const fn id(&self) -> ReplicaId {
+        self.id
+    }
+
+    pub(in crate::node) const fn group(&self) -> &Group {
+        &self.group
+    }
+
+    pub(in crate::node) const fn group_mut(&mut self) -> &mut Group {
+        &mut self.group
+    }
+
+    pub(in crate::node) const fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    #[cfg(test)]
+    pub(in crate::node) const fn machine_mut(&mut self) -> &mut Machine {
+        &mut self.machine
+    }
+
+    pub(in crate::node) const fn keyspace(&self) -> Option<&Keyspace> {
+        self.machine.keyspace()
+    }
+
+    /// Mutable access to the keyspace, only for its non-replicated parts.
+    pub(in crate::node) const fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
+        if let Machine::Data(keyspace) = &mut self.machine { Some(keyspace) } else { None }
+    }
+
+    /// The keyspace, if this replica acts as leader.
+    pub(in crate::node) fn led_keyspace(&self) -> Option<&Keyspace> {
+        self.keyspace().filter(|_| self.is_leading())
+    }
+
+    /// The keyspace, if it is safe to read.
+    pub(in crate::node) fn trusted_state(&self) -> Result<&Keyspace, &'static str> {
+        self.keyspace().filter(|_| self.is_readable()).ok_or("its replica has no state that can be read")
+    }
+
+    pub(super) fn catalog(&self) -> Option<&Arc<Catalog>> {
+        if let Machine::Catalog(catalog) = &self.machine { Some(catalog) } else { None }
+    }
+
+    /// Committed entries that have not been applied yet.
+    pub const fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    pub(in crate::node) const fn backlog_mut(&mut self) -> &mut Backlog {
+        &mut self.backlog
+    }
+
+    /// The highest fully applied index.
+    pub(super) fn applied(&self) -> LogIndex {
+        self.backlog.first().map_or(self.group.applied().index, |(index, _)| LogIndex(index.0 - 1))
+    }
+
+    /// The state machine's index. It trails the group's applied index while entries are being applied.
+    pub(in crate::node) const fn state_index(&self) -> LogIndex {
+        self.state_index
+    }
+
+    /// The log position of the current state. `None` in the middle of a pack, or while a membership change is in the backlog.
+    pub(in crate::node) fn state_point(&self) -> Option<SnapshotPoint> {
+        if self.backlog.is_empty() {
+            return Some(self.group.applied().clone());
+        }
+        let (index, term) = (self.applied(), self.backlog.applied_term()?);
+        let is_known = !self.backlog.is_within_entry() && self.group.members_changed_at() <= index;
+        is_known.then(|| SnapshotPoint { index, term, members: self.group.members().clone() })
+    }
+
+    /// The cluster's feature level, as adopted by this node.
+    pub const fn level(&self) -> Level {
+        self.level
+    }
+
+    pub(in crate::node) const fn adopt_level(&mut self, level: Level) {
+        self.level = level;
+    }
+
+    /// The feature level at which an entry proposed now will be applied. The state's may be higher than that of the node's catalog.
+    pub(in crate::node) fn entry_level(&self) -> Level {
+        self.level.max(self.machine.level())
+    }
+
+    /// Whether this replica acts as leader: it was elected, and has applied the entries of earlier terms.
+    pub(in crate::node) const fn is_leading(&self) -> bool {
+        self.clock.leader().is_some()
+    }
+
+    /// Whether it acts as leader and is not transferring its leadership.
+    pub(super) fn accepts_proposals(&self) -> bool {
+        self.is_leading() && self.group.leads()
+    }
+
+    /// Starts or stops acting as leader. Returns whether it did either.
+    pub(super) fn follow_leadership(&mut self, turn: &Turn<'_>) -> bool {
+        let leads = self.group.leads_surely() && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
+        if leads == self.is_leading() {
+            return false;
+        }
+        self.clock.set_leading(leads, &self.machine, self.entry_level(), turn);
+        true
+    }
+
+    pub(super) const fn clock(&self) -> &ShardClock {
+        &self.clock
+    }
+
+    /// The current log time: a leader's next timestamp, or a follower's estimate.
+    #[inline]
+    pub(in crate::node) fn clock_at(&self, now: Moment, wall: LogTime) -> LogTime {
+        self.clock.at(&self.machine, now, wall)
+    }
+
+    /// See [`ShardClock::advance`].
+    pub(super) fn advance_clock(&mut self, is_starting: bool, turn: &Turn<'_>) -> bool {
+        self.clock.advance(&self.machine, self.entry_level(), is_starting, turn)
+    }
+
+    /// Whether there is expired data that has not been removed.
+    pub(in crate::node) fn has_expired(&self) -> bool {
+        self.keyspace().is_some_and(|keyspace| keyspace.next_expiry().is_some_and(|at| at <= keyspace.log_time()))
+    }
+
+    pub(super) fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    pub(in crate::node) const fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Stops the replica permanently. The node's other replicas keep running.
+    pub(in crate::node) fn fail(&mut self, reason: String) {
+        tracing::error!(shard = %self.shard, replica = %self.id, "replica stopped: {reason}");
+        self.failure = Some(reason);
+    }
+
+    /// Whether scripts ran differently here than on the leader.
+    pub const fn has_diverged(&self) -> bool {
+        self.divergence.is_found()
+    }
+
+    /// Whether divergence allows reading the state. A leader's may always be read, even if it differs from an earlier leader's.
+    #[inline]
+    pub(super) const fn is_trusted(&self) -> bool {
+        !self.has_diverged() || self.is_leading()
+    }
+
+    /// Whether there is a state that may be read.
+    #[inline]
+    pub const fn is_readable(&self) -> bool {
+        !self.has_failed() && self.machine.is_readable() && self.is_trusted()
+    }
+
+    /// Called periodically. A diverged follower requests a snapshot, and a leader returns the checksum entry that is due, if any.
+    pub(super) fn check_divergence(&mut self, turn: &Turn<'_>) -> Option<Entry<'static>> {
+        if self.is_leading() {
+            let (index, sum) = self.divergence.sum_to_log(&self.machine, self.group.term(), turn.now)?;
+            return Some(Entry::ScriptSum { time: self.clock_at(turn.now, turn.wall), index, sum });
+        }
+        if self.has_diverged() {
+            self.group.request_snapshot();
+        }
+        None
+    }
+
+    /// Prepares for applying a run of entries.
+    pub(super) fn begin_applying(&mut self, turn: &mut Turn<'_>) {
+        if let (Some(progress), Some(hub), Some(keyspace)) = (self.progress(), turn.answers.hub(), self.keyspace_mut())
+        {
+            keyspace.set_recording(hub.resume(progress, turn.now));
+        }
+    }
+
+    /// Applies one entry, and writes its reply to the turn's buffer.
+    #[inline]
+    pub(super) fn apply(
+        &mut self,
+        data: &[u8],
+        part: &Part<'_>,
+        counts: &mut ReplicaCounts,
+        turn: &mut Turn<'_>,
+    ) -> EntryOutcome {
+        match self.machine.apply(data, turn.scratch) {
+            Ok(EntryOutcome::Nothing) => self.compare_sums(data, part, counts, turn.now),
+            Ok(outcome) => return outcome,
+            Err(error) => self.fail(format!("index {}: {error}", part.index)),
+        }
+        EntryOutcome::Nothing
+    }
+
+    fn compare_sums(&mut self, data: &[u8], part: &Part<'_>, counts: &mut ReplicaCounts, now: Moment) {
+        if let Some(index) = self.divergence.compare(data, (part.index, part.term), &self.machine, now) {
+            tracing::error!(
+                shard = %self.shard, replica = %self.id, %index,
+                "scripts ran differently here than on the leader: restoring this replica from the leader's snapshot; check this machine's memory"
+            );
+            counts.divergences += 1;
+        }
+    }
+
+    /// Publishes an entry's notifications. Call it after sending the entry's replies, which an invalidation must not overtake.
+    #[inline]
+    pub(super) fn publish(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) {
+        let (shard, position) = (self.shard, FeedPosition { index: part.index.0, part: part.number });
+        if let Some(keyspace) = self.keyspace_mut() {
+            keyspace.take_notices(|batch| turn.answers.tell(shard, position, batch, turn.now));
+        }
+    }
+
+    /// Called when an entry has been applied and answered.
+    #[inline]
+    pub(super) fn finish_entry(&mut self, index: LogIndex) {
+        self.state_index = index;
+        self.charge_script_steps();
+    }
+
+    /// Reports a run of applied entries to the pub/sub hub and to the clock.
+    pub(super) fn end_applying(&mut self, is_starting: bool, turn: &mut Turn<'_>) {
+        if let (Some(progress), Some(hub)) = (self.progress(), turn.answers.hub()) {
+            hub.advance(progress, turn.now);
+        }
+        self.clock.observe(&self.machine, is_starting, turn);
+    }
+
+    /// The progress that the pub/sub hub follows. `None` if the replica has no keyspace or has stopped.
+    pub fn progress(&self) -> Option<LogProgress> {
+        let keyspace = self.keyspace().filter(|_| !self.has_failed())?;
+        let applied = if self.backlog.is_empty() { self.state_index } else { self.applied() };
+        let is_unused = keyspace.log_time() == LogTime(0) || keyspace.ownership() == 0 && keyspace.owned().is_empty();
+        Some(LogProgress { shard: self.shard, applied, is_unused })
+    }
+
+    /// Charges the script steps since the last call to the node's budget.
+    #[inline]
+    pub(super) fn charge_script_steps(&self) {
+        self.backlog.charge(self.keyspace().map_or(0, |keyspace| keyspace.script_counts().steps));
+    }
+
+    /// Takes the flag for a script that read no key. It is also called before a request, to clear the flag.
+    #[inline]
+    pub(super) fn take_read_nothing(&self) -> bool {
+        self.keyspace().is_some_and(Keyspace::take_read_nothing)
+    }
+
+    /// Replaces the state with the snapshot at `index`, and returns the old one. Without a snapshot the replica fails.
+    pub(super) fn install(&mut self, index: LogIndex, snapshot: Option<Machine>) -> Option<Machine> {
+        match snapshot {
+            Some(_) => self.state_index = index,
+            None => self.fail(format!("a snapshot at index {index} was accepted without its data")),
+        }
+        self.backlog.clear();
+        self.divergence = Divergence::default();
+        snapshot.map(|machine| std::mem::replace(&mut self.machine, machine))
+    }
+
+    /// Notes that the log on disk has no entries that continue the state, and must be reset to the state's index.
+    pub(in crate::node) const fn require_reset(&mut self) {
+        self.needs_reset = true;
+    }
+
+    pub(in crate::node) const fn needs_reset(&self) -> bool {
+        self.needs_reset
+    }
+
+    /// The hard state to write now, if any. A higher commit index alone is not worth a sync, so it is written with the next entries.
+    pub(in crate::node) fn hard_state_to_write(
+        &mut self,
+        new: Option<HardState>,
+        has_entries: bool,
+    ) -> Option<HardState> {
+        let state = new.or(self.unwritten)?;
+        let vote = |state: HardState| (state.term, state.vote);
+        let mut has_voted = self.written.map(vote) != Some(vote(state));
+        if planted::is(Bug::VoteNotSynced) {
+            has_voted = false;
+        }
+        if !has_entries && !has_voted {
+            self.unwritten = Some(state);
+            return None;
+        }
+        (self.written, self.unwritten) = (Some(state), None);
+        Some(state)
+    }
+}

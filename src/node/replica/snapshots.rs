@@ -1,0 +1,135 @@
+//! A replica's snapshots: the one that it is receiving, those taken at marks, and when the next is due on disk, to bound recovery time.
+//!
+//! Bytes alone do not bound the time: a short script or `SORT ... STORE` can take a thousand times as long as a `SET`.
+
+use std::time::Duration;
+
+use crate::node::engine::EngineOptions;
+use crate::node::machine::{Machine, Marked};
+use crate::topology::LogIndex;
+
+/// The replay time budget for all replicas of a node together, since they replay on one thread.
+const NODE_TIME_MAX: Duration = Duration::from_secs(3);
+/// The bounds of one replica's share of that.
+const REPLICA_TIME_MIN: Duration = Duration::from_millis(100);
+const REPLICA_TIME_MAX: Duration = Duration::from_secs(1);
+/// A large shard gets one second of replay time per this many bytes of data. That is twice the time that its snapshot takes to write, so
+/// slow entries never keep it writing snapshots more than half of the time.
+const DATA_BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// What was applied since the last snapshot, including the replay at startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SinceSnapshot {
+    /// Bytes of entries.
+    pub bytes: u64,
+    /// The number of entries.
+    pub entries: u64,
+    /// The time spent applying them.
+    pub time: Duration,
+}
+
+/// The snapshot state of one replica.
+#[derive(Default)]
+pub struct ReplicaSnapshots {
+    /// The size of the last snapshot on disk.
+    stored_bytes: u64,
+    since: SinceSnapshot,
+    is_receiving: bool,
+    /// A received snapshot and its index, kept until the Raft group has processed its snapshot message.
+    staged: Option<(LogIndex, Machine)>,
+    /// Snapshots taken at marks, which the engine has not collected yet.
+    marked: Vec<Marked>,
+}
+
+impl ReplicaSnapshots {
+    pub(super) fn new(stored_bytes: u64) -> Self {
+        Self { stored_bytes, ..Self::default() }
+    }
+
+    /// What a restart would have to replay.
+    pub const fn since_last(&self) -> SinceSnapshot {
+        self.since
+    }
+
+    /// The size on disk of the last snapshot and the entries after it.
+    pub const fn disk_bytes(&self) -> u64 {
+        self.stored_bytes + self.since.bytes
+    }
+
+    pub(super) const fn count_entry(&mut self, bytes: usize) {
+        self.since.bytes += bytes as u64 + 32;
+        self.since.entries += 1;
+    }
+
+    /// Counts time spent applying entries.
+    pub fn count_time(&mut self, time: Duration) {
+        self.since.time += time;
+    }
+
+    /// Whether a snapshot of a state of `data_bytes` is due. `replicas` is the number of replicas on the node.
+    #[inline]
+    pub fn is_due(&self, options: &EngineOptions, data_bytes: u64, replicas: usize) -> bool {
+        let SinceSnapshot { bytes, entries, time } = self.since;
+        bytes > options.snapshot_bytes.max(self.stored_bytes)
+            || entries > options.snapshot_entries
+            || time > REPLICA_TIME_MIN && time > time_allowed(data_bytes, replicas)
+    }
+
+    /// Called when the state was frozen to be written.
+    pub fn begin_writing(&mut self) {
+        self.since = SinceSnapshot::default();
+    }
+
+    /// Called when a snapshot of this size is durable.
+    pub const fn written(&mut self, bytes: u64) {
+        self.stored_bytes = bytes;
+    }
+
+    /// Whether a snapshot is being received from another node.
+    pub const fn is_receiving(&self) -> bool {
+        self.is_receiving
+    }
+
+    /// Marks the start or the end of a transfer from another node.
+    pub const fn set_receiving(&mut self, is_receiving: bool) {
+        self.is_receiving = is_receiving;
+    }
+
+    /// Keeps a received snapshot, which takes `bytes` on disk, until the Raft group has it installed.
+    pub fn stage(&mut self, index: LogIndex, machine: Machine, bytes: u64) {
+        (self.staged, self.stored_bytes) = (Some((index, machine)), bytes);
+    }
+
+    /// Takes the staged snapshot at `index`, which replaces the state.
+    pub(super) fn install(&mut self, index: LogIndex) -> Option<Machine> {
+        self.since = SinceSnapshot::default();
+        self.staged.take_if(|(staged, _)| *staged == index).map(|(_, machine)| machine)
+    }
+
+    pub(super) fn keep_marked(&mut self, marked: Marked) {
+        self.marked.push(marked);
+    }
+
+    /// Takes the snapshots that were taken at marks.
+    pub fn take_marked(&mut self) -> impl Iterator<Item = Marked> {
+        self.marked.drain(..)
+    }
+}
+
+fn time_allowed(data_bytes: u64, replicas: usize) -> Duration {
+    let share_ms = NODE_TIME_MAX.as_millis() as u64 / replicas.max(1) as u64;
+    let share_ms = share_ms.clamp(REPLICA_TIME_MIN.as_millis() as u64, REPLICA_TIME_MAX.as_millis() as u64);
+    Duration::from_millis(share_ms.max(data_bytes / (DATA_BYTES_PER_SECOND / 1000)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_shards_share_a_few_seconds_and_large_ones_get_more() {
+        let allowed_ms = |data_bytes, replicas| time_allowed(data_bytes, replicas).as_millis();
+        assert_eq!([1, 3, 10, 100].map(|replicas| allowed_ms(1 << 20, replicas)), [1000, 1000, 300, 100]);
+        assert_eq!(allowed_ms(4 << 30, 10) / 1000, 128);
+    }
+}

@@ -1,0 +1,224 @@
+//! The write path. [`Admission`] proposes a write or rejects it before it reaches the log. The turn's [proposals](super::proposals) are
+//! appended as one batch, and [`pending`] answers their writes when they are applied.
+//!
+//! Whether a write executes is decided at apply (docs/internals/consistency.md: judged at apply, R5). Admission checks only what apply
+//! must not depend on, such as memory and migration throttling, and holds the requests for frozen slots.
+
+mod backpressure;
+pub mod pending;
+pub mod scripts;
+
+use super::proposals::EntryWaiter;
+use super::waking::Alarms;
+use super::{AppliedLog, Context, Incoming, Migration, timing};
+use crate::keyspace::{Entry, Keyspace};
+use crate::node::blocked::Blocked;
+use crate::node::engine::memory::{self, Memory};
+use crate::node::engine::{Room, ShardRoom};
+use crate::planted::{self, Bug};
+use crate::protocol::errors;
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::request_kind::{Named, WriteKind};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Span;
+use crate::protocol::script::Shortage;
+use crate::topology::{LogTime, Slot};
+
+/// Admission control for writes, by the memory and disk space that are left.
+#[derive(Default)]
+pub struct Admission {
+    /// The node's memory.
+    memory: Memory,
+    /// Which writes the shard's disks have space for.
+    room: ShardRoom,
+}
+
+impl Admission {
+    pub fn new(memory: Memory) -> Self {
+        Self { memory, room: ShardRoom::default() }
+    }
+
+    pub const fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    pub const fn room(&self) -> ShardRoom {
+        self.room
+    }
+
+    pub const fn set_room(&mut self, room: ShardRoom) {
+        self.room = room;
+    }
+
+    /// The resource shortage that rejects writes that add data, if any.
+    pub fn shortage(&self) -> Option<Shortage> {
+        match self.room.room {
+            Room::Enough => self.memory.is_full().then_some(Shortage::Memory),
+            Room::Little | Room::Nothing => Some(Shortage::Disk),
+        }
+    }
+
+    /// On a leader: adds a write to the proposals, or answers it.
+    pub fn write(
+        &self,
+        request: &Incoming<'_>,
+        kind: &WriteKind,
+        migration: &mut Migration,
+        blocked: &mut Blocked,
+        alarms: &Alarms,
+        cx: &mut Context<'_, '_>,
+    ) {
+        let &Incoming { head, body, ticket, deadline } = request;
+        if let Some(slot) = head.slot {
+            if migration.is_frozen(slot) {
+                return migration.redirect_or_hold(ticket, slot, deadline, cx);
+            }
+            if let Some(foreign) = foreign_on_arrival(slot, request, kind, migration, cx) {
+                return migration.turn_away(ticket, foreign, deadline, cx);
+            }
+            // Blocking commands are not throttled: they write little, and may wait for long.
+            if !kind.is_blocking() && !migration.admits(slot, body.len(), cx.turn.now) {
+                return cx.refuse(ticket, RefusalReason::Busy);
+            }
+        }
+        if self.room.room < Room::Enough
+            && let Some(reason) = self.lacks_room_for(kind, body, cx.log, cx.turn.spans)
+        {
+            return cx.refuse(ticket, reason);
+        }
+        let keyspace = cx.log.keyspace();
+        let growth =
+            keyspace.map(|keyspace| memory::growth(&self.memory, keyspace, kind, head.selection, body, cx.turn.spans));
+        let growth = growth.unwrap_or_default();
+        // A retry may already have been executed, so it must not be told that it was not.
+        let is_sure = !kind.is_retried() && !was_taken(kind, cx.log);
+        if self.memory.is_full_for(&growth) && is_sure && memory::request_adds(kind, body, cx.turn.spans) {
+            return reject(request, kind, cx);
+        }
+        if self.memory.is_eviction_behind()
+            && (memory::request_adds(kind, body, cx.turn.spans) || scripts::may_call(kind, body))
+        {
+            cx.counts.eviction_waits += 1;
+            return cx.refuse(ticket, RefusalReason::Busy);
+        }
+        let time = cx.clock();
+        if alarms.meets_backlog(|| kind.body(body), head.selection, time, cx) {
+            return cx.refuse(ticket, RefusalReason::Busy);
+        }
+        timing::log_offset(time, cx);
+        // Apply decides (judged at apply, R5), but the client's later writes would overtake one that apply refuses (in order, R1).
+        if !kind.is_blocking() && !kind.is_retried() && is_forgotten(kind, time, cx.log) {
+            cx.propose_tick(time);
+            return cx.refuse(ticket, RefusalReason::Forgotten);
+        }
+        let rewritten;
+        let body = if scripts::may_call(kind, body) {
+            // Another replica is about to lead.
+            let yields = self.room.room < Room::Enough && self.room.is_elsewhere;
+            let shortage = if yields { Err(RefusalReason::Busy) } else { Ok(self.shortage()) };
+            match scripts::prepare_calls(kind, body, time, shortage, cx) {
+                Ok(other) => rewritten = other,
+                Err(reason) => return cx.refuse(ticket, reason),
+            }
+            rewritten.as_deref().unwrap_or(body)
+        } else {
+            body
+        };
+        let seen = cx.log.keyspace().map_or(0, Keyspace::ownership);
+        let mut entry = Entry::of_write(kind, body, time, cx.turn.seed, head.resp3, seen, head.selection);
+        if let Entry::Block { link, .. } = &mut entry {
+            // Its proxy may have died while it waited for a lock.
+            if !cx.turn.answers.is_awaited(ticket, cx.turn.now) {
+                return cx.refuse(ticket, RefusalReason::Busy);
+            }
+            *link = blocked.register_link(ticket);
+        }
+        if planted::is(Bug::AnsweredBeforeMajority) && body.starts_with(b"*3\r\n$3\r\nSET\r\n") {
+            cx.turn.answers.reply(ticket, cx.log.state_index(), b"+OK\r\n");
+            return cx.proposals.add(&entry, body.len(), cx.log.entry_level(), |_| None);
+        }
+        let waiting =
+            |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(self.memory.carry(bytes, growth)) });
+        cx.proposals.add(&entry, body.len(), cx.log.entry_level(), waiting);
+    }
+
+    /// The reason to refuse a write for lack of disk space on the shard, if any. A write that may already have been executed must not be
+    /// told that nothing changed, so it is retried while the disks are completely full.
+    pub fn lacks_room_for(
+        &self,
+        kind: &WriteKind,
+        body: &[u8],
+        log: &AppliedLog,
+        spans: &mut Vec<Span>,
+    ) -> Option<RefusalReason> {
+        let is_lacking = match self.room.room {
+            Room::Enough => false,
+            Room::Little => memory::request_adds(kind, body, spans),
+            Room::Nothing => true,
+        };
+        if !is_lacking || !log.is_leading() {
+            return None;
+        }
+        let may_be_taken = kind.is_retried() || kind.is_blocking() || was_taken(kind, log);
+        match self.room {
+            ShardRoom { is_elsewhere: true, .. } => Some(RefusalReason::Busy),
+            _ if !may_be_taken => Some(RefusalReason::DiskFull),
+            ShardRoom { room, .. } => (room == Room::Nothing).then_some(RefusalReason::Busy),
+        }
+    }
+}
+
+/// Finds a slot of the write that the applied state does not own. Such a write is redirected now, whatever apply would decide.
+/// Otherwise apply could refuse it and accept its client's next write, and the retry would execute out of order, here or elsewhere (in
+/// order, R1). A multi-slot write that was or may have been executed is left to apply, which looks up its cached reply.
+#[inline]
+fn foreign_on_arrival(
+    first: Slot,
+    request: &Incoming<'_>,
+    kind: &WriteKind,
+    migration: &Migration,
+    cx: &mut Context<'_, '_>,
+) -> Option<Slot> {
+    let log = cx.log;
+    let keyspace = log.keyspace()?;
+    let is_foreign = |slot: &Slot| keyspace.owns(*slot).is_none();
+    if is_foreign(&first) {
+        return Some(first);
+    }
+    let may_have_moved = migration.may_have_moved() || keyspace.imports().next().is_some();
+    if !may_have_moved || matches!(kind, WriteKind::Cancel { .. }) {
+        return None;
+    }
+    let is_known = || was_taken(kind, log) || kind.is_retried() && is_forgotten(kind, keyspace.log_time(), log);
+    kind.body(request.body).find_slot(request.head.selection, cx.turn.spans, is_foreign).filter(|_| !is_known())
+}
+
+/// Whether the keyspace knows the request's write ID. Such a retry gets its cached reply, or keeps waiting.
+fn was_taken(kind: &WriteKind, log: &AppliedLog) -> bool {
+    kind.named().is_some_and(|named| log.keyspace().is_some_and(|keyspace| keyspace.knows_write(named.identity.id)))
+}
+
+/// Whether a write is too old to be executed at `time`.
+fn is_forgotten(kind: &WriteKind, time: LogTime, log: &AppliedLog) -> bool {
+    kind.named().is_some_and(|named| log.keyspace().is_some_and(|keyspace| keyspace.would_refuse(named.identity, time)))
+}
+
+/// Rejects a write for lack of memory. If it has a write ID, the rejection goes through the log, in order with its client's other
+/// writes. So a retry after memory is freed does not execute behind them.
+fn reject(&Incoming { head, body, ticket, deadline }: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) {
+    cx.counts.out_of_memory += 1;
+    let transaction = matches!(kind, WriteKind::Transaction(_));
+    if let Some(&Named { identity, .. }) = kind.named() {
+        let parts = memory::rejected_parts(kind, head.slot, head.selection, body, cx.turn.spans);
+        if !parts.is_empty() {
+            let entry = Entry::Reject { time: cx.clock(), transaction, identity, parts: &parts };
+            return cx.proposals.push_entry(&entry, cx.log.entry_level(), Some(EntryWaiter::new(ticket, deadline)));
+        }
+    }
+    // The error is an ordinary reply, not a refusal, so the client's later requests are still accepted.
+    cx.turn.scratch.clear();
+    let text = errors::OUT_OF_MEMORY;
+    let text = if transaction { &errors::exec_abort(text) } else { text };
+    ReplyWriter::new(cx.turn.scratch, false).error(text);
+    cx.turn.answers.reply(ticket, cx.log.state_index(), cx.turn.scratch);
+}

@@ -1,0 +1,96 @@
+//! How a leader rewrites script calls before it proposes them (docs/internals/scripts.md).
+//!
+//! A script's source must never be missing at apply. A refusal there would be too late, since the client's next writes are already in the
+//! log (docs/internals/consistency.md: in order, R1). So a leader relies only on sources that it has logged itself, in its current term.
+
+use std::collections::BTreeSet;
+
+use crate::keyspace::Entry;
+use crate::node::replica::proposals::Proposals;
+use crate::node::replica::{AppliedLog, Context};
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::request_kind::WriteKind;
+use crate::protocol::internal::transaction::{self, next_request};
+use crate::protocol::resp::request::Args;
+use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, may_have_calls};
+use crate::topology::{LogTime, Term};
+
+/// When a shard's logged sources exceed this size, the next source replaces them all.
+const SOURCES_BYTES_MAX: usize = 16 << 20;
+
+/// The script sources that the state will have once all proposed entries are applied.
+#[derive(Debug, Default)]
+pub struct LoggedSources {
+    term: Term,
+    shas: BTreeSet<Sha>,
+    bytes: usize,
+}
+
+/// Whether a write has to go through [`prepare_calls`].
+#[inline]
+pub fn may_call(kind: &WriteKind, body: &[u8]) -> bool {
+    match kind {
+        WriteKind::Command(_) => is_call(body),
+        WriteKind::Transaction(_) => may_have_calls(body),
+        _ => false,
+    }
+}
+
+/// Logs the long script sources that a write needs. Returns the write's logged form, if that differs: without those sources, and with
+/// any memory or disk shortage recorded. `shortage` is an error if calls must be refused instead.
+#[inline(never)]
+pub fn prepare_calls(
+    kind: &WriteKind,
+    body: &[u8],
+    time: LogTime,
+    shortage: Result<Option<Shortage>, RefusalReason>,
+    cx: &mut Context<'_, '_>,
+) -> Result<Option<Vec<u8>>, RefusalReason> {
+    if !cx.log.backlog().is_empty() {
+        return Err(RefusalReason::Busy);
+    }
+    let (term, logged) = (cx.log.group().term(), cx.proposals.sources());
+    if logged.term != term || logged.bytes > SOURCES_BYTES_MAX {
+        *logged = LoggedSources { term, ..LoggedSources::default() };
+    }
+    let shortage = shortage?;
+    let mut rest = match kind {
+        WriteKind::Transaction(_) => transaction::split(body, cx.turn.spans).map_or(&[][..], |sent| sent.requests()),
+        _ => body,
+    };
+    let (mut rewritten, mut copied) = (Vec::new(), 0);
+    while let Some(request) = next_request(&mut rest, cx.turn.spans) {
+        let args = Args::new(request, cx.turn.spans);
+        let Some(head) = CallHead::of(args) else { continue };
+        let source = head.source.filter(|source| source.len() <= SHORT_SOURCE_BYTES_MAX);
+        if source.is_none() && !cx.proposals.sources().shas.contains(&head.sha) {
+            log_source(&head, time, cx.log, cx.proposals)?;
+        }
+        if shortage != head.shortage || source.is_some() != head.source.is_some() {
+            let end = body.len() - rest.len();
+            rewritten.extend_from_slice(&body[copied..end - request.len()]);
+            CallHead { source, shortage, ..head }.write(args, &mut rewritten);
+            copied = end;
+        }
+    }
+    Ok((copied > 0).then(|| {
+        rewritten.extend_from_slice(&body[copied..]);
+        rewritten
+    }))
+}
+
+fn log_source(
+    head: &CallHead<'_>,
+    time: LogTime,
+    log: &AppliedLog,
+    proposals: &mut Proposals,
+) -> Result<(), RefusalReason> {
+    let known = log.keyspace().and_then(|keyspace| keyspace.source_for(head));
+    let source = head.source.or(known.as_deref()).ok_or(RefusalReason::NoSource)?;
+    let logged = proposals.sources();
+    let replaces_all = logged.shas.is_empty();
+    logged.shas.insert(head.sha);
+    logged.bytes += source.len();
+    proposals.push_entry(&Entry::Source { time, replaces_all, source }, log.entry_level(), None);
+    Ok(())
+}
