@@ -12,9 +12,9 @@
 //!
 //! Slot ownership is checked at apply time (judged at apply, R5): a request with a key in a slot that is not owned changes nothing.
 //!
-//! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and
-//! [`Keyspace`] with its primitives) < `commands`, `blocking` < `apply`. `snapshot`, `migration` and `txn` (two-phase commit) also build on
-//! `store`.
+//! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and the
+//! [`Store`] that holds them) < `commands`, `blocking` < `apply`. `snapshot`, `migration` and `txn` (two-phase commit) also build on `store`.
+//! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
 //! This module has no clocks, files or sockets. Memory limits are not enforced here either: the leader checks them before it proposes.
 
@@ -30,6 +30,7 @@ mod random;
 pub mod rdb;
 mod scripts;
 mod snapshot;
+mod state;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -57,12 +58,17 @@ pub use random::Random;
 pub use scripts::{ScriptCounts, SourceKind, is_panic_caught};
 pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};
+pub use state::Keyspace;
+pub use store::Store;
 pub use store::full_key::{FullKey, OwnedKey};
+pub use store::garbage::Garbage;
 pub use store::holdings::{Holding, Holdings};
 pub use store::limits::ValueLimits;
 pub use store::slot_set::SlotSet;
 pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
-pub use store::{Garbage, Keyspace};
 pub use txn::{AttemptPart, Execution, ExecutionStart, LockLedger, Prepared, ScratchKeyspace, SlotLock};
 pub use value::ValueType;
+
+use apply::context::Apply;
+use apply::keys::KeyWriter;

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::apply::entry::Entry;
 use super::rdb::file::RdbKey;
 use super::rdb::{ValueContents, decode_libraries, dump};
-use super::store::Keyspace;
 use super::store::record::ExpireAt;
 use super::store::slot_time::SlotTime;
 use super::value::{Collection, Stream, StreamId, Value};
+use crate::keyspace::Keyspace;
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, request_of};
@@ -169,18 +169,18 @@ impl AofReplay {
             let (mut keyspace, home) = (Keyspace::new(0), DATABASE.slot(b""));
             keyspace.rise(Level::NEWEST);
             keyspace.own(home, Epoch(1));
-            keyspace.within(DATABASE, |keyspace| keyspace.set_hold(&[home], Some(0)));
+            keyspace.with_keys(DATABASE, |keyspace| keyspace.set_hold(&[home], Some(0)));
             keyspace
         }))
     }
 
     fn put(&mut self, database: u32, name: &[u8], value: Value, at: Option<ExpireAt>) -> Result<(), TooManyDatabases> {
-        self.open(database).map(|keyspace| keyspace.within(DATABASE, |keyspace| keyspace.put(name, value, at)))
+        self.open(database).map(|keyspace| keyspace.with_keys(DATABASE, |keyspace| keyspace.put(name, value, at)))
     }
 
     /// Why a key is spoiled, if it is.
     fn reason(&mut self, database: u32, name: &[u8]) -> Option<String> {
-        self.databases.get_mut(&database)?.within(DATABASE, |keyspace| reason_of(&keyspace.peek(name)?.value))
+        self.databases.get_mut(&database)?.with_keys(DATABASE, |keyspace| reason_of(&keyspace.peek(name)?.value))
     }
 
     /// Applies a request. If it fails, the keys that it was to change are spoiled.
@@ -258,10 +258,11 @@ impl AofReplay {
         let number = if is_move { Some(args.get(2)) } else { option("db").and_then(|at| args.from(at + 1).next()) };
         let target = number.and_then(parse_i64).and_then(|number| u32::try_from(number).ok()).unwrap_or(database);
         let (from, to) = (args.get(1), args.get(if is_move { 1 } else { 2 }));
-        if option("replace").is_none() && self.open(target)?.within(DATABASE, |keyspace| keyspace.peek(to).is_some()) {
+        if option("replace").is_none() && self.open(target)?.with_keys(DATABASE, |keyspace| keyspace.peek(to).is_some())
+        {
             return Ok(());
         }
-        let found = self.open(database)?.within(DATABASE, |keyspace| {
+        let found = self.open(database)?.with_keys(DATABASE, |keyspace| {
             let found = keyspace.peek(from).map(|record| (record.value.clone(), record.expire_at));
             if is_move {
                 keyspace.remove(from);

@@ -2,14 +2,16 @@
 
 use std::borrow::Cow;
 
+use super::context::Caller;
+use super::keys::OtherType;
 use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::random::Random;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::store::{Keyspace, OtherType};
 use crate::keyspace::value::{Collection, ItemOrder, Text, Value};
+use crate::keyspace::{KeyWriter, Keyspace};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -102,8 +104,8 @@ pub struct BlockingCommand {
 /// The context of a write command. Its keys are owned, and none of them is expired.
 #[derive(Debug)]
 pub struct WriteCall<'a> {
-    /// The state.
-    pub keyspace: &'a mut Keyspace,
+    /// The keys.
+    pub keyspace: KeyWriter<'a>,
     /// The arguments.
     pub args: Args<'a>,
     /// The reply.
@@ -121,14 +123,14 @@ impl WriteCall<'_> {
     }
 
     /// The order of a small hash or set that the command adds to.
-    pub const fn item_order(&self) -> ItemOrder {
-        ItemOrder::of_level(self.keyspace.level)
+    pub fn item_order(&self) -> ItemOrder {
+        ItemOrder::of_level(self.keyspace.level())
     }
 
     /// The record of a key.
     pub fn find(&self, key: &[u8]) -> Option<&Record> {
         let record = self.keyspace.peek(key)?;
-        record.touch(self.keyspace.log_time.get());
+        record.touch(self.keyspace.log_time().get());
         Some(record)
     }
 
@@ -142,7 +144,7 @@ impl WriteCall<'_> {
         self.find(key).map(collection_of).transpose()
     }
 
-    /// Changes the collection that a key holds (see [`Keyspace::edit_collection`]); another type is an error.
+    /// Changes the collection that a key holds (see [`KeyWriter::edit_collection`]); another type is an error.
     #[inline]
     pub fn edit<C: Collection, R>(
         &mut self,
@@ -161,13 +163,12 @@ impl WriteCall<'_> {
     /// Signals that a key modified in place may now satisfy blocked clients.
     #[inline]
     pub fn note_ready(&mut self, key: &[u8]) {
-        let key = self.keyspace.selected(key);
-        self.keyspace.blocking.note_ready(key);
+        self.keyspace.note_ready(self.keyspace.selected(key));
     }
 
     /// An error if a string of `length` bytes is too long.
     pub fn check_length(&self, length: u64) -> CommandResult {
-        if length > u64::from(self.keyspace.limits.value_bytes_max) {
+        if length > u64::from(self.keyspace.limits().value_bytes_max) {
             return Err(errors::STRING_TOO_LONG.into());
         }
         Ok(())
@@ -203,6 +204,7 @@ pub struct ReadCall<'a> {
     pub time: SlotTime,
     /// The entry's seed, for a logged read. Its reply is cached, so all replicas must produce the same one.
     pub logged: Option<u64>,
+    pub caller: Caller,
 }
 
 impl<'a> ReadCall<'a> {
@@ -219,8 +221,15 @@ impl<'a> ReadCall<'a> {
     /// The record of a key.
     pub fn find(&self, key: &[u8]) -> Option<&'a Record> {
         let record = self.peek(key)?;
-        self.keyspace.note_read(self.selection.database, record, self.clock, self.logged.is_some());
+        self.note_read(record);
         Some(record)
+    }
+
+    /// Notes an access to a record, for eviction.
+    #[inline]
+    pub fn note_read(&self, record: &Record) {
+        let Keyspace { eviction, store, .. } = self.keyspace;
+        eviction.note_read(store, self.selection.database, record, self.clock, self.logged.is_some());
     }
 
     /// The string that a key holds.

@@ -8,10 +8,11 @@
 //! of the first execution. A shard that does not own that slot flushes nothing.
 
 use super::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall};
+use super::context::Caller;
 use super::{Applied, REPLY_BYTES_MAX, Read, ReadAt};
 use crate::keyspace::commands::keys;
 use crate::keyspace::error::EntryError;
-use crate::keyspace::store::Keyspace;
+use crate::keyspace::{Apply, Keyspace, Store};
 use crate::protocol::command::{CommandId, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::coverage::{self, SlotRuns};
@@ -21,22 +22,32 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::Database;
 
+impl Store {
+    fn key_counts(&self, slots: &SlotRuns, database: Database) -> KeyCounts {
+        if slots.len() == self.owned().len() {
+            return self.keys_of(database);
+        }
+        let occupied = slots.slots().filter(|slot| self.occupied().contains(*slot));
+        let sums = occupied.filter_map(|slot| self.slot(slot)).map(|data| data.sums(database));
+        sums.map(|sums| KeyCounts { all: sums.keys, expiring: sums.expiring }).sum()
+    }
+}
+
 impl Keyspace {
     /// Runs a read-only command on the requested slots that are owned here. Appends the covered slots, then the reply.
     pub fn read_covering(&self, wanted: &SlotRuns, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
-        self.read_covering_within(REPLY_BYTES_MAX, wanted, args, at, out)
+        self.read_covering_within(REPLY_BYTES_MAX, &self.covered(wanted, Caller::CURRENT), args, at, out)
     }
 
     fn read_covering_within(
         &self,
         reply_bytes_max: usize,
-        wanted: &SlotRuns,
+        covered: &SlotRuns,
         args: Args<'_>,
         at: ReadAt,
         out: &mut Vec<u8>,
     ) -> Read {
-        let covered = self.covered(wanted);
-        coverage::put(out, &covered);
+        coverage::put(out, covered);
         let most = out.len().saturating_add(reply_bytes_max);
         let mut reply = ReplyWriter::within(out, at.resp3, most);
         let spec = match resolve(args) {
@@ -50,7 +61,7 @@ impl Keyspace {
         let (time, selection) = (self.time_of(None, clock), at.selection);
         let done = match spec.id {
             CommandId::DbSize => {
-                reply.integer(self.key_counts(&covered, selection.database).all as i64);
+                reply.integer(self.key_counts(covered, selection.database).all as i64);
                 Ok(())
             }
             CommandId::ImportHeld => {
@@ -64,20 +75,38 @@ impl Keyspace {
             // Only the keyspace section. The proxy produces all others.
             CommandId::Info => {
                 let line =
-                    |database: Database| format!("db{}:{}", database.number(), self.key_counts(&covered, database));
+                    |database: Database| format!("db{}:{}", database.number(), self.key_counts(covered, database));
                 let told = selection.spread.databases().filter(|it| it.is_first() || self.keys_of(*it).all > 0);
                 reply.bulk(told.map(line).collect::<Vec<_>>().join("\r\n").as_bytes());
                 Ok(())
             }
             CommandId::Keys => {
-                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None };
+                let mut call = ReadCall {
+                    keyspace: self,
+                    selection,
+                    args,
+                    reply,
+                    clock,
+                    time,
+                    logged: None,
+                    caller: Caller::CURRENT,
+                };
                 keys::keys_of(&mut call, covered.slots());
                 call.reply.end(errors::REPLY_TOO_LONG);
                 return Read::Answered;
             }
             CommandId::RandomKey => {
-                let total = self.key_counts(&covered, selection.database).all;
-                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None };
+                let total = self.key_counts(covered, selection.database).all;
+                let mut call = ReadCall {
+                    keyspace: self,
+                    selection,
+                    args,
+                    reply,
+                    clock,
+                    time,
+                    logged: None,
+                    caller: Caller::CURRENT,
+                };
                 keys::random_key_of(&mut call, total, |slot| covered.contains(slot));
                 return Read::Answered;
             }
@@ -87,6 +116,13 @@ impl Keyspace {
         Read::Answered
     }
 
+    /// The requested slots that this shard can serve.
+    fn covered(&self, wanted: &SlotRuns, caller: Caller) -> SlotRuns {
+        SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot, caller.seen)))
+    }
+}
+
+impl Apply<'_> {
     /// Applies a command to the requested slots that are owned here. Appends the covered slots, then the reply.
     pub(super) fn apply_covering(
         &mut self,
@@ -100,52 +136,38 @@ impl Keyspace {
         parse_array(request, spans).map_err(|_| EntryError::Malformed("not one RESP array"))?;
         let args = Args::new(request, spans);
         let record = wanted.slots().next();
-        Ok(self.once(identity, record, out, |keyspace, out| keyspace.cover(&wanted, args, resp3, out)))
+        Ok(self.once(identity, record, out, |apply, out| apply.cover(&wanted, args, resp3, out)))
     }
 
     fn cover(&mut self, wanted: &SlotRuns, args: Args<'_>, resp3: bool, out: &mut Vec<u8>) -> Applied {
         let command = resolve_at(args, self.level()).map(|spec| spec.id);
+        let (covered, selection) = (self.covered(wanted, self.scope.caller), self.scope.selection);
         if let Ok(command @ (CommandId::ImportHold | CommandId::ImportRelease)) = command {
-            let covered = self.covered(wanted);
             coverage::put(out, &covered);
             let mut reply = ReplyWriter::new(out, resp3);
-            let done = self.apply_hold(&Vec::from_iter(covered.slots()), command == CommandId::ImportHold, args);
+            let done = self.keys().apply_hold(&Vec::from_iter(covered.slots()), command == CommandId::ImportHold, args);
             write_error(done.map(|()| reply.ok()), &mut reply);
             return Applied::Reply;
         }
         let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = command else {
             // A logged read sees the state at this log position.
-            let at = ReadAt { clock: self.log_time(), resp3, selection: self.selection };
+            let at = ReadAt { clock: self.log_time(), resp3, selection };
             // At the first feature level, the reply size was unlimited.
             let most = if self.level().is_first() { usize::MAX } else { self.written_reply_bytes_max() };
-            self.read_covering_within(most, wanted, args, at, out);
+            self.read_covering_within(most, &covered, args, at, out);
             return Applied::Reply;
         };
-        let covered = self.covered(wanted);
+
         coverage::put(out, &covered);
         let mut reply = ReplyWriter::new(out, resp3);
         let done = keys::check_flush(args);
         if done.is_ok() {
             let occupied: Vec<_> = covered.slots().filter(|slot| self.occupied().contains(*slot)).collect();
-            self.clear(occupied, keys::flushed_by(flush, self.selection.database));
+            self.keys().clear(occupied, keys::flushed_by(flush, selection.database));
             reply.ok();
         }
         write_error(done, &mut reply);
         Applied::Reply
-    }
-
-    /// The requested slots that this shard can serve.
-    fn covered(&self, wanted: &SlotRuns) -> SlotRuns {
-        SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot)))
-    }
-
-    fn key_counts(&self, slots: &SlotRuns, database: Database) -> KeyCounts {
-        if slots.len() == self.owned().len() {
-            return self.keys_of(database);
-        }
-        let occupied = slots.slots().filter(|slot| self.occupied().contains(*slot));
-        let sums = occupied.filter_map(|slot| self.slot(slot)).map(|data| data.sums(database));
-        sums.map(|sums| KeyCounts { all: sums.keys, expiring: sums.expiring }).sum()
     }
 }
 
@@ -172,7 +194,8 @@ mod tests {
             parse_array(&request, &mut spans).unwrap();
             let mut keyspace = whole();
             keyspace.rise(spec.level);
-            keyspace.cover(&SlotRuns::all(), Args::new(&request, &spans), false, &mut out);
+            keyspace
+                .with_context(|apply, _| apply.cover(&SlotRuns::all(), Args::new(&request, &spans), false, &mut out));
             let refused = out.ends_with(format!("{NOT_OF_A_SHARD}\r\n").as_bytes());
             assert!(!refused, "{}: `cover` and `read_covering` do not know it", spec.name);
         }

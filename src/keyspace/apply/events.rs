@@ -1,13 +1,13 @@
 //! The notifications that an entry produces: messages published by scripts, keyspace events, and changed keys.
 //!
 //! Notifications are not replicated state, and no reply depends on them. Events and changes are recorded only while the node asks for them,
-//! so without subscribers each costs one branch. Commands raise events with [`WriteCall::notify`]. The primitives of `store` record changes
+//! so without subscribers each costs one branch. Commands raise events with [`WriteCall::notify`]. The `KeyWriter` records changes
 //! and raise `new`, `expired` and `evicted`. Migrating a slot raises no events.
 
 use super::call::WriteCall;
-use crate::keyspace::store::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::ExpireAt;
+
 use crate::keyspace::value::Value;
 pub use crate::protocol::internal::pubsub::EventClass;
 use crate::protocol::internal::pubsub::Notice;
@@ -31,34 +31,47 @@ pub struct Recording {
 /// Buffers notifications until the node takes them.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    pub(in crate::keyspace) recording: Recording,
-    pub(in crate::keyspace) batch: Vec<u8>,
-    /// The ID of the write whose own command is executing.
-    pub(in crate::keyspace) writer: Option<WriteId>,
+    recording: Recording,
+    batch: Vec<u8>,
     has_named_writer: bool,
     has_lost_events: bool,
     has_lost_changes: bool,
 }
 
 impl Recorder {
+    #[inline]
+    pub const fn recording(&self) -> Recording {
+        self.recording
+    }
+
+    /// The encoded notices so far.
+    pub fn batch(&self) -> &[u8] {
+        &self.batch
+    }
+
+    /// Records a published message.
+    pub fn publish(&mut self, is_sharded: bool, channel: &[u8], body: &[u8]) {
+        Notice::Message { is_sharded, channel, body }.append(&mut self.batch);
+    }
+
     /// Raises a keyspace event.
     #[inline]
-    pub(in crate::keyspace) fn event(&mut self, class: EventClass, name: &str, key: FullKey<'_>) {
+    pub fn event(&mut self, class: EventClass, name: &str, key: FullKey<'_>) {
         if self.recording.events {
             self.record_event(class, name, key);
         }
     }
 
-    /// Records that a key has changed.
+    /// Records that a key has changed, through the command of `writer` if there is one.
     #[inline]
-    pub(in crate::keyspace) fn changed(&mut self, key: FullKey<'_>) {
+    pub fn changed(&mut self, key: FullKey<'_>, writer: Option<&WriteId>) {
         if self.recording.changes {
-            self.record_change(key);
+            self.record_change(key, writer);
         }
     }
 
     /// Records that a database was flushed.
-    pub(in crate::keyspace) fn flushed(&mut self) {
+    pub fn flushed(&mut self) {
         if self.recording.changes {
             Notice::Flushed.append(&mut self.batch);
         }
@@ -77,7 +90,7 @@ impl Recorder {
     }
 
     #[cold]
-    fn record_change(&mut self, key: FullKey<'_>) {
+    fn record_change(&mut self, key: FullKey<'_>, writer: Option<&WriteId>) {
         if key.database == Database::HIDDEN {
             return;
         }
@@ -87,16 +100,16 @@ impl Recorder {
             }
             return;
         }
-        if let Some(WriteId { session, sequence }) = self.writer
+        if let Some(&WriteId { session, sequence }) = writer
             && !std::mem::replace(&mut self.has_named_writer, true)
         {
             Notice::Writer { session, sequence }.append(&mut self.batch);
         }
-        Notice::Changed { key: key.bytes, by_writer: self.writer.is_some() }.append(&mut self.batch);
+        Notice::Changed { key: key.bytes, by_writer: writer.is_some() }.append(&mut self.batch);
     }
 
     /// Truncates the batch to `length` bytes.
-    pub(in crate::keyspace) fn truncate(&mut self, length: usize) {
+    pub fn truncate(&mut self, length: usize) {
         self.batch.truncate(length);
         self.batch.shrink_to(KEPT_BYTES_MAX);
         (self.has_named_writer, self.has_lost_events, self.has_lost_changes) = (false, false, false);
@@ -116,47 +129,6 @@ impl Keyspace {
             take(&self.recorder.batch);
             self.recorder.truncate(0);
         }
-    }
-
-    /// Raises a keyspace event for a key of the selected database.
-    #[inline]
-    pub(in crate::keyspace) fn notify(&mut self, class: EventClass, name: &str, key: &[u8]) {
-        self.recorder.event(class, name, FullKey::new(self.selection.database, key));
-    }
-
-    /// Raises an event for a change that removed items, followed by `del` if the key is now gone.
-    #[inline]
-    pub(in crate::keyspace) fn notify_removal(&mut self, class: EventClass, name: &str, key: &[u8]) {
-        self.notify(class, name, key);
-        if self.recorder.recording.events && self.peek(key).is_none() {
-            self.notify(EventClass::Generic, "del", key);
-        }
-    }
-
-    /// Raises the events for a key that expired, either itself or through its last hash field.
-    pub(in crate::keyspace) fn notify_expired(&mut self, key: FullKey<'_>, expire_at: Option<ExpireAt>) {
-        if !self.recorder.recording.events {
-            return;
-        }
-        if expire_at.is_some_and(|at| at.get() <= self.time_of(Some(key), self.log_time).now_ms) {
-            self.recorder.event(EventClass::Expired, "expired", key);
-        } else {
-            self.recorder.event(EventClass::Hash, "hexpired", key);
-            self.recorder.event(EventClass::Generic, "del", key);
-        }
-    }
-
-    /// Like [`put`](Self::put), but always raises `new`, for commands where Redis deletes the old value first.
-    pub(in crate::keyspace) fn put_anew(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
-        if self.recorder.recording.events
-            && let Some(old) = self.peek(key).map(|record| record.expire_at)
-        {
-            if self.live(self.selected(key), self.log_time).is_none() {
-                self.notify_expired(self.selected(key), old);
-            }
-            self.notify(EventClass::New, "new", key);
-        }
-        self.put(key, value, expire_at);
     }
 }
 

@@ -5,11 +5,13 @@
 //! command refused for ownership changes nothing except log time.
 
 pub(super) mod call;
+pub(super) mod context;
 mod covering;
 pub(super) mod dispatch;
 pub(super) mod entry;
 pub(super) mod events;
 pub(super) mod exactly_once;
+pub(super) mod keys;
 pub(super) mod pack;
 pub(super) mod prefetch;
 pub(super) mod reach;
@@ -18,11 +20,12 @@ mod transaction;
 pub(super) mod undo;
 pub(super) mod watch;
 
-use super::commands::keys;
+use super::commands::keys::scan_slot;
 use super::error::EntryError;
 use super::random::Random;
-use super::store::Keyspace;
 use super::store::full_key::FullKey;
+use super::store::slot_time::ShardClock;
+use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
@@ -32,8 +35,8 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::{DATABASES_FROM, LogTime, Selection, Slot, Spread, WriteId};
 use call::{ReadCall, WriteCall};
+use context::{Caller, Scope};
 use entry::Entry;
-use exactly_once::record_slot;
 
 /// The outcome of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,32 +89,121 @@ pub(super) const REPLY_BYTES_MAX: usize = 960 << 20;
 /// The maximum reply size for a logged request. Its reply is cached, and must fit in one message between nodes when its slot moves.
 const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
 
+impl Store {
+    /// The maximum reply size for an entry at the current feature level.
+    pub(super) const fn written_reply_bytes_max(&self) -> usize {
+        if self.level().is_first() { REPLY_BYTES_MAX } else { WRITTEN_REPLY_BYTES_MAX }
+    }
+}
+
 impl Keyspace {
     /// Applies one entry and appends the reply to `out`. An error stops the replica.
     pub fn apply(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, EntryError> {
         if let Entry::Queue { time, step } = entry {
-            self.pause_leases_until(step, *time);
+            self.store.pause_leases_until(step, *time, &self.ledger);
         }
-        self.log_time = self.log_time.max(entry.time());
-        self.drop_old_answers();
-        let mut spans = std::mem::take(&mut self.spans);
-        (self.selection, self.seen) = (entry.selection(), entry.seen());
-        self.sizes.request_bytes = entry.request_bytes();
-        self.sizes.reply_end = out.len() + self.written_reply_bytes_max();
-        let result = self.apply_one(entry, &mut spans, out);
-        (self.selection, self.seen) = (Selection::DEFAULT, u64::MAX);
-        self.spans = spans;
-        if self.blocking.has_ready() {
-            self.serve_waiters();
+        self.store.advance_time(entry.time());
+        if self.reply_cache.has_old(self.log_time()) {
+            self.reply_cache.drop_old(self.store.log_time());
         }
-        result
+        self.with_context(|apply, spans| {
+            apply.entry.request_bytes = entry.request_bytes();
+            let scope = Scope {
+                selection: entry.selection(),
+                caller: Caller { seen: entry.seen(), is_script: false },
+                reply_end: out.len() + apply.written_reply_bytes_max(),
+                ..Scope::INTERNAL
+            };
+            let result = apply.with(scope).apply_one(entry, spans, out);
+            if apply.blocking.has_ready() {
+                apply.serve_waiters(spans);
+            }
+            result
+        })
     }
 
-    /// The maximum reply size for an entry at the current feature level.
-    pub(super) const fn written_reply_bytes_max(&self) -> usize {
-        if self.level.is_first() { REPLY_BYTES_MAX } else { WRITTEN_REPLY_BYTES_MAX }
+    /// Executes a read-only command.
+    pub fn read(&self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
+        let spec = match resolve(args) {
+            Ok(spec) => spec,
+            Err(error) => {
+                error.write(args, out);
+                return Read::Answered;
+            }
+        };
+        self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out)
     }
 
+    #[inline]
+    pub(super) fn read_command(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        at: ReadAt,
+        is_script: bool,
+        reply_bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Read {
+        let (at, caller) =
+            (ReadAt { clock: at.clock.max(self.log_time()), ..at }, Caller { is_script, ..Caller::CURRENT });
+        if let Some(slot) = self.foreign_slot(spec, args, at.selection, caller.seen) {
+            return Read::NotOwner(slot);
+        }
+        let key_at = |position| FullKey::new(at.selection.database, args.get(position));
+        let mut is_unsettled = spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), at.clock));
+        if planted::is(Bug::ExpiryByOwnClock) {
+            is_unsettled = false;
+        }
+        if is_unsettled {
+            return Read::Unsettled;
+        }
+        if spec.route == Route::Script {
+            return self.read_scripting(spec, args, at, out);
+        }
+        let most = out.len() + reply_bytes_max;
+        self.answer(spec, args, at, caller, None, ReplyWriter::within(out, at.resp3, most));
+        Read::Answered
+    }
+
+    /// The first slot of a request that this shard cannot serve, if any.
+    pub(super) fn foreign_slot(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        mut selection: Selection,
+        seen: u64,
+    ) -> Option<Slot> {
+        if spec.id == CommandId::Scan && !selection.database.is_whole() {
+            return scan_slot(args).filter(|&slot| !self.admits(slot, seen));
+        }
+        if self.level() < DATABASES_FROM {
+            // At earlier feature levels, the target of `COPY` was checked by its hash tag, regardless of its database.
+            selection.spread = Spread::ALL;
+        }
+        spec.slots(args, selection).find(|&slot| !self.admits(slot, seen))
+    }
+
+    fn answer(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        ReadAt { clock, selection, .. }: ReadAt,
+        caller: Caller,
+        logged: Option<u64>,
+        reply: ReplyWriter<'_>,
+    ) {
+        let first =
+            spec.key_positions(args).next().map(|position| FullKey::new(selection.database, args.get(position)));
+        let time = self.time_of(first, clock);
+        let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged, caller };
+        if let Err(error) = dispatch::read(spec, &mut call) {
+            error.write(&mut call.reply);
+        }
+        call.reply.end(errors::REPLY_TOO_LONG);
+    }
+}
+
+impl Apply<'_> {
     fn apply_one(
         &mut self,
         entry: &Entry<'_>,
@@ -122,12 +214,14 @@ impl Keyspace {
             Entry::Tick { .. } | Entry::ScriptSum { .. } => Ok(Applied::Nothing),
             Entry::Clock { time, distance_ms } => {
                 // Log time may have jumped forward since the entry was proposed.
-                let by_ms = self.log_time.get().saturating_sub(time.get());
-                self.wall_distance_ms = distance_ms.saturating_sub_unsigned(by_ms);
+                let by_ms = self.log_time().get().saturating_sub(time.get());
+                let clock =
+                    ShardClock { time: self.log_time(), distance_ms: distance_ms.saturating_sub_unsigned(by_ms) };
+                self.state.store.set_clock(clock);
                 Ok(Applied::Nothing)
             }
             Entry::Source { replaces_all, source, .. } => {
-                self.apply_source(replaces_all, source);
+                self.state.scripts.add_source(replaces_all, source);
                 Ok(Applied::Nothing)
             }
             Entry::Mark { id, .. } => Ok(Applied::Mark(id)),
@@ -136,7 +230,7 @@ impl Keyspace {
                 Ok(Applied::Nothing)
             }
             Entry::Sweep { slot, keys_max, .. } => {
-                self.sweep(slot, keys_max);
+                self.keys().sweep(slot, keys_max);
                 Ok(Applied::Nothing)
             }
             Entry::Write { seed, resp3, identity, request, .. } => {
@@ -152,7 +246,7 @@ impl Keyspace {
                 self.apply_block((identity, link), seed, resp3, request, spans, out)
             }
             Entry::Detach { link, .. } => {
-                self.apply_detach(link);
+                self.state.blocking.detach(link);
                 Ok(Applied::Nothing)
             }
             Entry::Exec { seed, resp3, identity, body, .. } => {
@@ -160,51 +254,15 @@ impl Keyspace {
             }
             Entry::Cover { resp3, identity, body, .. } => self.apply_covering(identity, body, spans, resp3, out),
             Entry::Move { ref step, .. } => {
-                self.apply_step(step);
+                self.state.apply_step(step);
                 Ok(Applied::Nothing)
             }
-            Entry::Queue { step, .. } => self.apply_queue_step(step).map(|()| Applied::Nothing),
+            Entry::Queue { step, .. } => self.keys().apply_queue_step(step).map(|()| Applied::Nothing),
             Entry::CrossShard { step, .. } => self.apply_cross_shard(step, out),
-            Entry::Cancel { how, resp3, slot, identity, .. } => Ok(self.apply_cancel(identity, how, resp3, slot)),
-        }
-    }
-
-    /// Executes a read-only command.
-    pub fn read(&self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
-        let spec = match resolve(args) {
-            Ok(spec) => spec,
-            Err(error) => {
-                error.write(args, out);
-                return Read::Answered;
+            Entry::Cancel { how, resp3, slot, identity, .. } => {
+                Ok(self.apply_cancel(identity, how, resp3, slot, spans))
             }
-        };
-        self.read_command(spec, args, at, REPLY_BYTES_MAX, out)
-    }
-
-    #[inline]
-    pub(super) fn read_command(
-        &self,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        at: ReadAt,
-        reply_bytes_max: usize,
-        out: &mut Vec<u8>,
-    ) -> Read {
-        let clock = at.clock.max(self.log_time);
-        if let Some(slot) = self.foreign_slot(spec, args, at.selection) {
-            return Read::NotOwner(slot);
         }
-        let key_at = |position| FullKey::new(at.selection.database, args.get(position));
-        let settles = planted::is(Bug::ExpiryByOwnClock);
-        if !settles && spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), clock)) {
-            return Read::Unsettled;
-        }
-        if spec.route == Route::Script {
-            return self.read_scripting(spec, args, ReadAt { clock, ..at }, out);
-        }
-        let most = out.len() + reply_bytes_max;
-        self.answer(spec, args, at.selection, clock, None, ReplyWriter::within(out, at.resp3, most));
-        Read::Answered
     }
 
     fn apply_request(
@@ -218,14 +276,18 @@ impl Keyspace {
     ) -> Result<Applied, EntryError> {
         parse_array(request, spans).map_err(|_| EntryError::Malformed("not one RESP array"))?;
         let args = Args::new(request, spans);
-        let slot = identity.and_then(|_| record_slot(args, self.selection));
-        Ok(self.once(identity, slot, out, |keyspace, out| keyspace.apply_parsed(args, seed, resp3, out)))
+        let spec = resolve(args).ok();
+        let slot = identity.and(spec).and_then(|spec| spec.slots(args, self.scope.selection).next());
+        Ok(self.once(identity, slot, out, |apply, out| match spec {
+            Some(spec) if spec.level <= apply.level() => apply.apply_command(spec, args, seed, resp3, out),
+            _ => apply.apply_parsed(args, seed, resp3, out),
+        }))
     }
 
     /// Applies one request, either standalone or within a transaction.
     pub(super) fn apply_parsed(&mut self, args: Args<'_>, seed: u64, resp3: bool, out: &mut Vec<u8>) -> Applied {
         // A leader of the first release logs commands that it does not know, and its followers must also treat them as unknown.
-        let spec = match resolve_at(args, self.level) {
+        let spec = match resolve_at(args, self.level()) {
             Ok(spec) => spec,
             Err(error) => {
                 error.write(args, out);
@@ -244,30 +306,37 @@ impl Keyspace {
         resp3: bool,
         out: &mut Vec<u8>,
     ) -> Applied {
-        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
+        let (Scope { selection, caller, reply_end, .. }, now) = (self.scope, self.log_time());
+        if let Some(slot) = self.foreign_slot(spec, args) {
             return Applied::NotOwner(slot);
         }
         if spec.route == Route::Script {
             self.apply_scripting(spec, args, seed, resp3, out);
             return Applied::Reply;
         }
-        let mut reply = ReplyWriter::within(out, resp3, self.sizes.reply_end);
+        let mut reply = ReplyWriter::within(out, resp3, reply_end);
         if !spec.is_write() {
             // A logged read sees exactly the state at its log position, so its clock is log time.
-            self.answer(spec, args, self.selection, self.log_time, Some(seed), reply);
+            self.answer(spec, args, ReadAt { clock: now, resp3, selection }, caller, Some(seed), reply);
             return Applied::Reply;
         }
-        let keys = || spec.key_positions(args).map(|position| args.get(position));
-        if keys().any(|key| key.len() > self.limits.key_bytes_max as usize) {
-            reply.error(&errors::too_large("the key", self.limits.key_bytes_max as usize));
-            return Applied::Reply;
+        let keys = || spec.key_positions(args).map(|position| FullKey::new(selection.database, args.get(position)));
+        let (key_bytes_max, mut first) = (self.limits().key_bytes_max as usize, None);
+        for key in keys() {
+            if key.bytes.len() > key_bytes_max {
+                reply.error(&errors::too_large("the key", key_bytes_max));
+                return Applied::Reply;
+            }
+            first.get_or_insert(key);
         }
-        keys().for_each(|key| self.remove_if_expired(key));
-        if self.policy().is_lfu() {
-            keys().for_each(|key| self.count_write(key));
+        if self.is_due(now) {
+            keys().for_each(|key| self.keys().remove_if_expired(key.bytes));
         }
-        let time = self.time_of(keys().next().map(|key| self.selected(key)), self.log_time);
-        let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
+        if self.eviction.policy().is_lfu() {
+            keys().for_each(|key| self.eviction.count_write(&self.store, key));
+        }
+        let time = self.time_of(first, now);
+        let mut call = WriteCall { keyspace: self.keys(), args, reply, random: Random::new(seed), time };
         if let Err(error) = dispatch::write(spec, &mut call) {
             error.write(&mut call.reply);
         }
@@ -275,34 +344,9 @@ impl Keyspace {
         Applied::Reply
     }
 
-    /// The first slot of a request that this shard cannot serve, if any.
-    pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>, mut selection: Selection) -> Option<Slot> {
-        if spec.id == CommandId::Scan && !selection.database.is_whole() {
-            return keys::scan_slot(args).filter(|&slot| !self.admits(slot));
-        }
-        if self.level < DATABASES_FROM {
-            // At earlier feature levels, the target of `COPY` was checked by its hash tag, regardless of its database.
-            selection.spread = Spread::ALL;
-        }
-        spec.slots(args, selection).find(|&slot| !self.admits(slot))
-    }
-
-    fn answer(
-        &self,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        selection: Selection,
-        clock: LogTime,
-        logged: Option<u64>,
-        reply: ReplyWriter<'_>,
-    ) {
-        let first =
-            spec.key_positions(args).next().map(|position| FullKey::new(selection.database, args.get(position)));
-        let time = self.time_of(first, clock);
-        let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged };
-        if let Err(error) = dispatch::read(spec, &mut call) {
-            error.write(&mut call.reply);
-        }
-        call.reply.end(errors::REPLY_TOO_LONG);
+    /// The first slot of a request that the entry may not use, if any.
+    #[inline]
+    pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
+        self.state.foreign_slot(spec, args, self.scope.selection, self.scope.caller.seen)
     }
 }

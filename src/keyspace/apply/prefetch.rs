@@ -6,7 +6,7 @@
 use std::hint::black_box;
 
 use super::entry::Entry;
-use crate::keyspace::Keyspace;
+use crate::keyspace::Store;
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::HashPosition;
@@ -15,12 +15,12 @@ use crate::protocol::resp::request::second_argument;
 /// The number of entries prefetched together. Their data fits easily in the L1 cache.
 pub const PREFETCHED_ENTRIES: usize = 32;
 
-impl Keyspace {
+impl Store {
     /// Prefetches the record of each write's first key, which can be found without parsing the whole request.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let mut places = Vec::with_capacity(PREFETCHED_ENTRIES);
         let keys = entries.filter_map(key_of);
-        places.extend(keys.map(|key| (key.slot(), key.database, HashPosition::of_key(key.bytes, self.seed))));
+        places.extend(keys.map(|key| (key.slot(), key.database, HashPosition::of_key(key.bytes, self.seed()))));
         let (mut searches, mut fetched) = (Vec::with_capacity(places.len()), 0);
         for (slot, database, position) in places {
             let Some(data) = self.slot(slot) else { continue };
@@ -45,6 +45,7 @@ fn key_of(entry: &[u8]) -> Option<FullKey<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keyspace::Keyspace;
     use crate::protocol::resp::request::write_array;
     use crate::topology::{Epoch, Level, LogTime, Selection, Slot};
 

@@ -5,8 +5,8 @@
 //! (`SINTERSTORE`, `SORT` with `STORE` and so on) are counted only once they exist.
 
 use super::call::{integer, text_of};
+use crate::keyspace::Store;
 use crate::keyspace::commands::bits;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::protocol::command::{CommandId, resolve};
@@ -24,7 +24,7 @@ pub struct Reach<'a> {
     pub present_bytes: u64,
 }
 
-impl Keyspace {
+impl Store {
     /// Predicts the growth that a request causes, if it is a command that can amplify its size.
     pub fn reach<'a>(&self, args: Args<'a>, database: Database) -> Option<Reach<'a>> {
         use CommandId as C;

@@ -6,10 +6,11 @@
 
 use super::Applied;
 use super::call::{Commands, Read};
+use super::context::Scope;
 use super::watch::{is_unchanged, watch};
+use crate::keyspace::Apply;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::random::Random;
-use crate::keyspace::store::Keyspace;
 use crate::protocol::command::{Route, resolve, resolve_at};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::transaction::{EncodedTransaction, split};
@@ -20,7 +21,7 @@ use crate::topology::{Selection, Slot};
 /// The command handlers of this file.
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
 
-impl Keyspace {
+impl Apply<'_> {
     /// Applies a transaction exactly once.
     pub(super) fn apply_transaction(
         &mut self,
@@ -32,8 +33,8 @@ impl Keyspace {
         out: &mut Vec<u8>,
     ) -> Result<Applied, EntryError> {
         let transaction = split(body, spans).map_err(|_| EntryError::Malformed("not a transaction"))?;
-        let slot = identity.and_then(|_| record_slot_of(&transaction, self.selection, spans));
-        Ok(self.once(identity, slot, out, |keyspace, out| keyspace.carry_out(&transaction, spans, seed, resp3, out)))
+        let slot = identity.and_then(|_| record_slot_of(&transaction, self.scope.selection, spans));
+        Ok(self.once(identity, slot, out, |apply, out| apply.carry_out(&transaction, spans, seed, resp3, out)))
     }
 
     fn carry_out(
@@ -50,7 +51,7 @@ impl Keyspace {
         }
         // An expired field counts as a change to its hash.
         for (database, key, _) in transaction.watched() {
-            self.within(database, |keyspace| keyspace.remove_if_expired(key));
+            self.keys().within(database).remove_if_expired(key);
         }
         let mut reply = ReplyWriter::new(out, resp3);
         let holds = |(database, key, watched)| {
@@ -61,12 +62,11 @@ impl Keyspace {
             return Applied::Reply;
         }
         let mut seeds = Random::new(seed);
-        let mut apply_all = |keyspace: &mut Self, out: &mut Vec<u8>| {
+        let mut apply_all = |apply: &mut Self, out: &mut Vec<u8>| {
             ReplyWriter::new(out, resp3).array(transaction.count());
-            transaction.find_map(keyspace.selection, spans, |args, selection| {
-                keyspace.selection = selection;
-                keyspace.apply_parsed(args, seeds.next(), resp3, out);
-                keyspace.scripts.is_stopped().then_some(())
+            transaction.find_map(apply.scope.selection, spans, |args, selection| {
+                apply.with(Scope { selection, ..apply.scope }).apply_parsed(args, seeds.next(), resp3, out);
+                apply.entry.budget.is_stopped().then_some(())
             });
         };
         if has_scripts {
@@ -89,15 +89,15 @@ impl Keyspace {
         if watched.is_some() {
             return watched;
         }
-        transaction.find_map(self.selection, spans, |args, selection| {
+        transaction.find_map(self.scope.selection, spans, |args, selection| {
             // An unknown command gets an error reply at its position.
-            let spec = resolve_at(args, self.level).ok()?;
+            let spec = resolve_at(args, self.level()).ok()?;
             *has_scripts |= spec.route == Route::Script;
             if spec.is_about_all_slots(selection.database) {
                 // Require all slots, or with several shards it would cover only some (docs/internals/consistency.md: each slot once, R15).
                 return Slot::all().find(|slot| !self.admits(*slot));
             }
-            self.foreign_slot(spec, args, selection)
+            self.state.foreign_slot(spec, args, selection, self.scope.caller.seen)
         })
     }
 }
@@ -120,6 +120,7 @@ fn record_slot_of(transaction: &EncodedTransaction<'_>, selection: Selection, sp
 mod tests {
     use super::*;
     use crate::keyspace::Entry;
+    use crate::keyspace::Keyspace;
     use crate::protocol::internal::transaction::put;
     use crate::protocol::resp::request::write_array;
     use crate::topology::{Database, Epoch, LogTime};

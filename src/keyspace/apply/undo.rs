@@ -1,6 +1,6 @@
 //! An undo log that rolls back an entry's changes, so that an aborted script has no effect.
 //!
-//! While the journal is open, the primitives of `store` save each key's record before its first change. Collections are copy-on-write, so
+//! While the journal is open, the `KeyWriter` saves each key's record before its first change. Collections are copy-on-write, so
 //! this costs only as much as is changed. A long string would be copied whole, so only its modified bytes are saved.
 //!
 //! Versions are restored too, so `WATCH` does not notice. A migrating slot resends the affected keys.
@@ -12,9 +12,11 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::call::integer;
+use crate::keyspace::Store;
 use crate::keyspace::commands::bits;
-use crate::keyspace::store::Keyspace;
+use crate::keyspace::migration::Moves;
 use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::record::{ExpireAt, Key, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::Value;
@@ -80,7 +82,7 @@ impl Journal {
         self.steps.len()
     }
 
-    /// Ends the command for which [ranges were saved](Keyspace::keep_parts_for).
+    /// Ends the command for which [ranges were saved](Self::keep_parts_for).
     pub const fn end_command(&mut self) {
         self.is_covered = false;
     }
@@ -104,59 +106,57 @@ impl Journal {
         !self.steps.iter().take(SEARCHED_MAX).any(keeps_it)
             && (self.steps.len() < SEARCHED_MAX || self.later.insert(hash()))
     }
-}
 
-impl Keyspace {
     /// Call before replacing or removing a key.
     #[inline]
-    pub(in crate::keyspace) fn keep_for_undo(&mut self, key: FullKey<'_>) {
-        if self.scripts.journal.is_open {
-            self.keep_whole(key);
+    pub fn keep_key(&mut self, store: &Store, key: FullKey<'_>) {
+        if self.is_open {
+            self.keep_whole(store, key);
         }
     }
 
     /// Call before modifying a key's value in place.
     #[inline]
-    pub(in crate::keyspace) fn keep_value_for_undo(&mut self, key: FullKey<'_>) {
-        if self.scripts.journal.is_open && !self.scripts.journal.is_covered {
-            self.keep_whole(key);
+    pub fn keep_value(&mut self, store: &Store, key: FullKey<'_>) {
+        if self.is_open && !self.is_covered {
+            self.keep_whole(store, key);
         }
     }
 
     /// Call before changing a key's expiry.
     #[inline]
-    pub(in crate::keyspace) fn keep_expiry_for_undo(&mut self, key: FullKey<'_>) {
-        if self.scripts.journal.is_open && !self.keep_parts(key, &[]) {
-            self.keep_whole(key);
+    pub fn keep_expiry(&mut self, store: &Store, key: FullKey<'_>) {
+        if self.is_open && !self.keep_parts(store, key, &[]) {
+            self.keep_whole(store, key);
         }
     }
 
     /// If a command will modify a few bytes of a long string, saves only those.
-    pub(in crate::keyspace) fn keep_parts_for(&mut self, spec: &CommandSpec, args: Args<'_>) {
+    pub fn keep_parts_for(&mut self, store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) {
         let ranges = match spec.id {
             CommandId::Append => Vec::new(),
-            CommandId::SetBit => Vec::from_iter(bits::reach_of_setbit(args, self.limits).map(|end| end - 1..end)),
-            CommandId::BitField => bits::bytes_of_bitfield(args, self.limits),
+            CommandId::SetBit => Vec::from_iter(bits::reach_of_setbit(args, store.limits()).map(|end| end - 1..end)),
+            CommandId::BitField => bits::bytes_of_bitfield(args, store.limits()),
             CommandId::SetRange => {
                 let start = integer(args, 2).ok().and_then(|start| u64::try_from(start).ok());
                 Vec::from_iter(start.map(|start| start..start + args.get(3).len() as u64))
             }
             _ => return,
         };
-        self.scripts.journal.is_covered = self.keep_parts(self.selected(args.get(1)), &ranges);
+        self.is_covered = self.keep_parts(store, FullKey::new(database, args.get(1)), &ranges);
     }
 
     #[inline(never)]
-    fn keep_whole(&mut self, key: FullKey<'_>) {
-        if self.scripts.journal.wants(key, self.seed) {
-            self.keep(key, Before::Whole(self.record(key).cloned()));
+    fn keep_whole(&mut self, store: &Store, key: FullKey<'_>) {
+        if self.wants(key, store.seed()) {
+            self.keep(store, key, Before::Whole(store.record(key).cloned()));
         }
     }
 
     /// Saves byte ranges of a long string. Returns false if the key does not hold one.
     #[inline(never)]
-    fn keep_parts(&mut self, key: FullKey<'_>, ranges: &[Range<u64>]) -> bool {
-        let Some(record) = self.record(key) else { return false };
+    fn keep_parts(&mut self, store: &Store, key: FullKey<'_>, ranges: &[Range<u64>]) -> bool {
+        let Some(record) = store.record(key) else { return false };
         let bytes = match &record.value {
             Value::String(text) if text.heap_bytes() >= LONG_STRING_BYTES_MIN => text.as_bytes(),
             _ => return false,
@@ -165,43 +165,49 @@ impl Keyspace {
         let parts =
             ranges.iter().map(|range| (within(range.start), bytes[within(range.start)..within(range.end)].into()));
         let (version, expire_at) = (record.version, record.expire_at);
-        self.keep(key, Before::Parts { version, expire_at, length: bytes.len(), parts: parts.collect() });
+        self.keep(store, key, Before::Parts { version, expire_at, length: bytes.len(), parts: parts.collect() });
         true
     }
 
-    fn keep(&mut self, key: FullKey<'_>, before: Before) {
-        let data = self.slot(key.slot()).expect("ownership is checked before anything changes");
-        let absent = data.removals.as_ref().map(|removals| removals.version(self.position(key.bytes)));
+    fn keep(&mut self, store: &Store, key: FullKey<'_>, before: Before) {
+        let data = store.slot(key.slot()).expect("ownership is checked before anything changes");
+        let absent = data.removals.as_ref().map(|removals| removals.version(store.position(key.bytes)));
         let counters = Counters { version: data.version(), last_removal: data.last_removal_version(), absent };
-        self.scripts.journal.steps.push(Kept::Key {
-            database: key.database,
-            key: Key::new(key.bytes),
-            counters,
-            before,
-        });
+        self.steps.push(Kept::Key { database: key.database, key: Key::new(key.bytes), counters, before });
     }
 
     /// Closes the journal, rolling its changes back if `undoes` is set.
-    pub(in crate::keyspace) fn close_journal(&mut self, undoes: bool) {
-        self.scripts.journal.is_open = false;
-        while let Some(step) = self.scripts.journal.steps.pop() {
+    pub fn close(&mut self, undoes: bool, store: &mut Store, moves: &mut Moves, garbage: &mut Garbage) {
+        self.is_open = false;
+        let mut rollback = Rollback { store, moves, garbage };
+        while let Some(step) = self.steps.pop() {
             match step {
                 Kept::Key { database, key, counters, before } if undoes => {
-                    self.undo_key(FullKey::new(database, key.as_bytes()), &counters, before);
+                    rollback.undo_key(FullKey::new(database, key.as_bytes()), &counters, before);
                 }
-                Kept::Slot(slot, data) if undoes => self.undo_flush(slot, data),
+                Kept::Slot(slot, data) if undoes => rollback.undo_flush(slot, data),
                 // Large removed values are also referenced by the garbage list, so dropping them here is cheap.
                 _ => {}
             }
         }
-        self.scripts.journal.steps.shrink_to(4 * SEARCHED_MAX);
-        self.scripts.journal.later.clear();
+        self.steps.shrink_to(4 * SEARCHED_MAX);
+        self.later.clear();
     }
+}
 
+/// The parts that a rollback changes.
+struct Rollback<'a> {
+    store: &'a mut Store,
+    moves: &'a mut Moves,
+    garbage: &'a mut Garbage,
+}
+
+impl Rollback<'_> {
     fn undo_key(&mut self, key: FullKey<'_>, counters: &Counters, before: Before) {
-        let (slot, position) = (key.slot(), self.position(key.bytes));
-        self.note_replaced(slot, key);
-        let mut now = self.change(slot, key.database, |data| data.table_mut(key.database).remove(position, key.bytes));
+        let (slot, position) = (key.slot(), self.store.position(key.bytes));
+        self.moves.note_replaced(slot, key, self.garbage);
+        let mut now =
+            self.store.change(slot, key.database, |data| data.table_mut(key.database).remove(position, key.bytes));
         let record = match before {
             Before::Whole(record) => record,
             Before::Parts { version, expire_at, length, parts } => now.take().map(|mut record| {
@@ -218,7 +224,7 @@ impl Keyspace {
                 record
             }),
         };
-        self.change(slot, key.database, |data| {
+        self.store.change(slot, key.database, |data| {
             record.into_iter().for_each(|record| data.table_mut(key.database).add(record));
             data.set_versions(counters.version, counters.last_removal);
             match (&mut data.removals, counters.absent) {
@@ -226,16 +232,16 @@ impl Keyspace {
                 (removals, _) => *removals = None,
             }
         });
-        now.into_iter().for_each(|record| self.discard(record.into_value()));
+        now.into_iter().for_each(|record| self.garbage.discard(record.into_value()));
     }
 
     fn undo_flush(&mut self, slot: Slot, data: Arc<SlotData>) {
         if self.moves.notes(slot) {
             for (database, record) in data.records() {
-                self.note_replaced(slot, FullKey::new(database, record.key.as_bytes()));
+                self.moves.note_replaced(slot, FullKey::new(database, record.key.as_bytes()), self.garbage);
             }
         }
-        self.take_out(slot).into_iter().for_each(|flushed| self.discard_slot(flushed));
-        self.install(slot, Arc::unwrap_or_clone(data));
+        self.garbage.discard_slots(self.store.take_out(slot));
+        self.store.install(slot, Arc::unwrap_or_clone(data));
     }
 }

@@ -5,7 +5,7 @@
 //! of an expired key is dated right after that key's last write. So sweeps abort a transaction only if the swept key was written after `WATCH`.
 
 use super::call::{CommandResult, ReadCall};
-use crate::keyspace::store::Keyspace;
+use crate::keyspace::Store;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Removal;
 use crate::topology::{Database, Level};
@@ -27,27 +27,29 @@ pub fn watch(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Compares what `WATCH` returned with a key's [state](Keyspace::watch_state). Either may come from a shard at a lower feature level.
+/// Compares what `WATCH` returned with a key's [state](Store::watch_state). Either may come from a shard at a lower feature level.
 pub const fn is_unchanged(watched: u64, state: u64) -> bool {
     if watched & ABSENT == 0 { watched == state & !ABSENT } else { state & ABSENT != 0 && state <= watched }
 }
 
-impl Keyspace {
+impl Store {
     /// The version of a key, marked if the key is absent. At `EXEC` the key must have been removed if it is expired. None: the slot is not
     /// owned.
     pub(in crate::keyspace) fn watch_state(&self, database: Database, key: &[u8]) -> Option<u64> {
-        let is_marked = self.level >= BOUNDS_FROM && self.live(FullKey::new(database, key), self.log_time).is_none();
+        let is_marked =
+            self.level() >= BOUNDS_FROM && self.live(FullKey::new(database, key), self.log_time()).is_none();
         Some(self.version_of(database, key)? | if is_marked { ABSENT } else { 0 })
     }
 
     pub(in crate::keyspace) fn removal_by_expiry(&self) -> Removal {
-        if self.level >= BOUNDS_FROM { Removal::Expiry } else { Removal::Write }
+        if self.level() >= BOUNDS_FROM { Removal::Expiry } else { Removal::Write }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keyspace::Keyspace;
     use crate::keyspace::tests::{apply, read, tick, whole};
     use crate::topology::Slot;
 
@@ -73,7 +75,7 @@ mod tests {
             }
         }
         tick(&mut keyspace, 400);
-        keyspace.remove_if_expired(b"{t}k");
+        keyspace.with_keys(Database::FIRST, |keys| keys.remove_if_expired(b"{t}k"));
         is_unchanged(watched.trim().parse().unwrap(), keyspace.watch_state(Database::FIRST, b"{t}k").unwrap())
     }
 

@@ -6,12 +6,13 @@
 
 use std::sync::Arc;
 
-use super::super::store::Keyspace;
 use super::super::value::ValueType;
+use super::BlockedClients;
 use super::commands::offered;
 use super::waiting::{AwaitedType, Waiter};
 use crate::keyspace::apply::entry::Entry;
 use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::resp::request::Span;
@@ -27,6 +28,34 @@ pub struct WaiterLink(pub u32);
 impl WaiterLink {
     /// Stands for every connection below [`DETACHING_FROM`], where the log does not record it.
     pub const UNKNOWN: Self = Self(0);
+}
+
+impl BlockedClients {
+    /// Detaches the waiters of one connection, or all waiters.
+    pub fn detach(&mut self, link: Option<WaiterLink>) {
+        for waiter in self.waiting.attached_to(link) {
+            self.parted.push((waiter.id, waiter.slot()));
+            if planted::is(Bug::DetachedWaiterServed) {
+                continue;
+            }
+            Arc::make_mut(&mut self.waiting).set_link(waiter.id, None);
+        }
+    }
+}
+
+impl Store {
+    /// Whether [`Apply::serve_waiters`] would try this waiter for this key. A value of another type does not end a wait.
+    fn has_something_for(&self, waiter: &Waiter, key: FullKey<'_>) -> bool {
+        let value = self.live(key, self.log_time()).map(|record| &record.value);
+        match waiter.awaited {
+            AwaitedType::List | AwaitedType::SortedSet => value.and_then(offered) == Some(waiter.awaited),
+            AwaitedType::Stream => {
+                waiter.group.is_some() || value.is_some_and(|value| value.value_type() == ValueType::Stream)
+            }
+            AwaitedType::Task => self.may_have_task(key),
+            AwaitedType::Place | AwaitedType::Round => true,
+        }
+    }
 }
 
 impl Keyspace {
@@ -48,46 +77,25 @@ impl Keyspace {
     /// Builds a log entry that reattaches a waiter whose client has no proxy.
     pub fn reattachment(&self, id: WriteId, level: Level) -> Option<Vec<u8>> {
         let Waiter { resp3, database, ref request, .. } = *self.blocking.waiting.find(id)?;
-        let (time, seen, link) = (self.log_time, self.ownership(), WaiterLink::UNKNOWN);
+        let (time, seen, link) = (self.log_time(), self.ownership(), WaiterLink::UNKNOWN);
         let (identity, selection) = (Identity { id, low: 0, born: time }, Selection { database, ..Selection::DEFAULT });
         let mut bytes = Vec::new();
         Entry::Block { time, seed: 0, resp3, identity, link, seen, selection, request }.encode(level, &mut bytes);
         Some(bytes)
     }
+}
 
-    /// Detaches the waiters of one connection, or all waiters.
-    pub(in super::super) fn apply_detach(&mut self, link: Option<WaiterLink>) {
-        for waiter in self.blocking.waiting.attached_to(link) {
-            if !planted::is(Bug::DetachedWaiterServed) {
-                Arc::make_mut(&mut self.blocking.waiting).set_link(waiter.id, None);
-            }
-            self.blocking.parted.push((waiter.id, waiter.slot()));
-        }
-    }
-
+impl Apply<'_> {
     /// Attaches a waiter whose request was sent again, and serves it if it missed something while it was detached.
     pub(super) fn reattach(&mut self, id: WriteId, link: WaiterLink, spans: &mut Vec<Span>) {
         if self.level() < DETACHING_FROM {
             return;
         }
-        let Some(waiter) = Arc::make_mut(&mut self.blocking.waiting).set_link(id, Some(link)) else { return };
+        let Some(waiter) = Arc::make_mut(&mut self.state.blocking.waiting).set_link(id, Some(link)) else { return };
         self.watch_queues_of(&waiter);
         // The other waiters of its keys have been tried. Trying them again would make the requests after an election quadratic.
         if waiter.keys.iter().any(|key| self.has_something_for(&waiter, FullKey::new(waiter.database, key))) {
             self.serve(&waiter, spans);
-        }
-    }
-
-    /// Whether [`Self::serve_waiters`] would try this waiter for this key. A value of another type does not end a wait.
-    fn has_something_for(&self, waiter: &Waiter, key: FullKey<'_>) -> bool {
-        let value = self.live(key, self.log_time).map(|record| &record.value);
-        match waiter.awaited {
-            AwaitedType::List | AwaitedType::SortedSet => value.and_then(offered) == Some(waiter.awaited),
-            AwaitedType::Stream => {
-                waiter.group.is_some() || value.is_some_and(|value| value.value_type() == ValueType::Stream)
-            }
-            AwaitedType::Task => self.may_have_task(key),
-            AwaitedType::Place | AwaitedType::Round => true,
         }
     }
 }

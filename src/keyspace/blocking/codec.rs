@@ -94,9 +94,13 @@ impl ItemSource for FrozenBlocked {
         let Place::Waiter(before) = self.at else { return false };
         let Some((number, waiter)) = self.waiting.waiter_after(before) else { return false };
         self.at = Place::Waiter(Some(number));
-        match self.waiting.link_of(number) {
-            None if !planted::is(Bug::DetachmentNotStored) => put_id(item, DETACHED, waiter.id),
-            None | Some(WaiterLink::UNKNOWN) => put_id(item, WAITER, waiter.id),
+        let mut link = self.waiting.link_of(number);
+        if planted::is(Bug::DetachmentNotStored) {
+            link = link.or(Some(WaiterLink::UNKNOWN));
+        }
+        match link {
+            None => put_id(item, DETACHED, waiter.id),
+            Some(WaiterLink::UNKNOWN) => put_id(item, WAITER, waiter.id),
             Some(link) => {
                 put_id(item, ATTACHED, waiter.id);
                 item.extend_from_slice(&link.0.to_le_bytes());

@@ -112,7 +112,7 @@ fn pop_element(call: &mut WriteCall<'_>, end: End) -> Result<bool, ErrorReply> {
 fn pop_member(call: &mut WriteCall<'_>, from: PopFrom) -> Result<bool, ErrorReply> {
     for key in keys(call.args) {
         call.collection::<SortedSet>(key)?;
-        if pop(call.keyspace, key, from, 1, PopForm::KeyAndFlat, &mut call.reply) {
+        if pop(&mut call.keyspace, key, from, 1, PopForm::KeyAndFlat, &mut call.reply) {
             return Ok(true);
         }
     }

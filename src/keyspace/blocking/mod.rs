@@ -1,7 +1,7 @@
 //! Blocked clients (waiters). The wait queues are replicated state, and so are the replies that waiters receive.
 //!
 //! A blocking command is logged as [`Entry::Block`](super::Entry::Block) with its own write ID. At its log position it executes like the
-//! non-blocking command, and joins the queues of its keys if it finds nothing. At the end of every entry, [`Keyspace::serve_waiters`]
+//! non-blocking command, and joins the queues of its keys if it finds nothing. At the end of every entry, [`Apply::serve_waiters`]
 //! serves the waiters of the affected keys by re-executing their commands, as Redis 7.2 does: keys in the order in which they became ready,
 //! and each key's waiters in FIFO order. A served `BLMOVE` may make another key ready.
 //!
@@ -32,14 +32,14 @@ use std::sync::Arc;
 
 use super::apply::Applied;
 use super::apply::call::WriteCall;
+use super::apply::context::Scope;
 use super::apply::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::commands::streams::with_fixed_ids;
-use super::commands::tasks::QueueNews;
 use super::error::EntryError;
 use super::random::Random;
-use super::store::Keyspace;
 use super::store::full_key::{FullKey, OwnedKey};
 use super::value::ValueType;
+use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
 use crate::protocol::errors;
@@ -47,7 +47,7 @@ use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
-use crate::topology::{Database, LogTime, Slot, WriteId};
+use crate::topology::{Database, LogTime, Selection, Slot, WriteId};
 
 pub use attachment::{DETACHING_FROM, WaiterLink};
 pub use codec::{BlockedLoader, BlockedPieces};
@@ -72,10 +72,6 @@ pub struct BlockedClients {
     served: Vec<Served>,
     /// Waiters that were detached or released without a reply, each with the slot at whose owner to retry. Not replicated.
     parted: Vec<(WriteId, Slot)>,
-    /// The queues that a leader has to look at. Not replicated.
-    pub(super) queue_news: QueueNews,
-    /// Set while the write set of a cross-shard transaction is applied. It was prepared without waiters, and has to do the same now.
-    pub(super) are_hidden: bool,
 }
 
 /// The outcome of a blocked request.
@@ -120,6 +116,11 @@ impl BlockedClients {
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
+
+    /// Each awaited key of a slot, with its waiters in order.
+    pub fn waiters_of(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, Vec<WriteId>)> {
+        self.waiting.of_slot(slot)
+    }
 }
 
 impl Keyspace {
@@ -145,12 +146,7 @@ impl Keyspace {
 
     /// Whether this write would be refused now, because it is too old for the reply cache to know its outcome.
     pub fn would_refuse(&self, identity: Identity, now: LogTime) -> bool {
-        self.reply_cache.judge(identity, now.max(self.log_time)) == CacheLookup::Forgotten
-    }
-
-    /// Each awaited key of a slot, with its waiters in order.
-    pub(super) fn waiters_of(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, Vec<WriteId>)> {
-        self.blocking.waiting.of_slot(slot)
+        self.reply_cache.judge(identity, now.max(self.log_time())) == CacheLookup::Forgotten
     }
 
     /// Whether any client waits for a key.
@@ -173,13 +169,12 @@ impl Keyspace {
         self.reply_cache.has_old(clock)
     }
 
-    /// Drops expired sessions from the reply cache.
-    pub(super) fn drop_old_answers(&mut self) {
-        if self.reply_cache.has_old(self.log_time) {
-            self.reply_cache.drop_old(self.log_time);
-        }
+    fn remember(&mut self, id: WriteId, slot: Slot, answer: CachedAnswer) {
+        self.reply_cache.keep(id, Some(slot), answer, self.store.log_time());
     }
+}
 
+impl Apply<'_> {
     /// Applies a blocking command: either replies or enqueues it.
     pub(super) fn apply_block(
         &mut self,
@@ -200,42 +195,44 @@ impl Keyspace {
                 return Ok(Applied::Reply);
             }
         };
-        let slot = spec.slots(args, self.selection).next().unwrap_or_else(|| Slot::of_key(b""));
-        if let Some(foreign) = self.foreign_slot(spec, args, self.selection) {
+        let slot = spec.slots(args, self.scope.selection).next().unwrap_or_else(|| Slot::of_key(b""));
+        if let Some(foreign) = self.foreign_slot(spec, args) {
             return Ok(self.turn_waiter_away(identity, slot, foreign, out));
         }
-        self.reply_cache.hear(identity, self.log_time);
+        self.state.reply_cache.hear(identity, self.log_time());
         if self.blocking.waiting.contains(identity.id) {
             self.reattach(identity.id, link, spans);
             return Ok(Applied::Waits(identity.id));
         }
-        if let Some(known) = self.known(identity, out) {
+        if let Some(known) = self.reply_cache.known(identity, self.log_time(), out) {
             return Ok(known);
         }
         let start = out.len();
-        let key_bytes_max = self.limits.key_bytes_max as usize;
+        let key_bytes_max = self.limits().key_bytes_max as usize;
         if spec.key_positions(args).any(|position| args.get(position).len() > key_bytes_max) {
             ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
         } else if !self.try_to_serve(spec, args, seed, resp3, out) {
-            let is_fixed = spec.id == CommandId::XRead && !planted::is(Bug::DollarNotFixed);
-            let fixed = is_fixed.then(|| with_fixed_ids(self, args)).flatten();
+            let mut fixed = (spec.id == CommandId::XRead).then(|| with_fixed_ids(&self.keys(), args)).flatten();
+            if planted::is(Bug::DollarNotFixed) {
+                fixed = None;
+            }
             let request = fixed.as_deref().unwrap_or(request);
-            let waiter = Waiter::new(identity.id, resp3, self.selection.database, spec, args, request);
+            let waiter = Waiter::new(identity.id, resp3, self.scope.selection.database, spec, args, request);
             if self.blocking.waiting.has_room_for(&waiter) {
                 self.watch_queues_of(&waiter);
-                Arc::make_mut(&mut self.blocking.waiting).add(waiter, Some(link));
+                Arc::make_mut(&mut self.state.blocking.waiting).add(waiter, Some(link));
                 return Ok(Applied::Waits(identity.id));
             }
             ReplyWriter::new(out, resp3).error(errors::TOO_MANY_BLOCKED);
         }
-        self.remember(identity.id, slot, CachedAnswer::Reply(Reply::new(&out[start..])));
+        self.state.remember(identity.id, slot, CachedAnswer::Reply(Reply::new(&out[start..])));
         Ok(Applied::Reply)
     }
 
     /// Has the leader set alarms for the queues whose tasks a client waits for.
     fn watch_queues_of(&mut self, waiter: &Waiter) {
         if waiter.awaited == AwaitedType::Task {
-            waiter.keys.iter().for_each(|key| self.blocking.queue_news.note(FullKey::new(waiter.database, key)));
+            waiter.keys.iter().for_each(|key| self.state.queue_news.note(FullKey::new(waiter.database, key)));
         }
     }
 
@@ -245,18 +242,29 @@ impl Keyspace {
         if self.level() < ACROSS_FROM || !self.has(record) {
             return Applied::NotOwner(foreign);
         }
-        self.reply_cache.hear(identity, self.log_time);
+        self.state.reply_cache.hear(identity, self.log_time());
         if !self.has(foreign) {
-            self.let_go(identity.id, foreign);
+            self.state.blocking.let_go(identity.id, foreign);
         }
-        let known = if self.blocking.waiting.contains(identity.id) { None } else { self.known(identity, out) };
+        let known = if self.blocking.waiting.contains(identity.id) {
+            None
+        } else {
+            self.reply_cache.known(identity, self.log_time(), out)
+        };
         known.unwrap_or(Applied::NotOwner(foreign))
     }
 
     /// Ends a wait. The cancellation of an unknown request is cached, because the request may still be in flight.
-    pub(super) fn apply_cancel(&mut self, identity: Identity, how: CancelHow, resp3: bool, slot: Slot) -> Applied {
+    pub(super) fn apply_cancel(
+        &mut self,
+        identity: Identity,
+        how: CancelHow,
+        resp3: bool,
+        slot: Slot,
+        spans: &mut Vec<Span>,
+    ) -> Applied {
         if how == CancelHow::Timeout {
-            self.serve_due_tasks(identity.id);
+            self.serve_due_tasks(identity.id, spans);
         }
         let waits = self.blocking.waiting.contains(identity.id);
         // A waiter on a frozen slot is moving to another shard, so the cancellation must follow it.
@@ -264,15 +272,17 @@ impl Keyspace {
         if !self.has(slot) {
             return Applied::NotOwner(slot);
         }
-        self.reply_cache.hear(identity, self.log_time);
-        if !waits && self.reply_cache.judge(identity, self.log_time) != CacheLookup::New {
+        self.state.reply_cache.hear(identity, self.log_time());
+        if !waits && self.reply_cache.judge(identity, self.log_time()) != CacheLookup::New {
             let mut answer = Vec::new();
-            if how == CancelHow::Unread && self.known(identity, &mut answer) == Some(Applied::Repeated) {
-                self.give_back_unread(slot, &answer);
+            if how == CancelHow::Unread
+                && self.reply_cache.known(identity, self.log_time(), &mut answer) == Some(Applied::Repeated)
+            {
+                self.keys().give_back_unread(slot, &answer);
             }
             return Applied::Nothing;
         }
-        let waiter = if waits { Arc::make_mut(&mut self.blocking.waiting).remove(identity.id) } else { None };
+        let waiter = if waits { Arc::make_mut(&mut self.state.blocking.waiting).remove(identity.id) } else { None };
         let (slot, resp3) = waiter.as_ref().map_or((slot, resp3), |waiter| (waiter.slot(), waiter.resp3));
         let mut reply = Vec::new();
         let answer = match how {
@@ -288,46 +298,45 @@ impl Keyspace {
                 CachedAnswer::Reply(Reply::new(&reply))
             }
         };
-        self.remember(identity.id, slot, answer.clone());
-        self.blocking.served.push(Served { id: identity.id, answer });
+        self.state.remember(identity.id, slot, answer.clone());
+        self.state.blocking.served.push(Served { id: identity.id, answer });
         Applied::Nothing
     }
 
     /// Delivers tasks that became due before a wait times out, even if the leader's alarm for them has not fired yet.
-    fn serve_due_tasks(&mut self, id: WriteId) {
+    fn serve_due_tasks(&mut self, id: WriteId, spans: &mut Vec<Span>) {
         let Some(waiter) = self.blocking.waiting.find(id).filter(|it| it.awaited == AwaitedType::Task) else { return };
         let (database, keys) = (waiter.database, waiter.keys.clone());
         for key in keys.iter().map(|key| FullKey::new(database, key)) {
             if self.admits(key.slot()) {
-                self.blocking.note_ready(key);
+                self.state.blocking.note_ready(key);
             }
         }
-        self.serve_waiters();
+        self.serve_waiters(spans);
     }
 
     /// Serves the waiters of ready keys, repeating for keys that become ready as a result.
-    pub(super) fn serve_waiters(&mut self) {
-        let mut spans = std::mem::take(&mut self.spans);
+    pub(super) fn serve_waiters(&mut self, spans: &mut Vec<Span>) {
         while self.blocking.has_ready() {
-            self.blocking.ready_set.clear();
-            for key in std::mem::take(&mut self.blocking.ready) {
+            self.state.blocking.ready_set.clear();
+            for key in std::mem::take(&mut self.state.blocking.ready) {
                 let key = key.as_key();
-                self.within(key.database, |keyspace| keyspace.serve_key(key.bytes, &mut spans));
+                let selection = Selection { database: key.database, ..self.scope.selection };
+                self.with(Scope { selection, ..self.scope }).serve_key(key, spans);
             }
         }
-        self.spans = spans;
     }
 
-    fn serve_key(&mut self, key: &[u8], spans: &mut Vec<Span>) {
-        let groups: Vec<GroupName> = self.blocking.waiting.groups_for(self.selected(key)).cloned().collect();
+    fn serve_key(&mut self, key: FullKey<'_>, spans: &mut Vec<Span>) {
+        let groups: Vec<GroupName> = self.blocking.waiting.groups_for(key).cloned().collect();
         groups.iter().for_each(|group| self.serve_readers(key, group, spans));
         self.serve_takers(key, spans);
         self.serve_group(key, spans);
         let mut after = None;
         loop {
-            self.remove_if_expired(key);
-            let Some(there) = self.peek(key).and_then(|record| commands::offered(&record.value)) else { return };
-            let Some((number, waiter)) = self.blocking.waiting.next_for(self.selected(key), after) else { return };
+            self.keys().remove_if_expired(key.bytes);
+            let Some(there) = self.record(key).and_then(|record| commands::offered(&record.value)) else { return };
+            let Some((number, waiter)) = self.blocking.waiting.next_for(key, after) else { return };
             after = Some(number);
             if waiter.awaited == there {
                 self.serve(&waiter, spans);
@@ -336,13 +345,13 @@ impl Keyspace {
     }
 
     /// Serves task consumers until one finds nothing. This includes tasks made ready by their own takes, so the key needs no further pass.
-    fn serve_takers(&mut self, key: &[u8], spans: &mut Vec<Span>) {
-        let (key, mut after, mut served) = (self.selected(key), None, 0);
+    fn serve_takers(&mut self, key: FullKey<'_>, spans: &mut Vec<Span>) {
+        let (mut after, mut served) = (None, 0);
         if self.record(key).is_none_or(|record| record.value.value_type() != ValueType::Queue) {
             return;
         }
-        self.blocking.queue_news.note(key);
-        let was_noted = !self.blocking.ready_set.insert(key.into());
+        self.state.queue_news.note(key);
+        let was_noted = !self.state.blocking.ready_set.insert(key.into());
         while served < self.batch_limit(TAKERS_MAX)
             && self.may_have_task(key)
             && let Some((number, waiter)) = self.blocking.waiting.next_for(key, after)
@@ -357,13 +366,13 @@ impl Keyspace {
             }
         }
         if !was_noted {
-            self.blocking.ready_set.remove(&key.into());
+            self.state.blocking.ready_set.remove(&key.into());
         }
     }
 
     /// Serves a worker group's waiters in order: candidates for a place, and all watchers.
-    fn serve_group(&mut self, key: &[u8], spans: &mut Vec<Span>) {
-        let (key, mut after, mut refused) = (self.selected(key), None, 0);
+    fn serve_group(&mut self, key: FullKey<'_>, spans: &mut Vec<Span>) {
+        let (mut after, mut refused) = (None, 0);
         while self.blocking.waiting.is_group(key)
             && let Some((number, waiter)) = self.blocking.waiting.next_worker(key, self.places_taken(key), after)
         {
@@ -378,11 +387,11 @@ impl Keyspace {
     }
 
     /// Serves stream readers. If one reader of a consumer group finds nothing, neither would the rest. Each `XREAD` has its own IDs.
-    fn serve_readers(&mut self, key: &[u8], group: &GroupName, spans: &mut Vec<Span>) {
+    fn serve_readers(&mut self, key: FullKey<'_>, group: &GroupName, spans: &mut Vec<Span>) {
         let mut after = None;
-        while let Some((number, waiter)) = self.blocking.waiting.next_reader(self.selected(key), group, after) {
-            self.remove_if_expired(key);
-            if group.is_none() && self.peek(key).is_none_or(|record| record.value.value_type() != ValueType::Stream) {
+        while let Some((number, waiter)) = self.blocking.waiting.next_reader(key, group, after) {
+            self.keys().remove_if_expired(key.bytes);
+            if group.is_none() && self.record(key).is_none_or(|record| record.value.value_type() != ValueType::Stream) {
                 return;
             }
             after = Some(number);
@@ -400,17 +409,20 @@ impl Keyspace {
         }
         let args = Args::new(&waiter.request, spans);
         let Ok(spec) = resolve(args) else { return };
-        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
-            self.let_go(waiter.id, slot);
-            return waiter.asks_again().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
+        if let Some(slot) = self.foreign_slot(spec, args) {
+            self.state.blocking.let_go(waiter.id, slot);
+            return waiter
+                .asks_again()
+                .into_iter()
+                .for_each(|answer| self.state.remember(waiter.id, waiter.slot(), answer));
         }
         let mut reply = Vec::new();
         // No blocking command uses randomness, so the seed does not matter.
         if self.try_to_serve(spec, args, 0, waiter.resp3, &mut reply) {
-            Arc::make_mut(&mut self.blocking.waiting).remove(waiter.id);
+            Arc::make_mut(&mut self.state.blocking.waiting).remove(waiter.id);
             let answer = CachedAnswer::Reply(Reply::new(&reply));
-            self.remember(waiter.id, waiter.slot(), answer.clone());
-            self.blocking.served.push(Served { id: waiter.id, answer });
+            self.state.remember(waiter.id, waiter.slot(), answer.clone());
+            self.state.blocking.served.push(Served { id: waiter.id, answer });
         }
     }
 
@@ -430,12 +442,12 @@ impl Keyspace {
         resp3: bool,
         out: &mut Vec<u8>,
     ) -> bool {
-        spec.key_positions(args).for_each(|position| self.remove_if_expired(args.get(position)));
+        spec.key_positions(args).for_each(|position| self.keys().remove_if_expired(args.get(position)));
         let start = out.len();
         let reply = ReplyWriter::within(out, resp3, most);
         // Blocking commands use only the wall-clock time, which is the same in all slots.
-        let time = self.time_of(None, self.log_time);
-        let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
+        let time = self.time_of(None, self.log_time());
+        let mut call = WriteCall { keyspace: self.keys(), args, reply, random: Random::new(seed), time };
         match attempt(spec, &mut call) {
             Ok(served) => {
                 call.reply.end(errors::WRITTEN_REPLY_TOO_LONG);
@@ -447,9 +459,5 @@ impl Keyspace {
                 true
             }
         }
-    }
-
-    fn remember(&mut self, id: WriteId, slot: Slot, answer: CachedAnswer) {
-        self.reply_cache.keep(id, Some(slot), answer, self.log_time);
     }
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::super::store::Keyspace;
 use super::waiting::{AwaitedType, Waiter};
 use super::{BlockedClients, DETACHING_FROM, WaiterLink, commands};
+use crate::keyspace::Keyspace;
 use crate::keyspace::apply::reply_cache::{CachedAnswer, Reply};
 use crate::keyspace::commands::groups::members_max;
 use crate::planted::{self, Bug};
@@ -43,15 +43,19 @@ impl Waiter {
 
     /// The connection's settings as one byte: the database shifted left by one, with the low bit set for RESP3.
     pub fn mode(&self) -> u8 {
-        let database = if planted::is(Bug::WaiterLosesDatabase) { Database::FIRST } else { self.database };
-        database.byte() << 1 | u8::from(self.resp3)
+        if planted::is(Bug::WaiterLosesDatabase) {
+            return u8::from(self.resp3);
+        }
+        self.database.byte() << 1 | u8::from(self.resp3)
     }
 
     /// The reply to an `XREAD` that is released without entries. It tells the proxy to reissue the command with `$` resolved.
     pub(super) fn asks_again(&self) -> Option<CachedAnswer> {
+        if planted::is(Bug::DollarAskedAgain) {
+            return None;
+        }
         let is_xread = self.awaited == AwaitedType::Stream && self.group.is_none();
-        (is_xread && !planted::is(Bug::DollarAskedAgain))
-            .then(|| CachedAnswer::Reply(Reply::new(&[ASK_AGAIN, &self.request].concat())))
+        is_xread.then(|| CachedAnswer::Reply(Reply::new(&[ASK_AGAIN, &self.request].concat())))
     }
 
     /// The first slot of the request, including a destination's, that is not in `slots`.
@@ -73,12 +77,41 @@ impl BlockedClients {
 
     /// Adopts the waiters of imported slots, in order. They stay detached until their proxies retry here.
     pub fn take_over(&mut self, waiters: Vec<Arc<Waiter>>, level: Level) {
-        let link = (level < DETACHING_FROM || planted::is(Bug::DetachmentNotStored)).then_some(WaiterLink::UNKNOWN);
+        let mut link = (level < DETACHING_FROM).then_some(WaiterLink::UNKNOWN);
+        if planted::is(Bug::DetachmentNotStored) {
+            link = Some(WaiterLink::UNKNOWN);
+        }
         for waiter in waiters {
             if !self.waiting.contains(waiter.id) {
                 Arc::make_mut(&mut self.waiting).add(waiter, link);
             }
         }
+    }
+
+    /// Releases all waiters on keys of these slots.
+    pub fn let_go_of_waiters(&mut self, slots: &[Slot]) {
+        self.let_go_of(slots, |_| true);
+    }
+
+    fn let_go_of(&mut self, slots: &[Slot], which: impl Fn(&Waiter) -> bool) -> Vec<Arc<Waiter>> {
+        let mut gone = Vec::new();
+        if self.waiting.is_empty() {
+            return gone;
+        }
+        for slot in slots {
+            for id in self.waiting.names_of_slot(*slot) {
+                if self.waiting.find(id).is_some_and(&which) {
+                    gone.extend(self.let_go(id, *slot));
+                }
+            }
+        }
+        gone
+    }
+
+    pub(super) fn let_go(&mut self, id: WriteId, slot: Slot) -> Option<Arc<Waiter>> {
+        let waiter = Arc::make_mut(&mut self.waiting).remove(id)?;
+        self.parted.push((id, slot));
+        Some(waiter)
     }
 }
 
@@ -91,34 +124,8 @@ impl Keyspace {
 
     /// Releases the waiters that use both these slots, which are about to move together, and other slots.
     pub(in super::super) fn let_go_of_parted(&mut self, slots: &[Slot]) {
-        for waiter in self.let_go_of(slots, |waiter| waiter.slot_outside(slots).is_some()) {
+        for waiter in self.blocking.let_go_of(slots, |waiter| waiter.slot_outside(slots).is_some()) {
             waiter.asks_again().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
         }
-    }
-
-    /// Releases all waiters on keys of these slots.
-    pub(in super::super) fn let_go_of_waiters(&mut self, slots: &[Slot]) {
-        self.let_go_of(slots, |_| true);
-    }
-
-    fn let_go_of(&mut self, slots: &[Slot], which: impl Fn(&Waiter) -> bool) -> Vec<Arc<Waiter>> {
-        let mut gone = Vec::new();
-        if self.blocking.waiting.is_empty() {
-            return gone;
-        }
-        for slot in slots {
-            for id in self.blocking.waiting.names_of_slot(*slot) {
-                if self.blocking.waiting.find(id).is_some_and(&which) {
-                    gone.extend(self.let_go(id, *slot));
-                }
-            }
-        }
-        gone
-    }
-
-    pub(super) fn let_go(&mut self, id: WriteId, slot: Slot) -> Option<Arc<Waiter>> {
-        let waiter = Arc::make_mut(&mut self.blocking.waiting).remove(id)?;
-        self.blocking.parted.push((id, slot));
-        Some(waiter)
     }
 }

@@ -378,7 +378,7 @@ proptest! {
             // Whoever waits for a key that has elements would have been served.
             for key in 0..4 {
                 let key = format!("k{key}");
-                prop_assert!(elements(&k, &key).is_empty() || !k.blocking.waiting.has_key(k.selected(key.as_bytes())));
+                prop_assert!(elements(&k, &key).is_empty() || !k.blocking.waiting.has_key(FullKey::first(key.as_bytes())));
             }
         }
         let pops = answers.iter().filter(|(sequence, reply)| **sequence < 40 && *reply != "*-1\r\n");
@@ -424,7 +424,7 @@ fn what_is_popped_at_once_ends_where_a_reply_ends() {
     parse_array(&request, &mut spans).unwrap();
     let args = Args::new(&request, &spans);
     let mut out = b"before".to_vec();
-    assert!(k.try_to_serve_within(50, resolve(args).unwrap(), args, 0, false, &mut out));
+    assert!(k.with_context(|apply, _| apply.try_to_serve_within(50, resolve(args).unwrap(), args, 0, false, &mut out)));
     assert_eq!(String::from_utf8(out).unwrap(), format!("before-{}\r\n", errors::WRITTEN_REPLY_TOO_LONG));
     assert!(elements(&k, "l").is_empty(), "it took effect");
 }

@@ -15,10 +15,11 @@ mod tests;
 use std::cell::RefCell;
 
 use super::apply::events::EventClass;
-use super::store::Keyspace;
+use super::store::full_key::FullKey;
 use super::store::holdings::Holding;
 use super::store::record::{HashPosition, Record};
 use super::store::table::at_or_after;
+use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, Slot};
 
@@ -88,25 +89,41 @@ impl Victim {
     }
 }
 
+impl Eviction {
+    /// The policy of this replica's node. No reply of apply may depend on it.
+    pub const fn policy(&self) -> EvictionPolicy {
+        self.policy
+    }
+
+    /// When a key was last used, and how often.
+    pub fn stamp_of(&self, record: &Record) -> Stamp {
+        record.accessed.get().or(self.loaded)
+    }
+}
+
+impl Store {
+    /// The records at an address; none if the slot is not served here.
+    fn records_at(&self, Address { slot, database, position }: Address) -> impl Iterator<Item = &Record> {
+        let table = self.slot(slot).and_then(|data| data.table(database));
+        let from = table.into_iter().flat_map(move |table| table.records().range_from(at_or_after(position)));
+        from.take_while(move |record| record.position == position)
+    }
+}
+
 impl Keyspace {
     /// Sets the eviction policy. It must also be called after a state is loaded.
     pub fn set_policy(&mut self, policy: EvictionPolicy) {
-        self.eviction.loaded = self.eviction.loaded.or(Stamp::at(self.log_time.get()));
+        self.eviction.loaded = self.eviction.loaded.or(Stamp::at(self.log_time().get()));
         if std::mem::replace(&mut self.eviction.policy, policy) != policy {
             self.eviction.sampler.take();
             self.eviction.reads.take();
         }
     }
 
-    /// The policy of this replica's node. No reply of apply may depend on it.
-    pub(super) const fn policy(&self) -> EvictionPolicy {
-        self.eviction.policy
-    }
-
     /// The keys that the policy may evict, and their bytes if they are of average size.
     pub fn evictable(&self) -> Holding {
         let (usage, hidden) = (self.usage(), self.keys_of(Database::HIDDEN));
-        let keys = match self.policy() {
+        let keys = match self.eviction.policy {
             EvictionPolicy::Noeviction => 0,
             policy if policy.is_volatile() => usage.expires - hidden.expiring,
             _ => usage.keys - hidden.all,
@@ -118,41 +135,32 @@ impl Keyspace {
     pub const fn take_evicted(&mut self) -> Option<Holding> {
         self.eviction.evicted.take()
     }
+}
 
-    /// When a key was last used, and how often.
-    pub(super) fn stamp_of(&self, record: &Record) -> Stamp {
-        record.accessed.get().or(self.eviction.loaded)
-    }
-
+impl Apply<'_> {
     /// Removes the victims that are unchanged since they were chosen.
     pub(super) fn apply_evict(&mut self, victims: &[u8]) {
-        let (before, now_ms) = (self.usage(), self.log_time.get());
+        let (before, now_ms) = (self.usage(), self.log_time().get());
         for Victim { address, version } in Victim::decode_all(victims).flatten() {
             if self.ledger.closes(address.slot) {
                 continue;
             }
-            let is_chosen = |record: &&Record| record.version == version || planted::is(Bug::RewrittenEvicted);
-            let Some(record) = self.records_at(address).find(is_chosen) else { continue };
-            if planted::is(Bug::VictimSparedLocally) && self.stamp_of(record).idle_ms(now_ms) == 0 {
+            let mut chosen = self.records_at(address).find(|record| record.version == version);
+            if planted::is(Bug::RewrittenEvicted) {
+                chosen = self.records_at(address).next();
+            }
+            let Some(record) = chosen else { continue };
+            if planted::is(Bug::VictimSparedLocally) && self.eviction.stamp_of(record).idle_ms(now_ms) == 0 {
                 continue;
             }
             let key = record.key.clone();
-            self.within(address.database, |keyspace| {
-                keyspace.remove(key.as_bytes());
-                keyspace.notify(EventClass::Evicted, "evicted", key.as_bytes());
-            });
+            self.keys().within(address.database).remove(key.as_bytes());
+            self.state.recorder.event(EventClass::Evicted, "evicted", FullKey::new(address.database, key.as_bytes()));
         }
         let after = self.usage();
-        let evicted = self.eviction.evicted.get_or_insert_default();
+        let evicted = self.state.eviction.evicted.get_or_insert_default();
         evicted.keys += before.keys - after.keys;
         evicted.bytes += before.bytes - after.bytes;
-        self.eviction.sampler.get_mut().note_evicted(before.keys - after.keys);
-    }
-
-    /// The records at an address; none if the slot is not served here.
-    fn records_at(&self, Address { slot, database, position }: Address) -> impl Iterator<Item = &Record> {
-        let table = self.slot(slot).and_then(|data| data.table(database));
-        let from = table.into_iter().flat_map(move |table| table.records().range_from(at_or_after(position)));
-        from.take_while(move |record| record.position == position)
+        self.state.eviction.sampler.get_mut().note_evicted(before.keys - after.keys);
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! A read is reported as an address and a `u8 counter`, and only if it adds information. So a hot key costs a few bytes per second.
 
-use super::super::store::Keyspace;
-use super::{ADDRESS_BYTES, Address, Stamp};
+use super::{ADDRESS_BYTES, Address, Eviction, Stamp};
+use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
+use crate::keyspace::{Keyspace, Store};
 use crate::topology::{Database, LogTime};
 
 const READ_BYTES: usize = ADDRESS_BYTES + 1;
@@ -13,28 +14,28 @@ const UNTOLD_BYTES_MAX: usize = 25_000 * READ_BYTES;
 /// Under LRU, only a key's first read in each interval of this length is reported.
 const TOLD_SPAN_MS: u64 = 64;
 
-impl Keyspace {
+impl Eviction {
     /// Records a read of a key. A logged read is seen by all replicas, so it is not reported.
     #[inline]
-    pub(in crate::keyspace) fn note_read(&self, database: Database, record: &Record, clock: LogTime, is_logged: bool) {
+    pub fn note_read(&self, store: &Store, database: Database, record: &Record, clock: LogTime, is_logged: bool) {
         if self.policy().evicts() {
-            self.track_read(database, record, clock.get(), is_logged);
+            self.track_read(store, database, record, clock.get(), is_logged);
         } else {
             record.accessed.set(Stamp::at(clock.get()));
         }
     }
 
     #[inline(never)]
-    fn track_read(&self, database: Database, record: &Record, now_ms: u64, is_logged: bool) {
+    fn track_read(&self, store: &Store, database: Database, record: &Record, now_ms: u64, is_logged: bool) {
         let before = self.stamp_of(record);
         let (after, is_news) = if self.policy().is_lfu() {
-            let after = before.count(now_ms, self.draw());
+            let after = before.count(now_ms, store.draw());
             (after, after != before)
         } else {
             (Stamp::at(now_ms), self.policy().is_lru() && before.idle_ms(now_ms) > now_ms % TOLD_SPAN_MS)
         };
         record.accessed.set(after);
-        let mut reads = self.eviction.reads.borrow_mut();
+        let mut reads = self.reads.borrow_mut();
         if is_news && !is_logged && reads.len() < UNTOLD_BYTES_MAX {
             Address { slot: database.slot(record.key.as_bytes()), database, position: record.position }
                 .encode(&mut reads);
@@ -44,12 +45,14 @@ impl Keyspace {
 
     /// Under LFU, counts a write to a key if it exists.
     #[inline(never)]
-    pub(in crate::keyspace) fn count_write(&self, key: &[u8]) {
-        if let Some(record) = self.peek(key) {
-            record.accessed.set(self.stamp_of(record).count(self.log_time.get(), self.draw()));
+    pub fn count_write(&self, store: &Store, key: FullKey<'_>) {
+        if let Some(record) = store.record(key) {
+            record.accessed.set(self.stamp_of(record).count(store.log_time().get(), store.draw()));
         }
     }
+}
 
+impl Keyspace {
     /// Takes the reads to report to the other replicas, if any.
     pub fn take_reads(&mut self) -> Option<Vec<u8>> {
         Some(self.eviction.reads.take()).filter(|reads| !reads.is_empty())
@@ -57,11 +60,11 @@ impl Keyspace {
 
     /// Merges reads reported by another replica. They are stamped with the local time, so clocks need not agree.
     pub fn merge_reads(&self, reads: &[u8], clock: LogTime) {
-        let now_ms = clock.max(self.log_time).get();
+        let now_ms = clock.max(self.log_time()).get();
         for (address, counter) in reads.chunks_exact(READ_BYTES).filter_map(Address::decode) {
             for record in self.records_at(address) {
-                record.accessed.set(if self.policy().is_lfu() {
-                    Stamp::counted(now_ms, self.stamp_of(record).frequency(now_ms).max(counter[0]))
+                record.accessed.set(if self.eviction.policy.is_lfu() {
+                    Stamp::counted(now_ms, self.eviction.stamp_of(record).frequency(now_ms).max(counter[0]))
                 } else {
                     Stamp::at(now_ms)
                 });

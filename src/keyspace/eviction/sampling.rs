@@ -4,11 +4,11 @@
 //! stride that spreads evenly and visits each cell once per cycle. So no key appears twice in a sample, and none is skipped for long.
 
 use super::super::random::Random;
-use super::super::store::Keyspace;
-use super::{Address, Victim};
+use super::{Address, Eviction, Victim};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Table, at_or_after};
+use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, LogTime, Slot};
 
@@ -121,6 +121,40 @@ const fn greatest_common_divisor(one: u64, other: u64) -> u64 {
     if other == 0 { one } else { greatest_common_divisor(other, one % other) }
 }
 
+impl Eviction {
+    fn worth(&self, record: &Record, data: &SlotData, clock: LogTime, random: &mut Random) -> u64 {
+        let stamp = self.stamp_of(record);
+        let recency = || (u64::MAX >> u8::BITS) - stamp.idle_ms(clock.get());
+        match self.policy() {
+            policy if policy.is_lru() => recency(),
+            policy if policy.is_lfu() => u64::from(stamp.frequency(clock.get())).rotate_right(u8::BITS) | recency(),
+            EvictionPolicy::VolatileTtl => record.expire_at.map_or(0, |at| at.get().saturating_sub(data.now_ms(clock))),
+            _ => random.next(),
+        }
+    }
+}
+
+impl Store {
+    fn visit<'a>(&'a self, cell: Cell, data: &'a SlotData, is_volatile: bool, each: impl FnMut(&'a Record)) {
+        // Tasks and locks are not cache data, so they are never evicted.
+        let may_go = |record: &&Record| {
+            (!is_volatile || record.expire_at.is_some())
+                && !matches!(record.value, super::super::value::Value::Queue(_))
+        };
+        let Some(table) = data.table(cell.database) else { return };
+        let (records, expiries) = (table.records(), table.expiries());
+        if is_volatile && expiries.len() < records.len() / SPARSE_ONE_IN {
+            let ranks = cell.range(expiries.len() as u64);
+            let indexed = expiries.iter().skip(ranks.start as usize).take(ranks.count());
+            let found = indexed.flat_map(|&(_, position)| self.records_at(cell.address(position)));
+            return found.filter(may_go).for_each(each);
+        }
+        let positions = cell.range(1 << u32::BITS);
+        let from = records.range_from(at_or_after(HashPosition(positions.start as u32)));
+        from.take_while(|record| u64::from(record.position.0) < positions.end).filter(may_go).for_each(each);
+    }
+}
+
 impl Keyspace {
     /// Chooses victims that free `bytes`, lowest rank first. They free less if one sample does not suffice.
     pub fn choose_victims(&self, bytes: u64, keys_max: u64, clock: LogTime, random: &mut Random) -> Vec<Victim> {
@@ -145,7 +179,10 @@ impl Keyspace {
 
     /// Samples about the fraction `part` of the keys that the policy may evict.
     pub fn sample(&self, part: f64, clock: LogTime, random: &mut Random) -> Vec<SampledKey<'_>> {
-        let is_volatile = self.policy().is_volatile() && !planted::is(Bug::PersistentEvicted);
+        let mut is_volatile = self.eviction.policy.is_volatile();
+        if planted::is(Bug::PersistentEvicted) {
+            is_volatile = false;
+        }
         let (mut sampler, keys) = (self.eviction.sampler.borrow_mut(), self.evictable().keys);
         if part >= 1.0 || sampler.is_stale(keys, clock) {
             let count = |table: &Table| if is_volatile { table.sums().expiring } else { table.sums().keys };
@@ -162,42 +199,12 @@ impl Keyspace {
             let Some(data) = self.slot(cell.slot) else { continue };
             self.visit(cell, data, is_volatile, |record| {
                 sample.push(SampledKey {
-                    worth: self.worth(record, data, clock, random),
+                    worth: self.eviction.worth(record, data, clock, random),
                     address: cell.address(record.position),
                     record,
                 });
             });
         }
         sample
-    }
-
-    fn visit<'a>(&'a self, cell: Cell, data: &'a SlotData, is_volatile: bool, each: impl FnMut(&'a Record)) {
-        // Tasks and locks are not cache data, so they are never evicted.
-        let may_go = |record: &&Record| {
-            (!is_volatile || record.expire_at.is_some())
-                && !matches!(record.value, super::super::value::Value::Queue(_))
-        };
-        let Some(table) = data.table(cell.database) else { return };
-        let (records, expiries) = (table.records(), table.expiries());
-        if is_volatile && expiries.len() < records.len() / SPARSE_ONE_IN {
-            let ranks = cell.range(expiries.len() as u64);
-            let indexed = expiries.iter().skip(ranks.start as usize).take(ranks.count());
-            let found = indexed.flat_map(|&(_, position)| self.records_at(cell.address(position)));
-            return found.filter(may_go).for_each(each);
-        }
-        let positions = cell.range(1 << u32::BITS);
-        let from = records.range_from(at_or_after(HashPosition(positions.start as u32)));
-        from.take_while(|record| u64::from(record.position.0) < positions.end).filter(may_go).for_each(each);
-    }
-
-    fn worth(&self, record: &Record, data: &SlotData, clock: LogTime, random: &mut Random) -> u64 {
-        let stamp = self.stamp_of(record);
-        let recency = || (u64::MAX >> u8::BITS) - stamp.idle_ms(clock.get());
-        match self.policy() {
-            policy if policy.is_lru() => recency(),
-            policy if policy.is_lfu() => u64::from(stamp.frequency(clock.get())).rotate_right(u8::BITS) | recency(),
-            EvictionPolicy::VolatileTtl => record.expire_at.map_or(0, |at| at.get().saturating_sub(data.now_ms(clock))),
-            _ => random.next(),
-        }
     }
 }

@@ -88,7 +88,7 @@ fn a_victim_stays_if_it_was_written_since_and_watchers_see_one_go() {
         apply(&mut keyspace, NOW_MS, line);
     }
     // As when the slot has moved away.
-    keyspace.take_out(Slot::of_key(b"k5"));
+    keyspace.store.take_out(Slot::of_key(b"k5"));
     assert_eq!((carry_out(&mut keyspace, &entry), left(&keyspace, "k", 4)), (1, 4));
     assert_ne!(keyspace.version_of(Database::FIRST, b"k4"), watched);
     assert_eq!(carry_out(&mut keyspace, &entry), 0);
@@ -98,7 +98,7 @@ fn a_victim_stays_if_it_was_written_since_and_watchers_see_one_go() {
 fn keys_of_all_databases_go_but_for_the_hidden_one() {
     let mut keyspace = under(AllkeysLru);
     for database in Database::all() {
-        keyspace.within(database, |keyspace| keyspace.put(b"k", Value::String(Text::encode(b"v")), None));
+        keyspace.with_keys(database, |keyspace| keyspace.put(b"k", Value::String(Text::encode(b"v")), None));
     }
     let entry = choose(&keyspace, 100, &mut Random::new(0));
     assert_eq!(carry_out(&mut keyspace, &entry), Database::COUNT as u64 - 1);

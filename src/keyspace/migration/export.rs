@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::super::store::Keyspace;
 use super::Moves;
 use super::changes::Changes;
 use super::step::ExportEndHow;
+use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
 
@@ -89,6 +90,74 @@ impl Moves {
     pub fn frozen(&self, export: &Export) -> impl Iterator<Item = (Slot, &Arc<SlotData>)> {
         export.slots.iter().filter_map(|known| Some((known.slot, self.exported.get(&known.slot)?.frozen.as_ref()?)))
     }
+
+    pub(super) fn start_export(&mut self, to: ShardId, revision: Revision, slots: &[Slot], store: &Store) {
+        let is_free = |slot: &Slot| store.has(*slot) && !self.exported.contains_key(slot);
+        // Ignore duplicates.
+        let slots: BTreeSet<Slot> = slots.iter().copied().filter(is_free).collect();
+        if slots.is_empty() {
+            return;
+        }
+        let started = store.log_time();
+        self.last_number += 1;
+        let (number, phase, round) = (self.last_number, ExportPhase::Copying, 0);
+        let start = |slot| {
+            self.exported.insert(slot, ExportedSlot::default());
+            self.copying.set(slot, true);
+            SlotEpoch { slot, epoch: self.past_of(slot).next_epoch() }
+        };
+        let slots = slots.into_iter().map(start).collect();
+        self.exports.insert(number, Export { number, to, revision, started, phase, round, slots });
+    }
+
+    pub(super) fn next_round(&mut self, number: u64, round: u32, garbage: &mut Garbage) -> bool {
+        let Some(export) = self.exports.get_mut(&number) else { return false };
+        if export.phase != ExportPhase::Copying || export.round.checked_add(1) != Some(round) {
+            return false;
+        }
+        export.round = round;
+        for SlotEpoch { slot, .. } in &export.slots {
+            if let Some(exported) = self.exported.get_mut(slot) {
+                let sent = std::mem::replace(&mut exported.sent, std::mem::take(&mut exported.changed));
+                garbage.discard_changes([sent]);
+            }
+        }
+        true
+    }
+
+    /// Rolls an export back, giving its slots fresh epochs. If they were frozen, the ownership counter rises, so that requests refused in
+    /// the meantime are not overtaken.
+    fn undo_export(&mut self, number: u64, store: &mut Store, garbage: &mut Garbage) {
+        let Some(export) = self.exports.remove(&number) else { return };
+        if export.is_frozen() {
+            self.ownership += 1;
+        }
+        for SlotEpoch { slot, .. } in export.slots {
+            let (data, ownership) = (self.forget_exported(slot, garbage), self.ownership);
+            let past = self.past_of(slot);
+            let epoch = past.next_epoch();
+            past.own(epoch);
+            match data {
+                Some(data) => {
+                    past.gained = ownership;
+                    store.put_back(slot, data, epoch);
+                }
+                None => store.set_epoch(slot, epoch),
+            }
+        }
+    }
+
+    /// Drops a slot's export state. Returns its data if it was frozen.
+    fn forget_exported(&mut self, slot: Slot, garbage: &mut Garbage) -> Option<Arc<SlotData>> {
+        self.copying.set(slot, false);
+        let ExportedSlot { changed, sent, frozen } = self.exported.remove(&slot)?;
+        garbage.discard_changes([changed, sent]);
+        frozen
+    }
+
+    fn slots_of_export(&self, number: u64) -> Vec<Slot> {
+        self.exports.get(&number).into_iter().flat_map(|export| &export.slots).map(|known| known.slot).collect()
+    }
 }
 
 impl Keyspace {
@@ -113,51 +182,20 @@ impl Keyspace {
         self.moves.frozen(export).next().map_or(0, |(_, data)| data.shift_ms)
     }
 
-    pub(super) fn start_export(&mut self, to: ShardId, revision: Revision, slots: &[Slot]) {
-        let is_free = |slot: &Slot| self.has(*slot) && !self.moves.exported.contains_key(slot);
-        // Ignore duplicates.
-        let slots: BTreeSet<Slot> = slots.iter().copied().filter(is_free).collect();
-        if slots.is_empty() {
-            return;
-        }
-        let (started, moves) = (self.log_time, &mut self.moves);
-        moves.last_number += 1;
-        let (number, phase, round) = (moves.last_number, ExportPhase::Copying, 0);
-        let start = |slot| {
-            moves.exported.insert(slot, ExportedSlot::default());
-            moves.copying.set(slot, true);
-            SlotEpoch { slot, epoch: moves.past_of(slot).next_epoch() }
-        };
-        let slots = slots.into_iter().map(start).collect();
-        moves.exports.insert(number, Export { number, to, revision, started, phase, round, slots });
-    }
-
-    pub(super) fn next_round(&mut self, number: u64, round: u32) -> bool {
-        let Some(export) = self.moves.exports.get_mut(&number) else { return false };
-        if export.phase != ExportPhase::Copying || export.round.checked_add(1) != Some(round) {
-            return false;
-        }
-        export.round = round;
-        for SlotEpoch { slot, .. } in &export.slots {
-            if let Some(exported) = self.moves.exported.get_mut(slot) {
-                let sent = std::mem::replace(&mut exported.sent, std::mem::take(&mut exported.changed));
-                self.garbage.changes.push(sent);
-            }
-        }
-        true
-    }
-
     pub(super) fn freeze_export(&mut self, number: u64, round: u32) {
-        let slots = self.slots_of_export(number);
+        let slots = self.moves.slots_of_export(number);
         // A locked slot cannot be frozen: the transaction's write set would find it gone.
-        let is_locked = slots.iter().any(|slot| self.ledger.closes(*slot)) && !planted::is(Bug::LockedSlotsFreeze);
-        if is_locked || !self.next_round(number, round) {
+        let mut is_locked = slots.iter().any(|slot| self.ledger.closes(*slot));
+        if planted::is(Bug::LockedSlotsFreeze) {
+            is_locked = false;
+        }
+        if is_locked || !self.moves.next_round(number, round, &mut self.garbage) {
             return;
         }
         for slot in &slots {
-            let mut data = self.take_out(*slot);
+            let mut data = self.store.take_out(*slot);
             if let Some(data) = data.as_mut().filter(|data| data.lease_lag_ms != 0 || data.has_queues()) {
-                Arc::make_mut(data).stop_leases(self.log_time);
+                Arc::make_mut(data).stop_leases(self.log_time());
             }
             self.moves.copying.set(*slot, false);
             if let Some(exported) = self.moves.exported.get_mut(slot) {
@@ -174,51 +212,20 @@ impl Keyspace {
         let Some(export) = self.moves.exports.get(&number) else { return };
         match (export.phase, how) {
             (ExportPhase::Frozen, ExportEndHow::Gone) => self.give_away(number),
-            (_, ExportEndHow::UndoRefused) | (ExportPhase::Copying, ExportEndHow::Undo) => self.undo_export(number),
+            (_, ExportEndHow::UndoRefused) | (ExportPhase::Copying, ExportEndHow::Undo) => {
+                self.moves.undo_export(number, &mut self.store, &mut self.garbage)
+            }
             (ExportPhase::Copying, ExportEndHow::Gone) | (ExportPhase::Frozen, ExportEndHow::Undo) => {}
         }
     }
 
     fn give_away(&mut self, number: u64) {
-        self.let_go_of_waiters(&self.slots_of_export(number));
+        self.blocking.let_go_of_waiters(&self.moves.slots_of_export(number));
         let Some(export) = self.moves.exports.remove(&number) else { return };
         for SlotEpoch { slot, epoch } in export.slots {
             self.moves.past_of(slot).gone = Some((export.to, epoch));
-            self.forget_exported(slot).into_iter().for_each(|data| self.discard_slot(data));
+            let data = self.moves.forget_exported(slot, &mut self.garbage);
+            self.garbage.discard_slots(data);
         }
-    }
-
-    /// Rolls an export back, giving its slots fresh epochs. If they were frozen, the ownership counter rises, so that requests refused in
-    /// the meantime are not overtaken.
-    fn undo_export(&mut self, number: u64) {
-        let Some(export) = self.moves.exports.remove(&number) else { return };
-        if export.is_frozen() {
-            self.moves.ownership += 1;
-        }
-        for SlotEpoch { slot, .. } in export.slots {
-            let (data, ownership) = (self.forget_exported(slot), self.moves.ownership);
-            let past = self.moves.past_of(slot);
-            let epoch = past.next_epoch();
-            past.own(epoch);
-            match data {
-                Some(data) => {
-                    past.gained = ownership;
-                    self.put_back(slot, data, epoch);
-                }
-                None => self.set_epoch(slot, epoch),
-            }
-        }
-    }
-
-    /// Drops a slot's export state. Returns its data if it was frozen.
-    fn forget_exported(&mut self, slot: Slot) -> Option<Arc<SlotData>> {
-        self.moves.copying.set(slot, false);
-        let ExportedSlot { changed, sent, frozen } = self.moves.exported.remove(&slot)?;
-        self.garbage.changes.extend([changed, sent]);
-        frozen
-    }
-
-    fn slots_of_export(&self, number: u64) -> Vec<Slot> {
-        self.export(number).into_iter().flat_map(|export| &export.slots).map(|known| known.slot).collect()
     }
 }

@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::super::blocking::Waiter;
-use super::super::store::Keyspace;
 use super::super::value::{Patcher, Value, ValueBuilder};
+use super::Moves;
 use super::piece::{self, Fault, Items, KeyHead, PieceItem, record_digest};
 use crate::keyspace::apply::reply_cache::{Kept, ReplyCache};
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
+use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::{Keyspace, Store};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::topology::{Database, Epoch, Level, LogTime, MoveId, Slot, SlotEpoch};
 
@@ -153,8 +155,7 @@ struct Staging<'a> {
     reply_cache: &'a mut ReplyCache,
     seed: u64,
     now_ms: u64,
-    discarded: Vec<Value>,
-    flushed: Vec<Arc<SlotData>>,
+    garbage: &'a mut Garbage,
     /// The slot to which subsequent items belong.
     slot: Option<Slot>,
 }
@@ -166,7 +167,7 @@ impl Staging<'_> {
             if !matches!(item, PieceItem::More)
                 && let Some(half) = self.import.half.take()
             {
-                self.discarded.extend(half.value.into_unfinished());
+                half.value.into_unfinished().into_iter().for_each(|value| self.garbage.discard(value));
             }
             match item {
                 PieceItem::Slot(slot) => self.slot = Some(slot),
@@ -194,11 +195,11 @@ impl Staging<'_> {
                 PieceItem::Removed(key) => {
                     let slot = self.slot.ok_or(OF_ANOTHER_MOVE)?;
                     let removed = self.take_staged(slot, key)?;
-                    self.discarded.extend(removed.map(Record::into_value));
+                    removed.into_iter().for_each(|record| self.garbage.discard(record.into_value()));
                 }
                 PieceItem::Reset(database) => {
                     let before = self.imported(self.slot)?.reset(database);
-                    self.flushed.push(before);
+                    self.garbage.discard_slots([before]);
                 }
                 PieceItem::Session(session) => self.reply_cache.merge_session(session),
                 PieceItem::Answer { id, answer } => {
@@ -264,45 +265,55 @@ impl Staging<'_> {
         imported.digest = imported.digest.wrapping_add(record_digest(key.database, &record));
         if let Some(old) = Arc::make_mut(&mut imported.data).table_mut(key.database).take_over(record) {
             imported.digest = imported.digest.wrapping_sub(record_digest(key.database, &old));
-            self.discarded.push(old.into_value());
+            self.garbage.discard(old.into_value());
         }
         Ok(())
     }
 }
 
-impl Keyspace {
+impl Moves {
     /// Starts an import unless its epochs are stale. A refusal is recorded for all its slots, so that the source learns of it.
-    pub(super) fn start_import(&mut self, id: MoveId, slots: &[SlotEpoch]) {
-        if self.moves.imports.contains_key(&id) || slots.is_empty() {
+    pub(super) fn start_import(&mut self, id: MoveId, slots: &[SlotEpoch], store: &Store, garbage: &mut Garbage) {
+        if self.imports.contains_key(&id) || slots.is_empty() {
             return;
         }
-        let past = |slot: Slot| self.moves.past.get(&slot).copied().unwrap_or_default();
+        let past = |slot: Slot| self.past.get(&slot).copied().unwrap_or_default();
         if slots.iter().any(|wanted| past(wanted.slot).taken >= wanted.epoch) {
             return;
         }
-        let is_held = |slot| self.has(slot) || self.moves.exported.contains_key(&slot);
+        let is_held = |slot| store.has(slot) || self.exported.contains_key(&slot);
         let running = |wanted: &SlotEpoch| {
-            self.imports().any(|import| import.slots.get(&wanted.slot).is_some_and(|held| held.epoch >= wanted.epoch))
+            self.imports
+                .values()
+                .any(|import| import.slots.get(&wanted.slot).is_some_and(|held| held.epoch >= wanted.epoch))
         };
         let is_stale =
             |wanted: &SlotEpoch| past(wanted.slot).refused >= wanted.epoch || is_held(wanted.slot) || running(wanted);
-        if self.moves.is_closing || slots.iter().any(is_stale) {
-            return self.refuse_imports(slots);
+        if self.is_closing || slots.iter().any(is_stale) {
+            return self.refuse_imports(slots, garbage);
         }
-        self.drop_imports(|import| slots.iter().any(|wanted| import.slots.contains_key(&wanted.slot)));
+        self.drop_imports(garbage, |import| slots.iter().any(|wanted| import.slots.contains_key(&wanted.slot)));
         let import_slot = |epoch| ImportSlot { epoch, data: Arc::new(SlotData::new(epoch)), digest: 0, version_max: 0 };
         let slots = slots.iter().map(|SlotEpoch { slot, epoch }| (*slot, import_slot(*epoch))).collect();
-        let (started, cursor, waiters) = (self.log_time, Vec::new(), Vec::new());
-        self.moves.imports.insert(id, Import { id, next: 0, started, cursor, slots, half: None, waiters });
+        let (started, cursor, waiters) = (store.log_time(), Vec::new(), Vec::new());
+        self.imports.insert(id, Import { id, next: 0, started, cursor, slots, half: None, waiters });
     }
 
     /// Stages a piece, and returns whether it was accepted. A malformed piece refuses the whole attempt.
-    pub(super) fn import_piece(&mut self, id: MoveId, sequence: u64, cursor: &[u8], body: &[u8]) -> bool {
-        let (seed, now_ms) = (self.seed, self.log_time.get());
-        let import = self.moves.imports.get_mut(&id).filter(|import| import.next == sequence);
+    pub(super) fn import_piece(
+        &mut self,
+        (id, sequence): (MoveId, u64),
+        cursor: &[u8],
+        body: &[u8],
+        store: &Store,
+        reply_cache: &mut ReplyCache,
+        garbage: &mut Garbage,
+    ) -> bool {
+        let (seed, now_ms) = (store.seed(), store.log_time().get());
+        let import = self.imports.get_mut(&id).filter(|import| import.next == sequence);
         let Some(import) = import else { return false };
         let Some((mark, body)) = body.split_first_chunk::<8>() else {
-            self.drop_imports(|import| import.id == id);
+            self.drop_imports(garbage, |import| import.id == id);
             return false;
         };
         if u64::from_le_bytes(*mark) != piece::mark_of(&import.cursor) {
@@ -310,18 +321,46 @@ impl Keyspace {
         }
         import.next += 1;
         import.cursor = cursor.to_vec();
-        let (reply_cache, discarded) = (&mut self.reply_cache, Vec::new());
-        let mut staging = Staging { import, reply_cache, seed, now_ms, discarded, flushed: Vec::new(), slot: None };
-        let result = staging.take(body);
-        let Staging { discarded, flushed, .. } = staging;
-        flushed.into_iter().for_each(|data| self.discard_slot(data));
-        discarded.into_iter().for_each(|value| self.discard(value));
+        let result = Staging { import, reply_cache, garbage, seed, now_ms, slot: None }.take(body);
         if result.is_err() {
-            self.drop_imports(|import| import.id == id);
+            self.drop_imports(garbage, |import| import.id == id);
         }
         result.is_ok()
     }
 
+    /// Permanently refuses these attempts, unless they already succeeded, and drops their staged data.
+    pub(super) fn refuse_imports(&mut self, slots: &[SlotEpoch], garbage: &mut Garbage) {
+        self.refuse(slots.iter().copied());
+        self.drop_imports(garbage, |import| {
+            slots.iter().any(|refused| import.slots.get(&refused.slot).is_some_and(|held| held.epoch <= refused.epoch))
+        });
+    }
+
+    pub(super) fn close(&mut self, garbage: &mut Garbage) {
+        self.is_closing = true;
+        self.drop_imports(garbage, |_| true);
+    }
+
+    fn refuse(&mut self, slots: impl Iterator<Item = SlotEpoch>) {
+        slots.for_each(|SlotEpoch { slot, epoch }| self.past_of(slot).refuse(epoch));
+    }
+
+    /// Drops imports; they count as refused.
+    fn drop_imports(&mut self, garbage: &mut Garbage, which: impl Fn(&Import) -> bool) {
+        let ids: Vec<MoveId> = self.imports.values().filter(|import| which(import)).map(|import| import.id).collect();
+        for import in ids.iter().filter_map(|id| self.imports.remove(id)).collect::<Vec<_>>() {
+            self.refuse(import.slots());
+            import
+                .half
+                .and_then(|half| half.value.into_unfinished())
+                .into_iter()
+                .for_each(|value| garbage.discard(value));
+            garbage.discard_slots(import.slots.into_values().map(|slot| slot.data));
+        }
+    }
+}
+
+impl Keyspace {
     /// The commit point of a migration: either the slots are owned from now on, or this attempt is refused permanently.
     pub(super) fn finish_import(
         &mut self,
@@ -331,19 +370,19 @@ impl Keyspace {
         seals: &[SlotSeal],
         body: &[u8],
     ) {
-        if !self.import_piece(id, sequence, &[], body) {
+        if !self.moves.import_piece((id, sequence), &[], body, &self.store, &mut self.reply_cache, &mut self.garbage) {
             return;
         }
         if !self.moves.imports.get(&id).is_some_and(|import| import.fits(seals)) {
-            return self.drop_imports(|import| import.id == id);
+            return self.moves.drop_imports(&mut self.garbage, |import| import.id == id);
         }
         let Some(import) = self.moves.imports.remove(&id) else { return };
         if import.slots.values().any(|slot| slot.data.shift_ms != 0 || slot.data.has_queues()) {
             // Data from a higher feature level can only be stored at that level.
             self.rise(SHIFTS_FROM);
         }
-        let shift_ms = if self.level.is_first() {
-            self.log_time = self.log_time.max(log_time);
+        let shift_ms = if self.level().is_first() {
+            self.store.advance_time(log_time);
             0
         } else {
             self.catch_up_with(log_time);
@@ -358,38 +397,11 @@ impl Keyspace {
             let mut data = Arc::unwrap_or_clone(imported.data);
             data.set_versions(seal.version, seal.last_removal_version);
             data.shift_ms += shift_ms;
-            data.resume_leases(self.log_time);
+            data.resume_leases(self.log_time());
             data.fit();
-            self.install(slot, data);
+            self.store.install(slot, data);
         }
-        self.blocking.take_over(import.waiters, self.level);
-    }
-
-    /// Permanently refuses these attempts, unless they already succeeded, and drops their staged data.
-    pub(super) fn refuse_imports(&mut self, slots: &[SlotEpoch]) {
-        self.refuse(slots.iter().copied());
-        self.drop_imports(|import| {
-            slots.iter().any(|refused| import.slots.get(&refused.slot).is_some_and(|held| held.epoch <= refused.epoch))
-        });
-    }
-
-    pub(super) fn close(&mut self) {
-        self.moves.is_closing = true;
-        self.drop_imports(|_| true);
-    }
-
-    fn refuse(&mut self, slots: impl Iterator<Item = SlotEpoch>) {
-        slots.for_each(|SlotEpoch { slot, epoch }| self.moves.past_of(slot).refuse(epoch));
-    }
-
-    /// Drops imports; they count as refused.
-    fn drop_imports(&mut self, which: impl Fn(&Import) -> bool) {
-        let ids: Vec<MoveId> = self.imports().filter(|import| which(import)).map(|import| import.id).collect();
-        for import in ids.iter().filter_map(|id| self.moves.imports.remove(id)).collect::<Vec<_>>() {
-            self.refuse(import.slots());
-            import.half.and_then(|half| half.value.into_unfinished()).into_iter().for_each(|value| self.discard(value));
-            import.slots.into_values().for_each(|slot| self.discard_slot(slot.data));
-        }
+        self.blocking.take_over(import.waiters, self.store.level());
     }
 }
 

@@ -44,11 +44,11 @@ pub(super) mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::store::Keyspace;
 use super::store::full_key::FullKey;
-use super::store::slot_data::SlotData;
+use crate::keyspace::{Keyspace, Store};
+
+use super::store::garbage::Garbage;
 use super::store::slot_set::SlotSet;
-use super::value::Value;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::ImportState;
 use crate::topology::{Database, Epoch, MoveId, Slot, SlotEpoch, SlotLocation};
@@ -84,10 +84,14 @@ impl Moves {
         self.copying.contains(slot)
     }
 
-    /// Marks a key as replaced or removed. Returns its obsolete base, if any, for the caller to free.
+    /// Marks a key as replaced or removed. Its base, if any, becomes garbage.
     #[inline]
-    pub fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) -> Option<Value> {
-        if self.notes(slot) { self.changed_mut(slot)?.note_replaced(key) } else { None }
+    pub fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>, garbage: &mut Garbage) {
+        if self.notes(slot)
+            && let Some(base) = self.changed_mut(slot).and_then(|changed| changed.note_replaced(key))
+        {
+            garbage.discard(base);
+        }
     }
 
     /// Records a flush of one database in a slot. Returns the obsolete dirty set, for the caller to free.
@@ -104,9 +108,10 @@ impl Moves {
     /// Whether the slot was gained after the ownership counter was `seen`.
     #[inline]
     pub fn is_gained_after(&self, slot: Slot, seen: u64) -> bool {
-        !planted::is(Bug::ReturnForgotten)
-            && seen < self.ownership
-            && self.past.get(&slot).is_some_and(|past| past.gained > seen)
+        if planted::is(Bug::ReturnForgotten) {
+            return false;
+        }
+        seen < self.ownership && self.past.get(&slot).is_some_and(|past| past.gained > seen)
     }
 
     /// The number of the newest export that there ever was.
@@ -119,13 +124,26 @@ impl Moves {
         self.past_of(slot).own(epoch);
     }
 
-    /// The data of frozen slots, whose fate the target decides.
-    pub fn frozen_mut(&mut self) -> impl Iterator<Item = &mut Arc<SlotData>> {
-        self.exported.values_mut().filter_map(|exported| exported.frozen.as_mut())
+    /// Shifts the clocks of the frozen slots by `by_ms` relative to log time.
+    pub fn shift_frozen(&mut self, by_ms: i64) {
+        let frozen = self.exported.values_mut().filter_map(|exported| exported.frozen.as_mut());
+        frozen.for_each(|data| Arc::make_mut(data).shift_ms += by_ms);
     }
 
     fn past_of(&mut self, slot: Slot) -> &mut Past {
         Arc::make_mut(&mut self.past).entry(slot).or_default()
+    }
+}
+
+impl Store {
+    /// The size of an owned slot.
+    pub fn size_of_slot(&self, slot: Slot) -> Option<DataSize> {
+        self.slot(slot).map(|data| DataSize { keys: data.keys(), bytes: data.bytes() })
+    }
+
+    /// The sizes of all owned slots.
+    pub fn slot_sizes(&self) -> impl Iterator<Item = (Slot, DataSize)> {
+        self.owned().iter().filter_map(|slot| Some((slot, self.size_of_slot(slot)?)))
     }
 }
 
@@ -181,16 +199,6 @@ impl Keyspace {
     /// Whether the shard takes no more slots.
     pub const fn is_closing(&self) -> bool {
         self.moves.is_closing
-    }
-
-    /// The size of an owned slot.
-    pub fn size_of_slot(&self, slot: Slot) -> Option<DataSize> {
-        self.slot(slot).map(|data| DataSize { keys: data.keys(), bytes: data.bytes() })
-    }
-
-    /// The sizes of all owned slots.
-    pub fn slot_sizes(&self) -> impl Iterator<Item = (Slot, DataSize)> {
-        self.owned().iter().filter_map(|slot| Some((slot, self.size_of_slot(slot)?)))
     }
 
     /// The memory held for migrations: frozen slots, staged imports, and the bases of large values.

@@ -11,15 +11,18 @@
 //!
 //! The cursor lets a new leader resume after any piece. Only the digests are recomputed.
 
-use super::super::store::Keyspace;
 use super::super::value::{PatchPlace, StreamPlace, Value};
+use super::Moves;
 use super::changes::{Base, Change};
 use super::export::{Export, ExportedSlot};
 use super::piece::{self, KeyHead, record_digest};
+use crate::keyspace::apply::reply_cache::ReplyCache;
+use crate::keyspace::blocking::BlockedClients;
 use crate::keyspace::snapshot::item_stream::put_numbers;
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::topology::{Level, LogTime, SessionId, Slot, WriteId};
@@ -204,6 +207,176 @@ impl Pen {
     }
 }
 
+impl Moves {
+    /// Returns whether the stage is complete, in which case `place` has advanced to the next stage.
+    fn read_keys(&self, store: &Store, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+        loop {
+            let Place::Keys { slot, after, half } = place else { return true };
+            let slots = export.slots.iter().map(|known| known.slot);
+            let mut rest = slots.filter(|number| slot.is_none_or(|slot| *number >= slot));
+            let Some(number) = rest.next() else {
+                *place = if export.is_frozen() { Place::Answers(None) } else { Place::RoundDone };
+                return true;
+            };
+            let next_slot = rest.next();
+            if *slot != Some(number) {
+                (*slot, *after, *half) = (Some(number), None, None);
+            }
+            if !self.read_slot(store, export.round, number, (after, half), pen) {
+                return false;
+            }
+            // Advance to the next slot, or after the last one to the next stage.
+            *place = match next_slot {
+                Some(slot) => Place::Keys { slot: Some(slot), after: None, half: None },
+                None if export.is_frozen() => Place::Answers(None),
+                None => Place::RoundDone,
+            };
+        }
+    }
+
+    fn read_slot(
+        &self,
+        store: &Store,
+        round: u32,
+        slot: Slot,
+        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
+        pen: &mut Pen,
+    ) -> bool {
+        let Some(exported) = self.exported.get(&slot) else { return true };
+        let Some(data) = exported.frozen.as_deref().or_else(|| store.slot(slot)) else { return true };
+        if let Some(sent) = half.take() {
+            let key = after.as_ref().map(OwnedKey::as_key).unwrap_or_default();
+            let then = Then::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key);
+            let base = exported.sent.find(key).and_then(|change| change.base.as_deref());
+            *half = if let Then::Held(head, value) = then { pen.more(sent, head, value, base) } else { None };
+            if half.is_some() {
+                return false;
+            }
+        }
+        if round == 0 {
+            return store.read_records(slot, data, exported, (after, half), pen);
+        }
+        for database in exported.sent.reset_databases().filter(|_| after.is_none()) {
+            pen.slot(slot);
+            piece::put_reset(&mut pen.out, database);
+        }
+        let from = after.clone();
+        for change in exported.sent.after(from.as_ref().map(OwnedKey::as_key)) {
+            if !pen.go_on() {
+                return false;
+            }
+            let key = change.key();
+            *after = Some(key.into());
+            match Then::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key) {
+                Then::Changed => {}
+                Then::Nothing => {
+                    pen.slot(slot);
+                    piece::put_removed(&mut pen.out, key);
+                }
+                Then::Held(head, value) => *half = pen.change(slot, head, value, change.base.as_deref()),
+            }
+            if half.is_some() {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+impl ReplyCache {
+    fn read_answers(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+        let Place::Answers(after) = place else { return true };
+        let mut said = None;
+        for (session, kept) in self.answers_after(*after) {
+            if !pen.go_on() {
+                return false;
+            }
+            let id = WriteId { session: session.id, sequence: kept.sequence };
+            *after = Some(id);
+            if planted::is(Bug::RepliesStayBehind) {
+                continue;
+            }
+            let Some(slot) = kept.slot.filter(|slot| export.has(*slot)) else { continue };
+            if said.replace(session.id) != Some(session.id) {
+                piece::put_session(&mut pen.out, session);
+            }
+            pen.slot(slot);
+            piece::put_answer(&mut pen.out, session.id, kept);
+        }
+        *place = Place::Sessions(None);
+        true
+    }
+
+    fn read_sessions(&self, store: &Store, place: &mut Place, pen: &mut Pen) -> bool {
+        let Place::Sessions(after) = place else { return true };
+        let heard_min = LogTime(store.log_time().get().saturating_sub(SESSION_AGE_MAX_MS));
+        for session in self.sessions_after(*after) {
+            if !pen.go_on() {
+                return false;
+            }
+            *after = Some(session.id);
+            if session.heard >= heard_min {
+                piece::put_session(&mut pen.out, session);
+            }
+        }
+        if store.level() < FORGOTTEN_LAST_FROM {
+            piece::put_forgotten(&mut pen.out, self.forgotten_until());
+        }
+        *place = Place::Waiters(None);
+        true
+    }
+}
+
+impl BlockedClients {
+    fn read_waiters(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+        let Place::Waiters(after) = place else { return true };
+        for waiter in self.waiters_after(*after) {
+            if !pen.go_on() {
+                return false;
+            }
+            *after = Some(waiter.id);
+            if export.has(waiter.slot()) {
+                piece::put_waiter(&mut pen.out, waiter);
+            }
+        }
+        *place = Place::Seals;
+        true
+    }
+}
+
+impl Store {
+    fn read_records(
+        &self,
+        slot: Slot,
+        data: &SlotData,
+        exported: &ExportedSlot,
+        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
+        pen: &mut Pen,
+    ) -> bool {
+        let mut last = None;
+        let mut is_over = true;
+        for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), self.seed()) {
+            if !pen.go_on() {
+                is_over = false;
+                break;
+            }
+            last = Some(key);
+            if let Then::Held(head, value) = Then::of(exported, Some(record), key) {
+                pen.slot(slot);
+                *half = pen.whole(head, value);
+            }
+            if half.is_some() {
+                is_over = false;
+                break;
+            }
+        }
+        if let Some(last) = last {
+            *after = Some(last.into());
+        }
+        is_over
+    }
+}
+
 impl Keyspace {
     /// Reads the next piece of an export, of about `bytes_max` bytes. Returns `None` if there is no such export, or if the reader's round
     /// has not started on this replica.
@@ -218,16 +391,16 @@ impl Keyspace {
         let mut pen = Pen { out: Vec::new(), end: bytes_max, visits: 0, slot: None };
         let next = loop {
             let is_done = match &reader.place {
-                Place::Keys { .. } => self.read_keys(export, &mut reader.place, &mut pen),
+                Place::Keys { .. } => self.moves.read_keys(self, export, &mut reader.place, &mut pen),
                 Place::RoundDone => break Next::RoundDone,
-                Place::Answers(_) => self.read_answers(export, &mut reader.place, &mut pen),
-                Place::Sessions(_) => self.read_sessions(&mut reader.place, &mut pen),
-                Place::Waiters(_) => self.read_waiters(export, &mut reader.place, &mut pen),
+                Place::Answers(_) => self.reply_cache.read_answers(export, &mut reader.place, &mut pen),
+                Place::Sessions(_) => self.reply_cache.read_sessions(self, &mut reader.place, &mut pen),
+                Place::Waiters(_) => self.blocking.read_waiters(export, &mut reader.place, &mut pen),
                 Place::Seals => {
                     let frozen: Vec<(Slot, &SlotData)> =
                         self.moves.frozen(export).map(|(slot, data)| (slot, &**data)).collect();
-                    if reader.read_seals(&frozen, self.seed, &mut pen) {
-                        if self.level >= FORGOTTEN_LAST_FROM {
+                    if reader.read_seals(&frozen, self.seed(), &mut pen) {
+                        if self.level() >= FORGOTTEN_LAST_FROM {
                             piece::put_forgotten(&mut pen.out, self.reply_cache.forgotten_until());
                         }
                         for (slot, data) in frozen.iter().filter(|(_, data)| data.holds.any()) {
@@ -255,165 +428,6 @@ impl Keyspace {
         }
         let body = piece::after(std::mem::replace(&mut reader.last, piece::mark_of(&cursor)), &pen.out);
         Some(Piece { body, cursor, next })
-    }
-
-    /// Returns whether the stage is complete, in which case `place` has advanced to the next stage.
-    fn read_keys(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
-        loop {
-            let Place::Keys { slot, after, half } = place else { return true };
-            let slots = export.slots.iter().map(|known| known.slot);
-            let mut rest = slots.filter(|number| slot.is_none_or(|slot| *number >= slot));
-            let Some(number) = rest.next() else {
-                *place = if export.is_frozen() { Place::Answers(None) } else { Place::RoundDone };
-                return true;
-            };
-            let next_slot = rest.next();
-            if *slot != Some(number) {
-                (*slot, *after, *half) = (Some(number), None, None);
-            }
-            if !self.read_slot(export.round, number, (after, half), pen) {
-                return false;
-            }
-            // Advance to the next slot, or after the last one to the next stage.
-            *place = match next_slot {
-                Some(slot) => Place::Keys { slot: Some(slot), after: None, half: None },
-                None if export.is_frozen() => Place::Answers(None),
-                None => Place::RoundDone,
-            };
-        }
-    }
-
-    fn read_slot(
-        &self,
-        round: u32,
-        slot: Slot,
-        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
-        pen: &mut Pen,
-    ) -> bool {
-        let Some(exported) = self.moves.exported.get(&slot) else { return true };
-        let Some(data) = exported.frozen.as_deref().or_else(|| self.slot(slot)) else { return true };
-        if let Some(sent) = half.take() {
-            let key = after.as_ref().map(OwnedKey::as_key).unwrap_or_default();
-            let then = Then::of(exported, data.find(HashPosition::of_key(key.bytes, self.seed), key), key);
-            let base = exported.sent.find(key).and_then(|change| change.base.as_deref());
-            *half = if let Then::Held(head, value) = then { pen.more(sent, head, value, base) } else { None };
-            if half.is_some() {
-                return false;
-            }
-        }
-        if round == 0 {
-            return self.read_records(slot, data, exported, (after, half), pen);
-        }
-        for database in exported.sent.reset_databases().filter(|_| after.is_none()) {
-            pen.slot(slot);
-            piece::put_reset(&mut pen.out, database);
-        }
-        let from = after.clone();
-        for change in exported.sent.after(from.as_ref().map(OwnedKey::as_key)) {
-            if !pen.go_on() {
-                return false;
-            }
-            let key = change.key();
-            *after = Some(key.into());
-            match Then::of(exported, data.find(HashPosition::of_key(key.bytes, self.seed), key), key) {
-                Then::Changed => {}
-                Then::Nothing => {
-                    pen.slot(slot);
-                    piece::put_removed(&mut pen.out, key);
-                }
-                Then::Held(head, value) => *half = pen.change(slot, head, value, change.base.as_deref()),
-            }
-            if half.is_some() {
-                return false;
-            }
-        }
-        true
-    }
-
-    fn read_records(
-        &self,
-        slot: Slot,
-        data: &SlotData,
-        exported: &ExportedSlot,
-        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
-        pen: &mut Pen,
-    ) -> bool {
-        let mut last = None;
-        let mut is_over = true;
-        for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), self.seed) {
-            if !pen.go_on() {
-                is_over = false;
-                break;
-            }
-            last = Some(key);
-            if let Then::Held(head, value) = Then::of(exported, Some(record), key) {
-                pen.slot(slot);
-                *half = pen.whole(head, value);
-            }
-            if half.is_some() {
-                is_over = false;
-                break;
-            }
-        }
-        if let Some(last) = last {
-            *after = Some(last.into());
-        }
-        is_over
-    }
-
-    fn read_answers(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
-        let Place::Answers(after) = place else { return true };
-        let mut said = None;
-        for (session, kept) in self.reply_cache.answers_after(*after) {
-            if !pen.go_on() {
-                return false;
-            }
-            let id = WriteId { session: session.id, sequence: kept.sequence };
-            *after = Some(id);
-            let goes = |slot: &Slot| export.has(*slot) && !planted::is(Bug::RepliesStayBehind);
-            let Some(slot) = kept.slot.filter(goes) else { continue };
-            if said.replace(session.id) != Some(session.id) {
-                piece::put_session(&mut pen.out, session);
-            }
-            pen.slot(slot);
-            piece::put_answer(&mut pen.out, session.id, kept);
-        }
-        *place = Place::Sessions(None);
-        true
-    }
-
-    fn read_sessions(&self, place: &mut Place, pen: &mut Pen) -> bool {
-        let Place::Sessions(after) = place else { return true };
-        let heard_min = LogTime(self.log_time.get().saturating_sub(SESSION_AGE_MAX_MS));
-        for session in self.reply_cache.sessions_after(*after) {
-            if !pen.go_on() {
-                return false;
-            }
-            *after = Some(session.id);
-            if session.heard >= heard_min {
-                piece::put_session(&mut pen.out, session);
-            }
-        }
-        if self.level < FORGOTTEN_LAST_FROM {
-            piece::put_forgotten(&mut pen.out, self.reply_cache.forgotten_until());
-        }
-        *place = Place::Waiters(None);
-        true
-    }
-
-    fn read_waiters(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
-        let Place::Waiters(after) = place else { return true };
-        for waiter in self.blocking.waiters_after(*after) {
-            if !pen.go_on() {
-                return false;
-            }
-            *after = Some(waiter.id);
-            if export.has(waiter.slot()) {
-                piece::put_waiter(&mut pen.out, waiter);
-            }
-        }
-        *place = Place::Seals;
-        true
     }
 }
 

@@ -19,7 +19,7 @@
 use std::borrow::Cow;
 
 use super::super::error::EntryError;
-use super::super::store::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::protocol::internal::migration::SlotSeal;
 use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
 
@@ -214,18 +214,21 @@ impl<'a> Step<'a> {
 impl Keyspace {
     /// Applies a step.
     pub(in super::super) fn apply_step(&mut self, step: &Step<'_>) {
+        let Self { moves, store, reply_cache, garbage, .. } = self;
         match step {
-            Step::ExportStart { to, revision, slots } => self.start_export(*to, *revision, slots),
-            Step::ExportRound { number, round } => drop(self.next_round(*number, *round)),
+            Step::ExportStart { to, revision, slots } => moves.start_export(*to, *revision, slots, store),
+            Step::ExportRound { number, round } => drop(moves.next_round(*number, *round, garbage)),
             Step::Freeze { number, round } => self.freeze_export(*number, *round),
             Step::ExportEnd { number, how } => self.end_export(*number, *how),
-            Step::ImportStart { id, slots } => self.start_import(*id, slots),
-            Step::ImportPiece { id, sequence, cursor, body } => drop(self.import_piece(*id, *sequence, cursor, body)),
+            Step::ImportStart { id, slots } => moves.start_import(*id, slots, store, garbage),
+            Step::ImportPiece { id, sequence, cursor, body } => {
+                moves.import_piece((*id, *sequence), cursor, body, store, reply_cache, garbage);
+            }
             Step::ImportFinish { id, sequence, log_time, seals, body } => {
                 self.finish_import(*id, *sequence, *log_time, seals, body);
             }
-            Step::ImportRefuse { slots } => self.refuse_imports(slots),
-            Step::Closing => self.close(),
+            Step::ImportRefuse { slots } => moves.refuse_imports(slots, garbage),
+            Step::Closing => moves.close(garbage),
         }
     }
 }

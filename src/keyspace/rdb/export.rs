@@ -51,7 +51,7 @@ impl RdbFrame {
 impl Frozen {
     /// The summary that an export needs before it starts.
     pub fn contents(&self) -> ExportContents {
-        let usage = self.usage();
+        let usage = self.usage;
         ExportContents {
             slots: Slot::all().filter(|slot| self.slot(*slot).is_some()).collect(),
             keys: usage.keys,
@@ -61,7 +61,7 @@ impl Frozen {
 
     fn library_sources(&self) -> impl Iterator<Item = &[u8]> {
         let table = Database::HIDDEN.home().and_then(|home| self.slot(home)?.table(Database::HIDDEN));
-        table.into_iter().flat_map(|table| library_sources(table, self.seed()))
+        table.into_iter().flat_map(|table| library_sources(table, self.header.seed))
     }
 }
 
@@ -120,7 +120,7 @@ impl RdbCursor {
             let tables = data.tables().filter(|(it, _)| spread.shows(*it) && (slot, *it) >= (from.0, from.1));
             for (database, table) in tables {
                 let start = if (slot, database) == (from.0, from.1) { from.2 } else { HashPosition(0) };
-                let (time, mut last) = (data.time(database, state.log_time(), state.wall_distance_ms()), None);
+                let (time, mut last) = (data.time(database, state.log_time(), state.header.clock.distance_ms), None);
                 for record in table.records().range_from(at_or_after(start)) {
                     // Keys that share a position stay together, since the cursor cannot tell them apart.
                     if self.written.len() >= bytes && last != Some(record.position) {

@@ -4,18 +4,19 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::super::apply::context::{Caller, Scope};
 use super::super::apply::{Applied, Read, ReadAt};
 use super::super::random::Random;
-use super::super::store::Keyspace;
 use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
 use super::convert::{error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
+use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
-use crate::protocol::internal::pubsub::{Notice, check_channel};
+use crate::protocol::internal::pubsub::check_channel;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
@@ -33,7 +34,7 @@ const KEPT_BYTES_MAX: usize = 64 << 10;
 /// How a script accesses the keyspace.
 pub enum StateAccess<'a> {
     /// It runs as part of an entry.
-    Logged(&'a mut Keyspace),
+    Logged(Apply<'a>),
     /// It runs on one replica, as a read.
     Reading(&'a Keyspace),
     /// It runs at the coordinator of a cross-shard transaction, and its keys are in the participants' locked slots.
@@ -136,7 +137,7 @@ impl<'a> ScriptHost<'a> {
 
     pub const fn keyspace(&self) -> &Keyspace {
         match &self.state {
-            StateAccess::Logged(keyspace) => keyspace,
+            StateAccess::Logged(apply) => apply.state,
             StateAccess::Reading(keyspace) | StateAccess::Remote(keyspace, _) => keyspace,
         }
     }
@@ -149,7 +150,7 @@ impl<'a> ScriptHost<'a> {
     /// The output limit that was in force before the script started.
     pub const fn reply_end(&self) -> usize {
         match &self.state {
-            StateAccess::Logged(keyspace) => keyspace.sizes.reply_end,
+            StateAccess::Logged(apply) => apply.scope.reply_end,
             StateAccess::Reading(_) | StateAccess::Remote(..) => usize::MAX,
         }
     }
@@ -178,8 +179,8 @@ impl<'a> ScriptHost<'a> {
                 Err(error) => error.write(reply),
             }
             lua.charge(prices::of_stored_bytes(reply.len() as u64))?;
-            if let StateAccess::Logged(keyspace) = &mut self.state {
-                let sum = &mut keyspace.scripts.state.sum;
+            if let StateAccess::Logged(apply) = &mut self.state {
+                let sum = &mut apply.state.scripts.state.sum;
                 *sum = xxh3_64_with_seed(reply, xxh3_64_with_seed(request, *sum));
             }
             (value_of_reply(lua, &mut &reply[..])?, reply[0] == b'-')
@@ -189,7 +190,7 @@ impl<'a> ScriptHost<'a> {
 
     /// Rewrites a command on a partitioned queue to address its partition, if there is exactly one. Otherwise the command reports the
     /// error.
-    fn choose_part(&mut self, request: &mut Vec<u8>, spans: &mut Vec<crate::protocol::resp::request::Span>) {
+    fn choose_part(&mut self, request: &mut Vec<u8>, spans: &mut Vec<Span>) {
         let args = Args::new(request, spans);
         if args.name().get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"task."))
             && let Ok(Some(parts)) = crate::protocol::queue_parts::to_parts(args, || self.seeds.next())
@@ -276,9 +277,8 @@ impl<'a> ScriptHost<'a> {
     /// Publishes a message. Replicas cannot agree on the subscriber count, so the script always gets zero.
     fn publish(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
         lua.charge(prices::of_message(args.bytes().len() as u64))?;
-        if let StateAccess::Logged(keyspace) = &mut self.state {
-            let (is_sharded, batch) = (spec.id == CommandId::SPublish, &mut keyspace.recorder.batch);
-            Notice::Message { is_sharded, channel: args.get(1), body: args.get(2) }.append(batch);
+        if let StateAccess::Logged(apply) = &mut self.state {
+            apply.state.recorder.publish(spec.id == CommandId::SPublish, args.get(1), args.get(2));
         }
         ReplyWriter::new(out, self.resp3).integer(0);
         Ok(())
@@ -320,9 +320,9 @@ impl<'a> ScriptHost<'a> {
         let distance_ms = self.keyspace().wall_distance_ms();
         *self.time_us.get_or_insert_with(|| {
             let mut log_time_us = self.at.clock.get().saturating_mul(1000);
-            if let StateAccess::Logged(keyspace) = &mut self.state {
-                log_time_us = log_time_us.max(keyspace.scripts.state.told_time_us.saturating_add(1));
-                keyspace.scripts.state.told_time_us = log_time_us;
+            if let StateAccess::Logged(apply) = &mut self.state {
+                log_time_us = log_time_us.max(apply.state.scripts.state.told_time_us.saturating_add(1));
+                apply.state.scripts.state.told_time_us = log_time_us;
             }
             log_time_us.saturating_add_signed(distance_ms.saturating_mul(1000))
         })
@@ -333,18 +333,29 @@ impl<'a> ScriptHost<'a> {
         // `RANDOMKEY` may return any key of this shard. Other keyspace-wide commands would silently cover only some of the keys.
         let is_about_all =
             matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && spec.id != CommandId::RandomKey;
-        if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all() {
+        if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all(self.seen()) {
             return Err(self.halt(lua, ScriptStop::AllKeys));
         }
         lua.charge(prices::of_command(keyspace, database, spec, args))?;
-        let (bytes_before, kept_before) = (keyspace.usage().bytes, keyspace.scripts.journal.steps());
+        let (bytes_before, kept_before) = (keyspace.usage().bytes, self.undo_steps());
         let (done, matched) =
             glob::metered((lua.steps_left() + 1) * MATCHED_BYTES, || uncaught(|| self.carry_out(spec, args, out)));
         done.map_err(|stop| self.halt(lua, stop))?;
         self.has_used_keys |= !spec.keys.is_empty();
         let keyspace = self.keyspace();
-        let kept = (keyspace.scripts.journal.steps() - kept_before) as u64 * KEPT_KEY_STEPS;
-        lua.charge(matched / MATCHED_BYTES + kept + prices::of_change(keyspace, spec, args, bytes_before, out))
+        let kept = (self.undo_steps() - kept_before) as u64 * KEPT_KEY_STEPS;
+        lua.charge(
+            matched / MATCHED_BYTES + kept + prices::of_change(keyspace, database, spec, args, bytes_before, out),
+        )
+    }
+
+    /// The ownership counter by which the script's keys are judged.
+    const fn seen(&self) -> u64 {
+        if let StateAccess::Logged(apply) = &self.state { apply.scope.caller.seen } else { Caller::CURRENT.seen }
+    }
+
+    const fn undo_steps(&self) -> usize {
+        if let StateAccess::Logged(apply) = &self.state { apply.entry.journal.steps() } else { 0 }
     }
 
     const fn is_remote(&self) -> bool {
@@ -370,19 +381,22 @@ impl<'a> ScriptHost<'a> {
     fn carry_out(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
         let foreign = match &mut self.state {
-            StateAccess::Logged(keyspace) => {
-                (keyspace.selection, keyspace.sizes.reply_end) = (at.selection, MEMORY_BYTES_MAX);
-                keyspace.keep_parts_for(spec, args);
-                let applied = keyspace.apply_command(spec, args, self.seeds.next(), at.resp3, out);
-                keyspace.scripts.journal.end_command();
+            StateAccess::Logged(apply) => {
+                let caller = Caller { is_script: true, ..apply.scope.caller };
+                let scope = Scope { selection: at.selection, caller, reply_end: MEMORY_BYTES_MAX, ..apply.scope };
+                apply.entry.journal.keep_parts_for(&apply.state.store, at.selection.database, spec, args);
+                let applied = apply.with(scope).apply_command(spec, args, self.seeds.next(), at.resp3, out);
+                apply.entry.journal.end_command();
                 if let Applied::NotOwner(slot) = applied { Some(slot) } else { None }
             }
             StateAccess::Remote(..) => return Err(ScriptStop::Fault),
-            StateAccess::Reading(keyspace) => match keyspace.read_command(spec, args, at, MEMORY_BYTES_MAX, out) {
-                Read::NotOwner(slot) => Some(slot),
-                Read::Unsettled => return Err(ScriptStop::Unsettled),
-                Read::Answered | Read::NoSource => None,
-            },
+            StateAccess::Reading(keyspace) => {
+                match keyspace.read_command(spec, args, at, true, MEMORY_BYTES_MAX, out) {
+                    Read::NotOwner(slot) => Some(slot),
+                    Read::Unsettled => return Err(ScriptStop::Unsettled),
+                    Read::Answered | Read::NoSource => None,
+                }
+            }
         };
         let is = |error: &str| out.strip_prefix(b"-").is_some_and(|text| text.starts_with(error.as_bytes()));
         match foreign {

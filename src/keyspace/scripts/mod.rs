@@ -38,7 +38,7 @@ use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
 use super::apply::{Read, ReadAt};
-use super::store::Keyspace;
+use crate::keyspace::{Apply, Keyspace};
 use crate::lua::Bytecode;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
@@ -125,14 +125,11 @@ pub struct RemoteRun<'a> {
 #[derive(Debug, Default)]
 pub struct Scripts {
     pub(super) state: ScriptState,
-    /// The undo log of the entry being applied.
-    pub(super) journal: super::apply::undo::Journal,
-    budget: Budget,
-    is_running: Cell<bool>,
+
     /// Whether the last call issued no read command.
     read_nothing: Cell<bool>,
     /// The keys read by calls that request this. The caller takes them after each run, so this is empty between requests.
-    pub(super) keys_read: RefCell<KeysRead>,
+    keys_read: RefCell<KeysRead>,
     compiled: RefCell<CompiledCache>,
     buffers: RefCell<CallBuffers>,
     counts: Cell<ScriptCounts>,
@@ -140,22 +137,32 @@ pub struct Scripts {
 
 /// The step budget of the entry being applied.
 #[derive(Debug, Default)]
-struct Budget {
+pub struct Budget {
     steps_left: u64,
     /// The sources for which the transaction has been charged compilation, whether or not their bytecode was cached.
     paid: BTreeSet<Sha>,
     stop: Option<ScriptStop>,
 }
 
+impl Budget {
+    /// Whether a script of this entry was stopped, so that the rest of the entry can be skipped.
+    pub const fn is_stopped(&self) -> bool {
+        self.stop.is_some()
+    }
+}
+
 impl Scripts {
-    /// Whether the current command was issued by a script.
-    pub(super) const fn is_running(&self) -> bool {
-        self.is_running.get()
+    /// Applies [`Entry::Source`](super::Entry::Source).
+    pub fn add_source(&mut self, replaces_all: bool, source: &[u8]) {
+        if replaces_all {
+            self.state.sources.clear();
+        }
+        self.state.sources.insert(Sha::of(source), source.into());
     }
 
-    /// Whether a script of this entry was stopped, so that the rest of the entry can be skipped.
-    pub(super) const fn is_stopped(&self) -> bool {
-        self.budget.stop.is_some()
+    /// Takes the keys that the last run has read.
+    pub fn take_keys_read(&self) -> KeysRead {
+        self.keys_read.take()
     }
 
     fn count(&self, change: impl FnOnce(&mut ScriptCounts)) {
@@ -201,106 +208,11 @@ impl Keyspace {
         compiled.or_else(|| self.scripts.state.sources.get(&head.sha).cloned())
     }
 
-    /// Applies [`Entry::Source`](super::Entry::Source).
-    pub(super) fn apply_source(&mut self, replaces_all: bool, source: &[u8]) {
-        if replaces_all {
-            self.scripts.state.sources.clear();
-        }
-        self.scripts.state.sources.insert(Sha::of(source), source.into());
-    }
-
-    /// Executes an entry that contains scripts, under one budget. If a script is stopped, the entry is rolled back and replies with that
-    /// error.
-    pub(super) fn with_scripts(
-        &mut self,
-        is_transaction: bool,
-        out: &mut Vec<u8>,
-        carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
-    ) {
-        let (start, noticed) = (out.len(), self.recorder.batch.len());
-        self.scripts.budget.steps_left = STEPS_MAX;
-        self.scripts.journal.open();
-        carry_out(self, out);
-        let stop = std::mem::take(&mut self.scripts.budget).stop;
-        self.close_journal(stop.is_some());
-        self.scripts.keys_read.take().put_before(start, out);
-        if let Some(stop) = stop {
-            out.truncate(start);
-            out.shrink_to(start * 2);
-            self.recorder.truncate(noticed);
-            if is_transaction && stop != ScriptStop::NeedsLocks {
-                ReplyWriter::new(out, false).error(&errors::exec_abort(stop.error()));
-            } else {
-                stop.write(out);
-            }
-        }
-        self.scripts.state.sum = xxh3_64_with_seed(&out[start..], self.scripts.state.sum);
-    }
-
-    /// Applies a call, or a request to the registry, whose slots are served here.
-    #[inline(never)]
-    pub(super) fn apply_scripting(
-        &mut self,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        seed: u64,
-        resp3: bool,
-        out: &mut Vec<u8>,
-    ) {
-        let is_queued = self.scripts.journal.is_open();
-        let carry_out = |keyspace: &mut Self, out: &mut Vec<u8>| {
-            let done = if spec.keys.is_empty() {
-                let mut reply = ReplyWriter::within(out, resp3, keyspace.sizes.reply_end);
-                let done = keyspace.within(Database::HIDDEN, |it| it.apply_to_registry(spec, args, &mut reply));
-                reply.end(errors::WRITTEN_REPLY_TOO_LONG);
-                done
-            } else {
-                let at = ReadAt { clock: keyspace.log_time, resp3, selection: keyspace.selection };
-                keyspace.apply_call(args, seed, at, is_queued, out)
-            };
-            done.unwrap_or_else(|error| error.write(out));
-        };
-        if is_queued { carry_out(self, out) } else { self.with_scripts(false, out, carry_out) }
-    }
-
-    fn apply_call(
-        &mut self,
-        args: Args<'_>,
-        seed: u64,
-        at: ReadAt,
-        is_queued: bool,
-        out: &mut Vec<u8>,
-    ) -> Result<(), ScriptError> {
-        let head = CallHead::of(args).ok_or(NO_SCRIPT)?;
-        let is_exempt = head.read_only || head.flags.has(ScriptFlags::ALLOW_OOM);
-        if let Some(shortage) = head.shortage.filter(|_| head.flags.has(ScriptFlags::DECLARED) && !is_exempt) {
-            return Err(shortage.error().into());
-        }
-        let Scripts { state, budget, .. } = &mut self.scripts;
-        let stored = if head.source.is_none() { state.sources.get(&head.sha).cloned() } else { None };
-        let source = head.source.or(stored.as_deref()).ok_or(NO_SCRIPT)?;
-        let compiling = if !is_queued || budget.paid.insert(head.sha) { prices::of_source(source) } else { 0 };
-        let Some(mut steps_left) = budget.steps_left.checked_sub(RUN_STEPS + compiling) else {
-            budget.stop = Some(ScriptStop::Steps);
-            self.scripts.count(|counts| counts.over_budget += 1);
-            return Ok(());
-        };
-        let code = self.scripts.code_of(&head, source)?;
-        let (reply_end, buffers) = (self.sizes.reply_end, self.scripts.buffers.take());
-        let ran =
-            run(ScriptHost::new(StateAccess::Logged(self), head, at, seed, buffers), &code, args, &mut steps_left, out);
-        (self.selection, self.sizes.reply_end) = (at.selection, reply_end);
-        let budget = &mut self.scripts.budget;
-        budget.steps_left = steps_left;
-        budget.stop = ran.err().or((out.len() > reply_end).then_some(ScriptStop::Memory));
-        Ok(())
-    }
-
     /// Answers a read-only script call or registry request whose slots are served here.
     #[inline(never)]
     pub(super) fn read_scripting(&self, spec: &CommandSpec, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
         let read = if spec.keys.is_empty() {
-            self.read_registry(spec, args, &mut ReplyWriter::new(out, at.resp3)).map(|()| Read::Answered)
+            self.registry().read(spec, args, &mut ReplyWriter::new(out, at.resp3)).map(|()| Read::Answered)
         } else {
             self.read_call(args, at, out)
         };
@@ -346,6 +258,104 @@ impl Keyspace {
     }
 }
 
+impl Apply<'_> {
+    /// Executes an entry that contains scripts, under one budget. If a script is stopped, the entry is rolled back and replies with that
+    /// error.
+    pub(super) fn with_scripts(
+        &mut self,
+        is_transaction: bool,
+        out: &mut Vec<u8>,
+        carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
+    ) {
+        let (start, noticed) = (out.len(), self.recorder.batch().len());
+        self.entry.budget.steps_left = STEPS_MAX;
+        self.entry.journal.open();
+        carry_out(self, out);
+        let stop = std::mem::take(&mut self.entry.budget).stop;
+        let Keyspace { store, moves, garbage, .. } = &mut *self.state;
+        self.entry.journal.close(stop.is_some(), store, moves, garbage);
+        self.scripts.keys_read.take().put_before(start, out);
+        if let Some(stop) = stop {
+            out.truncate(start);
+            out.shrink_to(start * 2);
+            self.state.recorder.truncate(noticed);
+            if is_transaction && stop != ScriptStop::NeedsLocks {
+                ReplyWriter::new(out, false).error(&errors::exec_abort(stop.error()));
+            } else {
+                stop.write(out);
+            }
+        }
+        self.state.scripts.state.sum = xxh3_64_with_seed(&out[start..], self.scripts.state.sum);
+    }
+
+    /// Applies a call, or a request to the registry, whose slots are served here.
+    #[inline(never)]
+    pub(super) fn apply_scripting(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) {
+        let is_queued = self.entry.journal.is_open();
+        let carry_out = |apply: &mut Self, out: &mut Vec<u8>| {
+            let done = if spec.keys.is_empty() {
+                let mut reply = ReplyWriter::within(out, resp3, apply.scope.reply_end);
+                let (before, mut left) = (apply.entry.budget.steps_left, apply.entry.budget.steps_left);
+                let done = apply.keys().within(Database::HIDDEN).apply_to_registry(spec, args, &mut left, &mut reply);
+                apply.entry.budget.steps_left = left;
+                apply.scripts.count(|counts| counts.steps += before - left);
+                reply.end(errors::WRITTEN_REPLY_TOO_LONG);
+                done
+            } else {
+                let at = ReadAt { clock: apply.log_time(), resp3, selection: apply.scope.selection };
+                apply.apply_call(args, seed, at, is_queued, out)
+            };
+            done.unwrap_or_else(|error| error.write(out));
+        };
+        if is_queued { carry_out(self, out) } else { self.with_scripts(false, out, carry_out) }
+    }
+
+    fn apply_call(
+        &mut self,
+        args: Args<'_>,
+        seed: u64,
+        at: ReadAt,
+        is_queued: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ScriptError> {
+        let head = CallHead::of(args).ok_or(NO_SCRIPT)?;
+        let is_exempt = head.read_only || head.flags.has(ScriptFlags::ALLOW_OOM);
+        if let Some(shortage) = head.shortage.filter(|_| head.flags.has(ScriptFlags::DECLARED) && !is_exempt) {
+            return Err(shortage.error().into());
+        }
+        let (state, budget) = (&self.state.scripts.state, &mut self.entry.budget);
+        let stored = if head.source.is_none() { state.sources.get(&head.sha).cloned() } else { None };
+        let source = head.source.or(stored.as_deref()).ok_or(NO_SCRIPT)?;
+        let compiling = if !is_queued || budget.paid.insert(head.sha) { prices::of_source(source) } else { 0 };
+        let Some(mut steps_left) = budget.steps_left.checked_sub(RUN_STEPS + compiling) else {
+            budget.stop = Some(ScriptStop::Steps);
+            self.scripts.count(|counts| counts.over_budget += 1);
+            return Ok(());
+        };
+        let code = self.scripts.code_of(&head, source)?;
+        let (reply_end, buffers) = (self.scope.reply_end, self.scripts.buffers.take());
+        let ran = run(
+            ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers),
+            &code,
+            args,
+            &mut steps_left,
+            out,
+        );
+
+        let budget = &mut self.entry.budget;
+        budget.steps_left = steps_left;
+        budget.stop = ran.err().or((out.len() > reply_end).then_some(ScriptStop::Memory));
+        Ok(())
+    }
+}
+
 /// Runs a call and updates the metrics.
 fn run(
     mut host: ScriptHost<'_>,
@@ -355,12 +365,12 @@ fn run(
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
     let (before, start, end) = (*steps_left, out.len(), host.reply_end());
-    host.keyspace().scripts.is_running.set(true);
+
     let ran = interpreter::run_call(&mut host, code, args, steps_left, out);
     std::mem::take(&mut host.trace).put_before(start, end, out);
     let buffers = std::mem::take(&mut host.buffers).kept();
     let scripts = &host.keyspace().scripts;
-    scripts.is_running.set(false);
+
     scripts.read_nothing.set(!host.has_read);
     scripts.buffers.replace(buffers);
     scripts.count(|counts| {

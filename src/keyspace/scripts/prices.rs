@@ -6,8 +6,8 @@
 //! Every command is charged for its arguments, its reply, and the data that it adds. Any further work is charged in advance. A command that
 //! is neither `fast` nor listed here is charged for the full contents of its keys.
 
-use super::super::store::Keyspace;
 use super::super::value::{Collection, Stream, Value};
+use crate::keyspace::Store;
 use crate::keyspace::commands::{geo, hyperloglog, streams};
 use crate::keyspace::store::full_key::FullKey;
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
@@ -136,9 +136,9 @@ static WORK: [Option<Work>; CommandId::COUNT] = {
 };
 
 /// The cost charged before a command runs.
-pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
+pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let values = || {
-        let records = spec.key_positions(args).filter_map(|at| keyspace.record(FullKey::new(database, args.get(at))));
+        let records = spec.key_positions(args).filter_map(|at| store.record(FullKey::new(database, args.get(at))));
         records.map(|record| &record.value)
     };
     let held = |per_item: u64, per_kib: u64| {
@@ -147,7 +147,7 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
     };
     let number = |at: usize| args.from(at).next().and_then(parse_i64);
     let (count, slots) = (args.len() as u64, if database.is_whole() { 1 } else { SLOT_COUNT as u64 });
-    let keys = || keyspace.keys_of(database).all;
+    let keys = || store.keys_of(database).all;
     let unlisted = if spec.flags.has(Flag::Fast) { Work::Little } else { Work::Combines };
     let work = match WORK[spec.id.number()].unwrap_or(unlisted) {
         Work::Little => 0,
@@ -181,10 +181,10 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
         Work::Compares => values().map(|value| value.stream_size() + 1).fold(1, u64::saturating_mul) / 2,
         Work::Decodes => args.get(3).len() as u64 * ITEM_STEPS,
         Work::Locates => (count - 2) * PLACE_STEPS / if spec.is_write() { 3 } else { 1 },
-        Work::Searches => (1 + geo::candidates(keyspace, database, spec, args)) * PLACE_STEPS,
+        Work::Searches => (1 + geo::candidates(store, database, spec, args)) * PLACE_STEPS,
         Work::Observes => count * hyperloglog::sparse_bytes(values().next(), args.len()) as u64 / 2,
         Work::Unites => count * REGISTERS_STEPS,
-        Work::Slots => SLOT_COUNT as u64 / 16 + keyspace.occupied().len() as u64 * ITEM_STEPS + keys() / 16,
+        Work::Slots => SLOT_COUNT as u64 / 16 + store.occupied().len() as u64 * ITEM_STEPS + keys() / 16,
         Work::Keys => slots + keys() * ITEM_STEPS,
         Work::Tasks => {
             let is_count = |at: &usize| args.is(at - 1, "count") || spec.name == "task.retry";
@@ -193,7 +193,7 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
             (asked.min(held(1, 0)) + count + 8) * PLACE_STEPS + counted
         }
         Work::Streams => {
-            let find = |key: &[u8]| Stream::of(&keyspace.record(FullKey::new(database, key))?.value);
+            let find = |key: &[u8]| Stream::of(&store.record(FullKey::new(database, key))?.value);
             streams::searches(spec, args, find).saturating_mul(SEARCH_STEPS)
         }
     };
@@ -201,17 +201,24 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
 }
 
 /// The cost charged after a command has run. `before` is the keyspace's memory usage before it.
-pub fn of_change(keyspace: &Keyspace, spec: &CommandSpec, args: Args<'_>, before: u64, reply: &[u8]) -> u64 {
+pub fn of_change(
+    store: &Store,
+    database: Database,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    before: u64,
+    reply: &[u8],
+) -> u64 {
     let built = |value: &Value| items(value) * BUILD_STEPS + of_stored_bytes(value.heap_bytes() as u64);
     match spec.name {
         // The new value may have replaced one of equal size, so net growth would undercharge.
         "restore" | "restore-asking" | "zrangestore" => {
-            keyspace.peek(args.get(1)).map_or(0, |record| built(&record.value))
+            store.record(FullKey::new(database, args.get(1))).map_or(0, |record| built(&record.value))
         }
         name if name.starts_with("zremrange") => integer(reply).map_or(0, i64::unsigned_abs) * BUILD_STEPS,
         // These iterate over what they remove.
-        "xadd" | "xtrim" | "xgroup|destroy" => of_stored_bytes(keyspace.usage().bytes.abs_diff(before)),
-        _ => of_stored_bytes(keyspace.usage().bytes.saturating_sub(before)),
+        "xadd" | "xtrim" | "xgroup|destroy" => of_stored_bytes(store.usage().bytes.abs_diff(before)),
+        _ => of_stored_bytes(store.usage().bytes.saturating_sub(before)),
     }
 }
 

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::rdb::{self, RdbError};
-use super::super::store::Keyspace;
 use super::super::value::{Collection, Hash, Text, Value};
 use super::interpreter::functions_of;
 use super::prices;
@@ -14,6 +13,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::store::table::Table;
+use crate::keyspace::{KeyWriter, Keyspace, Store};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -42,55 +42,19 @@ type Done = Result<(), ScriptError>;
 /// Encoded libraries by their names.
 type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-impl Keyspace {
-    /// Applies a logged subcommand.
-    pub(super) fn apply_to_registry(
-        &mut self,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        reply: &mut ReplyWriter<'_>,
-    ) -> Done {
-        let has_mode = args.len() == 2 || args.len() == 3 && (args.is(2, "sync") || args.is(2, "async"));
-        match spec.name {
-            "script|load" => {
-                let sha = Sha::of(args.get(2));
-                if self.field(SCRIPTS, &sha.0).is_none() {
-                    self.reserve_for_script(args.get(2).len())?;
-                    self.edit_collection(SCRIPTS, |all: &mut Hash| (Changed::Yes, all.put(&sha.0, args.get(2), None)));
-                }
-                reply.bulk(&sha.hex());
-                return Ok(());
-            }
-            "script|exists" if self.level >= SHARING_FROM => {
-                let Some(offers) = ScriptOffer::all_in(args) else { return self.read_registry(spec, args, reply) };
-                ShareOutcome::write_all(offers.map(|offer| self.share_script(offer)), reply);
-                return Ok(());
-            }
-            "script|flush" if has_mode => {
-                let date_ms =
-                    self.log_time.get().saturating_add_signed(self.wall_distance_ms).max(self.flushed_ms() + 1);
-                self.set_number(FLUSHED, date_ms);
-                self.remove(SCRIPTS);
-                self.remove(SCRIPT_BYTES);
-                self.flush_shared_scripts();
-            }
-            "script|flush" => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
-            "function|flush" if has_mode => drop(self.remove(LIBRARIES)),
-            "function|flush" if args.len() == 3 => return Err(errors::FUNCTION_FLUSH_MODE.into()),
-            "function|delete" => {
-                self.field(LIBRARIES, args.get(2)).ok_or("ERR Library not found")?;
-                self.edit_collection(LIBRARIES, |all: &mut Hash| (Changed::Yes, all.remove(args.get(2))));
-            }
-            "function|load" => return self.load_library(args).map(|name| reply.bulk(&name)),
-            "function|restore" if args.len() <= 4 => self.restore_libraries(args)?,
-            _ => return self.read_registry(spec, args, reply),
-        }
-        reply.ok();
-        Ok(())
-    }
+/// Read access to the registry's keys.
+#[derive(Clone, Copy)]
+pub(super) struct Registry<'a>(&'a Store);
 
+impl Store {
+    pub(super) const fn registry(&self) -> Registry<'_> {
+        Registry(self)
+    }
+}
+
+impl<'a> Registry<'a> {
     /// Answers a read-only subcommand.
-    pub(super) fn read_registry(&self, spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Done {
+    pub(super) fn read(self, spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Done {
         match spec.name {
             "script|exists" => self.look_up(args).write(reply),
             "function|list" => self.list_libraries(args, reply)?,
@@ -105,7 +69,7 @@ impl Keyspace {
         Ok(())
     }
 
-    fn look_up(&self, args: Args<'_>) -> LookupReply<'_> {
+    fn look_up(self, args: Args<'_>) -> LookupReply<'a> {
         let version = self.hidden(LIBRARIES).map_or(0, |record| record.version);
         let is_news = args.get(2) != version.to_le_bytes();
         let libraries = self.encoded_libraries().take_while(|_| is_news).map(|(_, library)| library).collect();
@@ -114,14 +78,123 @@ impl Keyspace {
         LookupReply { flushed_ms: self.flushed_ms(), version, libraries, sources }
     }
 
+    fn list_libraries(self, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Done {
+        let (mut with_code, mut pattern, mut words) = (false, None, args.from(2));
+        while let Some(word) = words.next() {
+            if !with_code && word.eq_ignore_ascii_case(b"withcode") {
+                with_code = true;
+            } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
+                pattern = Some(words.next().ok_or("ERR library name argument was not given")?);
+            } else {
+                return Err(ScriptError::quoting("ERR Unknown argument ", word, ""));
+            }
+        }
+        let mut libraries = self.libraries();
+        let matcher = glob::Matcher::at_level(pattern, self.0.level()).ignoring_case();
+        libraries.retain(|name, _| matcher.matches(name));
+        matcher.finish()?;
+        reply.array(libraries.len());
+        libraries.iter().for_each(|(name, library)| write_library(name, library, with_code, reply));
+        Ok(())
+    }
+
+    pub(super) fn hidden(self, key: &[u8]) -> Option<&'a Record> {
+        self.0.record(FullKey::new(Database::HIDDEN, key))
+    }
+
+    pub(super) fn field(self, key: &[u8], name: &[u8]) -> Option<&'a [u8]> {
+        Some(Hash::of(&self.hidden(key)?.value)?.get(name)?.value)
+    }
+
+    pub(super) fn number(self, key: &[u8]) -> Option<u64> {
+        let Value::String(text) = &self.hidden(key)?.value else { return None };
+        text.as_integer().map(i64::unsigned_abs)
+    }
+
+    pub(super) fn flushed_ms(self) -> u64 {
+        self.number(FLUSHED).unwrap_or(0)
+    }
+
+    fn encoded_libraries(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let all = self.hidden(LIBRARIES).and_then(|record| Hash::of(&record.value));
+        all.into_iter().flat_map(Hash::iter).map(|field| (field.name, field.value))
+    }
+
+    fn libraries(self) -> BTreeMap<&'a [u8], LibraryRecord<'a>> {
+        self.encoded_libraries().filter_map(|(name, library)| Some((name, LibraryRecord::read(library)?))).collect()
+    }
+}
+
+impl Keyspace {
+    /// Registry sizes and script metrics, or `None` if all are zero.
+    pub fn scripts_report(&self) -> Option<ScriptsReport> {
+        let [loaded, shared, libraries] = [SCRIPTS, SHARED, LIBRARIES]
+            .map(|key| self.registry().hidden(key).map_or(0, |record| record.value.stream_size()));
+        let super::ScriptCounts { runs, over_budget, foreign_keys, .. } = self.script_counts();
+        Some(ScriptsReport { loaded, shared, libraries, runs, over_budget, foreign_keys })
+            .filter(|it| *it != ScriptsReport::default())
+    }
+}
+
+impl KeyWriter<'_> {
+    /// Applies a logged subcommand.
+    pub(super) fn apply_to_registry(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        steps_left: &mut u64,
+        reply: &mut ReplyWriter<'_>,
+    ) -> Done {
+        let has_mode = args.len() == 2 || args.len() == 3 && (args.is(2, "sync") || args.is(2, "async"));
+        match spec.name {
+            "script|load" => {
+                let sha = Sha::of(args.get(2));
+                if self.registry().field(SCRIPTS, &sha.0).is_none() {
+                    self.reserve_for_script(args.get(2).len())?;
+                    self.edit_collection(SCRIPTS, |all: &mut Hash| (Changed::Yes, all.put(&sha.0, args.get(2), None)));
+                }
+                reply.bulk(&sha.hex());
+                return Ok(());
+            }
+            "script|exists" if self.level() >= SHARING_FROM => {
+                let Some(offers) = ScriptOffer::all_in(args) else { return self.registry().read(spec, args, reply) };
+                ShareOutcome::write_all(offers.map(|offer| self.share_script(offer)), reply);
+                return Ok(());
+            }
+            "script|flush" if has_mode => {
+                let date_ms = self
+                    .log_time()
+                    .get()
+                    .saturating_add_signed(self.clock().distance_ms)
+                    .max(self.registry().flushed_ms() + 1);
+                self.set_number(FLUSHED, date_ms);
+                self.remove(SCRIPTS);
+                self.remove(SCRIPT_BYTES);
+                self.flush_shared_scripts();
+            }
+            "script|flush" => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            "function|flush" if has_mode => drop(self.remove(LIBRARIES)),
+            "function|flush" if args.len() == 3 => return Err(errors::FUNCTION_FLUSH_MODE.into()),
+            "function|delete" => {
+                self.registry().field(LIBRARIES, args.get(2)).ok_or("ERR Library not found")?;
+                self.edit_collection(LIBRARIES, |all: &mut Hash| (Changed::Yes, all.remove(args.get(2))));
+            }
+            "function|load" => return self.load_library(args, steps_left).map(|name| reply.bulk(&name)),
+            "function|restore" if args.len() <= 4 => self.restore_libraries(args, steps_left)?,
+            _ => return self.registry().read(spec, args, reply),
+        }
+        reply.ok();
+        Ok(())
+    }
+
     /// Accounts for the source of a script about to be loaded, or fails if that would exceed a limit.
     fn reserve_for_script(&mut self, length: usize) -> Done {
-        if self.level < LIMITS_FROM {
+        if self.level() < LIMITS_FROM {
             return Ok(());
         }
-        let all = self.hidden(SCRIPTS).and_then(|record| Hash::of(&record.value));
+        let all = self.registry().hidden(SCRIPTS).and_then(|record| Hash::of(&record.value));
         let sum = || all.into_iter().flat_map(Hash::iter).map(|field| field.value.len() as u64).sum();
-        let bytes = self.number(SCRIPT_BYTES).unwrap_or_else(sum) + length as u64;
+        let bytes = self.registry().number(SCRIPT_BYTES).unwrap_or_else(sum) + length as u64;
         if all.map_or(0, Hash::len) >= LOADED_SCRIPTS_MAX || bytes > LOADED_BYTES_MAX {
             let limits = format!("{LOADED_SCRIPTS_MAX} scripts and {} MiB", LOADED_BYTES_MAX >> 20);
             let cure = "Pass data in KEYS and ARGV, and remove the scripts with SCRIPT FLUSH";
@@ -131,21 +204,21 @@ impl Keyspace {
         Ok(())
     }
 
-    fn load_library(&mut self, args: Args<'_>) -> Result<Vec<u8>, ScriptError> {
+    fn load_library(&mut self, args: Args<'_>, steps_left: &mut u64) -> Result<Vec<u8>, ScriptError> {
         let last = args.len() - 1;
         if let Some(at) = (2..last).find(|at| !args.is(*at, "replace")) {
             return Err(ScriptError::quoting("ERR Unknown option given: ", args.get(at), ""));
         }
         let name = library_name(args.get(last))?;
-        if last == 2 && self.field(LIBRARIES, &name).is_some() {
+        if last == 2 && self.registry().field(LIBRARIES, &name).is_some() {
             return Err(ScriptError::quoting("ERR Library '", &name, "' already exists"));
         }
-        let library = self.library_of(args.get(last))?;
+        let library = library_of(args.get(last), steps_left)?;
         self.add_libraries(&Libraries::from([(name.clone(), library)]), false)?;
         Ok(name)
     }
 
-    fn restore_libraries(&mut self, args: Args<'_>) -> Done {
+    fn restore_libraries(&mut self, args: Args<'_>, steps_left: &mut u64) -> Done {
         let appends = args.len() == 3 || args.is(3, "append");
         if !appends && !args.is(3, "replace") && !args.is(3, "flush") {
             return Err("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into());
@@ -158,28 +231,17 @@ impl Keyspace {
         let mut new = Libraries::new();
         for source in &sources {
             let name = library_name(source)?;
-            if new.contains_key(&name) || appends && self.field(LIBRARIES, &name).is_some() {
+            if new.contains_key(&name) || appends && self.registry().field(LIBRARIES, &name).is_some() {
                 return Err(ScriptError::quoting("ERR Library ", &name, " already exists"));
             }
-            new.insert(name, self.library_of(source)?);
+            new.insert(name, library_of(source, steps_left)?);
         }
         self.add_libraries(&new, args.is(3, "flush"))
     }
 
-    /// Compiles a library and runs its body, charging the entry's budget.
-    fn library_of(&mut self, source: &[u8]) -> Result<Vec<u8>, ScriptError> {
-        let before = self.scripts.budget.steps_left;
-        let paid = before.checked_sub(prices::of_source(source) + prices::RUN_STEPS);
-        self.scripts.budget.steps_left = paid.ok_or("ERR FUNCTION LOAD timeout")?;
-        let code = SourceKind::Library.compile(source);
-        let functions = code.and_then(|code| functions_of(&code, &mut self.scripts.budget.steps_left));
-        self.scripts.count(|counts| counts.steps += before - self.scripts.budget.steps_left);
-        Ok(LibraryRecord { source, functions: functions? }.encode())
-    }
-
     /// Adds the libraries atomically.
     fn add_libraries(&mut self, new: &Libraries, replaces_all: bool) -> Done {
-        let staying = self.encoded_libraries().filter(|(name, _)| !replaces_all && !new.contains_key(*name));
+        let staying = self.registry().encoded_libraries().filter(|(name, _)| !replaces_all && !new.contains_key(*name));
         let all: Vec<&[u8]> = staying.map(|(_, library)| library).chain(new.values().map(Vec::as_slice)).collect();
         if all.iter().map(|library| library.len()).sum::<usize>() > LIBRARIES_BYTES_MAX {
             return Err(too_large());
@@ -199,63 +261,8 @@ impl Keyspace {
         Ok(())
     }
 
-    fn list_libraries(&self, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Done {
-        let (mut with_code, mut pattern, mut words) = (false, None, args.from(2));
-        while let Some(word) = words.next() {
-            if !with_code && word.eq_ignore_ascii_case(b"withcode") {
-                with_code = true;
-            } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
-                pattern = Some(words.next().ok_or("ERR library name argument was not given")?);
-            } else {
-                return Err(ScriptError::quoting("ERR Unknown argument ", word, ""));
-            }
-        }
-        let mut libraries = self.libraries();
-        let matcher = glob::Matcher::at_level(pattern, self.level).ignoring_case();
-        libraries.retain(|name, _| matcher.matches(name));
-        matcher.finish()?;
-        reply.array(libraries.len());
-        libraries.iter().for_each(|(name, library)| write_library(name, library, with_code, reply));
-        Ok(())
-    }
-
-    pub(super) fn hidden(&self, key: &[u8]) -> Option<&Record> {
-        self.record(FullKey::new(Database::HIDDEN, key))
-    }
-
-    pub(super) fn field(&self, key: &[u8], name: &[u8]) -> Option<&[u8]> {
-        Some(Hash::of(&self.hidden(key)?.value)?.get(name)?.value)
-    }
-
-    pub(super) fn number(&self, key: &[u8]) -> Option<u64> {
-        let Value::String(text) = &self.hidden(key)?.value else { return None };
-        text.as_integer().map(i64::unsigned_abs)
-    }
-
     pub(super) fn set_number(&mut self, key: &[u8], number: u64) {
         self.put(key, Value::String(Text::integer(number.cast_signed())), None);
-    }
-
-    pub(super) fn flushed_ms(&self) -> u64 {
-        self.number(FLUSHED).unwrap_or(0)
-    }
-
-    fn encoded_libraries(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let all = self.hidden(LIBRARIES).and_then(|record| Hash::of(&record.value));
-        all.into_iter().flat_map(Hash::iter).map(|field| (field.name, field.value))
-    }
-
-    fn libraries(&self) -> BTreeMap<&[u8], LibraryRecord<'_>> {
-        self.encoded_libraries().filter_map(|(name, library)| Some((name, LibraryRecord::read(library)?))).collect()
-    }
-
-    /// Registry sizes and script metrics, or `None` if all are zero.
-    pub fn scripts_report(&self) -> Option<ScriptsReport> {
-        let [loaded, shared, libraries] =
-            [SCRIPTS, SHARED, LIBRARIES].map(|key| self.hidden(key).map_or(0, |record| record.value.stream_size()));
-        let super::ScriptCounts { runs, over_budget, foreign_keys, .. } = self.script_counts();
-        Some(ScriptsReport { loaded, shared, libraries, runs, over_budget, foreign_keys })
-            .filter(|it| *it != ScriptsReport::default())
     }
 }
 
@@ -263,6 +270,14 @@ impl Keyspace {
 pub fn library_sources(table: &Table, seed: u64) -> impl Iterator<Item = &[u8]> {
     let all = table.find(HashPosition::of_key(LIBRARIES, seed), LIBRARIES).and_then(|record| Hash::of(&record.value));
     all.into_iter().flat_map(Hash::iter).filter_map(|field| Some(LibraryRecord::read(field.value)?.source))
+}
+
+/// Compiles a library and runs its body, charging the entry's budget.
+fn library_of(source: &[u8], steps_left: &mut u64) -> Result<Vec<u8>, ScriptError> {
+    let paid = steps_left.checked_sub(prices::of_source(source) + prices::RUN_STEPS);
+    *steps_left = paid.ok_or("ERR FUNCTION LOAD timeout")?;
+    let functions = functions_of(&SourceKind::Library.compile(source)?, steps_left)?;
+    Ok(LibraryRecord { source, functions }.encode())
 }
 
 fn too_large() -> ScriptError {

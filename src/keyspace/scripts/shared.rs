@@ -1,8 +1,8 @@
 //! The registry's cache of scripts that proxies received by `EVAL`. It is a bounded LRU, because some programs embed data in their scripts.
 
-use super::super::store::Keyspace;
 use super::super::value::{Collection, Hash, SortedSet};
 use super::registry::SCRIPTS;
+use crate::keyspace::KeyWriter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::protocol::script::{ScriptOffer, ShareOutcome};
 
@@ -15,16 +15,16 @@ const BYTES: &[u8] = b"shared:bytes";
 pub const SHARED_SCRIPTS_MAX: usize = 10_000;
 pub const SHARED_BYTES_MAX: u64 = 32 << 20;
 
-impl Keyspace {
+impl KeyWriter<'_> {
     /// Adds a script to the cache, or marks it as recently used. The hidden database must be selected.
     pub(super) fn share_script(&mut self, ScriptOffer { sha, upload }: ScriptOffer<'_>) -> ShareOutcome {
-        if self.field(SCRIPTS, &sha.0).is_some() {
+        if self.registry().field(SCRIPTS, &sha.0).is_some() {
             return ShareOutcome::Loaded;
         }
-        let mut bytes = self.number(BYTES).unwrap_or(0);
-        let is_new = self.field(SHARED, &sha.0).is_none();
+        let mut bytes = self.registry().number(BYTES).unwrap_or(0);
+        let is_new = self.registry().field(SHARED, &sha.0).is_none();
         if is_new {
-            let Some((_, source)) = upload.filter(|(date_ms, _)| *date_ms > self.flushed_ms()) else {
+            let Some((_, source)) = upload.filter(|(date_ms, _)| *date_ms > self.registry().flushed_ms()) else {
                 return ShareOutcome::Missing;
             };
             self.edit_collection(SHARED, |all: &mut Hash| (Changed::Yes, all.put(&sha.0, source, None)));
@@ -36,7 +36,7 @@ impl Keyspace {
         });
         if is_new {
             while let Some(oldest) = self.script_to_evict(bytes) {
-                bytes -= self.field(SHARED, &oldest).map_or(0, <[u8]>::len) as u64;
+                bytes -= self.registry().field(SHARED, &oldest).map_or(0, <[u8]>::len) as u64;
                 self.edit_collection(SHARED, |all: &mut Hash| (Changed::Yes, all.remove(&oldest)));
                 self.edit_collection(USES, |uses: &mut SortedSet| (Changed::Yes, uses.remove(&oldest)));
             }
@@ -46,7 +46,7 @@ impl Keyspace {
     }
 
     fn script_to_evict(&self, bytes: u64) -> Option<Vec<u8>> {
-        let uses = SortedSet::of(&self.hidden(USES)?.value)?;
+        let uses = SortedSet::of(&self.registry().hidden(USES)?.value)?;
         let is_full = uses.len() > SHARED_SCRIPTS_MAX || bytes > SHARED_BYTES_MAX;
         uses.iter().next().filter(|_| is_full).map(|(sha, _)| sha.into())
     }

@@ -260,7 +260,7 @@ fn apply_knows_the_sources_of_the_log_alone_also_after_a_snapshot() {
     ask(&keyspace, NOW, &call(head(&source)));
     assert_eq!(ask(&keyspace, NOW, &by_sha).0, Read::Answered);
     begins(&log(&mut keyspace, &by_sha), "-NOSCRIPT");
-    keyspace.apply_source(false, source.as_bytes());
+    keyspace.scripts.add_source(false, source.as_bytes());
     begins(&log(&mut keyspace, &by_sha), "*2");
 
     let mut loader = Loader::new();
@@ -272,7 +272,7 @@ fn apply_knows_the_sources_of_the_log_alone_also_after_a_snapshot() {
     eval(&mut loaded, "redis.call('echo', 1)");
     eval(&mut keyspace, "redis.call('echo', 2)");
     assert_ne!(digest(&loaded), digest(&keyspace), "what scripts called is in the state");
-    keyspace.apply_source(true, b"return 1");
+    keyspace.scripts.add_source(true, b"return 1");
     begins(&log(&mut keyspace, &by_sha), "-NOSCRIPT");
 }
 
@@ -352,7 +352,7 @@ fn shared_scripts_evict_the_least_recently_used_and_never_a_loaded_one() {
 fn loaded_scripts_have_limits_from_level_2_on() {
     let load = |keyspace: &mut Keyspace, source: &str| log(keyspace, &request(&["SCRIPT", "LOAD", source]));
     let mut keyspace = of_all_slots();
-    keyspace.within(Database::HIDDEN, |keyspace| {
+    keyspace.with_keys(Database::HIDDEN, |keyspace| {
         keyspace.edit_collection(registry::SCRIPTS, |all: &mut super::super::value::Hash| {
             (1..registry::LOADED_SCRIPTS_MAX).for_each(|n| _ = all.put(&n.to_le_bytes(), b"", None));
             (crate::keyspace::store::slot_data::Changed::Yes, ())
@@ -368,7 +368,7 @@ fn loaded_scripts_have_limits_from_level_2_on() {
 
     log(&mut keyspace, &request(&["SCRIPT", "FLUSH"]));
     let nearly_all = registry::LOADED_BYTES_MAX - 10;
-    keyspace.within(Database::HIDDEN, |keyspace| keyspace.set_number(b"scripts:bytes", nearly_all));
+    keyspace.with_keys(Database::HIDDEN, |keyspace| keyspace.set_number(b"scripts:bytes", nearly_all));
     begins(&load(&mut keyspace, "return 3"), "$40");
     begins(&load(&mut keyspace, "return 4"), "-ERR too many scripts");
     log(&mut keyspace, &request(&["SCRIPT", "FLUSH"]));

@@ -7,12 +7,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::super::blocking::BlockedLoader;
 use super::super::error::SnapshotError;
 use super::super::scripts::ScriptStateLoader;
-use super::super::store::Keyspace;
 use super::super::value::{Value, ValueBuilder};
 use super::{
     CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER,
     KIND_MOVES, KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
+use crate::keyspace::Keyspace;
 use crate::keyspace::migration::{Aside, MovesLoader};
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
@@ -176,18 +176,20 @@ fn header(payload: &mut Payload<'_>) -> Result<Loading, LoadFault> {
         return Err(LoadFault::Version(version));
     }
     let mut keyspace = Keyspace::new(payload.u64()?);
-    keyspace.log_time = LogTime(payload.u64()?);
-    keyspace.limits.key_bytes_max = payload.u32()?;
-    keyspace.limits.value_bytes_max = payload.u32()?;
+    let mut header = keyspace.header();
+    header.clock.time = LogTime(payload.u64()?);
+    header.limits.key_bytes_max = payload.u32()?;
+    header.limits.value_bytes_max = payload.u32()?;
     let slots_missing = payload.u32()?;
     if version == FORMAT_LEVELS {
         let [level] = payload.array()?;
-        keyspace.level = Level(level);
-        keyspace.wall_distance_ms = i64::from_le_bytes(payload.array()?);
+        header.level = Level(level);
+        header.clock.distance_ms = i64::from_le_bytes(payload.array()?);
     }
-    if keyspace.level > Level::NEWEST {
+    if header.level > Level::NEWEST {
         return Err("a level that this release does not know".into());
     }
+    keyspace.store.set_header(header);
     let before = Some((BlockedLoader::default(), MovesLoader::default()));
     Ok(Loading {
         keyspace,
@@ -240,7 +242,7 @@ impl Loading {
             return Err(LoadFault::Slot(slot, "does not follow the slot before it"));
         }
         let mut data = SlotData::with_versions(epoch, version, last_removal);
-        if !self.keyspace.level.is_first() {
+        if !self.keyspace.level().is_first() {
             data.shift_ms = i64::from_le_bytes(payload.array()?);
             data.holds = crate::keyspace::commands::keys::SlotHolds::from_le_bytes(payload.array()?);
         }
@@ -262,13 +264,13 @@ impl Loading {
         }
         match loading.aside {
             Some(aside) => self.keyspace.moves.put_aside(aside, loading.data),
-            None => self.keyspace.install(loading.slot, loading.data),
+            None => self.keyspace.store.install(loading.slot, loading.data),
         }
         Ok(())
     }
 
     fn keys(&mut self, payload: &mut Payload<'_>) -> Result<(), LoadFault> {
-        let seed = self.keyspace.seed;
+        let seed = self.keyspace.seed();
         let loading = self.slot.as_mut().filter(|slot| slot.unfinished.is_none()).ok_or("keys without a slot")?;
         while !payload.0.is_empty() {
             loading.keys_missing = loading.keys_missing.checked_sub(1).ok_or("more keys than announced")?;

@@ -31,13 +31,13 @@ use super::apply::reply_cache::ReplyCache;
 use super::blocking::BlockedPieces;
 use super::migration::{Aside, MovesPieces};
 use super::scripts::ScriptItems;
-use super::store::Keyspace;
-use super::store::limits::ValueLimits;
+use super::store::StoreHeader;
 use super::store::slot_data::SlotData;
 use super::store::totals::Usage;
 use super::txn::LedgerItems;
+use crate::keyspace::Keyspace;
 use crate::planted::{self, Bug};
-use crate::topology::{Level, LogTime, SLOT_COUNT, Slot};
+use crate::topology::{LogTime, SLOT_COUNT, Slot};
 use item_stream::ItemPieces;
 
 pub use loader::Loader;
@@ -71,12 +71,8 @@ const PAYLOAD_BYTES_MAX: usize = 2 * PIECE_BYTES_MAX;
 /// A copy-on-write view of a keyspace at one log position. Its only cost is that later writes copy what they modify.
 #[derive(Clone, Debug)]
 pub struct Frozen {
-    seed: u64,
-    log_time: LogTime,
-    wall_distance_ms: i64,
-    level: Level,
-    limits: ValueLimits,
-    usage: Usage,
+    pub(super) header: StoreHeader,
+    pub(super) usage: Usage,
     /// The served slots by number, followed by the data of in-transit slots.
     slots: Vec<Option<Arc<SlotData>>>,
     aside: Vec<Slot>,
@@ -89,17 +85,15 @@ pub struct Frozen {
 impl Keyspace {
     /// Takes a point-in-time copy. This takes a few hundred microseconds, regardless of the amount of data.
     pub fn freeze(&self) -> Frozen {
-        let forgets = planted::is(Bug::RepliesNotInSnapshots);
-        let reply_cache = if forgets { ReplyCache::default().freeze() } else { self.reply_cache.freeze() };
+        let mut reply_cache = self.reply_cache.freeze();
+        if planted::is(Bug::RepliesNotInSnapshots) {
+            reply_cache = ReplyCache::default().freeze();
+        }
         let mut slots = self.slots().to_vec();
         let (aside, data): (Vec<Aside>, Vec<_>) = self.moves.aside().into_iter().unzip();
         slots.extend(data);
         Frozen {
-            seed: self.seed,
-            log_time: self.log_time,
-            wall_distance_ms: self.wall_distance_ms,
-            level: self.level,
-            limits: self.limits,
+            header: self.header(),
             usage: self.usage(),
             slots,
             aside: aside.into_iter().map(Aside::slot).collect(),
@@ -114,23 +108,7 @@ impl Keyspace {
 impl Frozen {
     /// The log time at which it was taken.
     pub const fn log_time(&self) -> LogTime {
-        self.log_time
-    }
-
-    pub(super) const fn wall_distance_ms(&self) -> i64 {
-        self.wall_distance_ms
-    }
-
-    pub(super) const fn seed(&self) -> u64 {
-        self.seed
-    }
-
-    pub(super) const fn limits(&self) -> ValueLimits {
-        self.limits
-    }
-
-    pub(super) const fn usage(&self) -> Usage {
-        self.usage
+        self.header.clock.time
     }
 
     pub(super) fn blocked(&self) -> BlockedPieces {

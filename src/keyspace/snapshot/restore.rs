@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::keyspace::store::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::slot_time::ShardClock;
 use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Epoch, Level, LogTime, ShardId, Slot};
@@ -68,19 +69,19 @@ impl Keyspace {
 
     /// Applies a write set and releases its lock.
     pub fn end_lock(&mut self, lock: u64, work: &[u8]) {
-        let ended = self.apply_cross_shard(&TxnStep::Finish { lock, work }.encoded(), &mut Vec::new());
+        let step = TxnStep::Finish { lock, work }.encoded();
+        let ended = self.with_context(|apply, _| apply.apply_cross_shard(&step, &mut Vec::new()));
         ended.expect("a step that was just encoded is understood");
-        self.selection = Default::default();
     }
 
     /// The slots that the shard owns or has frozen.
     pub fn into_slots(self) -> Vec<RestoredSlot> {
-        let distance_ms = self.wall_distance_ms;
-        let date_ms = self.log_time.get().saturating_add_signed(distance_ms);
+        let distance_ms = self.wall_distance_ms();
+        let date_ms = self.log_time().get().saturating_add_signed(distance_ms);
         let owned = Slot::all().zip(self.slots()).filter_map(|(slot, data)| Some((slot, data.as_ref()?)));
         let frozen = self.exports().flat_map(|export| self.moves.frozen(export)).map(|(slot, data)| {
             let mut data = SlotData::clone(data);
-            data.resume_leases(self.log_time);
+            data.resume_leases(self.log_time());
             (slot, Arc::new(data))
         });
         let slots = owned.map(|(slot, data)| (slot, Arc::clone(data))).chain(frozen);
@@ -95,17 +96,19 @@ impl Keyspace {
         let ahead_ms = slots.iter().map(|(slot, _)| slot.ahead_ms()).fold(0, i64::max);
         let mut keyspace = Self::new(seed);
         keyspace.rise(Level::NEWEST);
-        (keyspace.log_time, keyspace.wall_distance_ms) = (LogTime(date_ms.saturating_add_signed(ahead_ms)), -ahead_ms);
+        keyspace
+            .store
+            .set_clock(ShardClock { time: LogTime(date_ms.saturating_add_signed(ahead_ms)), distance_ms: -ahead_ms });
         for (restored, epoch) in slots {
             let shift_ms = restored.ahead_ms() - ahead_ms;
             let mut data = Arc::unwrap_or_clone(restored.data);
             // Clear import holds: a resumed import would miss everything between the backup and its own checkpoint.
             (data.epoch, data.shift_ms, data.holds) = (epoch, shift_ms, Default::default());
             data.set_versions(data.version() + VERSIONS_SKIPPED, data.last_removal_version());
-            keyspace.install(restored.slot, data);
+            keyspace.store.install(restored.slot, data);
             keyspace.moves.note_founded(restored.slot, epoch);
         }
-        keyspace.end_leases();
+        keyspace.store.end_leases();
         keyspace
     }
 }

@@ -8,6 +8,7 @@ use super::{
     KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
 use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
@@ -86,22 +87,21 @@ impl Pieces {
     }
 
     fn header(&mut self, piece: &mut Vec<u8>) {
-        let (seed, log_time, limits) = (self.frozen.seed, self.frozen.log_time, self.frozen.limits);
+        let StoreHeader { seed, clock, level, limits } = self.frozen.header;
         let slots = self.frozen.slots.iter().flatten().count() as u32;
-        let level = self.frozen.level;
-        let distance_ms = self.frozen.wall_distance_ms;
+
         let format = if level.is_first() { FORMAT_FIRST } else { FORMAT_LEVELS };
         self.record(piece, KIND_HEADER, |out| {
             out.extend_from_slice(&MAGIC);
             out.extend_from_slice(&format.to_le_bytes());
             out.extend_from_slice(&seed.to_le_bytes());
-            out.extend_from_slice(&log_time.get().to_le_bytes());
+            out.extend_from_slice(&clock.time.get().to_le_bytes());
             out.extend_from_slice(&limits.key_bytes_max.to_le_bytes());
             out.extend_from_slice(&limits.value_bytes_max.to_le_bytes());
             out.extend_from_slice(&slots.to_le_bytes());
             if format == FORMAT_LEVELS {
                 out.push(level.0);
-                out.extend_from_slice(&distance_ms.to_le_bytes());
+                out.extend_from_slice(&clock.distance_ms.to_le_bytes());
             }
         });
         self.at = Place::Blocked;
@@ -133,7 +133,7 @@ impl Pieces {
             return;
         };
         let data = self.frozen.slots[slot].clone().expect("found a line above");
-        let is_first = self.frozen.level.is_first();
+        let is_first = self.frozen.header.level.is_first();
         let aside = slot.checked_sub(SLOT_COUNT).and_then(|at| self.frozen.aside.get(at)).copied();
         self.record(piece, KIND_SLOT, |out| {
             out.extend_from_slice(&aside.map_or(slot as u16, Slot::number).to_le_bytes());

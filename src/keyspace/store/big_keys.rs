@@ -6,8 +6,8 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use super::Keyspace;
 use super::record::Record;
+use crate::keyspace::{Keyspace, Store};
 use crate::protocol::reports::measures::{BIG_KEY_BYTES_MIN, BigKey, key_text};
 use crate::topology::{Database, ShardId};
 
@@ -40,6 +40,13 @@ impl PartialOrd for Grade {
 }
 
 impl Keyspace {
+    /// The bytes of the biggest key, to within a grade; 0 if none is big.
+    pub fn biggest_key_bytes(&self) -> u64 {
+        self.big_records(1).first().map_or(0, |(_, record)| record.bytes())
+    }
+}
+
+impl Store {
     /// Up to `most` big keys, in descending order of size.
     pub fn big_keys(&self, shard: ShardId, most: usize) -> Vec<BigKey> {
         let told = |(database, record): (Database, &Record)| BigKey {
@@ -52,14 +59,10 @@ impl Keyspace {
         self.big_records(most).into_iter().map(told).collect()
     }
 
-    /// The bytes of the biggest key, to within a grade; 0 if none is big.
-    pub fn biggest_key_bytes(&self) -> u64 {
-        self.big_records(1).first().map_or(0, |(_, record)| record.bytes())
-    }
-
     fn big_records(&self, most: usize) -> Vec<(Database, &Record)> {
         let mut places = Vec::new();
-        for &(_, slot, database) in self.big_tables().filter(|(.., database)| *database != Database::HIDDEN).take(most)
+        for &(_, slot, database) in
+            self.totals.big_tables.iter().filter(|(.., database)| *database != Database::HIDDEN).take(most)
         {
             let Some(table) = self.slot(slot).and_then(|data| data.table(database)) else { continue };
             places.extend(table.big_places().take(most).map(|place| (place, database, table)));
@@ -78,6 +81,7 @@ impl Keyspace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
     use crate::keyspace::tests::{apply, tick, whole};
     use crate::keyspace::value::{Text, Value};
     use crate::keyspace::{Loader, Random};
@@ -125,17 +129,19 @@ mod tests {
             let key = keys[random.below(keys.len())].as_bytes();
             let database = Database::from_byte(random.below(2) as u8).unwrap();
             let (slot, bytes) = (Slot::of_key(key), (1 << 20) - 100_000 + 20_000 * random.below(20));
-            keyspace.within(database, |keyspace| match random.below(20) {
-                0..10 => keyspace.put(key, text(bytes), None),
-                10..14 => drop(keyspace.edit_text(key, |old| *old = Text::raw(vec![0; bytes]))),
-                14..17 => drop(keyspace.remove(key)),
-                17 => keyspace.clear([slot], |it| it == database),
+            match random.below(20) {
+                0..10 => keyspace.with_keys(database, |keys| keys.put(key, text(bytes), None)),
+                10..14 => drop(
+                    keyspace.with_keys(database, |keys| keys.edit_text(key, |old| *old = Text::raw(vec![0; bytes]))),
+                ),
+                14..17 => drop(keyspace.with_keys(database, |keys| keys.remove(key))),
+                17 => keyspace.with_keys(database, |keys| keys.clear([slot], |it| it == database)),
                 _ => {
-                    let data = keyspace.take_out(slot).unwrap();
-                    assert_eq!(keyspace.big_keys(ShardId(1), 64).len(), scanned(keyspace).len());
-                    keyspace.put_back(slot, data, Epoch(2));
+                    let data = keyspace.store.take_out(slot).unwrap();
+                    assert_eq!(keyspace.big_keys(ShardId(1), 64).len(), scanned(&keyspace).len());
+                    keyspace.store.put_back(slot, data, Epoch(2));
                 }
-            });
+            }
             keyspace.take_garbage();
             let all = scanned(&keyspace);
             for most in [1, 3, 64] {

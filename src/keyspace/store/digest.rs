@@ -5,9 +5,9 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use super::Keyspace;
 use super::record::Record;
 use super::slot_data::SlotData;
+use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::Frozen;
 use crate::keyspace::value::{StreamPlace, Value};
 use crate::protocol::reports::verification::{KeyDigest, SlotDigest, SlotKeys, StateDigest};
@@ -30,7 +30,7 @@ impl Keyspace {
 
     /// Mixes the slot's blocked clients, if any, into the digest.
     fn with_waiters(&self, slot: Slot, digest: u64) -> u64 {
-        self.waiters_of(slot).fold(digest, |digest, (key, waiters)| {
+        self.blocking.waiters_of(slot).fold(digest, |digest, (key, waiters)| {
             let names = waiters.iter().map(|id| (id.session.0.to_le_bytes(), id.sequence.to_le_bytes()));
             let digest = xxh3_64_with_seed(key.bytes, digest ^ u64::from(key.database.byte()));
             names.fold(digest, |digest, (session, sequence)| {
@@ -50,11 +50,11 @@ impl Frozen {
             ownership.update(&data.epoch.get().to_le_bytes());
         }
         add_moves(&mut ownership, self);
-        let (limits, usage) = (self.limits(), self.usage());
+        let (limits, usage) = (self.header.limits, self.usage);
         StateDigest {
             index,
             log_time: self.log_time(),
-            seed: self.seed(),
+            seed: self.header.seed,
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,
             ownership: ownership.digest(),

@@ -8,10 +8,10 @@
 //!
 //! Invariants: no shift is positive, and a slot's clock never goes backward.
 
-use super::Keyspace;
 use super::full_key::FullKey;
 use super::record::ExpireAt;
 use super::slot_data::SlotData;
+use crate::keyspace::{Keyspace, Store};
 use crate::topology::{Database, LogTime};
 
 /// A log time jump up to this size is not compensated, so the shard's keys expire that much earlier. Clocks are no more precise than this.
@@ -20,6 +20,13 @@ const RAISED_MS: u64 = 100;
 /// Log times closer than this count as equal, since another shard's time arrives with a delay. A real difference skews durations by as
 /// much.
 pub(in crate::keyspace) const AGREEING_MS: u64 = 500;
+
+/// A shard's log time, and how far the wall clock is ahead of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardClock {
+    pub time: LogTime,
+    pub distance_ms: i64,
+}
 
 /// The current time in a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,36 +79,50 @@ impl SlotData {
     }
 }
 
-impl Keyspace {
-    /// How far the wall clock is ahead of log time, according to the log.
-    pub const fn wall_distance_ms(&self) -> i64 {
-        self.wall_distance_ms
+impl Store {
+    pub(in crate::keyspace) const fn clock(&self) -> ShardClock {
+        self.header.clock
+    }
+
+    pub(in crate::keyspace) const fn set_clock(&mut self, clock: ShardClock) {
+        self.header.clock = clock;
+    }
+
+    /// Advances log time to `time`, unless it is already later.
+    #[inline]
+    pub(in crate::keyspace) fn advance_time(&mut self, time: LogTime) {
+        self.header.clock.time = self.log_time().max(time);
     }
 
     /// The time in a key's slot when log time is `clock`. Without a key, this is log time.
     pub(in crate::keyspace) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
         let key = key.filter(|_| self.has_shifts() || self.has_holds());
         let Some((database, data)) = key.and_then(|key| Some((key.database, self.slot(key.slot())?))) else {
-            return SlotTime { now_ms: clock.get(), held_ms: 0, distance_ms: self.wall_distance_ms };
+            return SlotTime { now_ms: clock.get(), held_ms: 0, distance_ms: self.header.clock.distance_ms };
         };
-        data.time(database, clock, self.wall_distance_ms)
+        data.time(database, clock, self.header.clock.distance_ms)
     }
 
     /// The shift to add to slots that arrive from a shard whose log time is `other`.
     pub(in crate::keyspace) fn shift_from(&self, other: LogTime) -> i64 {
-        let ahead_ms = self.log_time.get().cast_signed() - other.get().cast_signed();
+        let ahead_ms = self.log_time().get().cast_signed() - other.get().cast_signed();
         if ahead_ms.unsigned_abs() < AGREEING_MS { 0 } else { -ahead_ms }
     }
+}
 
+impl Keyspace {
     /// Raises log time to that of a migration's source, so that retried writes that follow their slots do not look younger than they are
     /// (docs/internals/consistency.md: named writes, R9). Local slots are shifted so that their keys do not expire early.
     pub(in crate::keyspace) fn catch_up_with(&mut self, other: LogTime) {
-        let by_ms = other.get().saturating_sub(self.log_time.get());
-        self.log_time = self.log_time.max(other);
-        self.wall_distance_ms = self.wall_distance_ms.saturating_sub_unsigned(by_ms);
+        let by_ms = other.get().saturating_sub(self.log_time().get());
+        let distance_ms = self.wall_distance_ms().saturating_sub_unsigned(by_ms);
+        self.store.set_clock(ShardClock { time: self.log_time().max(other), distance_ms });
         if by_ms > RAISED_MS {
-            self.shift_all(0_i64.saturating_sub_unsigned(by_ms));
-            self.reply_cache.hear_all(self.log_time);
+            let shift_ms = 0_i64.saturating_sub_unsigned(by_ms);
+            self.store.shift_all(shift_ms);
+            self.ledger.shift(shift_ms);
+            self.moves.shift_frozen(shift_ms);
+            self.reply_cache.hear_all(self.store.log_time());
         }
     }
 }

@@ -58,7 +58,7 @@ fn no_flush_reaches_the_hidden_database() {
 #[test]
 fn a_log_of_the_first_level_reaches_no_other_database() {
     let mut keyspace = whole();
-    keyspace.take_out(ONE.database.slot(b""));
+    keyspace.store.take_out(ONE.database.slot(b""));
     apply(&mut keyspace, Selection::DEFAULT, "SET k v");
     assert_eq!(apply(&mut keyspace, Selection::DEFAULT, "COPY k k DB 1"), "-ERR DB index is out of range\r\n");
     assert!(apply(&mut keyspace, Selection::DEFAULT, "MOVE k 1").starts_with("-ERR unknown command"));

@@ -11,6 +11,21 @@ use crate::topology::{Database, Epoch, Level, LogTime, Selection, Slot};
 
 pub const SEED: u64 = 7;
 
+/// Direct access to the first database, without a log entry.
+impl Keyspace {
+    pub(super) fn peek(&self, key: &[u8]) -> Option<&store::record::Record> {
+        self.record(FullKey::first(key))
+    }
+
+    pub(super) fn put(&mut self, key: &[u8], value: value::Value, expire_at: Option<store::record::ExpireAt>) {
+        self.with_keys(Database::FIRST, |keys| keys.put(key, value, expire_at));
+    }
+
+    pub(super) fn sweep(&mut self, slot: Slot, removals_max: u32) {
+        self.with_keys(Database::FIRST, |keys| keys.sweep(slot, removals_max));
+    }
+}
+
 /// A keyspace that owns all slots.
 pub fn whole() -> Keyspace {
     let mut keyspace = Keyspace::new(SEED);

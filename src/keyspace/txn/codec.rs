@@ -1,7 +1,8 @@
 //! Snapshot encoding of two-phase commit state: locks and commit decisions. A shard that never had a lock writes nothing.
 
-use super::{LockLedger, LockMoment, SlotLock};
+use super::{LockLedger, SlotLock};
 use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
+use crate::keyspace::store::slot_time::ShardClock;
 use crate::protocol::internal::txn::{LockName, SlotList};
 use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{LogTime, ShardId};
@@ -32,7 +33,7 @@ impl ItemSource for LedgerItems {
         if left.last_lock > 0 {
             LedgerItem::Last { lock: std::mem::take(&mut left.last_lock) }.put(item);
         } else if let Some((lock, SlotLock { name, slots, moment })) = left.locks.pop_first() {
-            let (LockMoment { time, distance_ms }, mut room) = (moment, Vec::new());
+            let (ShardClock { time, distance_ms }, mut room) = (moment, Vec::new());
             LedgerItem::Lock { lock, name, time, distance_ms, slots: SlotList::new(&slots, &mut room) }.put(item);
         } else if let Some(((shard, lock), work)) = left.decisions.pop_first() {
             LedgerItem::Decision { shard, lock, work: &work }.put(item);
@@ -62,7 +63,7 @@ impl LedgerLoader {
                     return Err("a lock that cannot be");
                 }
                 LedgerItem::Lock { lock, name, time, distance_ms, slots } => {
-                    let moment = LockMoment { time, distance_ms };
+                    let moment = ShardClock { time, distance_ms };
                     ledger.add_lock(lock, SlotLock { name, slots: slots.iter().collect(), moment });
                 }
                 LedgerItem::Decision { shard, lock, work } => ledger.add_decision(shard, lock, work),

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use super::super::apply::ReadAt;
 use super::super::scripts::{RemoteRun, ScriptStop};
-use super::super::store::Keyspace;
 use super::commands::{PendingReply, TxnCall};
 use super::parts::{Asked, AttemptPart, Halt, Parts, Purpose};
+use crate::keyspace::Keyspace;
 use crate::keyspace::apply::watch::is_unchanged;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve_at};
@@ -198,8 +198,10 @@ impl Execution {
     fn check_watched(&self) -> Result<(), Interruption> {
         for (asked, watched) in &self.watched {
             let answer = self.parts.answer(*asked)?;
-            let is_same = matches!(answer, OperationAnswer::Version { version } if is_unchanged(*watched, version));
-            if !is_same && !planted::is(Bug::WatchedElsewhereIgnored) {
+            if planted::is(Bug::WatchedElsewhereIgnored) {
+                continue;
+            }
+            if !matches!(answer, OperationAnswer::Version { version } if is_unchanged(*watched, version)) {
                 return Err(Interruption::Changed);
             }
         }
@@ -300,7 +302,7 @@ impl Execution {
         let run = RemoteRun { head, source: &source, at, seed: self.start.seed, date_us: self.start.date_us };
         let ran = keyspace.run_remotely(run, args, &mut self.steps_left, &mut shards, out);
         // A run that has to wait is repeated from the start.
-        let keys_read = keyspace.scripts.keys_read.take();
+        let keys_read = keyspace.scripts.take_keys_read();
         match ran {
             Ok(()) => {
                 self.keys_read.merge(&keys_read);

@@ -2,12 +2,12 @@
 //!
 //! Each slot has its own clock. Expiries keep their absolute time if the two wall clocks agree, and otherwise their remaining duration.
 
-use super::super::store::Keyspace;
 use super::super::value::{StreamPlace, Text, Value, ValueBuilder};
 use crate::keyspace::commands::tasks::SlotClocks;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::store::slot_time::{AGREEING_MS, shifted};
+use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_struct};
 
@@ -27,7 +27,7 @@ wire_struct! {
     }
 }
 
-impl Keyspace {
+impl Store {
     /// Serializes a key's value. If `bytes_max` is zero, an empty string stands in for it.
     ///
     /// # Errors
@@ -35,11 +35,11 @@ impl Keyspace {
     pub(super) fn lend(&self, key: FullKey<'_>, record: &Record, bytes_max: usize) -> Result<Vec<u8>, u64> {
         let any = Value::String(Text::plain(b""));
         let value = if bytes_max == 0 { &any } else { &record.value };
-        let time = self.time_of(Some(key), self.log_time);
+        let time = self.time_of(Some(key), self.log_time());
         let (form, size) = (value.stream_form(), value.stream_size());
         let expire_at = record.expire_at.map_or(0, ExpireAt::get);
         let mut lent = LentHead {
-            clocks: self.slot_clocks(key, self.log_time),
+            clocks: self.slot_clocks(key, self.log_time()),
             distance_ms: time.distance_ms,
             expire_at,
             form,
@@ -51,7 +51,9 @@ impl Keyspace {
             None => Ok(lent),
         }
     }
+}
 
+impl KeyWriter<'_> {
     /// Sets a key of the selected database to a value serialized by `lend`.
     pub(super) fn put_lent(&mut self, key: &[u8], mut lent: &[u8]) {
         let Some(head) = LentHead::take(&mut lent) else { return };
@@ -60,7 +62,7 @@ impl Keyspace {
             builder.finish()
         });
         let Ok(mut value) = built else { return };
-        let here = self.time_of(Some(self.selected(key)), self.log_time);
+        let here = self.time_of(Some(self.selected(key)), self.log_time());
         let by_duration_ms = here.present_ms().cast_signed().saturating_sub(head.clocks.elapsed_ms.cast_signed());
         let by_date_ms = head.distance_ms.saturating_sub(here.distance_ms);
         let by_ms = if by_date_ms.abs_diff(by_duration_ms) < AGREEING_MS { by_date_ms } else { by_duration_ms };
@@ -68,7 +70,10 @@ impl Keyspace {
             value.shift_expiries(by_ms);
         }
         // A key that was live at the source must be live here, or `RENAME` would not find a key that `GET` shows.
-        let soonest = ExpireAt::new(here.now_ms + 1).filter(|_| !planted::is(Bug::LentKeyExpires));
+        let mut soonest = ExpireAt::new(here.now_ms + 1);
+        if planted::is(Bug::LentKeyExpires) {
+            soonest = None;
+        }
         let expire_at = ExpireAt::new(head.expire_at).and_then(|at| Some(shifted(at, by_ms)).max(soonest));
         self.remove_if_expired(key);
         self.put_moved(self.selected(key), value, head.clocks, |keyspace, value| keyspace.put(key, value, expire_at));

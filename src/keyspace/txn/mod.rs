@@ -27,13 +27,14 @@ pub use parts::AttemptPart;
 pub use prepare::{Prepared, ScratchKeyspace};
 
 use super::apply::Applied;
+use super::apply::context::Scope;
 use super::error::EntryError;
-use super::store::Keyspace;
 use super::store::slot_set::SlotSet;
+use super::store::slot_time::ShardClock;
+use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::identity::Identity;
-use crate::protocol::internal::pubsub::Notice;
 use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
@@ -47,14 +48,7 @@ pub struct SlotLock {
     /// The locked slots.
     pub slots: Vec<Slot>,
     /// When the lock was taken, which paused the clock of these slots.
-    moment: LockMoment,
-}
-
-/// Log time, and how far the wall clock was ahead of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct LockMoment {
-    time: LogTime,
-    distance_ms: i64,
+    moment: ShardClock,
 }
 
 /// A shard's locks and decisions.
@@ -146,7 +140,9 @@ impl Keyspace {
     pub const fn ledger(&self) -> &LockLedger {
         &self.ledger
     }
+}
 
+impl Apply<'_> {
     /// Applies [`Entry::CrossShard`](super::Entry::CrossShard).
     pub(super) fn apply_cross_shard(&mut self, step: &[u8], out: &mut Vec<u8>) -> Result<Applied, EntryError> {
         match TxnStep::decoded(step).ok_or(EntryError::Malformed("no step of a transaction"))? {
@@ -155,12 +151,12 @@ impl Keyspace {
                 return Ok(self.decide(identity, slot, reply, decisions, out));
             }
             TxnStep::Finish { lock, work } => {
-                self.ledger.take_lock(lock).into_iter().for_each(|lock| self.work(lock.moment, work));
+                self.state.ledger.take_lock(lock).into_iter().for_each(|lock| self.work(lock.moment, work));
             }
             TxnStep::Forget { decisions } => {
                 for decision in LockDecision::all_in(decisions) {
                     if let LockDecision::There { shard, lock, .. } = decision {
-                        self.ledger.forget_decision(shard, lock);
+                        self.state.ledger.forget_decision(shard, lock);
                     }
                 }
             }
@@ -170,9 +166,9 @@ impl Keyspace {
 
     fn lock(&mut self, number: u64, name: LockName, slots: Vec<Slot>) {
         if number > self.ledger.last_lock && slots.iter().all(|slot| self.admits(*slot)) {
-            self.ledger.last_lock = number;
-            let moment = LockMoment { time: self.log_time, distance_ms: self.wall_distance_ms };
-            self.ledger.add_lock(number, SlotLock { name, slots, moment });
+            self.state.ledger.last_lock = number;
+            let moment = self.clock();
+            self.state.ledger.add_lock(number, SlotLock { name, slots, moment });
         }
     }
 
@@ -180,16 +176,19 @@ impl Keyspace {
         let mut own = Vec::new();
         for decision in LockDecision::all_in(decisions) {
             if let LockDecision::Here { lock, work } = decision {
-                own.push(self.ledger.take_lock(lock).map(|lock| (lock.moment, work)));
+                own.push(self.state.ledger.take_lock(lock).map(|lock| (lock.moment, work)));
             }
         }
-        let identity = Some(identity).filter(|_| !planted::is(Bug::DecidedWithoutRecord));
-        self.once(identity, Some(slot), out, |keyspace, out| {
+        let mut identity = Some(identity);
+        if planted::is(Bug::DecidedWithoutRecord) {
+            identity = None;
+        }
+        self.once(identity, Some(slot), out, |apply, out| {
             let Some(own) = own.into_iter().collect::<Option<Vec<_>>>() else { return Applied::NotOwner(slot) };
-            own.into_iter().for_each(|(moment, work)| keyspace.work(moment, work));
+            own.into_iter().for_each(|(moment, work)| apply.work(moment, work));
             for decision in LockDecision::all_in(decisions) {
                 if let LockDecision::There { shard, lock, work } = decision {
-                    keyspace.ledger.add_decision(shard, lock, work);
+                    apply.state.ledger.add_decision(shard, lock, work);
                 }
             }
             out.extend_from_slice(reply);
@@ -198,21 +197,19 @@ impl Keyspace {
     }
 
     /// Applies the write set of a released lock, as of the time when the lock was taken.
-    fn work(&mut self, moment: LockMoment, work: &[u8]) {
-        let now = LockMoment { time: self.log_time, distance_ms: self.wall_distance_ms };
-        self.set_moment(if planted::is(Bug::WorkAtLaterTime) { now } else { moment });
-        self.blocking.are_hidden = self.level >= super::DETACHING_FROM;
+    fn work(&mut self, moment: ShardClock, work: &[u8]) {
+        let now = self.clock();
+        self.state.store.set_clock(moment);
+        if planted::is(Bug::WorkAtLaterTime) {
+            self.state.store.set_clock(now);
+        }
+        let scope = Scope { hides_waiters: self.level() >= super::DETACHING_FROM, ..self.scope };
         let mut reply = Vec::new();
         for operation in Operation::all_in(work) {
             reply.clear();
-            self.operate(operation, &mut reply);
+            self.with(scope).operate(operation, &mut reply);
         }
-        self.blocking.are_hidden = false;
-        self.set_moment(now);
-    }
-
-    const fn set_moment(&mut self, moment: LockMoment) {
-        (self.log_time, self.wall_distance_ms) = (moment.time, moment.distance_ms);
+        self.state.store.set_clock(now);
     }
 
     /// Executes an operation that can be part of a write set. Only a command produces a reply.
@@ -224,19 +221,17 @@ impl Keyspace {
             Operation::Command { selection, resp3, seed, request } => {
                 let mut spans = Vec::new();
                 if parse_array(request, &mut spans).is_ok() {
-                    self.selection = selection;
-                    self.sizes.reply_end = reply.len() + self.written_reply_bytes_max();
-                    self.apply_parsed(Args::new(request, &spans), seed, resp3, reply);
+                    let scope =
+                        Scope { selection, reply_end: reply.len() + self.written_reply_bytes_max(), ..self.scope };
+                    self.with(scope).apply_parsed(Args::new(request, &spans), seed, resp3, reply);
                 }
             }
-            Operation::Put { database, key, value } => self.within(database, |it| it.put_lent(key, value)),
-            Operation::Remove { database, key } => drop(self.within(database, |it| it.remove(key))),
+            Operation::Put { database, key, value } => self.keys().within(database).put_lent(key, value),
+            Operation::Remove { database, key } => drop(self.keys().within(database).remove(key)),
             Operation::Event { class, name, database, key } => {
-                self.within(database, |it| it.notify(class, &String::from_utf8_lossy(name), key));
+                self.keys().within(database).notify(class, &String::from_utf8_lossy(name), key);
             }
-            Operation::Publish { is_sharded, channel, body } => {
-                Notice::Message { is_sharded, channel, body }.append(&mut self.recorder.batch);
-            }
+            Operation::Publish { is_sharded, channel, body } => self.state.recorder.publish(is_sharded, channel, body),
             Operation::Probe { .. } | Operation::Version { .. } | Operation::Lend { .. } | Operation::Host { .. } => {}
         }
     }

@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use super::super::store::Keyspace;
-use super::LockMoment;
 use crate::keyspace::apply::events::{EventClass, Recording};
 use crate::keyspace::commands::keys::SlotHolds;
+use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::slot_time::ShardClock;
+use crate::keyspace::{Apply, Keyspace, Store};
 use crate::protocol::command::resolve;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
@@ -22,7 +23,7 @@ use crate::topology::{Selection, Slot};
 #[derive(Clone, Debug)]
 pub struct Prepared {
     slots: Vec<(Slot, Arc<SlotData>)>,
-    moment: LockMoment,
+    moment: ShardClock,
     /// How many bytes the slots may still grow. One operation may overshoot, just as one command may exceed the memory limit.
     room_bytes: i64,
     /// If set, all further operations get this answer without being run.
@@ -32,6 +33,13 @@ pub struct Prepared {
 /// A reusable keyspace for preparing operations. It owns no slots between calls.
 #[derive(Debug, Default)]
 pub struct ScratchKeyspace(Option<Box<Keyspace>>);
+
+impl Store {
+    fn take_all(&mut self) -> Vec<(Slot, Arc<SlotData>)> {
+        let owned: Vec<Slot> = self.owned().iter().collect();
+        owned.into_iter().filter_map(|slot| Some((slot, self.take_out(slot)?))).collect()
+    }
+}
 
 impl Keyspace {
     /// Copies the slots of a lock, if the lock exists. `room_bytes` is the node's free memory.
@@ -44,43 +52,14 @@ impl Keyspace {
     }
 }
 
-impl ScratchKeyspace {
-    /// Prepares operations on copied slots of `state`, appends an answer for each, and returns their number.
-    pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
-        let bench = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed)));
-        (bench.level, bench.limits) = (state.level, state.limits);
-        bench.set_moment(trial.moment);
-        bench.set_policy(state.policy());
-        trial.slots.drain(..).for_each(|(slot, data)| bench.install(slot, data));
-        let mut count = 0;
-        for operation in Operation::all_in(operations) {
-            let before = bench.usage().bytes.cast_signed();
-            trial.refusal = trial.refusal.or((trial.room_bytes < 0).then_some(OperationAnswer::NoRoom));
-            trial.refusal = trial.refusal.or_else(|| bench.try_one(operation, answers).err());
-            trial.refusal.iter().for_each(|refusal| refusal.put(answers));
-            trial.room_bytes = trial.room_bytes.saturating_sub(bench.usage().bytes.cast_signed() - before);
-            count += 1;
-        }
-        trial.slots = bench.take_all();
-        drop(bench.take_garbage());
-        bench.recorder.truncate(0);
-        count
-    }
-}
-
-impl Keyspace {
-    fn take_all(&mut self) -> Vec<(Slot, Arc<SlotData>)> {
-        let owned: Vec<Slot> = self.owned().iter().collect();
-        owned.into_iter().filter_map(|slot| Some((slot, self.take_out(slot)?))).collect()
-    }
-
+impl Apply<'_> {
     /// Runs `change`, then restores these slots to their previous state.
     fn without_trace<R>(&mut self, slots: &[Slot], change: impl FnOnce(&mut Self) -> R) -> R {
         let before: Vec<_> = slots.iter().map(|slot| self.slots()[slot.index()].clone()).collect();
         let result = change(self);
         for (slot, data) in slots.iter().zip(before) {
-            self.take_out(*slot);
-            data.into_iter().for_each(|data| self.install(*slot, data));
+            self.state.store.take_out(*slot);
+            data.into_iter().for_each(|data| self.state.store.install(*slot, data));
         }
         result
     }
@@ -102,13 +81,13 @@ impl Keyspace {
             }
             Operation::Version { database, key } => self.without_trace(&[database.slot(key)], |it| {
                 // An expired field counts as a change to its hash.
-                it.within(database, |it| it.remove_if_expired(key));
+                it.keys().within(database).remove_if_expired(key);
                 let version = it.watch_state(database, key);
                 version.map_or(OperationAnswer::Nothing, |version| OperationAnswer::Version { version })
             }),
             Operation::Lend { database, key, bytes_max } => {
                 let key = FullKey::new(database, key);
-                let lent = self.live(key, self.log_time).map(|record| self.lend(key, record, bytes_max as usize));
+                let lent = self.live(key, self.log_time()).map(|record| self.lend(key, record, bytes_max as usize));
                 match lent {
                     None => OperationAnswer::Nothing,
                     Some(Err(bytes)) => OperationAnswer::TooLong { bytes },
@@ -154,16 +133,16 @@ impl Keyspace {
             empty.holds = SlotHolds::in_any_of(slots.iter().filter_map(|slot| it.slot(*slot)));
             for slot in &slots {
                 if !it.has(*slot) {
-                    it.install(*slot, empty.clone());
+                    it.state.store.install(*slot, empty.clone());
                 }
             }
             Operation::all_in(guests).for_each(|guest| it.operate(guest, reply));
             let version = |it: &Self, key: &FullKey<'_>| it.record(*key).map(|record| record.version);
             let before: Vec<Option<u64>> = keys.iter().map(|key| version(it, key)).collect();
-            it.recorder.truncate(0);
-            it.set_recording(Recording { events: true, changes: false });
+            it.state.recorder.truncate(0);
+            it.state.set_recording(Recording { events: true, changes: false });
             it.operate(command, reply);
-            it.set_recording(Recording::default());
+            it.state.set_recording(Recording::default());
             for (changed, _) in keys.iter().zip(before).filter(|(key, before)| version(it, key) != *before) {
                 let FullKey { database, bytes: key } = *changed;
                 match it.record(*changed).map(|record| it.lend(*changed, record, TRAVEL_BYTES_MAX)).transpose()? {
@@ -171,7 +150,7 @@ impl Keyspace {
                     None => Operation::Remove { database, key }.put(changes),
                 }
             }
-            for notice in notices(&it.recorder.batch) {
+            for notice in notices(it.recorder.batch()) {
                 // The `new` event is raised by the shard that stores the key, so it is not forwarded.
                 if let Notice::Event { class, database: number, name, key } = notice
                     && class != EventClass::New
@@ -182,6 +161,30 @@ impl Keyspace {
             }
             Ok(())
         })
+    }
+}
+
+impl ScratchKeyspace {
+    /// Prepares operations on copied slots of `state`, appends an answer for each, and returns their number.
+    pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
+        let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
+        scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
+        scratch.set_policy(state.eviction.policy());
+        trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
+        let mut count = 0;
+        for operation in Operation::all_in(operations) {
+            let before = scratch.usage().bytes.cast_signed();
+            trial.refusal = trial.refusal.or((trial.room_bytes < 0).then_some(OperationAnswer::NoRoom));
+            trial.refusal =
+                trial.refusal.or_else(|| scratch.with_context(|apply, _| apply.try_one(operation, answers)).err());
+            trial.refusal.iter().for_each(|refusal| refusal.put(answers));
+            trial.room_bytes = trial.room_bytes.saturating_sub(scratch.usage().bytes.cast_signed() - before);
+            count += 1;
+        }
+        trial.slots = scratch.store.take_all();
+        drop(scratch.take_garbage());
+        scratch.recorder.truncate(0);
+        count
     }
 }
 

@@ -255,7 +255,7 @@ fn a_blocked_client_that_was_served_hears_so_though_its_keys_have_parted() {
     let mut k = shard();
     assert_eq!(block(&mut k, "BLPOP a b 0").0, Applied::Waits(IDENTITY.id));
     apply(&mut k, NOW, "RPUSH a job");
-    k.take_out(slot("b"));
+    k.store.take_out(slot("b"));
     let (applied, reply) = block(&mut k, "BLPOP a b 0");
     assert!(applied == Applied::Repeated && reply.ends_with("job\r\n"), "{reply}");
 }

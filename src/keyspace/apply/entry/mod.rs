@@ -26,7 +26,7 @@
 //! entry. Slots gained later refuse the entry, so that it cannot overtake an earlier request that was refused.
 //!
 //! Entries outlive the release that wrote them. An unknown [feature level](Level) or kind stops the replica and is never skipped. The
-//! feature level also determines how the entry is applied: see [`Keyspace::level`](crate::keyspace::Keyspace::level).
+//! feature level also determines how the entry is applied: see [`Store::level`](crate::keyspace::Store::level).
 
 use crate::keyspace::blocking::{DETACHING_FROM, WaiterLink};
 use crate::keyspace::error::EntryError;

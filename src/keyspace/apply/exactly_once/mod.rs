@@ -9,50 +9,24 @@
 //! Then it is executed and its reply is cached, even if that is an error. A refused write leaves no cached reply.
 
 use super::Applied;
+use super::context::Scope;
 use super::entry::rejected;
-use super::reply_cache::{CacheLookup, CachedAnswer, Reply};
+use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
+use crate::keyspace::Apply;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::random::Random;
-use crate::keyspace::store::Keyspace;
 use crate::protocol::command::resolve;
 use crate::protocol::errors;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::split::{self, SplitPart};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
-use crate::topology::{Selection, Slot, WriteId};
+use crate::topology::{LogTime, Selection, Slot, WriteId};
 
-impl Keyspace {
-    /// Executes a write and caches its reply under `slot`, unless it was executed before.
-    pub(in crate::keyspace) fn once(
-        &mut self,
-        identity: Option<Identity>,
-        slot: Option<Slot>,
-        out: &mut Vec<u8>,
-        execute: impl FnOnce(&mut Self, &mut Vec<u8>) -> Applied,
-    ) -> Applied {
-        let Some(identity) = identity else { return execute(self, out) };
-        if let Some(slot) = slot.filter(|slot| !self.admits(*slot)) {
-            return Applied::NotOwner(slot);
-        }
-        self.reply_cache.hear(identity, self.log_time);
-        if let Some(known) = self.known(identity, out) {
-            return known;
-        }
-        let start = out.len();
-        self.recorder.writer = Some(identity.id);
-        let applied = execute(self, out);
-        self.recorder.writer = None;
-        if applied == Applied::Reply {
-            let answer = CachedAnswer::Reply(Reply::new(&out[start..]));
-            self.reply_cache.keep(identity.id, slot, answer, self.log_time);
-        }
-        applied
-    }
-
+impl ReplyCache {
     /// The outcome for a duplicate or stale write, or `None` if the write is new.
-    pub(in crate::keyspace) fn known(&self, identity: Identity, out: &mut Vec<u8>) -> Option<Applied> {
-        match self.reply_cache.judge(identity, self.log_time) {
+    pub(in crate::keyspace) fn known(&self, identity: Identity, now: LogTime, out: &mut Vec<u8>) -> Option<Applied> {
+        match self.judge(identity, now) {
             CacheLookup::New => None,
             CacheLookup::Forgotten => Some(Applied::Forgotten),
             CacheLookup::Answered(CachedAnswer::Gone) => Some(Applied::Cancelled),
@@ -61,6 +35,33 @@ impl Keyspace {
                 Some(Applied::Repeated)
             }
         }
+    }
+}
+
+impl Apply<'_> {
+    /// Executes a write and caches its reply under `slot`, unless it was executed before.
+    pub(in crate::keyspace) fn once(
+        &mut self,
+        identity: Option<Identity>,
+        slot: Option<Slot>,
+        out: &mut Vec<u8>,
+        execute: impl FnOnce(&mut Apply<'_>, &mut Vec<u8>) -> Applied,
+    ) -> Applied {
+        let Some(identity) = identity else { return execute(self, out) };
+        if let Some(slot) = slot.filter(|slot| !self.admits(*slot)) {
+            return Applied::NotOwner(slot);
+        }
+        self.state.reply_cache.hear(identity, self.log_time());
+        if let Some(known) = self.reply_cache.known(identity, self.log_time(), out) {
+            return known;
+        }
+        let start = out.len();
+        let applied = execute(&mut self.with(Scope { writer: Some(&identity.id), ..self.scope }), out);
+        if applied == Applied::Reply {
+            let answer = CachedAnswer::Reply(Reply::new(&out[start..]));
+            self.state.reply_cache.keep(identity.id, slot, answer, self.log_time());
+        }
+        applied
     }
 
     /// Applies the parts of a split command, each with its own write ID and reply. This is atomic: if any part's slot is not owned, or any
@@ -75,14 +76,14 @@ impl Keyspace {
         out: &mut Vec<u8>,
     ) -> Result<Applied, EntryError> {
         split::check(body, spans).map_err(|_| EntryError::Malformed("not a split command"))?;
-        let (mut rest, mut too_long, key_bytes_max) = (body, false, self.limits.key_bytes_max as usize);
+        let (mut rest, mut too_long, key_bytes_max) = (body, false, self.limits().key_bytes_max as usize);
         while let Some(SplitPart { ordinal, request }) = split::next_part(&mut rest, spans) {
             let args = Args::new(request, spans);
             let Ok(spec) = resolve(args) else { continue };
-            if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
+            if let Some(slot) = self.foreign_slot(spec, args) {
                 return Ok(Applied::NotOwner(slot));
             }
-            if self.reply_cache.judge(part_of(identity, ordinal), self.log_time) == CacheLookup::Forgotten {
+            if self.reply_cache.judge(part_of(identity, ordinal), self.log_time()) == CacheLookup::Forgotten {
                 return Ok(Applied::Forgotten);
             }
             too_long |= spec.key_positions(args).any(|position| args.get(position).len() > key_bytes_max);
@@ -90,14 +91,14 @@ impl Keyspace {
         let (mut rest, mut seeds, mut all) = (body, Random::new(seed), Applied::Repeated);
         while let Some(SplitPart { ordinal, request }) = split::next_part(&mut rest, spans) {
             let (args, seed) = (Args::new(request, spans), seeds.next());
-            let slot = record_slot(args, self.selection);
-            let applied = self.once(Some(part_of(identity, ordinal)), slot, out, |keyspace, out| {
+            let slot = record_slot(args, self.scope.selection);
+            let applied = self.once(Some(part_of(identity, ordinal)), slot, out, |apply, out| {
                 if too_long {
                     // If one key is too long, no key is set.
                     ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
                     return Applied::Reply;
                 }
-                keyspace.apply_parsed(args, seed, resp3, out)
+                apply.apply_parsed(args, seed, resp3, out)
             });
             if applied == Applied::Reply {
                 all = Applied::Reply;
@@ -119,7 +120,7 @@ impl Keyspace {
             return Applied::NotOwner(slot);
         }
         let forgotten =
-            |ordinal| self.reply_cache.judge(part_of(identity, ordinal), self.log_time) == CacheLookup::Forgotten;
+            |ordinal| self.reply_cache.judge(part_of(identity, ordinal), self.log_time()) == CacheLookup::Forgotten;
         if parts().any(|(ordinal, _)| forgotten(ordinal)) {
             return Applied::Forgotten;
         }

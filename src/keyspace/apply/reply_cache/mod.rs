@@ -127,7 +127,11 @@ impl ReplyCache {
             if id.sequence < session.low {
                 return CacheLookup::Forgotten;
             }
-            if let Some(answer) = session.find(id.sequence).filter(|_| !planted::is(Bug::RepeatsExecuted)) {
+            let mut answer = session.find(id.sequence);
+            if planted::is(Bug::RepeatsExecuted) {
+                answer = None;
+            }
+            if let Some(answer) = answer {
                 return CacheLookup::Answered(answer.clone());
             }
         }

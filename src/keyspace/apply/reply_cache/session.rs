@@ -106,7 +106,10 @@ impl SessionReplies {
     /// Drops the replies below `low`, which never falls.
     pub fn raise_low(&mut self, low: u64) {
         self.low = self.low.max(low);
-        let low = self.low + u64::from(planted::is(Bug::LowTooFar));
+        let mut low = self.low;
+        if planted::is(Bug::LowTooFar) {
+            low += 1;
+        }
         while self.first().is_some_and(|kept| kept.sequence < low) {
             self.drop_first();
         }

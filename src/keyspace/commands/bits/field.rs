@@ -42,7 +42,7 @@ enum Action {
 type Step = (Field, Action);
 
 fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
-    let steps = parse(call.args, call.keyspace.limits)?;
+    let steps = parse(call.args, call.keyspace.limits())?;
     let key = call.args.get(1);
     let Some(bit_max) = last_written_bit(&steps) else {
         let text = call.keyspace.peek(key).map(text_of).transpose()?;
@@ -93,7 +93,7 @@ fn last_written_bit(steps: &[Step]) -> Option<u64> {
 }
 
 fn bitfield_ro(call: &mut ReadCall<'_>) -> CommandResult {
-    let steps = parse(call.args, call.keyspace.limits)?;
+    let steps = parse(call.args, call.keyspace.limits())?;
     if steps.iter().any(|(_, action)| !matches!(action, Action::Get)) {
         return Err(errors::BITFIELD_READ_ONLY.into());
     }

@@ -13,7 +13,7 @@ use crate::protocol::resp::request::Args;
 pub const COMMANDS: Commands = &[("setbit", Write(setbit)), ("getbit", Read(getbit))];
 
 fn getbit(call: &mut ReadCall<'_>) -> CommandResult {
-    let offset = offset::parse(call.args.get(2), None, call.keyspace.limits)?;
+    let offset = offset::parse(call.args.get(2), None, call.keyspace.limits())?;
     let bit_in = |bytes: &[u8]| bytes.get((offset >> 3) as usize).map_or(0, |byte| byte >> (7 - (offset & 7)) & 1);
     let bit = call.text(call.args.get(1))?.map_or(0, |text| text.with_bytes(bit_in));
     call.reply.integer(i64::from(bit));
@@ -21,7 +21,7 @@ fn getbit(call: &mut ReadCall<'_>) -> CommandResult {
 }
 
 fn setbit(call: &mut WriteCall<'_>) -> CommandResult {
-    let offset = offset::parse(call.args.get(2), None, call.keyspace.limits)?;
+    let offset = offset::parse(call.args.get(2), None, call.keyspace.limits())?;
     let bit = parse_i64(call.args.get(3)).and_then(|bit| u8::try_from(bit).ok()).filter(|&bit| bit <= 1);
     let bit = bit.ok_or(errors::BIT_VALUE)?;
     let shift = 7 - (offset & 7);

@@ -8,8 +8,8 @@ use super::super::sorted_sets::store;
 use super::point::{GeoPoint, write_distance};
 use super::query::SearchSyntax::{self, Options, Radius, RadiusByMember};
 use super::query::{GeoQuery, SearchForm};
+use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, collection_of};
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::SortedSet;
 use crate::protocol::command::CommandSpec;
@@ -35,14 +35,14 @@ struct Found<'a> {
 }
 
 /// An upper bound on the number of members that a search request examines.
-pub fn candidates(keyspace: &Keyspace, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
+pub fn candidates(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let syntax = match spec.name.trim_end_matches("_ro") {
         "georadius" => Radius,
         "georadiusbymember" => RadiusByMember,
         _ => Options,
     };
     let form = SearchForm { syntax, writes: spec.is_write() };
-    let record = keyspace.record(FullKey::new(database, args.get(form.source())));
+    let record = store.record(FullKey::new(database, args.get(form.source())));
     let Some(Ok(set)) = record.map(collection_of::<SortedSet>) else { return 0 };
     GeoQuery::parse(args, form, Some(set)).map_or(0, |query| ranks(set, &query).map(|ranks| ranks.len() as u64).sum())
 }
@@ -57,7 +57,7 @@ fn search(call: &mut ReadCall<'_>, syntax: SearchSyntax) -> CommandResult {
 fn search_or_store(call: &mut WriteCall<'_>, syntax: SearchSyntax) -> CommandResult {
     let (args, form) = (call.args, SearchForm { syntax, writes: true });
     let record = call.keyspace.peek(args.get(form.source()));
-    record.into_iter().for_each(|record| record.touch(call.keyspace.log_time.get()));
+    record.into_iter().for_each(|record| record.touch(call.keyspace.log_time().get()));
     let set = record.map(collection_of::<SortedSet>).transpose()?;
     let query = GeoQuery::parse(args, form, set)?;
     let found = find(set, &query);

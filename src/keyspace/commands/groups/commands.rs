@@ -47,7 +47,7 @@ fn join(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
             _ => return Err(errors::SYNTAX.into()),
         }
     }
-    let has_candidates = most.is_some() && call.keyspace.has_candidates(args.get(1));
+    let has_candidates = most.is_some() && call.keyspace.is_awaited(args.get(1), AwaitedType::Place);
     let token = call.keyspace.edit_group(args.get(1), |group, clock, have_ended| {
         // A place that has just become free goes to the client that has waited longest.
         let is_full = most.is_some_and(|most| group.task_count() >= most) || have_ended && has_candidates;
@@ -160,7 +160,7 @@ fn members(call: &mut ReadCall<'_>) -> CommandResult {
 }
 
 fn wait(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
-    let round = call.keyspace.round_of(call.keyspace.selected(call.args.get(1)), call.keyspace.log_time)?;
+    let round = call.keyspace.round_of(call.keyspace.selected(call.args.get(1)), call.keyspace.log_time())?;
     let is_next = round > within(call.args, 2, 0, ANY)?;
     is_next.then(|| call.reply.integer(round.cast_signed()));
     Ok(is_next)

@@ -14,12 +14,12 @@ pub use commands::{COMMANDS, members_max};
 
 use super::tasks::QueueClock;
 use crate::keyspace::apply::call::{ErrorReply, collection_of};
-use crate::keyspace::blocking::AwaitedType;
-use crate::keyspace::store::Keyspace;
+
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, QueueHead, TaskLine, notes};
+use crate::keyspace::{KeyWriter, Store};
 use crate::protocol::errors;
 use crate::topology::{LogTime, Slot};
 
@@ -57,7 +57,26 @@ enum GroupChange {
     Round,
 }
 
-impl Keyspace {
+impl Store {
+    /// The group's current round. A missing group has had no round since the last removal in its slot.
+    fn round_of(&self, key: FullKey<'_>, clock: LogTime) -> Result<u64, ErrorReply> {
+        match self.live(key, clock) {
+            Some(record) => Ok(GroupHead::of(group_of(record)?).round),
+            None => Ok(self.version_of(key.database, key.bytes).unwrap_or(0)),
+        }
+    }
+
+    /// The member count, used to skip waiting candidates whose `MAX` is reached. Returns zero if every candidate must be tried: below
+    /// feature level 2, and while a member's lease has expired.
+    pub(in crate::keyspace) fn places_taken(&self, key: FullKey<'_>) -> u64 {
+        let group = self.queue_at(key, self.log_time()).filter(|group| group.head().is_group && self.is_unbatched());
+        let has_expired =
+            |group: &Queue| group.next_chance_ms(self.slot_clocks(key, self.log_time()).of(group)) == Some(0);
+        group.filter(|group| !has_expired(group)).map_or(0, Queue::task_count)
+    }
+}
+
+impl KeyWriter<'_> {
     /// Modifies the group at `key`, or an empty one if the key is missing. `change` is told whether any leases have just expired.
     fn edit_group<R>(
         &mut self,
@@ -66,7 +85,7 @@ impl Keyspace {
     ) -> Result<R, ErrorReply> {
         self.peek(key).map(group_of).transpose()?;
         let full_key = self.selected(key);
-        let clocks = self.slot_clocks(full_key, self.log_time);
+        let clocks = self.slot_clocks(full_key, self.log_time());
         let (changed, result) = self.edit_collection(key, |group: &mut Queue| {
             let clock = clocks.of(group);
             let ended = std::iter::from_fn(|| {
@@ -83,10 +102,10 @@ impl Keyspace {
             (Changed::when(changed != GroupChange::Nothing), (changed, result))
         });
         if changed == GroupChange::Round {
-            self.blocking.note_ready(full_key);
+            self.note_ready(full_key);
         }
         if changed != GroupChange::Nothing {
-            self.blocking.queue_news.note(full_key);
+            self.note_queue(full_key);
         }
         Ok(result)
     }
@@ -95,23 +114,6 @@ impl Keyspace {
     pub(super) fn end_leases_of_members(&mut self, key: &[u8]) {
         self.remove_if_expired(key);
         drop(self.edit_group(key, |_, _, _| (GroupChange::Nothing, ())));
-    }
-
-    /// The group's current round. A missing group has had no round since the last removal in its slot.
-    fn round_of(&self, key: FullKey<'_>, clock: LogTime) -> Result<u64, ErrorReply> {
-        match self.live(key, clock) {
-            Some(record) => Ok(GroupHead::of(group_of(record)?).round),
-            None => Ok(self.version_of(key.database, key.bytes).unwrap_or(0)),
-        }
-    }
-
-    /// The member count, used to skip waiting candidates whose `MAX` is reached. Returns zero if every candidate must be tried: below
-    /// feature level 2, and while a member's lease has expired.
-    pub(in crate::keyspace) fn places_taken(&self, key: FullKey<'_>) -> u64 {
-        let group = self.queue_at(key, self.log_time).filter(|group| group.head().is_group && self.is_unbatched());
-        let has_expired =
-            |group: &Queue| group.next_chance_ms(self.slot_clocks(key, self.log_time).of(group)) == Some(0);
-        group.filter(|group| !has_expired(group)).map_or(0, Queue::task_count)
     }
 
     /// Removes the member that joined with this token, which its client never read. Tokens are unique within a slot.
@@ -124,12 +126,8 @@ impl Keyspace {
         if let Some((key, id)) = found.filter(|_| self.admits(slot)) {
             let key = key.as_key();
             let leave = |group: &mut Queue, _, _| (GroupChange::Round, drop(group.remove(&id)));
-            drop(self.within(key.database, |keyspace| keyspace.edit_group(key.bytes, leave)));
+            drop(self.within(key.database).edit_group(key.bytes, leave));
         }
-    }
-
-    fn has_candidates(&self, key: &[u8]) -> bool {
-        !self.blocking.are_hidden && self.blocking.awaits(self.selected(key), AwaitedType::Place)
     }
 }
 

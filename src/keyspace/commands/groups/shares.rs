@@ -63,9 +63,10 @@ pub fn divide(group: &mut Queue, is_new_round: bool) {
     let quotas = quotas(&members, shares.into());
     for ((_, holding), quota) in members.iter_mut().zip(&quotas).filter(|_| is_new_round) {
         let too_many = holding.own.split_off(holding.own.len().min(*quota));
-        holding
-            .leaving
-            .extend(too_many.into_iter().map(|share| (share, round)).filter(|_| !planted::is(Bug::SharesMoveAtOnce)));
+        if planted::is(Bug::SharesMoveAtOnce) {
+            continue;
+        }
+        holding.leaving.extend(too_many.into_iter().map(|share| (share, round)));
     }
     let mut is_free = vec![true; shares.into()];
     for share in members.iter().flat_map(|(_, it)| it.own.iter().chain(it.leaving.iter().map(|(share, _)| share))) {

@@ -1,7 +1,7 @@
 //! Hash commands. Replies and the order of validation match Redis 7.2, or Valkey 9.1 for field expiry, which Redis 7.2 lacks.
 //!
 //! Invariant: no command sees a field that has expired at the command's time. Only some expired fields are removed before a write
-//! ([`Keyspace::remove_if_expired`](crate::keyspace::store::Keyspace)), so every command passes its current time to the hash.
+//! (`KeyWriter::remove_if_expired`), so every command passes its current time to the hash.
 
 mod basic;
 mod counter;

@@ -1,7 +1,7 @@
 //! Sketches that clients have damaged or made by hand. Those that commands make are compared with Redis's in `tests/oracle`.
 
+use crate::keyspace::Keyspace;
 use crate::keyspace::random::Random;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::tests::{apply, read, whole};
 use crate::keyspace::value::{Text, Value};
 use crate::topology::{Database, Level};

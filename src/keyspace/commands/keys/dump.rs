@@ -100,14 +100,14 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     if expire_at.is_some_and(|at| i64::try_from(at.get()).is_err()) {
         return Err(errors::invalid_expire("restore").into());
     }
-    let string_bytes_max = call.keyspace.limits.value_bytes_max as usize;
-    let value = value_of(call.args.get(3), string_bytes_max, call.keyspace.level).map_err(text_of)?;
+    let string_bytes_max = call.keyspace.limits().value_bytes_max as usize;
+    let value = value_of(call.args.get(3), string_bytes_max, call.keyspace.level()).map_err(text_of)?;
     let left = live(value, time).filter(|_| expire_at.is_none_or(|at| at.get() > time.now_ms));
     match left {
         Some(value) => {
             call.keyspace.put_anew(key, value, expire_at);
             call.notify(EventClass::Generic, "restore", key);
-            let stamp = options.stamp(call.keyspace.policy(), call.keyspace.log_time.get());
+            let stamp = options.stamp(call.keyspace.policy(), call.keyspace.log_time().get());
             call.keyspace.peek(key).into_iter().for_each(|record| record.accessed.set(stamp));
         }
         None => drop(call.delete(key)),

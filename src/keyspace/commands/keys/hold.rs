@@ -8,11 +8,9 @@
 //!
 //! One slot per database, its *anchor*, also records which import holds it. Two imports of one stream would execute each command twice.
 
-use std::sync::Arc;
-
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::{KeyWriter, Store};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -87,41 +85,7 @@ fn holder(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-impl Keyspace {
-    /// Applies `IMPORT.HOLD` or `IMPORT.RELEASE` to these slots.
-    pub(in crate::keyspace) fn apply_hold(&mut self, slots: &[Slot], is_held: bool, args: Args<'_>) -> CommandResult {
-        let holder = match args.len() {
-            1 => 0,
-            2 => parse_i64(args.get(1)).and_then(|number| u32::try_from(number).ok()).ok_or(errors::NOT_AN_INTEGER)?,
-            _ => return Err(errors::SYNTAX.into()),
-        };
-        let database = self.selection.database;
-        if is_held && ![0, holder].contains(&self.holder(slots.iter().copied(), database)) {
-            return Err(HELD_BY_ANOTHER.into());
-        }
-        self.set_hold(slots, is_held.then_some(holder));
-        Ok(())
-    }
-
-    /// Starts the hold on the selected database for `holder`, or ends it for `None`, in those `slots` that can contain its keys.
-    pub(in crate::keyspace) fn set_hold(&mut self, slots: &[Slot], holder: Option<u32>) {
-        let database = self.selection.database;
-        let bit = (1_u64 << database.byte()) as u32;
-        for &slot in slots.iter().filter(|slot| database.home().is_none_or(|home| home == **slot)) {
-            let Some(before) = self.slot(slot).map(|data| data.holds) else { continue };
-            let holds = SlotHolds {
-                databases: if holder.is_some() { before.databases | bit } else { before.databases & !bit },
-                holder: if slot == anchor(database) { holder.unwrap_or(0) } else { before.holder },
-            };
-            if holds != before
-                && let Some(mut data) = self.take_out(slot)
-            {
-                Arc::make_mut(&mut data).holds = holds;
-                self.install(slot, data);
-            }
-        }
-    }
-
+impl Store {
     /// The import that holds a database, if its anchor is among these slots; else zero.
     pub(in crate::keyspace) fn holder(&self, mut slots: impl Iterator<Item = Slot>, database: Database) -> u32 {
         slots
@@ -133,6 +97,39 @@ impl Keyspace {
     /// In how many of these slots a database is held.
     pub(in crate::keyspace) fn held_slots(&self, slots: impl Iterator<Item = Slot>, database: Database) -> i64 {
         slots.filter(|slot| self.slot(*slot).is_some_and(|data| data.holds.has(database))).count() as i64
+    }
+}
+
+impl KeyWriter<'_> {
+    /// Applies `IMPORT.HOLD` or `IMPORT.RELEASE` to these slots.
+    pub(in crate::keyspace) fn apply_hold(&mut self, slots: &[Slot], is_held: bool, args: Args<'_>) -> CommandResult {
+        let holder = match args.len() {
+            1 => 0,
+            2 => parse_i64(args.get(1)).and_then(|number| u32::try_from(number).ok()).ok_or(errors::NOT_AN_INTEGER)?,
+            _ => return Err(errors::SYNTAX.into()),
+        };
+        let database = self.selection().database;
+        if is_held && ![0, holder].contains(&self.holder(slots.iter().copied(), database)) {
+            return Err(HELD_BY_ANOTHER.into());
+        }
+        self.set_hold(slots, is_held.then_some(holder));
+        Ok(())
+    }
+
+    /// Starts the hold on the selected database for `holder`, or ends it for `None`, in those `slots` that can contain its keys.
+    pub(in crate::keyspace) fn set_hold(&mut self, slots: &[Slot], holder: Option<u32>) {
+        let database = self.selection().database;
+        let bit = (1_u64 << database.byte()) as u32;
+        for &slot in slots.iter().filter(|slot| database.home().is_none_or(|home| home == **slot)) {
+            let Some(before) = self.slot(slot).map(|data| data.holds) else { continue };
+            let holds = SlotHolds {
+                databases: if holder.is_some() { before.databases | bit } else { before.databases & !bit },
+                holder: if slot == anchor(database) { holder.unwrap_or(0) } else { before.holder },
+            };
+            if holds != before {
+                self.set_holds(slot, holds);
+            }
+        }
     }
 }
 
@@ -191,7 +188,7 @@ mod tests {
             .map(|line| apply(&mut keyspace, 5000, &format!("IMPORT.{line}")));
         let starts = ["+OK", "+OK", "-ERR another", "-ERR another", "-ERR value", ":7", "+OK", ":0", "+OK"];
         assert!(replies.iter().zip(starts).all(|(reply, start)| reply.starts_with(start)), "{replies:?}");
-        let seed = keyspace.seed;
+        let seed = keyspace.seed();
         let slots = keyspace.into_slots().into_iter().map(|slot| (slot.clone(), slot.epoch())).collect();
         let restored = Keyspace::of_slots(seed, slots, LogTime(5000));
         assert_eq!(["IMPORT.HELD", "IMPORT.HOLDER"].map(|line| read(&restored, 5000, line)), [":0\r\n"; 2]);

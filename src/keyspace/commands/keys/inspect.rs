@@ -97,18 +97,18 @@ fn idletime(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
     // The last access time and the policy differ between replicas, so a logged read must not depend on them.
     let idle_ms = match call.logged {
         Some(_) => 0,
-        None if call.keyspace.policy().is_lfu() => return Err(errors::NO_IDLE_TIME.into()),
-        None => call.keyspace.stamp_of(record).idle_ms(call.clock.get()),
+        None if call.keyspace.eviction.policy().is_lfu() => return Err(errors::NO_IDLE_TIME.into()),
+        None => call.keyspace.eviction.stamp_of(record).idle_ms(call.clock.get()),
     };
     call.reply.integer((idle_ms / 1000) as i64);
     Ok(())
 }
 
 fn freq(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
-    if call.logged.is_some() || !call.keyspace.policy().is_lfu() {
+    if call.logged.is_some() || !call.keyspace.eviction.policy().is_lfu() {
         return Err(errors::NO_LFU.into());
     }
-    call.reply.integer(i64::from(call.keyspace.stamp_of(record).frequency(call.clock.get())));
+    call.reply.integer(i64::from(call.keyspace.eviction.stamp_of(record).frequency(call.clock.get())));
     Ok(())
 }
 

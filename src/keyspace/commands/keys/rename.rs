@@ -32,7 +32,7 @@ fn renamenx(call: &mut WriteCall<'_>) -> CommandResult {
 
 fn move_key(call: &mut WriteCall<'_>) -> CommandResult {
     let to = FullKey::new(database_at(call, 2)?, call.args.get(1));
-    if to.database == call.keyspace.selection.database {
+    if to.database == call.keyspace.selection().database {
         return Err(errors::SAME_OBJECT.into());
     }
     let goes = call.find(to.bytes).is_some() && is_free(call, to);
@@ -53,7 +53,7 @@ fn copy(call: &mut WriteCall<'_>) -> CommandResult {
     let done = match call.find(from.bytes).map(|record| (record.value.clone(), record.expire_at)) {
         Some((value, expire_at)) if replace || is_free(call, to) => {
             put_from(call, from, to, value, expire_at);
-            call.keyspace.recorder.event(EventClass::Generic, "copy_to", to);
+            call.keyspace.notify_at(EventClass::Generic, "copy_to", to);
             true
         }
         _ => false,
@@ -64,7 +64,7 @@ fn copy(call: &mut WriteCall<'_>) -> CommandResult {
 
 /// Checks expiry too, because an expired key in another database may not have been removed yet.
 fn is_free(call: &WriteCall<'_>, key: FullKey<'_>) -> bool {
-    call.keyspace.live(key, call.keyspace.log_time).is_none()
+    call.keyspace.live(key, call.keyspace.log_time()).is_none()
 }
 
 /// Moves the value without cloning it, so that its bytes stay unshared.
@@ -76,8 +76,8 @@ fn relocate(call: &mut WriteCall<'_>, to: FullKey<'_>) {
         let expire_at = record.expire_at;
         put_from(call, from, to, record.into_value(), expire_at);
         let events = if from.database == to.database { ["rename_from", "rename_to"] } else { ["move_from", "move_to"] };
-        call.keyspace.recorder.event(EventClass::Generic, events[0], from);
-        call.keyspace.recorder.event(EventClass::Generic, events[1], to);
+        call.keyspace.notify_at(EventClass::Generic, events[0], from);
+        call.keyspace.notify_at(EventClass::Generic, events[1], to);
     }
 }
 
@@ -89,22 +89,21 @@ fn put_from(
     mut value: Value,
     expire_at: Option<ExpireAt>,
 ) {
-    let clocks = call.keyspace.slot_clocks(from, call.keyspace.log_time);
-    let [from, at] = [from, to].map(|key| call.keyspace.time_of(Some(key), call.keyspace.log_time).distance_ms);
+    let clocks = call.keyspace.slot_clocks(from, call.keyspace.log_time());
+    let [from, at] = [from, to].map(|key| call.keyspace.time_of(Some(key), call.keyspace.log_time()).distance_ms);
     let by_ms = from - at;
     if by_ms != 0 {
         value.shift_expiries(by_ms);
     }
     call.keyspace.put_moved(to, value, clocks, |keyspace, value| {
-        keyspace
-            .within(to.database, |keyspace| keyspace.put_anew(to.bytes, value, expire_at.map(|at| shifted(at, by_ms))));
+        keyspace.within(to.database).put_anew(to.bytes, value, expire_at.map(|at| shifted(at, by_ms)));
     });
 }
 
 /// The database of the copy, and whether REPLACE is given.
 fn parse_copy_options(call: &WriteCall<'_>) -> Result<(Database, bool), ErrorReply> {
     let args = call.args;
-    let (mut database, mut replace, mut position) = (call.keyspace.selection.database, false, 3);
+    let (mut database, mut replace, mut position) = (call.keyspace.selection().database, false, 3);
     while position < args.len() {
         match Word::of(args.get(position)).as_slice() {
             b"REPLACE" => replace = true,
@@ -121,6 +120,8 @@ fn parse_copy_options(call: &WriteCall<'_>) -> Result<(Database, bool), ErrorRep
 
 fn database_at(call: &WriteCall<'_>, position: usize) -> Result<Database, ErrorReply> {
     let number = i32::try_from(integer(call.args, position)?).map_err(|_| errors::NOT_AN_INT32)?;
-    let named = call.keyspace.selection.select(number.into()).map(|selection| selection.database);
-    Ok(named.filter(|database| database.is_first() || call.keyspace.level >= DATABASES_FROM).ok_or(errors::DB_INDEX)?)
+    let named = call.keyspace.selection().select(number.into()).map(|selection| selection.database);
+    Ok(named
+        .filter(|database| database.is_first() || call.keyspace.level() >= DATABASES_FROM)
+        .ok_or(errors::DB_INDEX)?)
 }

@@ -1,7 +1,7 @@
 //! Commands on all keys of a shard: FLUSHALL, DBSIZE, KEYS, RANDOMKEY. They cover the slots that it owns at their log position.
 
+use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::command::CommandId;
@@ -24,9 +24,9 @@ const DRAWS_MAX: usize = 100;
 /// FLUSHALL and FLUSHDB. The data is freed on another thread, whether the client passes SYNC or ASYNC.
 fn flush(call: &mut WriteCall<'_>, command: CommandId) -> CommandResult {
     check_flush(call.args)?;
-    let selected = call.keyspace.selection.database;
+    let selected = call.keyspace.selection().database;
     let scope = if command == CommandId::FlushDb { selected } else { Database::FIRST };
-    let slots: Vec<_> = occupied(call.keyspace, scope).filter(|slot| call.keyspace.admits(*slot)).collect();
+    let slots: Vec<_> = occupied(&call.keyspace, scope).filter(|slot| call.keyspace.admits(*slot)).collect();
     call.keyspace.clear(slots, flushed_by(command, selected));
     call.reply.ok();
     Ok(())
@@ -38,7 +38,7 @@ pub fn flushed_by(command: CommandId, selected: Database) -> impl Fn(Database) -
 }
 
 /// The slots that may hold keys of a database.
-fn occupied(keyspace: &Keyspace, database: Database) -> impl Iterator<Item = Slot> {
+fn occupied(keyspace: &Store, database: Database) -> impl Iterator<Item = Slot> {
     let spread = (!database.is_whole()).then(|| keyspace.occupied().iter());
     database.home().into_iter().chain(spread.into_iter().flatten())
 }

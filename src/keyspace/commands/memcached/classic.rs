@@ -53,10 +53,10 @@ fn get_and_touch(call: &mut WriteCall<'_>, tells_token: bool) -> CommandResult {
     call.reply.array(args.len() / 2);
     for (key, expiry) in args.from(1).step_by(2).zip(args.from(2).step_by(2)) {
         let is_there = matches!(CachedString::find(call, key), Ok(Some(_)));
-        let (keyspace, database) = (&*call.keyspace, call.keyspace.selection.database);
+        let (keyspace, database) = (&call.keyspace, call.keyspace.selection().database);
         reply_value(&mut call.reply, keyspace.peek(key).and_then(CachedString::of), tells_token.then_some(database));
         if is_there {
-            let time = keyspace.time_of(Some(keyspace.selected(key)), keyspace.log_time);
+            let time = keyspace.time_of(Some(keyspace.selected(key)), keyspace.log_time());
             item::touch(call, key, item::expire_at(number(expiry)?, time));
             item::end(call, key);
         }

@@ -1,8 +1,8 @@
 //! A string as memcached's clients see it, and the changes that classic and meta commands share.
 
+use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{ErrorReply, WriteCall, text_of};
 use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::value::{Notes, Text, Value};
@@ -91,7 +91,7 @@ impl Storing<'_> {
     /// Stores the value. The key may already be expired afterwards: see [`end`].
     pub fn store(self, call: &mut WriteCall<'_>, key: &[u8]) -> Result<StoreOutcome, ErrorReply> {
         call.check_length(self.data.len() as u64).map_err(|_| lines::TOO_LARGE)?;
-        let (old, database) = (CachedString::find(call, key)?, call.keyspace.selection.database);
+        let (old, database) = (CachedString::find(call, key)?, call.keyspace.selection().database);
         let mut notes = Notes { flags: self.flags, ..Notes::default() };
         let mut expire_at = expire_at(self.expiry, call.time);
         match (self.mode, old, self.token) {
@@ -154,7 +154,7 @@ pub fn touch(call: &mut WriteCall<'_>, key: &[u8], expire_at: Option<ExpireAt>) 
 }
 
 /// Changes an item's marks, and gives it a new CAS token.
-pub fn mark(keyspace: &mut Keyspace, key: &[u8], change: impl FnOnce(&mut Notes)) {
+pub fn mark(keyspace: &mut KeyWriter<'_>, key: &[u8], change: impl FnOnce(&mut Notes)) {
     let Some(item) = keyspace.peek(key).and_then(CachedString::of) else { return };
     let mut notes = item.text.notes();
     change(&mut notes);

@@ -172,7 +172,7 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
     let mut told = Told::of(item, call.selection.database);
     told.idle_seconds = idle_seconds(call, item);
     if !meta.flags.has(b'u') {
-        call.keyspace.note_read(call.selection.database, item.record, call.clock, call.logged.is_some());
+        call.note_read(item.record);
     }
     let line = meta.line_of_item(OF_GET, &mut told);
     if !told.wins() {
@@ -190,7 +190,7 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
 /// `MC.WIN key token marks reply`. A client also loses if the key has changed, because the value that it read no longer needs a refresh.
 fn win(call: &mut WriteCall<'_>) -> CommandResult {
     let (key, token, database) =
-        (call.args.get(1), item::number::<u64>(call.args.get(2))?, call.keyspace.selection.database);
+        (call.args.get(1), item::number::<u64>(call.args.get(2))?, call.keyspace.selection().database);
     let item = call.find(key).and_then(CachedString::of);
     let wins = item.is_some_and(|item| item.token(database) == token && !item.text.notes().is_won);
     if wins {
@@ -217,8 +217,8 @@ fn get_and_change(call: &mut WriteCall<'_>, vivifies: bool) -> CommandResult {
         meta.reply_code(&mut call.reply, b"EN", true);
         return Ok(());
     };
-    item.record.touch(call.keyspace.log_time.get());
-    let mut told = Told::of(item, call.keyspace.selection.database);
+    item.record.touch(call.keyspace.log_time().get());
+    let mut told = Told::of(item, call.keyspace.selection().database);
     (told.is_new, told.is_due) = (is_new, is_new || told.is_due);
     let line = meta.line_of_item(OF_GET, &mut told);
     meta.reply_item(&mut call.reply, &line, marks(told.notes, told.wins()), item.text);
@@ -242,7 +242,7 @@ fn set(call: &mut WriteCall<'_>) -> CommandResult {
     };
     let outcome = storing.store(call, key)?;
     let stored = call.keyspace.peek(key).and_then(CachedString::of).filter(|_| outcome == StoreOutcome::Stored);
-    let mut told = stored.map(|item| Told::of(item, call.keyspace.selection.database)).unwrap_or_default();
+    let mut told = stored.map(|item| Told::of(item, call.keyspace.selection().database)).unwrap_or_default();
     item::end(call, key);
     let code = match outcome {
         StoreOutcome::Stored if flags.has(b'q') => {
@@ -260,12 +260,12 @@ fn set(call: &mut WriteCall<'_>) -> CommandResult {
 
 fn delete(call: &mut WriteCall<'_>) -> CommandResult {
     let meta @ Meta { key, flags, .. } = Meta::of(call.args, call.time)?;
-    let token = CachedString::find(call, key)?.map(|item| item.token(call.keyspace.selection.database));
+    let token = CachedString::find(call, key)?.map(|item| item.token(call.keyspace.selection().database));
     let code = match token {
         None => b"NF",
         Some(token) if flags.token.is_some_and(|wanted| wanted != token) => b"EX",
         Some(_) if flags.has(b'I') => {
-            item::mark(call.keyspace, key, |notes| (notes.is_stale, notes.is_won) = (true, false));
+            item::mark(&mut call.keyspace, key, |notes| (notes.is_stale, notes.is_won) = (true, false));
             if flags.expiry.is_some() {
                 item::touch(call, key, meta.expire_at(flags.expiry));
                 item::end(call, key);
@@ -283,7 +283,7 @@ fn delete(call: &mut WriteCall<'_>) -> CommandResult {
 
 fn count(call: &mut WriteCall<'_>) -> CommandResult {
     let meta @ Meta { key, flags, .. } = Meta::of(call.args, call.time)?;
-    let (old, database) = (CachedString::find(call, key)?, call.keyspace.selection.database);
+    let (old, database) = (CachedString::find(call, key)?, call.keyspace.selection().database);
     let is_new = old.is_none();
     let number = match old {
         Some(old) if old.text.with_bytes(<[u8]>::is_empty) => return Err(lines::NOT_A_NUMBER.into()),

@@ -1,8 +1,8 @@
 //! ZPOPMIN, ZPOPMAX, ZMPOP, and the functions that they share with their blocking variants.
 
+use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, SortedSet};
 use crate::protocol::errors;
@@ -42,7 +42,7 @@ pub enum PopForm {
 
 /// Pops at most `count` members, which must not be zero, and writes them. Returns `false`, and writes nothing, if the key does not exist.
 pub fn pop(
-    keyspace: &mut Keyspace,
+    keyspace: &mut KeyWriter<'_>,
     key: &[u8],
     from: PopFrom,
     count: usize,
@@ -104,7 +104,7 @@ fn zpop(call: &mut WriteCall<'_>, from: PopFrom) -> CommandResult {
     let key = call.args.get(1);
     let form = if with_count && call.reply.resp3() { PopForm::Pairs } else { PopForm::Flat };
     call.collection::<SortedSet>(key)?;
-    if count == 0 || !pop(call.keyspace, key, from, count, form, &mut call.reply) {
+    if count == 0 || !pop(&mut call.keyspace, key, from, count, form, &mut call.reply) {
         call.reply.array(0);
     }
     Ok(())
@@ -145,7 +145,7 @@ pub fn pop_members(call: &mut WriteCall<'_>, number_at: usize) -> Result<bool, E
     };
     for key in args.from(number_at + 1).take(keys) {
         call.collection::<SortedSet>(key)?;
-        if pop(call.keyspace, key, from, count, PopForm::KeyAndPairs, &mut call.reply) {
+        if pop(&mut call.keyspace, key, from, count, PopForm::KeyAndPairs, &mut call.reply) {
             return Ok(true);
         }
     }

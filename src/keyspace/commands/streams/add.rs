@@ -56,10 +56,10 @@ impl NewId {
     /// While the clock is behind the last ID, the sequence is incremented. So IDs never repeat, whatever the next leader's clock shows.
     fn after(self, last: StreamId, now_ms: u64) -> Result<StreamId, &'static str> {
         let next = last.next().ok_or(NO_ID_LEFT)?;
+        if planted::is(Bug::IdByClockAlone) && matches!(self, Self::Any) && now_ms < last.ms {
+            return Ok(StreamId { ms: now_ms, sequence: 0 });
+        }
         let id = match self {
-            Self::Any if planted::is(Bug::IdByClockAlone) && now_ms < last.ms => {
-                return Ok(StreamId { ms: now_ms, sequence: 0 });
-            }
             Self::Any => next.max(StreamId { ms: now_ms, sequence: 0 }),
             Self::OfTime(ms) if ms == next.ms => next,
             Self::OfTime(ms) => StreamId { ms, sequence: 0 },

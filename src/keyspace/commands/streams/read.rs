@@ -4,11 +4,11 @@ use super::arguments::{self, no_key_or_group};
 use super::groups::{Visit, visit};
 use super::lag::StreamExtent;
 use super::replies::{write_entries, write_entry, write_id};
+use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{
     Block, BlockingCommand, CommandResult, Commands, ErrorReply, ReadCall, ReadOrBlock, WriteCall, collection_of,
 };
 use crate::keyspace::blocking::AwaitedType;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Collection, LastDelivery, Stream, StreamId};
 use crate::protocol::command::StreamRead;
@@ -28,7 +28,7 @@ const LAST_IN_GROUP: &str = "ERR The $ ID is meaningless in the context of XREAD
     result set.";
 
 /// Rewrites an XREAD that is about to block, replacing each `$` with the stream's current last ID.
-pub fn with_fixed_ids(keyspace: &Keyspace, args: Args<'_>) -> Option<Vec<u8>> {
+pub fn with_fixed_ids(keyspace: &KeyWriter<'_>, args: Args<'_>) -> Option<Vec<u8>> {
     let read = StreamRead::parse(args, false).ok()?;
     let mut request = Vec::new();
     let mut words = ReplyWriter::new(&mut request, false);
@@ -50,9 +50,9 @@ fn xread(call: &mut ReadCall<'_>) -> CommandResult {
 }
 
 fn try_xread(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
-    let (read, args, keyspace) = (StreamRead::parse(call.args, false)?, call.args, &*call.keyspace);
+    let (read, args, keyspace) = (StreamRead::parse(call.args, false)?, call.args, &call.keyspace);
     let records: Vec<_> = read.streams(args).map(|(key, _)| keyspace.peek(key)).collect();
-    records.iter().flatten().for_each(|record| record.touch(keyspace.log_time.get()));
+    records.iter().flatten().for_each(|record| record.touch(keyspace.log_time().get()));
     write_new_entries(&read, args, &records, &mut call.reply)
 }
 

@@ -52,7 +52,7 @@ fn lcs(call: &mut ReadCall<'_>) -> CommandResult {
     let b = bytes_of(call.args.get(2))?;
     let options = Options::parse(call.args)?;
     let cells = (a.len() as u64 + 1) * (b.len() as u64 + 1);
-    if cells.saturating_mul(4) > u64::from(call.keyspace.limits.value_bytes_max) {
+    if cells.saturating_mul(4) > u64::from(call.keyspace.limits().value_bytes_max) {
         return Err(errors::LCS_TOO_LONG.into());
     }
     let table = Table::of(&a, &b);

@@ -5,10 +5,10 @@
 //! back the queue's commands until at most one batch is left.
 
 use super::clock::QueueClock;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, TaskSpot};
+use crate::keyspace::{KeyWriter, Store};
 use crate::topology::{Level, LogTime};
 
 /// The feature level from which no result depends on a batch size.
@@ -39,7 +39,7 @@ impl Queue {
     }
 }
 
-impl Keyspace {
+impl Store {
     /// Whether results are independent of batch sizes. Logs of earlier feature levels replay with the limits that they had.
     pub(in crate::keyspace) fn is_unbatched(&self) -> bool {
         self.level() >= UNBATCHED_FROM
@@ -55,17 +55,19 @@ impl Keyspace {
         let queue = self.queue_at(key, clock).filter(|queue| self.is_unbatched() && !queue.head().is_group);
         queue.is_some_and(|queue| queue.has_backlog(self.slot_clocks(key, clock).of(queue)))
     }
+}
 
+impl KeyWriter<'_> {
     /// Moves one batch of due tasks.
     pub(super) fn advance(&mut self, key: &[u8]) {
         let full_key = self.selected(key);
-        if self.queue_at(full_key, self.log_time).is_some_and(|queue| !queue.head().is_group) {
-            let clocks = self.slot_clocks(full_key, self.log_time);
+        if self.queue_at(full_key, self.log_time()).is_some_and(|queue| !queue.head().is_group) {
+            let clocks = self.slot_clocks(full_key, self.log_time());
             self.edit_collection(key, |queue: &mut Queue| {
                 (Changed::when(queue.bring_due(clocks.of(queue), ADVANCED_MAX)), ())
             });
-            self.blocking.note_ready(full_key);
-            self.blocking.queue_news.note(full_key);
+            self.note_ready(full_key);
+            self.note_queue(full_key);
         }
     }
 }

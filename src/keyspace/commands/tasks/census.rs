@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::clock::QueueClock;
-use crate::keyspace::store::Keyspace;
+use crate::keyspace::Store;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot, TaskState};
 use crate::protocol::reports::queues::{QueueCounts, QueueReport};
@@ -109,7 +109,7 @@ pub fn spots_behind(
     spots.filter(move |spot| before.replace(*spot) != Some(*spot))
 }
 
-impl Keyspace {
+impl Store {
     /// Reports on at most `most` queues at log time `clock`. Groups are skipped.
     pub fn queue_reports(&self, clock: LogTime, most: usize) -> Vec<QueueReport> {
         let report = |(key, queue): (FullKey<'_>, &Queue)| {

@@ -13,10 +13,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::keyspace::store::Keyspace;
+use crate::keyspace::LockLedger;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::{Collection, DATE_MAX_MS, Queue, TaskLine, TaskSpot, Value};
+use crate::keyspace::{KeyWriter, Store};
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::LogTime;
 
@@ -59,7 +60,7 @@ impl SlotClocks {
     }
 }
 
-impl Keyspace {
+impl Store {
     /// The clock readings of a key's slot at log time `clock`.
     pub fn slot_clocks(&self, key: FullKey<'_>, clock: LogTime) -> SlotClocks {
         let (time, data) = (self.time_of(Some(key), clock), self.slot(key.slot()));
@@ -72,6 +73,35 @@ impl Keyspace {
         }
     }
 
+    /// Advances the lease time of each slot to the end of its last lease.
+    pub(in crate::keyspace) fn end_leases(&mut self) {
+        let mut left_ms = BTreeMap::new();
+        for (key, queue) in self.queues() {
+            let leases = queue.spots_from(TaskSpot::before(TaskLine::Leases, 0));
+            let last_end_ms = leases.last().and_then(|spot| u64::try_from(spot.key).ok()).unwrap_or(0);
+            let longest_ms: &mut u64 = left_ms.entry(key.slot()).or_default();
+            *longest_ms =
+                last_end_ms.saturating_sub(self.slot_clocks(key, self.log_time()).of(queue).lease_ms).max(*longest_ms);
+        }
+        for (slot, by_ms) in left_ms {
+            self.change(slot, Default::default(), |data| {
+                data.lease_lag_ms = data.lease_lag_ms.saturating_sub_unsigned(by_ms)
+            });
+        }
+    }
+
+    /// Excludes `by_ms` of leaderless time from lease time. Skips locked slots, whose write set must match its prepare step.
+    pub(super) fn pause_leases(&mut self, by_ms: u64, ledger: &LockLedger) {
+        let slots: Vec<_> = self.slots_with_queues().filter(|slot| !ledger.closes(*slot)).collect();
+        for slot in slots {
+            self.change(slot, Default::default(), |data| {
+                data.lease_lag_ms = data.lease_lag_ms.saturating_add_unsigned(by_ms)
+            });
+        }
+    }
+}
+
+impl KeyWriter<'_> {
     /// Stores, through `put`, a value that comes from a slot with the clocks `from`. A queue's clocks continue without a jump, and its task
     /// numbers and tokens keep increasing.
     pub(in crate::keyspace) fn put_moved(
@@ -82,7 +112,7 @@ impl Keyspace {
         put: impl FnOnce(&mut Self, Value),
     ) {
         let Some(queue) = Queue::of_mut(&mut value) else { return put(self, value) };
-        let here = self.slot_clocks(key, self.log_time);
+        let here = self.slot_clocks(key, self.log_time());
         queue.edit_head(|head| {
             head.elapsed_shift_ms =
                 head.elapsed_shift_ms.wrapping_add(from.elapsed_ms.wrapping_sub(here.elapsed_ms).cast_signed());
@@ -90,36 +120,7 @@ impl Keyspace {
                 head.lease_shift_ms.wrapping_add(from.lease_ms.wrapping_sub(here.lease_ms).cast_signed());
         });
         put(self, value);
-        self.blocking.queue_news.note(key);
-        self.change(key.slot(), key.database, |data| {
-            data.set_versions(data.version().max(from.version), data.last_removal_version());
-        });
-    }
-
-    /// Advances the lease time of each slot to the end of its last lease.
-    pub(in crate::keyspace) fn end_leases(&mut self) {
-        let mut left_ms = BTreeMap::new();
-        for (key, queue) in self.queues() {
-            let leases = queue.spots_from(TaskSpot::before(TaskLine::Leases, 0));
-            let last_end_ms = leases.last().and_then(|spot| u64::try_from(spot.key).ok()).unwrap_or(0);
-            let longest_ms: &mut u64 = left_ms.entry(key.slot()).or_default();
-            *longest_ms =
-                last_end_ms.saturating_sub(self.slot_clocks(key, self.log_time).of(queue).lease_ms).max(*longest_ms);
-        }
-        for (slot, by_ms) in left_ms {
-            self.change(slot, Default::default(), |data| {
-                data.lease_lag_ms = data.lease_lag_ms.saturating_sub_unsigned(by_ms)
-            });
-        }
-    }
-
-    /// Excludes `by_ms` of leaderless time from lease time. Skips locked slots, whose write set must match its prepare step.
-    pub(super) fn pause_leases(&mut self, by_ms: u64) {
-        let slots: Vec<_> = self.slots_with_queues().filter(|slot| !self.ledger.closes(*slot)).collect();
-        for slot in slots {
-            self.change(slot, Default::default(), |data| {
-                data.lease_lag_ms = data.lease_lag_ms.saturating_add_unsigned(by_ms)
-            });
-        }
+        self.note_queue(key);
+        self.raise_version(key, from.version);
     }
 }

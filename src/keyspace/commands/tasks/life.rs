@@ -79,7 +79,11 @@ impl Queue {
     fn advance_lane(&mut self, lane: u64) {
         let keys = u128::from(lane) << u64::BITS..u128::from(lane + 1) << u64::BITS;
         let Some(oldest) = (lane != 0).then(|| self.first(TaskLine::Held, keys)).flatten() else { return };
-        match self.occupant(lane).filter(|_| !planted::is(Bug::LaneIgnored)) {
+        let mut occupant = self.occupant(lane);
+        if planted::is(Bug::LaneIgnored) {
+            occupant = None;
+        }
+        match occupant {
             Some(other) if other.state == TaskState::Taken || other.number < oldest.number => return,
             Some(other) => drop(self.put(&Task { state: TaskState::Held, ..other }, None)),
             None => {}
@@ -180,10 +184,13 @@ impl Queue {
     /// Leases a task to a worker for `lease_ms`, which defaults to the task's setting and then the queue's. Returns the updated task.
     pub(in crate::keyspace) fn hand_out(&mut self, mut task: Task, lease_ms: Option<u64>, clock: QueueClock) -> Task {
         let lease_ms = lease_ms.or(Some(task.lease_ms).filter(|ms| *ms > 0)).unwrap_or(self.head().lease_ms);
-        let keeps_token = task.token > 0 && planted::is(Bug::TokenGivenAgain);
+        let mut token = clock.number;
+        if planted::is(Bug::TokenGivenAgain) && task.token > 0 {
+            token = task.token;
+        }
         (task.state, task.lease_end_ms, task.delay_end_ms, task.since) =
             (TaskState::Taken, clock.lease_ms + lease_ms, 0, 0);
-        (task.tries, task.token) = (task.tries.saturating_add(1), if keeps_token { task.token } else { clock.number });
+        (task.tries, task.token) = (task.tries.saturating_add(1), token);
         self.put(&task, None);
         task
     }

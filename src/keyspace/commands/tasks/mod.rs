@@ -59,7 +59,7 @@ impl WriteCall<'_> {
             return Err(errors::WRONG_TYPE.into());
         }
         let full_key = self.keyspace.selected(key);
-        let clocks = self.keyspace.slot_clocks(full_key, self.keyspace.log_time);
+        let clocks = self.keyspace.slot_clocks(full_key, self.keyspace.log_time());
         let most = self.keyspace.batch_limit(life::BROUGHT_MAX);
         let (changed, needs_leader, result) = self.edit(key, |queue: &mut Queue| {
             let clock = clocks.of(queue);
@@ -75,7 +75,7 @@ impl WriteCall<'_> {
             self.note_ready(key);
         }
         if needs_leader {
-            self.keyspace.blocking.queue_news.note(full_key);
+            self.keyspace.note_queue(full_key);
         }
         Ok(result)
     }

@@ -5,10 +5,10 @@
 
 use super::clock::QueueClock;
 use super::ids::QueueIds;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskSpot, TaskState};
+use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::orphan::{ORPHAN_TOKEN, OrphanResult};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -83,7 +83,10 @@ impl Queue {
     /// The task that a result would change.
     fn outdated_by(&self, id: &TaskId, number: u64, deadline_ms: u64) -> Option<Task> {
         let (task, _) = self.get(id).filter(|_| self.head().is_orphan && deadline_ms <= DATE_MAX_MS)?;
-        let is_same = task.number == number || planted::is(Bug::OrphanCoversUpdate);
+        let mut is_same = task.number == number;
+        if planted::is(Bug::OrphanCoversUpdate) {
+            is_same = true;
+        }
         (is_same && task.has_deadline && task.due_ms < deadline_ms).then_some(task)
     }
 
@@ -104,11 +107,13 @@ impl Queue {
     }
 }
 
-impl Keyspace {
+impl Store {
     /// The queue at `key`, if it may be served without a majority.
     pub fn orphan_queue<'a>(&'a self, database: Database, key: &'a [u8]) -> Option<OrphanQueue<'a>> {
         let key = FullKey::new(database, key);
-        self.queue_at(key, self.log_time).filter(|queue| queue.head().is_orphan).map(|queue| OrphanQueue { key, queue })
+        self.queue_at(key, self.log_time())
+            .filter(|queue| queue.head().is_orphan)
+            .map(|queue| OrphanQueue { key, queue })
     }
 
     /// Whether merging a result would change anything, or `None` if this replica cannot tell.
@@ -118,14 +123,16 @@ impl Keyspace {
         let found = self.orphan_queue(result.database, &result.key).zip(QueueIds::of(&result.key).parse(&result.id));
         Some(found.is_some_and(|(it, id)| it.queue.outdated_by(&id, result.number, result.deadline_ms).is_some()))
     }
+}
 
+impl KeyWriter<'_> {
     pub(super) fn merge_result(&mut self, key: &[u8], id: &[u8], result: (u64, u64), data: &[u8]) {
         let full_key = self.selected(key);
         let Some((_, id)) = self.orphan_queue(full_key.database, key).zip(QueueIds::of(key).parse(id)) else { return };
-        let clocks = self.slot_clocks(full_key, self.log_time);
+        let clocks = self.slot_clocks(full_key, self.log_time());
         self.edit_collection(key, |queue: &mut Queue| {
             (Changed::when(queue.merge(&id, result, Some(data), clocks.of(queue))), ())
         });
-        self.blocking.note_ready(full_key);
+        self.note_ready(full_key);
     }
 }

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use crate::keyspace::LockLedger;
 use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::error::EntryError;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, Queue, Task, TaskId, TaskLine, TaskSpot, TaskState, ValueType};
+use crate::keyspace::{KeyWriter, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{Database, LogTime, Slot};
@@ -64,83 +65,23 @@ pub struct QueueAttention {
     pub date_ms: u64,
 }
 
-impl Keyspace {
+impl Store {
     /// Pauses leases if the step is a new leader's first entry. Called before the step advances log time to `time`.
     #[cold]
-    pub(in crate::keyspace) fn pause_leases_until(&mut self, step: &[u8], time: LogTime) {
-        if QueueStep::decoded(step) == Some(QueueStep::Lead {}) && !planted::is(Bug::LeasesByLogTime) {
-            self.pause_leases(time.0.saturating_sub(self.log_time.0));
-        }
-    }
-
-    /// Applies [`Entry::Queue`](crate::keyspace::Entry::Queue).
-    pub(in crate::keyspace) fn apply_queue_step(&mut self, step: &[u8]) -> Result<(), EntryError> {
-        match QueueStep::decoded(step).ok_or(EntryError::Malformed("no step of a queue"))? {
-            QueueStep::Lead {} => {}
-            QueueStep::Wake { database, key }
-            | QueueStep::Advance { database, key }
-            | QueueStep::Plan { database, key, .. }
-            | QueueStep::Merge { database, key, .. }
-                if !self.admits(database.slot(key)) => {}
-            QueueStep::Wake { database, key } => {
-                self.within(database, |keyspace| keyspace.end_leases_of_members(key));
-                self.blocking.note_ready(FullKey::new(database, key));
-            }
-            QueueStep::Advance { database, key } => self.within(database, |keyspace| keyspace.advance(key)),
-            QueueStep::Merge { database, key, id, number, deadline_ms, data } => {
-                self.within(database, |keyspace| keyspace.merge_result(key, id, (number, deadline_ms), data));
-            }
-            QueueStep::Plan { database, key, name, since, next_ms } => {
-                self.within(database, |keyspace| keyspace.plan(key, &TaskId::Name(name.into()), since, next_ms));
-            }
-        }
-        Ok(())
-    }
-
-    /// Ignored if the task was replaced meanwhile. Otherwise a new cron expression would get the time computed for the old one.
-    fn plan(&mut self, key: &[u8], id: &TaskId, since: u64, next_ms: Option<u64>) {
-        let full_key = self.selected(key);
-        let found = self.queue_at(full_key, self.log_time).and_then(|queue| queue.get(id));
-        let Some((task, _)) = found.filter(|(task, _)| task.state == TaskState::Unplanned && task.since == since)
-        else {
+    pub(in crate::keyspace) fn pause_leases_until(&mut self, step: &[u8], time: LogTime, ledger: &LockLedger) {
+        if planted::is(Bug::LeasesByLogTime) {
             return;
-        };
-        let clocks = self.slot_clocks(full_key, self.log_time);
-        self.edit_collection(key, |queue: &mut Queue| (Changed::Yes, queue.plan(task, next_ms, clocks.of(queue))));
-        self.blocking.note_ready(full_key);
-        self.blocking.queue_news.note(full_key);
-    }
-
-    /// The queues that need checking since the last call, or `None` if all do.
-    pub fn take_queue_news(&mut self) -> Option<BTreeSet<OwnedKey>> {
-        Some(std::mem::take(&mut self.blocking.queue_news.keys)).filter(|keys| keys.len() < NEWS_MAX)
-    }
-
-    /// What the leader has to do for `key` at log time `clock`.
-    pub fn attention_for(&self, key: FullKey<'_>, clock: LogTime) -> QueueAttention {
-        let Some(queue) = self.queue_at(key, clock) else { return QueueAttention::default() };
-        let now = self.slot_clocks(key, clock).of(queue);
-        let spots = queue.spots_from(TaskSpot::before(TaskLine::Unplanned, 0)).take(PLANNED_MAX);
-        QueueAttention {
-            wake_in_ms: (queue.head().is_group || self.blocking.awaits(key, AwaitedType::Task))
-                .then(|| queue.next_chance_ms(now))
-                .flatten(),
-            backlog_in_ms: queue.backlog_in_ms(now).filter(|_| self.is_unbatched() && !queue.head().is_group),
-            unplanned: spots.flat_map(|spot| queue.tasks_at(spot)).collect(),
-            date_ms: now.date_ms,
+        }
+        if QueueStep::decoded(step) == Some(QueueStep::Lead {}) {
+            self.pause_leases(time.0.saturating_sub(self.log_time().0), ledger);
         }
     }
 
     /// Whether a client that waits for a task of a key may get one now.
     pub(in crate::keyspace) fn may_have_task(&self, key: FullKey<'_>) -> bool {
-        let queue = self.queue_at(key, self.log_time);
-        queue.is_some_and(|queue| queue.next_chance_ms(self.slot_clocks(key, self.log_time).of(queue)) == Some(0))
-            && !self.has_backlog(key, self.log_time)
-    }
-
-    /// Whether there is any queue or group.
-    pub const fn has_queues(&self) -> bool {
-        self.usage().by_type.of(ValueType::Queue).keys > 0
+        let queue = self.queue_at(key, self.log_time());
+        queue.is_some_and(|queue| queue.next_chance_ms(self.slot_clocks(key, self.log_time()).of(queue)) == Some(0))
+            && !self.has_backlog(key, self.log_time())
     }
 
     /// All queues and groups.
@@ -159,11 +100,79 @@ impl Keyspace {
     }
 
     pub(super) fn slots_with_queues(&self) -> impl Iterator<Item = Slot> {
-        let slots = self.has_queues().then(|| self.occupied().iter()).into_iter().flatten();
+        let has_queues = self.usage().by_type.of(ValueType::Queue).keys > 0;
+        let slots = has_queues.then(|| self.occupied().iter()).into_iter().flatten();
         slots.filter(|slot| self.slot(*slot).is_some_and(|data| data.has_queues()))
     }
 
     pub(in crate::keyspace) fn queue_at(&self, key: FullKey<'_>, clock: LogTime) -> Option<&Queue> {
         Queue::of(&self.live(key, clock)?.value)
+    }
+}
+
+impl Keyspace {
+    /// The queues that need checking since the last call, or `None` if all do.
+    pub fn take_queue_news(&mut self) -> Option<BTreeSet<OwnedKey>> {
+        Some(std::mem::take(&mut self.queue_news.keys)).filter(|keys| keys.len() < NEWS_MAX)
+    }
+
+    /// What the leader has to do for `key` at log time `clock`.
+    pub fn attention_for(&self, key: FullKey<'_>, clock: LogTime) -> QueueAttention {
+        let Some(queue) = self.queue_at(key, clock) else { return QueueAttention::default() };
+        let now = self.slot_clocks(key, clock).of(queue);
+        let spots = queue.spots_from(TaskSpot::before(TaskLine::Unplanned, 0)).take(PLANNED_MAX);
+        QueueAttention {
+            wake_in_ms: (queue.head().is_group || self.blocking.awaits(key, AwaitedType::Task))
+                .then(|| queue.next_chance_ms(now))
+                .flatten(),
+            backlog_in_ms: queue.backlog_in_ms(now).filter(|_| self.is_unbatched() && !queue.head().is_group),
+            unplanned: spots.flat_map(|spot| queue.tasks_at(spot)).collect(),
+            date_ms: now.date_ms,
+        }
+    }
+
+    /// Whether there is any queue or group.
+    pub fn has_queues(&self) -> bool {
+        self.usage().by_type.of(ValueType::Queue).keys > 0
+    }
+}
+
+impl KeyWriter<'_> {
+    /// Applies [`Entry::Queue`](crate::keyspace::Entry::Queue).
+    pub(in crate::keyspace) fn apply_queue_step(&mut self, step: &[u8]) -> Result<(), EntryError> {
+        match QueueStep::decoded(step).ok_or(EntryError::Malformed("no step of a queue"))? {
+            QueueStep::Lead {} => {}
+            QueueStep::Wake { database, key }
+            | QueueStep::Advance { database, key }
+            | QueueStep::Plan { database, key, .. }
+            | QueueStep::Merge { database, key, .. }
+                if !self.admits(database.slot(key)) => {}
+            QueueStep::Wake { database, key } => {
+                self.within(database).end_leases_of_members(key);
+                self.note_ready(FullKey::new(database, key));
+            }
+            QueueStep::Advance { database, key } => self.within(database).advance(key),
+            QueueStep::Merge { database, key, id, number, deadline_ms, data } => {
+                self.within(database).merge_result(key, id, (number, deadline_ms), data);
+            }
+            QueueStep::Plan { database, key, name, since, next_ms } => {
+                self.within(database).plan(key, &TaskId::Name(name.into()), since, next_ms);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ignored if the task was replaced meanwhile. Otherwise a new cron expression would get the time computed for the old one.
+    fn plan(&mut self, key: &[u8], id: &TaskId, since: u64, next_ms: Option<u64>) {
+        let full_key = self.selected(key);
+        let found = self.queue_at(full_key, self.log_time()).and_then(|queue| queue.get(id));
+        let Some((task, _)) = found.filter(|(task, _)| task.state == TaskState::Unplanned && task.since == since)
+        else {
+            return;
+        };
+        let clocks = self.slot_clocks(full_key, self.log_time());
+        self.edit_collection(key, |queue: &mut Queue| (Changed::Yes, queue.plan(task, next_ms, clocks.of(queue))));
+        self.note_ready(full_key);
+        self.note_queue(full_key);
     }
 }

@@ -5,9 +5,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::clock::QueueClock;
 use super::ids::QueueIds;
 use super::life::BROUGHT_MAX;
+use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{Block, BlockingCommand, Commands, ErrorReply, WriteCall};
 use crate::keyspace::blocking::{AwaitedType, DETACHING_FROM};
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, Task};
@@ -76,7 +76,7 @@ pub fn write_row(reply: &mut ReplyWriter<'_>, [queue, id, data]: [&[u8]; 3], [to
     reply.integer(due_ms.cast_signed());
 }
 
-impl Keyspace {
+impl KeyWriter<'_> {
     /// Revokes what an unread reply granted: membership in a group of this slot, or task leases, which then do not count as attempts.
     pub(in crate::keyspace) fn give_back_unread(&mut self, slot: Slot, answer: &[u8]) {
         let mut rows = elements(answer);
@@ -97,16 +97,16 @@ impl Keyspace {
             let key = PartedName::of(queue).map_or_else(|| queue.to_vec(), |name| name.key(name.part_of_id(id)));
             // The entry that ends a wait has no database, so try all of them. Tokens are unique among the queues of a slot.
             for key in Database::all().map(|database| FullKey::new(database, &key)) {
-                let queue = self.queue_at(key, self.log_time).filter(|_| self.admits(key.slot()));
+                let queue = self.queue_at(key, self.log_time()).filter(|_| self.admits(key.slot()));
                 let task = queue
                     .zip(QueueIds::of(key.bytes).parse(id))
                     .and_then(|(it, id)| it.claimed(&id, token.cast_unsigned()));
-                let (Some(task), clocks) = (task, self.slot_clocks(key, self.log_time)) else { continue };
+                let (Some(task), clocks) = (task, self.slot_clocks(key, self.log_time())) else { continue };
                 let task = Task { token: 0, tries: task.tries.saturating_sub(1), ..task };
                 let put = if task.is_replaced { Queue::place } else { Queue::put_back };
                 let give_back = |queue: &mut Queue| (Changed::Yes, put(queue, task, None, clocks.of(queue)));
-                self.within(key.database, |keyspace| keyspace.edit_collection(key.bytes, give_back));
-                self.blocking.note_ready(key);
+                self.within(key.database).edit_collection(key.bytes, give_back);
+                self.note_ready(key);
             }
         }
     }

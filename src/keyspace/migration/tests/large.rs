@@ -125,7 +125,7 @@ fn large_values_that_are_written_all_the_time_are_sent_once_and_then_what_change
 
 fn digest_of(data: &std::sync::Arc<crate::keyspace::store::slot_data::SlotData>) -> u64 {
     let mut keyspace = Keyspace::new(SEED);
-    keyspace.install(slot("t"), (**data).clone());
+    keyspace.store.install(slot("t"), (**data).clone());
     keyspace.slot_digest(slot("t")).unwrap()
 }
 

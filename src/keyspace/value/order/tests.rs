@@ -94,7 +94,7 @@ fn a_dump_keeps_the_order() {
     for (key, line, order) in
         [(b"h", "HKEYS to", "z y x w"), (b"s", "SMEMBERS to", "9 3 z y"), (b"n", "SMEMBERS to", "1 2 3")]
     {
-        let payload = dump(&keyspace.peek(key).unwrap().value, keyspace.time_of(None, keyspace.log_time));
+        let payload = dump(&keyspace.peek(key).unwrap().value, keyspace.time_of(None, keyspace.log_time()));
         keyspace.put(b"to", decode(unseal(&payload).unwrap(), 100, Level(1)).unwrap(), None);
         assert_eq!(words(&keyspace, line), order);
     }

@@ -12,9 +12,10 @@ use std::cmp::Ordering;
 
 use options::{Get, Pattern, SortOptions};
 
+use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::apply::context::Caller;
 use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Collection, End, List, Value};
@@ -31,11 +32,12 @@ const RESULT_BYTES_MAX: usize = 512 * 1024 * 1024;
 const RESULT_FRAME_BYTES: usize = 32;
 
 fn sort(call: &mut WriteCall<'_>) -> CommandResult {
-    let options = SortOptions::parse(call.args, call.keyspace, call.keyspace.selection.database, true)?;
     let WriteCall { keyspace, args, reply, .. } = call;
+    let options =
+        SortOptions::parse(*args, keyspace.level(), keyspace.admits_all(), keyspace.selection().database, true)?;
     let record = keyspace.peek(args.get(1));
-    record.into_iter().for_each(|record| record.touch(keyspace.log_time.get()));
-    let results = Sorter::new(keyspace, &options).run(record)?;
+    record.into_iter().for_each(|record| record.touch(keyspace.log_time().get()));
+    let results = Sorter::new(keyspace, keyspace.caller(), &options).run(record)?;
     let Some(target) = options.store else {
         write_results(reply, &results);
         return Ok(());
@@ -50,9 +52,10 @@ fn sort(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn sort_ro(call: &mut ReadCall<'_>) -> CommandResult {
-    let options = SortOptions::parse(call.args, call.keyspace, call.selection.database, false)?;
+    let has_all_slots = call.keyspace.admits_all(call.caller.seen);
+    let options = SortOptions::parse(call.args, call.keyspace.level(), has_all_slots, call.selection.database, false)?;
     let record = call.find(call.args.get(1));
-    let results = Sorter::new(call.keyspace, &options).run(record)?;
+    let results = Sorter::new(call.keyspace, call.caller, &options).run(record)?;
     write_results(&mut call.reply, &results);
     Ok(())
 }
@@ -79,22 +82,23 @@ enum Weight<'a> {
 
 #[derive(Debug)]
 struct Sorter<'a, 'o> {
-    keyspace: &'a Keyspace,
+    store: &'a Store,
+    caller: Caller,
     options: &'o SortOptions<'o>,
     /// A scratch buffer for the names of other keys.
     name: Vec<u8>,
 }
 
 impl<'a, 'o> Sorter<'a, 'o> {
-    const fn new(keyspace: &'a Keyspace, options: &'o SortOptions<'o>) -> Self {
-        Self { keyspace, options, name: Vec::new() }
+    const fn new(store: &'a Store, caller: Caller, options: &'o SortOptions<'o>) -> Self {
+        Self { store, caller, options, name: Vec::new() }
     }
 
     /// The results to return or store, with `None` where Redis has a null.
     fn run(mut self, record: Option<&'a Record>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
         let value = record.map(|record| &record.value);
         let is_set = matches!(value, Some(Value::Set(_)));
-        let needs_order = self.options.store.is_some() || self.keyspace.scripts.is_running();
+        let needs_order = self.options.store.is_some() || self.caller.is_script;
         let elements = if self.options.unsorted && !(is_set && needs_order) {
             self.elements_as_they_are(value)?
         } else {
@@ -183,8 +187,8 @@ impl<'a, 'o> Sorter<'a, 'o> {
     /// The value of the key that `pattern` forms for `element`.
     fn look_up(&mut self, pattern: &Pattern<'_>, element: &[u8]) -> Option<Cow<'a, [u8]>> {
         let key = FullKey::new(self.options.database, pattern.key(element, &mut self.name));
-        let clock = self.keyspace.log_time;
-        let (record, now_ms) = (self.keyspace.live(key, clock)?, self.keyspace.time_of(Some(key), clock).now_ms);
+        let clock = self.store.log_time();
+        let (record, now_ms) = (self.store.live(key, clock)?, self.store.time_of(Some(key), clock).now_ms);
         match (&record.value, pattern.field) {
             (Value::String(text), None) => Some(text.as_bytes()),
             (Value::Hash(hash), Some(name)) => {

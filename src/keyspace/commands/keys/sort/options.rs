@@ -2,11 +2,10 @@
 //!
 //! Invariant: the shard that owns the sorted key owns every key that a pattern can form: they share a slot, or the shard has all slots.
 
-use super::Keyspace;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
-use crate::topology::{Database, Slot, hash_tag};
+use crate::topology::{Database, Level, Slot, hash_tag};
 
 /// The parsed options of SORT.
 #[derive(Debug, Default)]
@@ -29,10 +28,16 @@ pub struct SortOptions<'a> {
 }
 
 impl<'a> SortOptions<'a> {
-    /// Parses the arguments. Only SORT may store, not SORT_RO.
-    pub fn parse(args: Args<'a>, keyspace: &Keyspace, database: Database, may_store: bool) -> Result<Self, ErrorReply> {
+    /// Parses the arguments. Only SORT may store, not SORT_RO. `has_all_slots` tells whether this shard serves every slot.
+    pub fn parse(
+        args: Args<'a>,
+        level: Level,
+        has_all_slots: bool,
+        database: Database,
+        may_store: bool,
+    ) -> Result<Self, ErrorReply> {
         let slot = Slot::of_key(args.get(1));
-        let has_all_keys = database.is_whole() || !keyspace.level().is_first() && keyspace.admits_all();
+        let has_all_keys = database.is_whole() || !level.is_first() && has_all_slots;
         let may_leave = |pattern: &Pattern<'_>| !has_all_keys && pattern.slot() != Some(slot);
         let (mut options, mut at) = (Self { database, ..Self::default() }, 2);
         while at < args.len() {

@@ -15,8 +15,8 @@ pub use work::COMMANDS as WRITES;
 
 use super::clock::QueueClock;
 use super::options::within;
+use crate::keyspace::Store;
 use crate::keyspace::apply::call::ErrorReply;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Queue, Task, TaskId};
 use crate::protocol::beanstalk::{is_space, tube_name};
@@ -33,7 +33,7 @@ struct Tube<'a> {
     clock: QueueClock,
 }
 
-impl Keyspace {
+impl Store {
     /// The tubes of a space at log time `clock`. Their order can differ between replicas.
     fn tubes<'a>(&'a self, space: FullKey<'_>, clock: LogTime) -> impl Iterator<Item = Tube<'a>> {
         let table = self.slot(space.slot()).filter(|_| is_space(space.bytes)).and_then(|it| it.table(space.database));

@@ -108,7 +108,7 @@ fn hand_out(call: &mut WriteCall<'_>, key: &[u8], id: &TaskId) -> Result<bool, E
         let due_ms = if task.has_deadline { task.due_ms } else { task.due_ms.min(clock.date_ms) };
         is_free.then(|| queue.hand_out(Task { due_ms, ..task }, None, clock))
     })?;
-    let queue = call.keyspace.queue_at(call.keyspace.selected(key), call.keyspace.log_time);
+    let queue = call.keyspace.queue_at(call.keyspace.selected(key), call.keyspace.log_time());
     let Some((task, queue)) = taken.zip(queue) else { return Ok(false) };
     let data = queue.get(id).map_or(&[][..], |(_, data)| data);
     call.reply.array(1);
@@ -242,7 +242,7 @@ fn is_taken(task: &Task, clock: QueueClock) -> bool {
 
 /// Finds the key of the tube that holds a job, in the space at position 1.
 fn seek(call: &WriteCall<'_>, id: &[u8]) -> Option<(Vec<u8>, TaskId)> {
-    let found = call.keyspace.seek_job(call.keyspace.selected(call.args.get(1)), id, call.keyspace.log_time);
+    let found = call.keyspace.seek_job(call.keyspace.selected(call.args.get(1)), id, call.keyspace.log_time());
     found.map(|(tube, task, _)| (tube.key.to_vec(), task.id))
 }
 

@@ -1,0 +1,412 @@
+//! [`KeyWriter`]: the primitives on which all write commands are built.
+//!
+//! Every change to a key passes through here, and is reported to the parts that follow changes: the undo log, the slot's migration, blocked
+//! clients and subscribers. A key passed as plain bytes belongs to the selected database.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::context::{Caller, EntryState, Scope};
+use super::events::EventClass;
+use crate::keyspace::blocking::AwaitedType;
+use crate::keyspace::commands::keys::SlotHolds;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
+use crate::keyspace::value::{Collection, Hash, Text, Value};
+use crate::keyspace::{Keyspace, Store};
+use crate::planted::{self, Bug};
+use crate::topology::{Database, EvictionPolicy, Selection, Slot};
+
+/// The estimated patch size of one in-place edit, in addition to its request: the operation and its framing.
+const EDIT_BYTES: u64 = 512;
+/// The estimated patch size per item added to or removed from a collection.
+const ITEM_BYTES: u64 = 32;
+/// The maximum number of expired hash fields removed before a command runs.
+const EXPIRED_FIELDS_MAX: usize = 128;
+
+/// Write access to the keys of a shard, and to nothing else. It dereferences to the [`Store`] for reading.
+#[derive(Debug)]
+pub struct KeyWriter<'a> {
+    pub(super) state: &'a mut Keyspace,
+    pub(super) entry: &'a mut EntryState,
+    pub(super) scope: Scope<'a>,
+}
+
+/// A key holds a value of another type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OtherType;
+
+impl Deref for KeyWriter<'_> {
+    type Target = Store;
+
+    #[inline]
+    fn deref(&self) -> &Store {
+        &self.state.store
+    }
+}
+
+impl KeyWriter<'_> {
+    /// A writer with another database selected.
+    pub const fn within(&mut self, database: Database) -> KeyWriter<'_> {
+        let selection = Selection { database, ..self.scope.selection };
+        KeyWriter { state: self.state, entry: self.entry, scope: Scope { selection, ..self.scope } }
+    }
+
+    pub const fn selection(&self) -> Selection {
+        self.scope.selection
+    }
+
+    pub const fn caller(&self) -> Caller {
+        self.scope.caller
+    }
+
+    /// Whether the entry may use a slot.
+    pub fn admits(&self, slot: Slot) -> bool {
+        self.state.admits(slot, self.scope.caller.seen)
+    }
+
+    /// Whether the entry may use every slot.
+    pub fn admits_all(&self) -> bool {
+        self.state.admits_all(self.scope.caller.seen)
+    }
+
+    /// The eviction policy of this replica. No reply may depend on it.
+    pub const fn policy(&self) -> EvictionPolicy {
+        self.state.eviction.policy()
+    }
+
+    /// Whether an attached client waits on a key for this type.
+    pub fn is_awaited(&self, key: &[u8], awaited: AwaitedType) -> bool {
+        !self.scope.hides_waiters && self.state.blocking.awaits(self.selected(key), awaited)
+    }
+
+    /// A key of the selected database.
+    #[inline]
+    pub const fn selected<'a>(&self, key: &'a [u8]) -> FullKey<'a> {
+        FullKey::new(self.scope.selection.database, key)
+    }
+
+    /// The record of a key of the selected database, expired or not.
+    #[inline]
+    pub fn peek(&self, key: &[u8]) -> Option<&Record> {
+        self.record(self.selected(key))
+    }
+
+    /// Sets a key in an owned slot, replacing any previous value.
+    pub fn put(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
+        let key = self.selected(key);
+        let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time().get());
+        self.entry.journal.keep_key(&self.state.store, key);
+        self.state.blocking.note_ready(key);
+        self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
+        let old = self.state.store.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
+        self.state.recorder.changed(key, self.scope.writer);
+        match old {
+            Some(value) => self.state.garbage.discard(value),
+            None => self.state.recorder.event(EventClass::New, "new", key),
+        }
+    }
+
+    /// Modifies a value in place. Returns `None` if the key does not exist.
+    #[inline]
+    pub fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Value) -> (Changed, R)) -> Option<R> {
+        let key = self.selected(key);
+        let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time().get());
+        // Avoid a copy-on-write of an empty slot.
+        if !self.occupied().contains(slot) {
+            return None;
+        }
+        self.entry.journal.keep_value(&self.state.store, key);
+        if !self.state.moves.notes(slot) && !self.state.recorder.recording().changes {
+            return self.state.store.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
+        }
+        let before = if self.state.moves.notes(slot) { Some(self.note_edit(slot, key)?) } else { None };
+        let version = self.slot(slot).map(SlotData::version);
+        let edited = self.state.store.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
+        before.into_iter().for_each(|before| self.note_edited(slot, key, before));
+        if self.slot(slot).map(SlotData::version) != version {
+            self.state.recorder.changed(key, self.scope.writer);
+        }
+        edited
+    }
+
+    /// Tells the slot's migration that a key is about to be modified in place. Returns its item count, if it exists.
+    #[cold]
+    fn note_edit(&mut self, slot: Slot, key: FullKey<'_>) -> Option<u64> {
+        let position = self.position(key.bytes);
+        let record = self.state.store.slot(slot)?.find(position, key)?;
+        if let Some(changed) = self.state.moves.changed_mut(slot) {
+            changed.note_edited(key.database, record);
+        }
+        Some(record.value.stream_size())
+    }
+
+    /// Adds an in-place edit to the key's estimated patch size. `before` is its previous item count.
+    #[cold]
+    fn note_edited(&mut self, slot: Slot, key: FullKey<'_>, before: u64) {
+        let Some(now) = self.record(key).map(|record| record.value.clone()) else { return };
+        let items = now.stream_size().abs_diff(before);
+        let is_string = matches!(now, Value::String(_));
+        let bytes = EDIT_BYTES + items * if is_string { 1 } else { ITEM_BYTES };
+        // Count a request's bytes once, however many commands it contains.
+        let request = std::mem::take(&mut self.entry.request_bytes) as u64;
+        if let Some(changed) = self.state.moves.changed_mut(slot) {
+            changed.note_patch(key, bytes + request, &now);
+        }
+    }
+
+    /// Replaces a key's string. An existing key keeps its expiry and its string's notes.
+    #[inline]
+    pub fn replace_text(&mut self, key: &[u8], mut text: Text) {
+        let record = self.peek(key);
+        if let Some(Value::String(old)) = record.map(|record| &record.value)
+            && old.has_notes()
+        {
+            text = text.with_notes(old.notes());
+        }
+        self.put(key, Value::String(text), record.and_then(|record| record.expire_at));
+    }
+
+    /// Modifies a string in place. Returns `None` if the key does not hold a string.
+    pub fn edit_text<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Text) -> R) -> Option<R> {
+        self.edit(key, |value| match value {
+            Value::String(text) => (Changed::Yes, Some(change(text))),
+            _ => (Changed::No, None),
+        })?
+    }
+
+    /// Modifies a collection in place, starting from an empty one if the key is absent, and removes the key if it ends up empty. The caller
+    /// must have checked the key's type ([`WriteCall::collection`](super::call::WriteCall)).
+    pub fn edit_collection<C: Collection, R>(&mut self, key: &[u8], change: impl FnOnce(&mut C) -> (Changed, R)) -> R {
+        if self.peek(key).is_none() {
+            let mut collection = C::default();
+            let (_, result) = change(&mut collection);
+            if !collection.is_empty() {
+                self.put(key, collection.into_value(), None);
+            }
+            return result;
+        }
+        let edited = self.edit(key, |value| {
+            let collection = C::of_mut(value).expect("the command has checked the type");
+            let (changed, result) = change(collection);
+            (changed, (result, collection.is_empty()))
+        });
+        let (result, is_empty) = edited.expect("the key was there a moment ago");
+        if is_empty {
+            self.remove(key);
+        }
+        result
+    }
+
+    /// Modifies an existing collection with one lookup, and removes the key if it ends up empty. Returns `None` if the key is absent.
+    #[inline]
+    pub fn edit_present<C: Collection, R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut C) -> (Changed, R),
+    ) -> Result<Option<R>, OtherType> {
+        let edited = self.edit(key, |value| match C::of_mut(value) {
+            Some(collection) => {
+                let (changed, result) = change(collection);
+                (changed, Ok((result, collection.is_empty())))
+            }
+            None => (Changed::No, Err(OtherType)),
+        });
+        let Some((result, is_empty)) = edited.transpose()? else { return Ok(None) };
+        if is_empty {
+            self.remove(key);
+        }
+        Ok(Some(result))
+    }
+
+    /// Sets or clears an expiry. Returns whether the key exists.
+    pub fn set_expiry(&mut self, key: &[u8], expire_at: Option<ExpireAt>) -> bool {
+        let key = self.selected(key);
+        let (slot, position) = (key.slot(), self.position(key.bytes));
+        self.entry.journal.keep_expiry(&self.state.store, key);
+        if self.state.moves.notes(slot) {
+            self.note_edit(slot, key);
+        }
+        self.state.recorder.changed(key, self.scope.writer);
+        self.state.store.change(slot, key.database, |data| data.set_expiry(position, key, expire_at))
+    }
+
+    /// Modifies an existing key without changing its version. The slot's version still rises.
+    pub fn keeping_version(&mut self, key: &[u8], change: impl FnOnce(&mut Self)) {
+        let Some((position, version)) = self.peek(key).map(|record| (record.position, record.version)) else { return };
+        change(self);
+        let key = self.selected(key);
+        self.state.store.change(key.slot(), key.database, |data| data.restore_version(position, key, version));
+    }
+
+    /// Removes a key. Returns whether it existed.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.take(key).map(|record| self.state.garbage.discard(record.into_value())).is_some()
+    }
+
+    /// Removes a key and returns its record.
+    pub fn take(&mut self, key: &[u8]) -> Option<Record> {
+        self.take_as(key, Removal::Write)
+    }
+
+    fn take_as(&mut self, key: &[u8], removal: Removal) -> Option<Record> {
+        // Avoid a copy-on-write of the slot if the key is absent.
+        let position = self.peek(key)?.position;
+        let key = self.selected(key);
+        let slot = key.slot();
+        self.entry.journal.keep_key(&self.state.store, key);
+        self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
+        self.state.recorder.changed(key, self.scope.writer);
+        self.state.blocking.note_removed(key);
+        self.state.store.change(slot, key.database, |data| data.remove_as(position, key, removal))
+    }
+
+    /// Lazy expiry: removes an expired key, or some of its expired fields. Commands do not see the remaining ones, and sweeps remove them.
+    pub fn remove_if_expired(&mut self, key: &[u8]) {
+        if !self.is_due(self.log_time()) {
+            return;
+        }
+        let now_ms = self.time_of(Some(self.selected(key)), self.log_time()).now_ms;
+        let Some(record) = self.peek(key).filter(|record| record.is_due(now_ms)) else { return };
+        let (is_expired, expire_at) = (record.is_expired(now_ms), record.expire_at);
+        // Expiry is not a change by the client whose command happens to find it.
+        let writer = self.scope.writer.take();
+        if is_expired {
+            let record = self.take_as(key, self.removal_by_expiry());
+            record.into_iter().for_each(|record| self.state.garbage.discard(record.into_value()));
+            self.notify_expired(self.selected(key), expire_at);
+        } else {
+            self.edit_collection(key, |hash: &mut Hash| {
+                (Changed::Yes, hash.remove_expired(now_ms, EXPIRED_FIELDS_MAX))
+            });
+            self.notify(EventClass::Hash, "hexpired", key);
+        }
+        self.scope.writer = writer;
+    }
+
+    /// Removes at most `removals_max` expired keys and fields of a slot.
+    pub fn sweep(&mut self, slot: Slot, removals_max: u32) {
+        let (now, mut left, removal) = (self.log_time(), removals_max as usize, self.removal_by_expiry());
+        while left > 0
+            && !self.state.is_locked(slot)
+            && let Some((database, record)) = self.slot(slot).and_then(|data| data.first_due(now))
+        {
+            let due = self.state.moves.notes(slot).then(|| record.key.clone());
+            let before = due.and_then(|key| self.note_edit(slot, FullKey::new(database, key.as_bytes())));
+            match self.state.store.change(slot, database, |data| data.remove_one_expired(now, left, removal)) {
+                Some(Expired::Key(record)) => {
+                    left -= 1;
+                    let key = FullKey::new(database, record.key.as_bytes());
+                    self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
+                    self.state.recorder.changed(key, self.scope.writer);
+                    self.notify_expired(key, record.expire_at);
+                    self.state.blocking.note_removed(key);
+                    self.state.garbage.discard(record.into_value());
+                }
+                Some(Expired::Fields(key, count)) => {
+                    left -= count.min(left);
+                    let key = FullKey::new(database, key.as_bytes());
+                    before.into_iter().for_each(|before| self.note_edited(slot, key, before));
+                    self.state.recorder.changed(key, self.scope.writer);
+                    self.state.recorder.event(EventClass::Hash, "hexpired", key);
+                }
+                None => break,
+            }
+        }
+    }
+
+    /// Flushes the databases selected by `goes` from those of `slots` that are owned. Slots without such keys are not modified.
+    pub fn clear(&mut self, slots: impl IntoIterator<Item = Slot>, goes: impl Fn(Database) -> bool) {
+        self.state.recorder.flushed();
+        for slot in slots {
+            if !self.slot(slot).is_some_and(|data| data.tables().any(|(database, _)| goes(database))) {
+                continue;
+            }
+            let Some(data) = self.state.store.take_out(slot) else { continue };
+            self.entry.journal.keep_slot(slot, &data);
+            self.state.blocking.note_flushed(slot, &goes);
+            self.state.store.install(slot, data.without(&goes));
+            for (mut database, _) in data.tables().filter(|(database, _)| goes(*database)) {
+                if planted::is(Bug::FlushNotedForFirst) {
+                    database = Database::FIRST;
+                }
+                self.state.garbage.discard_changes(self.state.moves.note_reset(slot, database));
+            }
+            self.state.garbage.discard_slots([data]);
+        }
+    }
+
+    /// Raises a keyspace event for a key of the selected database.
+    #[inline]
+    pub fn notify(&mut self, class: EventClass, name: &str, key: &[u8]) {
+        self.notify_at(class, name, self.selected(key));
+    }
+
+    /// Raises an event for a change that removed items, followed by `del` if the key is now gone.
+    #[inline]
+    pub fn notify_removal(&mut self, class: EventClass, name: &str, key: &[u8]) {
+        self.notify(class, name, key);
+        if self.state.recorder.recording().events && self.peek(key).is_none() {
+            self.notify(EventClass::Generic, "del", key);
+        }
+    }
+
+    /// Raises the events for a key that expired, either itself or through its last hash field.
+    pub fn notify_expired(&mut self, key: FullKey<'_>, expire_at: Option<ExpireAt>) {
+        if !self.state.recorder.recording().events {
+            return;
+        }
+        if expire_at.is_some_and(|at| at.get() <= self.time_of(Some(key), self.log_time()).now_ms) {
+            self.state.recorder.event(EventClass::Expired, "expired", key);
+        } else {
+            self.state.recorder.event(EventClass::Hash, "hexpired", key);
+            self.state.recorder.event(EventClass::Generic, "del", key);
+        }
+    }
+
+    /// Like [`put`](Self::put), but always raises `new`, for commands where Redis deletes the old value first.
+    pub fn put_anew(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
+        if self.state.recorder.recording().events
+            && let Some(old) = self.peek(key).map(|record| record.expire_at)
+        {
+            if self.live(self.selected(key), self.log_time()).is_none() {
+                self.notify_expired(self.selected(key), old);
+            }
+            self.notify(EventClass::New, "new", key);
+        }
+        self.put(key, value, expire_at);
+    }
+
+    /// Raises a keyspace event for a key of any database.
+    #[inline]
+    pub fn notify_at(&mut self, class: EventClass, name: &str, key: FullKey<'_>) {
+        self.state.recorder.event(class, name, key);
+    }
+
+    /// Signals that a key modified in place may now satisfy blocked clients.
+    #[inline]
+    pub fn note_ready(&mut self, key: FullKey<'_>) {
+        self.state.blocking.note_ready(key);
+    }
+
+    /// Has the leader check a queue again.
+    pub fn note_queue(&mut self, key: FullKey<'_>) {
+        self.state.queue_news.note(key);
+    }
+
+    /// Raises the version counter of a key's slot to at least `version`.
+    pub fn raise_version(&mut self, key: FullKey<'_>, version: u64) {
+        self.state.store.change(key.slot(), key.database, |data| {
+            data.set_versions(data.version().max(version), data.last_removal_version());
+        });
+    }
+
+    /// Replaces the expiry holds of an owned slot.
+    pub fn set_holds(&mut self, slot: Slot, holds: SlotHolds) {
+        if let Some(mut data) = self.state.store.take_out(slot) {
+            Arc::make_mut(&mut data).holds = holds;
+            self.state.store.install(slot, data);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! [`Keyspace`]: the parts of a shard's state, and the rules that involve several of them.
+//!
+//! Code that needs one part is a method of that part. Nothing here describes the entry being applied: that is an `Apply` context.
+
+use std::ops::Deref;
+
+use super::apply::context::ApplyBuffers;
+use super::apply::events::Recorder;
+use super::apply::reply_cache::ReplyCache;
+use super::blocking::BlockedClients;
+use super::commands::keys::SlotHolds;
+use super::commands::tasks::QueueNews;
+use super::eviction::Eviction;
+use super::migration::Moves;
+use super::scripts::Scripts;
+use super::store::Store;
+use super::store::garbage::Garbage;
+use super::store::slot_data::SlotData;
+use super::txn::LockLedger;
+use crate::planted::{self, Bug};
+use crate::protocol::internal::control::DatabaseReport;
+use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};
+
+/// The replicated state machine of a data shard. It dereferences to its [`Store`], for reading only.
+#[derive(Debug)]
+pub struct Keyspace {
+    // Replicated.
+    pub(super) store: Store,
+    pub(super) blocking: BlockedClients,
+    pub(super) reply_cache: ReplyCache,
+    pub(super) moves: Moves,
+    pub(super) ledger: LockLedger,
+    pub(super) scripts: Scripts,
+    // Local to this replica.
+    pub(super) eviction: Eviction,
+    pub(super) recorder: Recorder,
+    pub(super) queue_news: QueueNews,
+    pub(super) garbage: Garbage,
+    /// Allocations that the next entry reuses.
+    pub(super) buffers: Option<Box<ApplyBuffers>>,
+}
+
+impl Deref for Keyspace {
+    type Target = Store;
+
+    #[inline]
+    fn deref(&self) -> &Store {
+        &self.store
+    }
+}
+
+impl Keyspace {
+    /// A keyspace that owns no slots. `seed` is the catalog's.
+    pub fn new(seed: u64) -> Self {
+        Self {
+            store: Store::new(seed),
+            blocking: BlockedClients::default(),
+            reply_cache: ReplyCache::default(),
+            moves: Moves::default(),
+            ledger: LockLedger::default(),
+            scripts: Scripts::default(),
+            eviction: Eviction::default(),
+            recorder: Recorder::default(),
+            queue_news: QueueNews::default(),
+            garbage: Garbage::default(),
+            buffers: None,
+        }
+    }
+
+    /// Takes ownership of an empty slot when the shard is bootstrapped. A slot that is already owned keeps its data.
+    pub fn own(&mut self, slot: Slot, epoch: Epoch) {
+        if !self.has(slot) {
+            self.store.install(slot, SlotData::new(epoch));
+            self.moves.note_founded(slot, epoch);
+        }
+    }
+
+    /// Raises the feature level before an entry of that level is applied.
+    pub fn rise(&mut self, level: Level) {
+        self.store.rise(level);
+    }
+
+    /// Whether the slot is owned, unlocked, and was owned when the ownership counter was `seen` (judged at apply, R5).
+    pub(super) fn admits(&self, slot: Slot, seen: u64) -> bool {
+        self.has(slot) && !self.is_locked(slot) && !self.moves.is_gained_after(slot, seen)
+    }
+
+    /// Whether `admits` holds for every slot.
+    pub(super) fn admits_all(&self, seen: u64) -> bool {
+        seen >= self.ownership() && self.owned().len() == SLOT_COUNT && self.ledger.locks().is_empty()
+    }
+
+    #[inline]
+    pub(super) fn is_locked(&self, slot: Slot) -> bool {
+        if planted::is(Bug::LockedSlotsOpen) {
+            return false;
+        }
+        self.ledger.closes(slot)
+    }
+
+    /// Slots with keys or fields expired at `clock`, most overdue first, each with a number of removals. The numbers total at most
+    /// `removals_max`. The leader logs a [`Sweep`](super::Entry::Sweep) for each slot.
+    pub fn due_sweeps(&self, clock: LogTime, removals_max: usize) -> Vec<(Slot, u32)> {
+        let (mut left, mut sweeps) = (removals_max, Vec::new());
+        for slot in self.due_slots(clock).filter(|slot| !self.is_locked(*slot)) {
+            let count = self.slot(slot).map_or(0, |data| data.count_expired(clock, left));
+            sweeps.push((slot, count as u32));
+            left -= count;
+            if left == 0 {
+                break;
+            }
+        }
+        sweeps
+    }
+
+    /// Takes the removed data that is slow to free, if any has accumulated since the last call.
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
+        (!self.garbage.is_empty()).then(|| std::mem::take(&mut self.garbage))
+    }
+
+    /// Reports the client-visible databases that have keys or an expiry hold in this shard.
+    pub fn databases(&self) -> Vec<DatabaseReport> {
+        let holds = if self.has_holds() {
+            SlotHolds::in_any_of(self.slots().iter().filter_map(Option::as_deref))
+        } else {
+            SlotHolds::default()
+        };
+        let report = |database: Database| {
+            let bytes = database.home().and_then(|slot| self.slot(slot)).map(|data| data.sums(database).held.bytes());
+            DatabaseReport { database, keys: self.keys_of(database).all, bytes, is_held: holds.has(database) }
+        };
+        Database::all()
+            .filter(|it| *it != Database::HIDDEN)
+            .map(report)
+            .filter(|it| it.keys > 0 || it.is_held)
+            .collect()
+    }
+
+    /// How far the wall clock is ahead of log time, according to the log.
+    pub const fn wall_distance_ms(&self) -> i64 {
+        self.store.clock().distance_ms
+    }
+}

@@ -1,0 +1,40 @@
+//! Removed data that is slow to free. The node drops it on another thread.
+
+use std::sync::Arc;
+
+use super::slot_data::SlotData;
+use crate::keyspace::migration::Changes;
+use crate::keyspace::value::Value;
+
+/// Smaller values are freed at once.
+const VALUE_BYTES_MIN: usize = 64 * 1024;
+
+/// Removed data that is slow to free. Drop it on another thread.
+#[derive(Debug, Default)]
+pub struct Garbage {
+    slots: Vec<Arc<SlotData>>,
+    values: Vec<Value>,
+    changes: Vec<Changes>,
+}
+
+impl Garbage {
+    /// Whether there is nothing to free.
+    pub const fn is_empty(&self) -> bool {
+        self.slots.is_empty() && self.values.is_empty() && self.changes.is_empty()
+    }
+
+    #[inline]
+    pub(in crate::keyspace) fn discard(&mut self, value: Value) {
+        if value.heap_bytes() >= VALUE_BYTES_MIN {
+            self.values.push(value);
+        }
+    }
+
+    pub(in crate::keyspace) fn discard_slots(&mut self, slots: impl IntoIterator<Item = Arc<SlotData>>) {
+        self.slots.extend(slots);
+    }
+
+    pub(in crate::keyspace) fn discard_changes(&mut self, changes: impl IntoIterator<Item = Changes>) {
+        self.changes.extend(changes);
+    }
+}
