@@ -25,6 +25,7 @@ mod collections;
 mod commands;
 mod error;
 mod eviction;
+mod fields;
 mod migration;
 mod random;
 pub mod rdb;

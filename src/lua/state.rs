@@ -211,10 +211,6 @@ impl Lua {
         self.meter.charge(steps.min(self.steps_left() + 1).min(i64::MAX as u64) as usize)
     }
 
-    pub fn charge_memory(&mut self, bytes: usize) -> LuaResult<()> {
-        self.meter.allocate(bytes)
-    }
-
     pub fn steps_left(&self) -> u64 {
         self.meter.steps_left()
     }

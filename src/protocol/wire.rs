@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use super::internal::identity::{IDENTITY_BYTES, Identity};
+use super::internal::migration::SlotSeal;
 use super::script::Shortage;
 use crate::topology::{
-    ClusterId, Database, Epoch, LogIndex, LogTime, ReplicaId, Selection, SessionId, ShardId, Slot, SlotLocation, Term,
+    ClusterId, Database, Epoch, LogIndex, LogTime, MoveId, ReplicaId, Revision, Selection, SessionId, ShardId, Slot,
+    SlotEpoch, SlotLocation, Term, WriteId,
 };
 
 /// A type with a wire encoding.
@@ -84,6 +86,7 @@ written_as! {
     ClusterId => u128: |cluster| cluster.0, |bits| Some(ClusterId(bits));
     LogIndex => u64: LogIndex::get, |number| Some(LogIndex(number));
     Term => u64: Term::get, |number| Some(Term(number));
+    Revision => u64: Revision::get, |number| Some(Revision(number));
     Epoch => u64: Epoch::get, |number| Some(Epoch(number));
     LogTime => u64: LogTime::get, |number| Some(LogTime(number));
     Slot => u16: Slot::number, Slot::new;
@@ -112,16 +115,26 @@ impl Wire<'_> for Identity {
     }
 }
 
-impl Wire<'_> for SlotLocation {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.slot.put(out);
-        self.owner.put(out);
-        self.epoch.put(out);
-    }
+/// Implements `Wire` for structs that are defined elsewhere, as their fields in this order.
+macro_rules! written_by_field {
+    ($($own:ident: $($field:ident)*;)*) => {$(
+        impl Wire<'_> for $own {
+            fn put(&self, out: &mut Vec<u8>) {
+                $(self.$field.put(out);)*
+            }
 
-    fn take(rest: &mut &[u8]) -> Option<Self> {
-        Some(Self { slot: Wire::take(rest)?, owner: Wire::take(rest)?, epoch: Wire::take(rest)? })
-    }
+            fn take(rest: &mut &[u8]) -> Option<Self> {
+                Some(Self { $($field: Wire::take(rest)?),* })
+            }
+        }
+    )*};
+}
+written_by_field! {
+    MoveId: source number;
+    SlotEpoch: slot epoch;
+    SlotLocation: slot owner epoch;
+    SlotSeal: version last_removal_version digest;
+    WriteId: session sequence;
 }
 
 impl<'a> Wire<'a> for &'a [u8] {

@@ -18,9 +18,11 @@ use std::sync::Arc;
 use super::waiting::{WaitQueues, Waiter};
 use super::{BlockedClients, WaiterLink};
 use crate::keyspace::apply::reply_cache::{CacheItem, CachedAnswer, Cursor, FrozenReplyCache, Kept, Reply, ReplyCache};
-use crate::keyspace::snapshot::item_stream::{Fields, ItemPieces, ItemReader, ItemSource};
+use crate::keyspace::fields::Fields;
+use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::planted::{self, Bug};
-use crate::topology::{LogTime, SessionId, Slot, WriteId};
+use crate::protocol::wire::Wire;
+use crate::topology::{Slot, WriteId};
 
 const SESSION: u8 = 1;
 const ANSWER: u8 = 2;
@@ -62,7 +64,7 @@ impl ItemSource for FrozenBlocked {
         if let Place::Start = self.at {
             self.at = Place::ReplyCache(Cursor::default());
             item.push(FORGOTTEN);
-            item.extend_from_slice(&self.reply_cache.forgotten_until().get().to_le_bytes());
+            self.reply_cache.forgotten_until().put(item);
             return true;
         }
         if let Place::ReplyCache(mut cursor) = self.at {
@@ -71,14 +73,13 @@ impl ItemSource for FrozenBlocked {
             match next {
                 Some(CacheItem::Session(session, known)) => {
                     put_id(item, SESSION, WriteId { session, sequence: known.low });
-                    item.extend_from_slice(&known.heard.get().to_le_bytes());
-                    item.extend_from_slice(&known.born.get().to_le_bytes());
+                    known.heard.put(item);
+                    known.born.put(item);
                     return true;
                 }
                 Some(CacheItem::Reply(session, kept)) => {
                     put_id(item, ANSWER, WriteId { session, sequence: kept.sequence });
-                    let slot = kept.slot.map_or(NO_SLOT, Slot::number);
-                    item.extend_from_slice(&slot.to_le_bytes());
+                    kept.slot.map_or(NO_SLOT, Slot::number).put(item);
                     match &kept.answer {
                         CachedAnswer::Gone => item.push(0),
                         CachedAnswer::Reply(reply) => {
@@ -103,7 +104,7 @@ impl ItemSource for FrozenBlocked {
             Some(WaiterLink::UNKNOWN) => put_id(item, WAITER, waiter.id),
             Some(link) => {
                 put_id(item, ATTACHED, waiter.id);
-                item.extend_from_slice(&link.0.to_le_bytes());
+                link.0.put(item);
             }
         }
         item.push(waiter.mode());
@@ -114,8 +115,7 @@ impl ItemSource for FrozenBlocked {
 
 fn put_id(out: &mut Vec<u8>, what: u8, id: WriteId) {
     out.push(what);
-    out.extend_from_slice(&id.session.0.to_le_bytes());
-    out.extend_from_slice(&id.sequence.to_le_bytes());
+    id.put(out);
 }
 
 /// Rebuilds the state from its stream, which must arrive in order but may be split anywhere.
@@ -153,21 +153,17 @@ impl BlockedLoader {
         let mut fields = Fields(item);
         let [what] = fields.array()?;
         if what == FORGOTTEN {
-            self.reply_cache.load_forgotten_until(LogTime(u64::from_le_bytes(fields.array()?)));
-            return if fields.0.is_empty() { Ok(()) } else { Err("a time longer than it may be") };
+            self.reply_cache.load_forgotten_until(fields.get()?);
+            return fields.end();
         }
-        let session = SessionId(u128::from_le_bytes(fields.array()?));
-        let number = u64::from_le_bytes(fields.array()?);
-        let id = WriteId { session, sequence: number };
+        let id: WriteId = fields.get()?;
         match what {
             SESSION => {
-                let heard = LogTime(u64::from_le_bytes(fields.array()?));
-                let born = LogTime(u64::from_le_bytes(fields.array()?));
-                self.reply_cache.load_session(session, number, heard, born);
-                if fields.0.is_empty() { Ok(()) } else { Err("a session longer than it may be") }
+                self.reply_cache.load_session(id.session, id.sequence, fields.get()?, fields.get()?);
+                fields.end()
             }
             ANSWER => {
-                let slot = match u16::from_le_bytes(fields.array()?) {
+                let slot = match fields.get()? {
                     NO_SLOT => None,
                     number => Some(Slot::new(number).ok_or("no such slot")?),
                 };
@@ -176,10 +172,10 @@ impl BlockedLoader {
                     ([1], reply) => CachedAnswer::Reply(Reply::new(reply)),
                     _ => return Err("an answer of unknown form"),
                 };
-                self.reply_cache.load_reply(session, Kept { sequence: number, slot, answer })
+                self.reply_cache.load_reply(id.session, Kept { sequence: id.sequence, slot, answer })
             }
             WAITER => self.wait(id, Some(WaiterLink::UNKNOWN), fields),
-            ATTACHED => self.wait(id, Some(WaiterLink(u32::from_le_bytes(fields.array()?))), fields),
+            ATTACHED => self.wait(id, Some(WaiterLink(fields.get()?)), fields),
             DETACHED => self.wait(id, None, fields),
             _ => Err("neither a session nor an answer nor a blocked client"),
         }

@@ -10,6 +10,7 @@ use crate::keyspace::commands::groups::members_max;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};
 use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::wire::Wire;
 use crate::topology::{Database, Level, Slot, WriteId};
 
 impl Waiter {
@@ -66,6 +67,13 @@ impl Waiter {
         let mut of_keys =
             resolve(args).ok()?.key_positions(args).map(|position| self.database.slot(args.get(position)));
         of_keys.find(|slot| !slots.contains(slot))
+    }
+
+    /// Appends the write ID, the mode and the request, from which [`of`](Self::of) rebuilds the waiter at a migration's target.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        self.id.put(out);
+        out.push(self.mode());
+        (&*self.request).put(out);
     }
 }
 

@@ -6,6 +6,7 @@
 
 use super::keys::scan_number;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::Level;
@@ -17,21 +18,31 @@ pub fn scan_cursor(args: Args<'_>) -> Result<u64, ErrorReply> {
     scan_number(args.get(2)).ok_or_else(|| errors::INVALID_CURSOR.into())
 }
 
-/// The options after the cursor. Redis validates them only after it has found the key.
+/// Writes a reply up to its `count` elements.
+pub fn begin_page(reply: &mut ReplyWriter<'_>, cursor: u64, count: usize) {
+    reply.array(2);
+    reply.bulk(cursor.to_string().as_bytes());
+    reply.array(count);
+}
+
+/// The options after the cursor, also those of SCAN. Redis validates them only after it has found the key.
 #[derive(Clone, Copy, Debug)]
 pub struct ScanOptions<'a> {
-    count: u64,
-    pattern: Option<&'a [u8]>,
+    pub count: u64,
+    pub pattern: Option<&'a [u8]>,
     level: Level,
     /// NOVALUES, which only HSCAN accepts.
     pub no_values: bool,
+    /// TYPE, which only SCAN accepts.
+    pub type_name: Option<&'a [u8]>,
 }
 
 impl<'a> ScanOptions<'a> {
     /// Parses the options for a shard at the given feature level.
     pub fn parse(args: Args<'a>, level: Level) -> Result<Self, ErrorReply> {
-        let mut options = Self { count: COUNT_DEFAULT, pattern: None, level, no_values: false };
-        let mut position = 3;
+        let mut options = Self { count: COUNT_DEFAULT, pattern: None, level, no_values: false, type_name: None };
+        let is_of_keys = args.is(0, "scan");
+        let mut position = if is_of_keys { 2 } else { 3 };
         while position < args.len() {
             let has_value = position + 1 < args.len();
             match Word::of(args.get(position)).as_slice() {
@@ -40,6 +51,7 @@ impl<'a> ScanOptions<'a> {
                     options.count = u64::try_from(count).ok().filter(|&count| count > 0).ok_or(errors::SYNTAX)?;
                 }
                 b"MATCH" if has_value => options.pattern = Some(args.get(position + 1)),
+                b"TYPE" if has_value && is_of_keys => options.type_name = Some(args.get(position + 1)),
                 b"NOVALUES" if args.name().eq_ignore_ascii_case(b"hscan") => {
                     options.no_values = true;
                     position -= 1;

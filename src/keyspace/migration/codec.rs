@@ -31,18 +31,18 @@ use super::changes::{Base, Change, Changes};
 use super::export::{Export, ExportPhase, ExportedSlot};
 use super::import::{Growing, Half, Import, ImportSlot};
 use super::{Moves, Past};
-use crate::keyspace::snapshot::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_bytes, put_numbers};
+use crate::keyspace::fields::{Fault, Fields, put_numbers};
+use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::keyspace::store::full_key::OwnedKey;
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_data::SlotData;
-use crate::topology::{Epoch, LogTime, MoveId, Revision, SessionId, ShardId, Slot, SlotEpoch, WriteId};
+use crate::protocol::wire::Wire;
+use crate::topology::{MoveId, Slot, SlotEpoch};
 
 /// Keys in one item.
 const KEYS_PER_ITEM: usize = 64;
 /// The maximum number of value bytes in one item.
 const HALF_ITEM_BYTES: usize = 256 * 1024;
-
-type Fault = &'static str;
 
 /// The migration state at one log position, as bytes.
 pub type MovesPieces = ItemPieces<FrozenMoves>;
@@ -183,7 +183,7 @@ impl FrozenMoves {
                 out.push(3);
                 put_numbers(out, &[number, export.to.get(), export.revision.get(), export.started.get()]);
                 out.push(u8::from(export.is_frozen()));
-                out.extend_from_slice(&export.round.to_le_bytes());
+                export.round.put(out);
             }
             Place::ExportedSlot(SlotEpoch { slot, epoch }) => {
                 let exported = self.moves.exported.get(&slot)?;
@@ -205,7 +205,7 @@ impl FrozenMoves {
                 let import = self.moves.imports.get(&id)?;
                 out.push(6);
                 put_numbers(out, &[id.source.get(), id.number, import.next, import.started.get()]);
-                put_bytes(out, &import.cursor);
+                import.cursor.as_slice().put(out);
             }
             Place::ImportSlot(id, slot) => {
                 let held = self.moves.imports.get(&id)?.slots.get(&slot)?;
@@ -243,10 +243,7 @@ impl FrozenMoves {
             Place::Waiter(id, at) => {
                 let waiter = self.moves.imports.get(&id)?.waiters.get(at)?;
                 out.push(10);
-                out.extend_from_slice(&waiter.id.session.0.to_le_bytes());
-                put_numbers(out, &[waiter.id.sequence]);
-                out.push(waiter.mode());
-                put_bytes(out, &waiter.request);
+                waiter.put(out);
             }
         }
         Some(())
@@ -304,7 +301,7 @@ impl FrozenMoves {
 
 fn put_slot(out: &mut Vec<u8>, what: u8, slot: Slot, numbers: &[u64]) {
     out.push(what);
-    out.extend_from_slice(&slot.number().to_le_bytes());
+    slot.put(out);
     put_numbers(out, numbers);
 }
 
@@ -369,7 +366,7 @@ impl MovesLoader {
         let mut fields = Fields(item);
         match fields.array()? {
             [1] => {
-                (self.moves.last_number, self.moves.ownership) = (fields.u64()?, fields.u64()?);
+                (self.moves.last_number, self.moves.ownership) = (fields.get()?, fields.get()?);
                 self.moves.is_closing = fields.array()? == [1];
             }
             [2] => {
@@ -387,39 +384,37 @@ impl MovesLoader {
             }
             [6] => self.take_import(&mut fields)?,
             [7] => {
-                let (slot, epoch) = (slot(&mut fields)?, Epoch(fields.u64()?));
-                let (digest, version_max) = (fields.u64()?, fields.u64()?);
+                let (slot, epoch) = (fields.get()?, fields.get()?);
+                let (digest, version_max) = (fields.get()?, fields.get()?);
                 let data = Arc::new(SlotData::new(epoch));
                 self.import()?.slots.insert(slot, ImportSlot { epoch, data, digest, version_max });
             }
             [8] => {
-                let (slot, version, expire_at) = (slot(&mut fields)?, fields.u64()?, ExpireAt::new(fields.u64()?));
-                let (size, [form], key) = (fields.u64()?, fields.array()?, fields.key()?.into());
+                let (slot, version, expire_at) = (fields.get()?, fields.get()?, ExpireAt::new(fields.get()?));
+                let (size, [form], key) = (fields.get()?, fields.array()?, fields.key()?.into());
                 let value = Growing::New(ValueBuilder::new(form, size)?);
                 self.import()?.half = Some(Half { slot, key, version, expire_at, value });
             }
             [9] => self.take_more(&mut fields)?,
             [11] => {
-                let (is_sent, version) = (fields.array()? == [1], fields.u64()?);
-                let (expire_at, patch_bytes, size) = (ExpireAt::new(fields.u64()?), fields.u64()?, fields.u64()?);
+                let (is_sent, version) = (fields.array()? == [1], fields.get()?);
+                let (expire_at, patch_bytes, size) = (ExpireAt::new(fields.get()?), fields.get()?, fields.get()?);
                 let ([form], key) = (fields.array()?, fields.key()?.into());
                 let value = ValueBuilder::new(form, size)?;
                 self.base = Some(LoadingBase { is_sent, key, version, expire_at, patch_bytes, value });
             }
-            [12] => self.take_base(std::mem::take(&mut fields.0))?,
+            [12] => self.take_base(fields.rest())?,
             [13] => self.take_half_patch(&mut fields)?,
             [14] => {
                 let half = self.import()?.half.as_mut().ok_or("more of no patch")?;
-                let rest = std::mem::take(&mut fields.0);
+                let rest = fields.rest();
                 let Growing::Patched(patcher) = &mut half.value else { return Err("more of no patch") };
                 if !patcher.push(rest)?.is_empty() || patcher.is_complete() {
                     return Err("more of a patch than it has");
                 }
             }
             [10] => {
-                let session = SessionId(u128::from_le_bytes(fields.array()?));
-                let (sequence, [mode]) = (fields.u64()?, fields.array()?);
-                let waiter = Waiter::of(WriteId { session, sequence }, mode, fields.bytes()?)?;
+                let waiter = Waiter::of(fields.get()?, fields.get()?, fields.get()?)?;
                 self.import()?.waiters.push(Arc::new(waiter));
             }
             _ => return Err("no part of a move"),
@@ -428,10 +423,10 @@ impl MovesLoader {
     }
 
     fn take_export(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let (number, to) = (fields.u64()?, ShardId(fields.u64()?));
-        let (revision, started) = (Revision(fields.u64()?), LogTime(fields.u64()?));
+        let (number, to) = (fields.get()?, fields.get()?);
+        let (revision, started) = (fields.get()?, fields.get()?);
         let phase = if fields.array()? == [1] { ExportPhase::Frozen } else { ExportPhase::Copying };
-        let round = u32::from_le_bytes(fields.array()?);
+        let round = fields.get()?;
         (self.export, self.exported) = (Some(number), None);
         let export = Export { number, to, revision, started, phase, round, slots: Vec::new() };
         self.moves.exports.insert(number, export);
@@ -439,9 +434,9 @@ impl MovesLoader {
     }
 
     fn take_export_slot(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let (slot, epoch) = (slot(fields)?, Epoch(fields.u64()?));
+        let (slot, epoch) = (fields.get()?, fields.get()?);
         let first = fields.array()?.map(u64::from);
-        let resets = if fields.0.is_empty() { first } else { [fields.u64()?, fields.u64()?] };
+        let resets = if fields.0.is_empty() { first } else { [fields.get()?, fields.get()?] };
         let [changed, sent] = resets.map(|resets| {
             let mut changes = Changes::default();
             changes.resets = resets;
@@ -482,7 +477,7 @@ impl MovesLoader {
     /// Continues a partial value, or one that is being patched.
     fn take_more(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
         const TOO_MUCH: Fault = "more of a value than it has";
-        let bytes = std::mem::take(&mut fields.0);
+        let bytes = fields.rest();
         if let Some((mut builder, place)) = self.patched.take() {
             if !builder.push(bytes)?.is_empty() {
                 return Err(TOO_MUCH);
@@ -502,9 +497,9 @@ impl MovesLoader {
     }
 
     fn take_half_patch(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let (slot, version, expire_at) = (slot(fields)?, fields.u64()?, ExpireAt::new(fields.u64()?));
-        let (size, at, left) = (fields.u64()?, fields.u64()?, fields.u64()?);
-        let (size_before, [form, form_before], key) = (fields.u64()?, fields.array()?, fields.key()?.into());
+        let (slot, version, expire_at) = (fields.get()?, fields.get()?, ExpireAt::new(fields.get()?));
+        let (size, at, left) = (fields.get()?, fields.get()?, fields.get::<u64>()?);
+        let (size_before, [form, form_before], key) = (fields.get()?, fields.array()?, fields.key()?.into());
         let place = Patching { form, size, at, left: u32::try_from(left).map_err(|_| "a patch of too much")? };
         let value = if size_before == 0 {
             Growing::Patched(Patcher::resume(Value::without_items(form_before)?, place)?)
@@ -517,8 +512,8 @@ impl MovesLoader {
     }
 
     fn take_import(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let id = MoveId { source: ShardId(fields.u64()?), number: fields.u64()? };
-        let (next, started, cursor) = (fields.u64()?, LogTime(fields.u64()?), fields.bytes()?.to_vec());
+        let (id, next, started) = (fields.get()?, fields.get()?, fields.get()?);
+        let cursor = fields.get::<&[u8]>()?.to_vec();
         self.import = Some(id);
         let (slots, waiters) = (BTreeMap::new(), Vec::new());
         self.moves.imports.insert(id, Import { id, next, started, cursor, slots, half: None, waiters });
@@ -530,16 +525,12 @@ impl MovesLoader {
     }
 }
 
-fn slot(fields: &mut Fields<'_>) -> Result<Slot, Fault> {
-    Slot::new(u16::from_le_bytes(fields.array()?)).ok_or("no such slot")
-}
-
 fn past(fields: &mut Fields<'_>) -> Result<(Slot, Past), Fault> {
-    let slot = slot(fields)?;
-    let (taken, refused) = (Epoch(fields.u64()?), Epoch(fields.u64()?));
-    let (highest, gained) = (Epoch(fields.u64()?), fields.u64()?);
+    let slot = fields.get()?;
+    let (taken, refused) = (fields.get()?, fields.get()?);
+    let (highest, gained) = (fields.get()?, fields.get()?);
     let gone = match fields.array()? {
-        [1] => Some((ShardId(fields.u64()?), Epoch(fields.u64()?))),
+        [1] => Some((fields.get()?, fields.get()?)),
         _ => None,
     };
     Ok((slot, Past { taken, refused, highest, gained, gone }))

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use super::super::blocking::Waiter;
 use super::super::value::{Patcher, Value, ValueBuilder};
 use super::Moves;
-use super::piece::{self, Fault, Items, KeyHead, PieceItem, record_digest};
+use super::piece::{self, PieceItem, record_digest};
 use crate::keyspace::apply::reply_cache::{Kept, ReplyCache};
+use crate::keyspace::fields::{Fault, Fields, KeyHead};
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
@@ -162,8 +163,9 @@ struct Staging<'a> {
 
 impl Staging<'_> {
     fn take(&mut self, body: &[u8]) -> Result<(), Fault> {
-        let mut items = Items(body);
-        while let Some(item) = items.next()? {
+        let mut items = Fields(body);
+        while !items.0.is_empty() {
+            let item = PieceItem::read(&mut items)?;
             if !matches!(item, PieceItem::More)
                 && let Some(half) = self.import.half.take()
             {
@@ -239,7 +241,7 @@ impl Staging<'_> {
         Ok(taken)
     }
 
-    fn go_on_with(&mut self, mut half: Half, items: &mut Items<'_>) -> Result<(), Fault> {
+    fn go_on_with(&mut self, mut half: Half, items: &mut Fields<'_>) -> Result<(), Fault> {
         items.0 = half.value.push(items.0)?;
         if !half.value.is_complete() {
             self.import.half = Some(half);

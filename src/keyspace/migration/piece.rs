@@ -29,8 +29,11 @@ use super::super::blocking::Waiter;
 use super::super::value::{StreamPlace, Value};
 use crate::keyspace::apply::reply_cache::{CachedAnswer, Kept, Reply, SessionState};
 use crate::keyspace::commands::keys::SlotHolds;
+use crate::keyspace::fields::{Fault, Fields, KeyHead, put_numbers};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::store::record::Record;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::protocol::wire::Wire;
 use crate::topology::{Database, LogTime, SessionId, Slot, WriteId};
 
 const SLOT: u8 = 1;
@@ -48,9 +51,6 @@ const RESET_OTHER: u8 = 12;
 const LEASE_TIME: u8 = 13;
 const HOLDS: u8 = 55;
 
-/// What is wrong with a piece.
-pub type Fault = &'static str;
-
 /// The hash that identifies a cursor.
 pub fn mark_of(cursor: &[u8]) -> u64 {
     if cursor.is_empty() { 0 } else { xxhash_rust::xxh3::xxh3_64(cursor) }
@@ -59,36 +59,6 @@ pub fn mark_of(cursor: &[u8]) -> u64 {
 /// Builds a piece from its items and the hash of the cursor at which it starts.
 pub fn after(mark: u64, items: &[u8]) -> Vec<u8> {
     [&mark.to_le_bytes()[..], items].concat()
-}
-
-/// A key's metadata, which precedes its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyHead<'a> {
-    /// The form of the value's stream.
-    pub form: u8,
-    /// Its version.
-    pub version: u64,
-    /// When it expires.
-    pub expire_at: Option<ExpireAt>,
-    /// The key.
-    pub key: FullKey<'a>,
-    /// The size of the value's stream.
-    pub size: u64,
-}
-
-impl<'a> KeyHead<'a> {
-    /// Builds the header for a key and its value.
-    pub fn new(key: FullKey<'a>, version: u64, expire_at: Option<ExpireAt>, value: &Value) -> Self {
-        Self { form: value.stream_form(), version, expire_at, key, size: value.stream_size() }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        out.push(self.form);
-        out.extend_from_slice(&self.version.to_le_bytes());
-        out.extend_from_slice(&self.expire_at.map_or(0, |at| at.get()).to_le_bytes());
-        self.key.put(out);
-        out.extend_from_slice(&self.size.to_le_bytes());
-    }
 }
 
 /// A decoded item.
@@ -125,7 +95,7 @@ pub enum PieceItem<'a> {
 /// Writes the slot to which the following items belong.
 pub fn put_slot(out: &mut Vec<u8>, slot: Slot) {
     out.push(SLOT);
-    out.extend_from_slice(&slot.number().to_le_bytes());
+    slot.put(out);
 }
 
 /// Writes a key and as much of its value as fits in about `room` bytes. Returns where to resume if the value is unfinished.
@@ -146,7 +116,7 @@ pub fn put_more(out: &mut Vec<u8>, value: &Value, from: StreamPlace, room: usize
 /// Writes the header of a patch against version `base`.
 pub fn put_patch(out: &mut Vec<u8>, base: u64, head: KeyHead<'_>) {
     out.push(PATCH);
-    out.extend_from_slice(&base.to_le_bytes());
+    base.put(out);
     head.put(out);
 }
 
@@ -169,20 +139,19 @@ pub fn put_reset(out: &mut Vec<u8>, database: Database) {
 /// Writes a session's metadata.
 pub fn put_session(out: &mut Vec<u8>, session: SessionState) {
     out.push(SESSION);
-    out.extend_from_slice(&session.id.0.to_le_bytes());
-    for number in [session.low, session.heard.get(), session.born.get()] {
-        out.extend_from_slice(&number.to_le_bytes());
-    }
+    session.id.put(out);
+    put_numbers(out, &[session.low, session.heard.get(), session.born.get()]);
 }
 
 /// Writes an answer.
 pub fn put_answer(out: &mut Vec<u8>, session: SessionId, kept: &Kept) {
-    put_id(out, ANSWER, WriteId { session, sequence: kept.sequence });
+    out.push(ANSWER);
+    WriteId { session, sequence: kept.sequence }.put(out);
     match &kept.answer {
         CachedAnswer::Gone => out.extend_from_slice(&[0; 5]),
         CachedAnswer::Reply(reply) => {
             out.push(1);
-            put_bytes(out, reply);
+            (&reply[..]).put(out);
         }
     }
 }
@@ -190,16 +159,16 @@ pub fn put_answer(out: &mut Vec<u8>, session: SessionId, kept: &Kept) {
 /// Writes the reply cache's `forgotten_until`.
 pub fn put_forgotten(out: &mut Vec<u8>, until: LogTime) {
     out.push(FORGOTTEN);
-    out.extend_from_slice(&until.get().to_le_bytes());
+    until.put(out);
 }
 
 /// Writes the slot's clock shift and lease time, each unless it is zero.
-pub fn put_times(out: &mut Vec<u8>, frozen: &crate::keyspace::store::slot_data::SlotData) {
+pub fn put_times(out: &mut Vec<u8>, frozen: &SlotData) {
     for (kind, ms) in
         [(SHIFT, frozen.shift_ms), (LEASE_TIME, frozen.lease_lag_ms)].into_iter().filter(|(_, ms)| *ms != 0)
     {
         out.push(kind);
-        out.extend_from_slice(&ms.to_le_bytes());
+        ms.put(out);
     }
 }
 
@@ -211,94 +180,42 @@ pub fn put_holds(out: &mut Vec<u8>, holds: SlotHolds) {
 
 /// Writes a blocked client.
 pub fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter) {
-    put_id(out, WAITER, waiter.id);
-    out.push(waiter.mode());
-    put_bytes(out, &waiter.request);
+    out.push(WAITER);
+    waiter.put(out);
 }
 
-fn put_id(out: &mut Vec<u8>, tag: u8, id: WriteId) {
-    out.push(tag);
-    out.extend_from_slice(&id.session.0.to_le_bytes());
-    out.extend_from_slice(&id.sequence.to_le_bytes());
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
-}
-
-/// The items of a piece.
-#[derive(Debug)]
-pub struct Items<'a>(pub &'a [u8]);
-
-impl<'a> Items<'a> {
-    /// The next item; none at the end.
-    ///
-    /// # Errors
-    /// The item is malformed.
-    pub fn next(&mut self) -> Result<Option<PieceItem<'a>>, Fault> {
-        let Some((tag, rest)) = self.0.split_first() else { return Ok(None) };
-        self.0 = rest;
-        Ok(Some(match *tag {
-            SLOT => PieceItem::Slot(Slot::new(u16::from_le_bytes(self.array()?)).ok_or("no such slot")?),
-            KEY => PieceItem::Key(self.head()?),
-            PATCH => PieceItem::Patch { base: self.u64()?, head: self.head()? },
-            MORE => PieceItem::More,
-            REMOVED => PieceItem::Removed(FullKey::take(&mut self.0)?),
-            RESET => PieceItem::Reset(Database::FIRST),
-            RESET_OTHER => PieceItem::Reset(u8::from_le_bytes(self.array()?).try_into()?),
+impl<'a> PieceItem<'a> {
+    /// Reads the next item of a piece.
+    pub fn read(fields: &mut Fields<'a>) -> Result<Self, Fault> {
+        Ok(match fields.get()? {
+            SLOT => Self::Slot(fields.get()?),
+            KEY => Self::Key(KeyHead::read(fields)?),
+            PATCH => Self::Patch { base: fields.get()?, head: KeyHead::read(fields)? },
+            MORE => Self::More,
+            REMOVED => Self::Removed(fields.key()?),
+            RESET => Self::Reset(Database::FIRST),
+            RESET_OTHER => Self::Reset(fields.get()?),
             SESSION => {
-                let id = SessionId(u128::from_le_bytes(self.array()?));
-                let (low, heard, born) = (self.u64()?, LogTime(self.u64()?), LogTime(self.u64()?));
-                PieceItem::Session(SessionState { id, low, heard, born })
+                let id = fields.get()?;
+                let (low, heard, born) = (fields.get()?, fields.get()?, fields.get()?);
+                Self::Session(SessionState { id, low, heard, born })
             }
             ANSWER => {
-                let (id, [form], reply) = (self.id()?, self.array()?, self.bytes()?);
+                let (id, [form], reply) = (fields.get()?, fields.array()?, fields.get()?);
                 let answer = match form {
                     0 => CachedAnswer::Gone,
                     1 => CachedAnswer::Reply(Reply::new(reply)),
                     _ => return Err("an answer of unknown form"),
                 };
-                PieceItem::Answer { id, answer }
+                Self::Answer { id, answer }
             }
-            FORGOTTEN => PieceItem::Forgotten(LogTime(self.u64()?)),
-            SHIFT => PieceItem::Shift(i64::from_le_bytes(self.array()?)),
-            LEASE_TIME => PieceItem::LeaseTime(i64::from_le_bytes(self.array()?)),
-            HOLDS => PieceItem::Holds(SlotHolds::from_le_bytes(self.array()?)),
-            WAITER => {
-                let (id, [mode]) = (self.id()?, self.array()?);
-                PieceItem::Waiter { id, mode, request: self.bytes()? }
-            }
+            FORGOTTEN => Self::Forgotten(fields.get()?),
+            SHIFT => Self::Shift(fields.get()?),
+            LEASE_TIME => Self::LeaseTime(fields.get()?),
+            HOLDS => Self::Holds(SlotHolds::from_le_bytes(fields.array()?)),
+            WAITER => Self::Waiter { id: fields.get()?, mode: fields.get()?, request: fields.get()? },
             _ => return Err("an item of unknown kind"),
-        }))
-    }
-
-    fn head(&mut self) -> Result<KeyHead<'a>, Fault> {
-        let ([form], version) = (self.array()?, self.u64()?);
-        let (expire_at, key) = (ExpireAt::new(self.u64()?), FullKey::take(&mut self.0)?);
-        Ok(KeyHead { form, version, expire_at, key, size: self.u64()? })
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
-        let (head, rest) = self.0.split_first_chunk().ok_or("an item that is cut")?;
-        self.0 = rest;
-        Ok(*head)
-    }
-
-    fn u64(&mut self) -> Result<u64, Fault> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn bytes(&mut self) -> Result<&'a [u8], Fault> {
-        let length = u32::from_le_bytes(self.array()?) as usize;
-        let (head, rest) = self.0.split_at_checked(length).ok_or("an item that is cut")?;
-        self.0 = rest;
-        Ok(head)
-    }
-
-    fn id(&mut self) -> Result<WriteId, Fault> {
-        let session = SessionId(u128::from_le_bytes(self.array()?));
-        Ok(WriteId { session, sequence: self.u64()? })
+        })
     }
 }
 

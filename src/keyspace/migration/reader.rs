@@ -15,16 +15,17 @@ use super::super::value::{PatchPlace, StreamPlace, Value};
 use super::Moves;
 use super::changes::{Base, Change};
 use super::export::{Export, ExportedSlot};
-use super::piece::{self, KeyHead, record_digest};
+use super::piece::{self, record_digest};
 use crate::keyspace::apply::reply_cache::ReplyCache;
 use crate::keyspace::blocking::BlockedClients;
-use crate::keyspace::snapshot::item_stream::put_numbers;
+use crate::keyspace::fields::{Fault, Fields, KeyHead, put_numbers};
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::SlotSeal;
+use crate::protocol::wire::Wire;
 use crate::topology::{Level, LogTime, SessionId, Slot, WriteId};
 
 /// The maximum number of keys, replies or sessions that one call visits.
@@ -452,26 +453,27 @@ impl ExportReader {
     /// # Errors
     /// The cursor is malformed.
     pub fn resume(cursor: &[u8]) -> Result<Self, BadCursor> {
-        if cursor.is_empty() {
-            return Ok(Self::default());
-        }
-        let mut bytes = CursorBytes(cursor);
-        let (round, [stage]) = (u32::from_le_bytes(bytes.array()?), bytes.array()?);
-        let place = match stage {
+        if cursor.is_empty() { Ok(Self::default()) } else { Self::read(cursor).map_err(|_| BadCursor) }
+    }
+
+    fn read(cursor: &[u8]) -> Result<Self, Fault> {
+        let fields = &mut Fields(cursor);
+        let round = fields.get()?;
+        let place = match fields.get::<u8>()? {
             0 => Place::Keys {
-                slot: bytes.option(|bytes| Slot::new(u16::from_le_bytes(bytes.array()?)).ok_or(BadCursor))?,
-                after: bytes.option(CursorBytes::key)?,
-                half: bytes.option(CursorBytes::half)?,
+                slot: option(fields, Fields::get)?,
+                after: option(fields, Fields::key)?.map(OwnedKey::from),
+                half: option(fields, read_half)?,
             },
             1 => Place::RoundDone,
-            2 => Place::Answers(bytes.option(CursorBytes::id)?),
-            3 => Place::Sessions(bytes.option(|bytes| Ok(SessionId(u128::from_le_bytes(bytes.array()?))))?),
-            4 => Place::Waiters(bytes.option(CursorBytes::id)?),
+            2 => Place::Answers(option(fields, Fields::get)?),
+            3 => Place::Sessions(option(fields, Fields::get)?),
+            4 => Place::Waiters(option(fields, Fields::get)?),
             5 => Place::Seals,
-            _ => return Err(BadCursor),
+            _ => return Err("no such stage"),
         };
-        let last = piece::mark_of(cursor);
-        if bytes.0.is_empty() { Ok(Self { round, place, last, ..Self::default() }) } else { Err(BadCursor) }
+        fields.end()?;
+        Ok(Self { round, place, last: piece::mark_of(cursor), ..Self::default() })
     }
 
     /// Encodes the position, so that a new leader can resume from it.
@@ -480,7 +482,7 @@ impl ExportReader {
         match &self.place {
             Place::Keys { slot, after, half } => {
                 out.push(0);
-                put_option(&mut out, *slot, |out, slot| out.extend_from_slice(&slot.number().to_le_bytes()));
+                slot.put(&mut out);
                 put_option(&mut out, after.as_ref(), |out, key| key.as_key().put(out));
                 put_option(&mut out, *half, |out, half| match half {
                     HalfSent::Whole { version, form, size, at } => {
@@ -497,15 +499,15 @@ impl ExportReader {
             Place::RoundDone => out.push(1),
             Place::Answers(after) => {
                 out.push(2);
-                put_option(&mut out, *after, put_id);
+                after.put(&mut out);
             }
             Place::Sessions(after) => {
                 out.push(3);
-                put_option(&mut out, *after, |out, id| out.extend_from_slice(&id.0.to_le_bytes()));
+                after.put(&mut out);
             }
             Place::Waiters(after) => {
                 out.push(4);
-                put_option(&mut out, *after, put_id);
+                after.put(&mut out);
             }
             Place::Seals => out.push(5),
         }
@@ -541,50 +543,27 @@ fn put_option<T>(out: &mut Vec<u8>, option: Option<T>, put: impl FnOnce(&mut Vec
     }
 }
 
-fn put_id(out: &mut Vec<u8>, id: WriteId) {
-    out.extend_from_slice(&id.session.0.to_le_bytes());
-    out.extend_from_slice(&id.sequence.to_le_bytes());
+/// Reads an option. Unlike [`Wire`], it accepts only 0 and 1 as the flag.
+fn option<'a, T>(
+    fields: &mut Fields<'a>,
+    read: impl FnOnce(&mut Fields<'a>) -> Result<T, Fault>,
+) -> Result<Option<T>, Fault> {
+    match fields.array()? {
+        [0] => Ok(None),
+        [1] => read(fields).map(Some),
+        _ => Err("no such flag"),
+    }
 }
 
-struct CursorBytes<'a>(&'a [u8]);
-
-impl CursorBytes<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], BadCursor> {
-        let (head, rest) = self.0.split_first_chunk().ok_or(BadCursor)?;
-        self.0 = rest;
-        Ok(*head)
+fn read_half(fields: &mut Fields<'_>) -> Result<HalfSent, Fault> {
+    if fields.array()? == [1] {
+        let (base, version) = (fields.get()?, fields.get()?);
+        let at = PatchPlace { base: fields.get()?, item: fields.get()?, byte: fields.get()? };
+        return Ok(HalfSent::Patch { base, version, at });
     }
-
-    fn u64(&mut self) -> Result<u64, BadCursor> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, BadCursor>) -> Result<Option<T>, BadCursor> {
-        match self.array()? {
-            [0] => Ok(None),
-            [1] => read(self).map(Some),
-            _ => Err(BadCursor),
-        }
-    }
-
-    fn key(&mut self) -> Result<OwnedKey, BadCursor> {
-        FullKey::take(&mut self.0).map(OwnedKey::from).map_err(|_| BadCursor)
-    }
-
-    fn id(&mut self) -> Result<WriteId, BadCursor> {
-        Ok(WriteId { session: SessionId(u128::from_le_bytes(self.array()?)), sequence: self.u64()? })
-    }
-
-    fn half(&mut self) -> Result<HalfSent, BadCursor> {
-        if self.array()? == [1] {
-            let (base, version) = (self.u64()?, self.u64()?);
-            let at = PatchPlace { base: self.u64()?, item: self.u64()?, byte: self.u64()? };
-            return Ok(HalfSent::Patch { base, version, at });
-        }
-        let ([form], version, size) = (self.array()?, self.u64()?, self.u64()?);
-        let (item, byte) = (self.u64()?, self.u64()?);
-        // Reject a position past the end of the value.
-        let at = StreamPlace::of_parts(item, byte).filter(|_| item <= size).ok_or(BadCursor)?;
-        Ok(HalfSent::Whole { version, form, size, at })
-    }
+    let (form, version, size) = (fields.get()?, fields.get()?, fields.get()?);
+    let (item, byte) = (fields.get()?, fields.get()?);
+    let at =
+        StreamPlace::of_parts(item, byte).filter(|_| item <= size).ok_or("a position past the end of the value")?;
+    Ok(HalfSent::Whole { version, form, size, at })
 }

@@ -20,16 +20,15 @@ use std::borrow::Cow;
 
 use super::super::error::EntryError;
 use crate::keyspace::Keyspace;
+use crate::keyspace::fields::{Fault, Fields, put_numbers};
 use crate::protocol::internal::migration::SlotSeal;
-use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
+use crate::protocol::wire::Wire;
+use crate::topology::{LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
 
 /// The lowest entry kind of a migration step.
 pub const KIND_FIRST: u8 = 32;
 /// The highest entry kind of a migration step.
 pub const KIND_LAST: u8 = 40;
-
-const TOO_SHORT: EntryError = EntryError::Malformed("a step of a move shorter than its kind needs");
-const TOO_LONG: EntryError = EntryError::Malformed("a step of a move longer than its kind needs");
 
 /// A migration step at the source (`Export..`, `Freeze`) or the target (`Import..`). A step that does not match the state is a no-op.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,34 +141,35 @@ impl<'a> Step<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::ExportStart { to, revision, slots } => {
-                put(out, &[to.get(), revision.get()]);
-                slots.iter().for_each(|slot| out.extend_from_slice(&slot.number().to_le_bytes()));
+                put_numbers(out, &[to.get(), revision.get()]);
+                slots.iter().for_each(|slot| slot.put(out));
             }
             Self::ExportRound { number, round } | Self::Freeze { number, round } => {
-                put(out, &[*number]);
-                out.extend_from_slice(&round.to_le_bytes());
+                number.put(out);
+                round.put(out);
             }
             Self::ExportEnd { number, how } => {
-                put(out, &[*number]);
+                number.put(out);
                 out.push(*how as u8);
             }
             Self::ImportStart { id, slots } => {
-                put(out, &[id.source.get(), id.number]);
-                put_slots(out, slots);
+                id.put(out);
+                slots.iter().for_each(|slot| slot.put(out));
             }
             Self::ImportPiece { id, sequence, cursor, body } => {
-                put(out, &[id.source.get(), id.number, *sequence]);
-                out.extend_from_slice(&(cursor.len() as u32).to_le_bytes());
-                out.extend_from_slice(cursor);
+                id.put(out);
+                sequence.put(out);
+                (&**cursor).put(out);
                 out.extend_from_slice(body);
             }
             Self::ImportFinish { id, sequence, log_time, seals, body } => {
-                put(out, &[id.source.get(), id.number, *sequence, log_time.get()]);
-                out.extend_from_slice(&(seals.len() as u32).to_le_bytes());
-                seals.iter().for_each(|seal| put(out, &[seal.version, seal.last_removal_version, seal.digest]));
+                id.put(out);
+                put_numbers(out, &[*sequence, log_time.get()]);
+                (seals.len() as u32).put(out);
+                seals.iter().for_each(|seal| seal.put(out));
                 out.extend_from_slice(body);
             }
-            Self::ImportRefuse { slots } => put_slots(out, slots),
+            Self::ImportRefuse { slots } => slots.iter().for_each(|slot| slot.put(out)),
             Self::Closing => {}
         }
     }
@@ -179,35 +179,35 @@ impl<'a> Step<'a> {
     /// # Errors
     /// The payload is malformed, or the kind is unknown.
     pub fn decode(kind: u8, payload: &'a [u8]) -> Result<Self, EntryError> {
-        let mut bytes = Reader(payload);
+        if !(KIND_FIRST..=KIND_LAST).contains(&kind) {
+            return Err(EntryError::Kind(kind));
+        }
+        Self::read(kind, Fields(payload)).map_err(EntryError::Malformed)
+    }
+
+    fn read(kind: u8, mut fields: Fields<'a>) -> Result<Self, Fault> {
         let step = match kind {
-            KIND_FIRST => Self::ExportStart {
-                to: ShardId(bytes.u64()?),
-                revision: Revision(bytes.u64()?),
-                slots: bytes.all(Reader::slot)?,
-            },
-            33 => Self::ExportRound { number: bytes.u64()?, round: bytes.u32()? },
-            34 => Self::Freeze { number: bytes.u64()?, round: bytes.u32()? },
+            KIND_FIRST => Self::ExportStart { to: fields.get()?, revision: fields.get()?, slots: fields.all()? },
+            33 => Self::ExportRound { number: fields.get()?, round: fields.get()? },
+            34 => Self::Freeze { number: fields.get()?, round: fields.get()? },
             35 => {
-                let (number, [how]) = (bytes.u64()?, bytes.array()?);
-                let how = ExportEndHow::from_byte(how).ok_or(EntryError::Malformed("no such end of an export"))?;
-                Self::ExportEnd { number, how }
+                let (number, how) = (fields.get()?, fields.get()?);
+                Self::ExportEnd { number, how: ExportEndHow::from_byte(how).ok_or("no such end of an export")? }
             }
-            36 => Self::ImportStart { id: bytes.id()?, slots: bytes.all(Reader::slot_epoch)? },
+            36 => Self::ImportStart { id: fields.get()?, slots: fields.all()? },
             37 => {
-                let (id, sequence, length) = (bytes.id()?, bytes.u64()?, bytes.u32()? as usize);
-                Self::ImportPiece { id, sequence, cursor: bytes.take(length)?.into(), body: bytes.rest().into() }
+                let (id, sequence, cursor) = (fields.get()?, fields.get()?, fields.get::<&[u8]>()?);
+                Self::ImportPiece { id, sequence, cursor: cursor.into(), body: fields.rest().into() }
             }
             38 => {
-                let (id, sequence, log_time) = (bytes.id()?, bytes.u64()?, LogTime(bytes.u64()?));
-                let seals = (0..bytes.u32()?).map(|_| bytes.seal()).collect::<Result<_, _>>()?;
-                Self::ImportFinish { id, sequence, log_time, seals, body: bytes.rest().into() }
+                let (id, sequence, log_time) = (fields.get()?, fields.get()?, fields.get()?);
+                let seals = (0..fields.get::<u32>()?).map(|_| fields.get()).collect::<Result<_, _>>()?;
+                Self::ImportFinish { id, sequence, log_time, seals, body: fields.rest().into() }
             }
-            39 => Self::ImportRefuse { slots: bytes.all(Reader::slot_epoch)? },
-            KIND_LAST => Self::Closing,
-            kind => return Err(EntryError::Kind(kind)),
+            39 => Self::ImportRefuse { slots: fields.all()? },
+            _ => Self::Closing,
         };
-        if bytes.0.is_empty() { Ok(step) } else { Err(TOO_LONG) }
+        fields.end().map(|()| step)
     }
 }
 
@@ -233,73 +233,10 @@ impl Keyspace {
     }
 }
 
-fn put(out: &mut Vec<u8>, numbers: &[u64]) {
-    numbers.iter().for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
-}
-
-fn put_slots(out: &mut Vec<u8>, slots: &[SlotEpoch]) {
-    for SlotEpoch { slot, epoch } in slots {
-        out.extend_from_slice(&slot.number().to_le_bytes());
-        put(out, &[epoch.get()]);
-    }
-}
-
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Result<&'a [u8], EntryError> {
-        let (head, rest) = self.0.split_at_checked(count).ok_or(TOO_SHORT)?;
-        self.0 = rest;
-        Ok(head)
-    }
-
-    fn rest(&mut self) -> &'a [u8] {
-        std::mem::take(&mut self.0)
-    }
-
-    /// Reads items until the end of the input.
-    fn all<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, EntryError>) -> Result<Vec<T>, EntryError> {
-        let mut items = Vec::new();
-        while !self.0.is_empty() {
-            items.push(item(self)?);
-        }
-        Ok(items)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], EntryError> {
-        let (head, rest) = self.0.split_first_chunk().ok_or(TOO_SHORT)?;
-        self.0 = rest;
-        Ok(*head)
-    }
-
-    fn u32(&mut self) -> Result<u32, EntryError> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, EntryError> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn id(&mut self) -> Result<MoveId, EntryError> {
-        Ok(MoveId { source: ShardId(self.u64()?), number: self.u64()? })
-    }
-
-    fn slot(&mut self) -> Result<Slot, EntryError> {
-        Slot::new(u16::from_le_bytes(self.array()?)).ok_or(EntryError::Malformed("a step of a move with no such slot"))
-    }
-
-    fn slot_epoch(&mut self) -> Result<SlotEpoch, EntryError> {
-        Ok(SlotEpoch { slot: self.slot()?, epoch: Epoch(self.u64()?) })
-    }
-
-    fn seal(&mut self) -> Result<SlotSeal, EntryError> {
-        Ok(SlotSeal { version: self.u64()?, last_removal_version: self.u64()?, digest: self.u64()? })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::Epoch;
 
     /// Steps, with the payloads that release 0.1.0 gives them.
     fn examples() -> Vec<(Step<'static>, &'static str)> {

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::keyspace::snapshot::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_numbers};
+use crate::keyspace::fields::{Fields, put_numbers};
+use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::protocol::script::Sha;
 
 /// The replicated part of a shard's scripting state.
@@ -56,7 +57,7 @@ impl ScriptStateLoader {
             }
             let mut fields = Fields(item);
             self.state =
-                Some(ScriptState { sum: fields.u64()?, told_time_us: fields.u64()?, sources: BTreeMap::new() });
+                Some(ScriptState { sum: fields.get()?, told_time_us: fields.get()?, sources: BTreeMap::new() });
             fields.end()
         })
     }

@@ -1,8 +1,6 @@
 //! A stream of length-prefixed items that may be split at any byte: `u32 length | bytes`, little endian. Snapshots use it for all state
 //! other than slots.
 
-use crate::keyspace::store::full_key::FullKey;
-
 const LENGTH_BYTES: usize = 4;
 
 /// Produces encoded items one at a time.
@@ -91,66 +89,4 @@ impl ItemReader {
     pub const fn is_cut(&self) -> bool {
         !self.rest.is_empty()
     }
-}
-
-/// A cursor that decodes the fields of an item.
-#[derive(Clone, Copy, Debug)]
-pub struct Fields<'a>(pub &'a [u8]);
-
-impl<'a> Fields<'a> {
-    /// Reads `N` bytes.
-    ///
-    /// # Errors
-    /// The item is truncated.
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let (head, rest) = self.0.split_first_chunk().ok_or("an item shorter than it must be")?;
-        self.0 = rest;
-        Ok(*head)
-    }
-
-    /// Reads a `u64`.
-    ///
-    /// # Errors
-    /// The item is truncated.
-    pub fn u64(&mut self) -> Result<u64, &'static str> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    /// Reads length-prefixed bytes.
-    ///
-    /// # Errors
-    /// The item is truncated.
-    pub fn bytes(&mut self) -> Result<&'a [u8], &'static str> {
-        let length = u32::from_le_bytes(self.array()?) as usize;
-        let (head, rest) = self.0.split_at_checked(length).ok_or("an item shorter than it must be")?;
-        self.0 = rest;
-        Ok(head)
-    }
-
-    /// A key with its database.
-    ///
-    /// # Errors
-    /// The item is truncated, or the database is invalid.
-    pub fn key(&mut self) -> Result<FullKey<'a>, &'static str> {
-        FullKey::take(&mut self.0)
-    }
-
-    /// Checks that the whole item was read.
-    ///
-    /// # Errors
-    /// Bytes remain.
-    pub const fn end(&self) -> Result<(), &'static str> {
-        if self.0.is_empty() { Ok(()) } else { Err("an item longer than it may be") }
-    }
-}
-
-/// Appends a length and the bytes.
-pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
-}
-
-/// Appends numbers.
-pub fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
-    numbers.iter().for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
 }

@@ -13,13 +13,14 @@ use super::{
     KIND_MOVES, KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
 use crate::keyspace::Keyspace;
+use crate::keyspace::fields::{Fault, Fields, KeyHead};
 use crate::keyspace::migration::{Aside, MovesLoader};
-use crate::keyspace::store::full_key::{FullKey, OwnedKey};
+use crate::keyspace::store::full_key::OwnedKey;
 use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
 use crate::keyspace::store::removals::LastRemovals;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::txn::LedgerLoader;
-use crate::topology::{Database, Epoch, Level, LogTime, Slot};
+use crate::topology::{Database, Level, Slot};
 
 /// Builds a keyspace from the bytes of a snapshot, which must arrive in order but may be split anywhere.
 #[derive(Debug, Default)]
@@ -72,9 +73,6 @@ struct Unfinished {
     expire_at: Option<ExpireAt>,
     value: ValueBuilder,
 }
-
-/// What is wrong with a record. The caller adds the offset.
-type Fault = &'static str;
 
 enum LoadFault {
     Version(u16),
@@ -134,8 +132,8 @@ impl Loader {
         if checksum != self.checksum.to_le_bytes() {
             return Err(self.damaged("wrong checksum"));
         }
-        let mut payload = Payload(&body[RECORD_HEAD_BYTES..]);
-        let result = self.take_record(body[0], &mut payload).and_then(|()| payload.end());
+        let mut payload = Fields(&body[RECORD_HEAD_BYTES..]);
+        let result = self.take_record(body[0], &mut payload).and_then(|()| Ok(payload.end()?));
         result.map_err(|fault| match fault {
             LoadFault::Version(version) => SnapshotError::Version(version),
             LoadFault::Record(what) => self.damaged(what),
@@ -143,18 +141,18 @@ impl Loader {
         })
     }
 
-    fn take_record(&mut self, kind: u8, payload: &mut Payload<'_>) -> Result<(), LoadFault> {
+    fn take_record(&mut self, kind: u8, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
         match (&mut self.stage, kind) {
             (Stage::Header, KIND_HEADER) => self.stage = Stage::Slots(Box::new(header(payload)?)),
             (Stage::Slots(loading), KIND_BLOCKED) => loading.blocked(payload)?,
             (Stage::Slots(loading), KIND_MOVES) => loading.moves(payload)?,
-            (Stage::Slots(loading), KIND_SCRIPTS) => loading.scripts.push(std::mem::take(&mut payload.0))?,
-            (Stage::Slots(loading), KIND_LEDGER) => loading.ledger.push(std::mem::take(&mut payload.0))?,
+            (Stage::Slots(loading), KIND_SCRIPTS) => loading.scripts.push(payload.rest())?,
+            (Stage::Slots(loading), KIND_LEDGER) => loading.ledger.push(payload.rest())?,
             (Stage::Slots(loading), KIND_SLOT) => loading.begin_slot(payload)?,
             (Stage::Slots(loading), KIND_KEYS) => loading.keys(payload)?,
             (Stage::Slots(loading), KIND_VALUE) => loading.value_rest(payload)?,
             (Stage::Slots(loading), KIND_END) => {
-                let keyspace = loading.end(payload.u64()?)?;
+                let keyspace = loading.end(payload.get()?)?;
                 self.stage = Stage::Ended(Box::new(keyspace));
             }
             _ => return Err("a record that cannot come here".into()),
@@ -167,24 +165,24 @@ impl Loader {
     }
 }
 
-fn header(payload: &mut Payload<'_>) -> Result<Loading, LoadFault> {
+fn header(payload: &mut Fields<'_>) -> Result<Loading, LoadFault> {
     if payload.array()? != MAGIC {
         return Err("not a snapshot of a shard".into());
     }
-    let version = u16::from_le_bytes(payload.array()?);
+    let version: u16 = payload.get()?;
     if ![FORMAT_FIRST, FORMAT_LEVELS].contains(&version) {
         return Err(LoadFault::Version(version));
     }
-    let mut keyspace = Keyspace::new(payload.u64()?);
+    let mut keyspace = Keyspace::new(payload.get()?);
     let mut header = keyspace.header();
-    header.clock.time = LogTime(payload.u64()?);
-    header.limits.key_bytes_max = payload.u32()?;
-    header.limits.value_bytes_max = payload.u32()?;
-    let slots_missing = payload.u32()?;
+    header.clock.time = payload.get()?;
+    header.limits.key_bytes_max = payload.get()?;
+    header.limits.value_bytes_max = payload.get()?;
+    let slots_missing = payload.get()?;
     if version == FORMAT_LEVELS {
         let [level] = payload.array()?;
         header.level = Level(level);
-        header.clock.distance_ms = i64::from_le_bytes(payload.array()?);
+        header.clock.distance_ms = payload.get()?;
     }
     if header.level > Level::NEWEST {
         return Err("a level that this release does not know".into());
@@ -203,14 +201,14 @@ fn header(payload: &mut Payload<'_>) -> Result<Loading, LoadFault> {
 }
 
 impl Loading {
-    fn blocked(&mut self, payload: &mut Payload<'_>) -> Result<(), LoadFault> {
+    fn blocked(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
         let (blocked, _) = self.before.as_mut().ok_or("blocked clients after a slot")?;
-        Ok(blocked.push(std::mem::take(&mut payload.0))?)
+        Ok(blocked.push(payload.rest())?)
     }
 
-    fn moves(&mut self, payload: &mut Payload<'_>) -> Result<(), LoadFault> {
+    fn moves(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
         let (_, moves) = self.before.as_mut().ok_or("moves after a slot")?;
-        Ok(moves.push(std::mem::take(&mut payload.0))?)
+        Ok(moves.push(payload.rest())?)
     }
 
     fn end_before(&mut self) -> Result<(), LoadFault> {
@@ -222,16 +220,16 @@ impl Loading {
         Ok(())
     }
 
-    fn begin_slot(&mut self, payload: &mut Payload<'_>) -> Result<(), LoadFault> {
+    fn begin_slot(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
         self.end_before()?;
         self.end_slot()?;
-        let slot = Slot::new(u16::from_le_bytes(payload.array()?)).ok_or("no such slot")?;
+        let slot: Slot = payload.get()?;
         self.slots_missing = self.slots_missing.checked_sub(1).ok_or("more slots than announced")?;
-        let (epoch, version, last_removal) = (Epoch(payload.u64()?), payload.u64()?, payload.u64()?);
+        let (epoch, version, last_removal) = (payload.get()?, payload.get()?, payload.get()?);
         if last_removal > version {
             return Err(LoadFault::Slot(slot, "the last removal is newer than the slot"));
         }
-        let (keys_missing, [marks]) = (payload.u64()?, payload.array()?);
+        let (keys_missing, [marks]) = (payload.get()?, payload.array()?);
         let (is_aside, lags) = (marks & !2, marks & 2 != 0);
         let aside = if is_aside == 1 { self.aside.pop_front() } else { None };
         let follows = match aside {
@@ -243,14 +241,14 @@ impl Loading {
         }
         let mut data = SlotData::with_versions(epoch, version, last_removal);
         if !self.keyspace.level().is_first() {
-            data.shift_ms = i64::from_le_bytes(payload.array()?);
+            data.shift_ms = payload.get()?;
             data.holds = crate::keyspace::commands::keys::SlotHolds::from_le_bytes(payload.array()?);
         }
         if lags {
-            data.lease_lag_ms = i64::from_le_bytes(payload.array()?);
+            data.lease_lag_ms = payload.get()?;
         }
         if !payload.0.is_empty() {
-            data.removals = Some(Box::new(LastRemovals::read(std::mem::take(&mut payload.0))?));
+            data.removals = Some(Box::new(LastRemovals::read(payload.rest())?));
         }
         self.slot = Some(LoadingSlot { slot, aside, data, keys_missing, unfinished: None });
         Ok(())
@@ -269,7 +267,7 @@ impl Loading {
         Ok(())
     }
 
-    fn keys(&mut self, payload: &mut Payload<'_>) -> Result<(), LoadFault> {
+    fn keys(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
         let seed = self.keyspace.seed();
         let loading = self.slot.as_mut().filter(|slot| slot.unfinished.is_none()).ok_or("keys without a slot")?;
         while !payload.0.is_empty() {
@@ -279,7 +277,7 @@ impl Loading {
         Ok(())
     }
 
-    fn value_rest(&mut self, payload: &mut Payload<'_>) -> Result<(), LoadFault> {
+    fn value_rest(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
         let loading = self.slot.as_mut().ok_or("a value without a slot")?;
         let mut unfinished = loading.unfinished.take().ok_or("more of a value than announced")?;
         payload.0 = unfinished.value.push(payload.0)?;
@@ -300,10 +298,8 @@ impl Loading {
 
 impl LoadingSlot {
     /// Reads the next key, and as much of its value as this record contains.
-    fn key(&mut self, payload: &mut Payload<'_>, seed: u64) -> Result<(), LoadFault> {
-        let [form] = payload.array()?;
-        let (version, expire_at) = (payload.u64()?, ExpireAt::new(payload.u64()?));
-        let (key, size) = (FullKey::take(&mut payload.0)?, payload.u64()?);
+    fn key(&mut self, payload: &mut Fields<'_>, seed: u64) -> Result<(), LoadFault> {
+        let KeyHead { form, version, expire_at, key, size } = KeyHead::read(payload)?;
         if key.slot() != self.slot {
             return Err(LoadFault::Slot(self.slot, "a key of another slot"));
         }
@@ -343,28 +339,5 @@ impl LoadingSlot {
         }
         table.load(record);
         Ok(())
-    }
-}
-
-/// The bytes of a record that are not read yet.
-struct Payload<'a>(&'a [u8]);
-
-impl Payload<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], LoadFault> {
-        let (head, rest) = self.0.split_first_chunk().ok_or("a record shorter than its kind needs")?;
-        self.0 = rest;
-        Ok(*head)
-    }
-
-    fn u32(&mut self) -> Result<u32, LoadFault> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, LoadFault> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn end(&self) -> Result<(), LoadFault> {
-        if self.0.is_empty() { Ok(()) } else { Err("a record longer than its kind needs".into()) }
     }
 }

@@ -8,10 +8,12 @@ use super::{
     KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
 use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::fields::KeyHead;
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::protocol::wire::Wire;
 use crate::topology::{Database, SLOT_COUNT, Slot};
 
 /// The pieces of a snapshot. Each is one or more whole records of the stream.
@@ -79,7 +81,7 @@ impl Pieces {
             }
             Place::End => {
                 let keys = self.frozen.usage.keys;
-                self.record(piece, KIND_END, |out| out.extend_from_slice(&keys.to_le_bytes()));
+                self.record(piece, KIND_END, |out| keys.put(out));
                 self.at = Place::Done;
             }
             Place::Done => {}
@@ -93,15 +95,15 @@ impl Pieces {
         let format = if level.is_first() { FORMAT_FIRST } else { FORMAT_LEVELS };
         self.record(piece, KIND_HEADER, |out| {
             out.extend_from_slice(&MAGIC);
-            out.extend_from_slice(&format.to_le_bytes());
-            out.extend_from_slice(&seed.to_le_bytes());
-            out.extend_from_slice(&clock.time.get().to_le_bytes());
-            out.extend_from_slice(&limits.key_bytes_max.to_le_bytes());
-            out.extend_from_slice(&limits.value_bytes_max.to_le_bytes());
-            out.extend_from_slice(&slots.to_le_bytes());
+            format.put(out);
+            seed.put(out);
+            clock.time.put(out);
+            limits.key_bytes_max.put(out);
+            limits.value_bytes_max.put(out);
+            slots.put(out);
             if format == FORMAT_LEVELS {
                 out.push(level.0);
-                out.extend_from_slice(&clock.distance_ms.to_le_bytes());
+                clock.distance_ms.put(out);
             }
         });
         self.at = Place::Blocked;
@@ -137,17 +139,17 @@ impl Pieces {
         let aside = slot.checked_sub(SLOT_COUNT).and_then(|at| self.frozen.aside.get(at)).copied();
         self.record(piece, KIND_SLOT, |out| {
             out.extend_from_slice(&aside.map_or(slot as u16, Slot::number).to_le_bytes());
-            out.extend_from_slice(&data.epoch.get().to_le_bytes());
-            out.extend_from_slice(&data.version().to_le_bytes());
-            out.extend_from_slice(&data.last_removal_version().to_le_bytes());
-            out.extend_from_slice(&data.keys().to_le_bytes());
+            data.epoch.put(out);
+            data.version().put(out);
+            data.last_removal_version().put(out);
+            data.keys().put(out);
             out.push(u8::from(aside.is_some()) | u8::from(data.lease_lag_ms != 0) << 1);
             if !is_first {
-                out.extend_from_slice(&data.shift_ms.to_le_bytes());
+                data.shift_ms.put(out);
                 out.extend_from_slice(&data.holds.to_le_bytes());
             }
             if data.lease_lag_ms != 0 {
-                out.extend_from_slice(&data.lease_lag_ms.to_le_bytes());
+                data.lease_lag_ms.put(out);
             }
             data.removals.iter().for_each(|removals| removals.put(out));
         });
@@ -237,11 +239,8 @@ fn first_after(data: &SlotData, slot: usize, written: Option<Database>) -> Place
 /// Writes a key and as much of its value as fits in `room`, at least one byte. Returns where to resume if the value is unfinished.
 fn write_key(out: &mut Vec<u8>, database: Database, record: &Record, room: usize) -> Option<StreamPlace> {
     let start = out.len();
-    out.push(record.value.stream_form());
-    out.extend_from_slice(&record.version.to_le_bytes());
-    out.extend_from_slice(&record.expire_at.map_or(0, |at| at.get()).to_le_bytes());
-    FullKey::new(database, record.key.as_bytes()).put(out);
-    out.extend_from_slice(&record.value.stream_size().to_le_bytes());
+    KeyHead::new(FullKey::new(database, record.key.as_bytes()), record.version, record.expire_at, &record.value)
+        .put(out);
     let room = room.saturating_sub(out.len() - start);
     record.value.write_stream(StreamPlace::default(), room, out)
 }

@@ -7,7 +7,7 @@
 
 use super::record::HashPosition;
 use crate::keyspace::collections::chunk_map::ChunkMap;
-use crate::keyspace::snapshot::item_stream::Fields;
+use crate::keyspace::fields::Fields;
 use crate::topology::SLOT_COUNT;
 
 /// The version of the last removal in each bucket of keys.
@@ -50,9 +50,9 @@ impl LastRemovals {
     /// The input is truncated.
     pub fn read(bytes: &[u8]) -> Result<Self, &'static str> {
         let mut fields = Fields(bytes);
-        let mut removals = Self::new(fields.u64()?);
+        let mut removals = Self::new(fields.get()?);
         while !fields.0.is_empty() {
-            removals.set(u16::from_le_bytes(fields.array()?), fields.u64()?);
+            removals.set(fields.get()?, fields.get()?);
         }
         Ok(removals)
     }

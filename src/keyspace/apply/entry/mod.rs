@@ -31,6 +31,7 @@
 use crate::keyspace::blocking::{DETACHING_FROM, WaiterLink};
 use crate::keyspace::error::EntryError;
 use crate::keyspace::eviction::Victim;
+use crate::keyspace::fields::put_numbers;
 use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
@@ -417,9 +418,7 @@ impl<'a> Entry<'a> {
             | Self::CrossShard { step: bytes, .. }
             | Self::Queue { step: bytes, .. } => out.extend_from_slice(bytes),
             Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
-            Self::ScriptSum { index, sum, .. } => {
-                crate::keyspace::snapshot::item_stream::put_numbers(out, &[index.0, *sum])
-            }
+            Self::ScriptSum { index, sum, .. } => put_numbers(out, &[index.0, *sum]),
             Self::Source { replaces_all, source, .. } => {
                 out.push(u8::from(*replaces_all));
                 out.extend_from_slice(source);

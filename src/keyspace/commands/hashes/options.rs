@@ -1,7 +1,7 @@
 //! Arguments of the field expiry commands: a time, conditions, and a counted list of fields.
 
-use super::super::strings::{ExpiryOption, GivenTime, TimeUnit};
-use crate::keyspace::apply::call::{CommandResult, ErrorReply, Word, integer};
+use super::super::strings::{Condition, ExpiryOption, GivenTime, TimeUnit};
+use crate::keyspace::apply::call::{ErrorReply, Word, integer};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
@@ -36,25 +36,13 @@ pub fn deadline(given: GivenTime<'_>, time: SlotTime, command: &str) -> Result<u
     Ok(at.ok_or_else(|| errors::invalid_expire(command))?.max(0).cast_unsigned())
 }
 
-/// A precondition on existence that HSETEX checks before it sets anything.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Presence {
-    /// No condition.
-    #[default]
-    Any,
-    /// NX, FNX.
-    Absent,
-    /// XX, FXX.
-    There,
-}
-
 /// The options of HSETEX, or of HGETEX, which has only the expiry options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TimedOptions<'a> {
     /// NX or XX, which apply to the key.
-    pub key: Presence,
+    pub key: Condition,
     /// FNX or FXX, which apply to every field.
-    pub fields: Presence,
+    pub fields: Condition,
     /// The expiry option.
     pub expiry: ExpiryOption<'a>,
 }
@@ -62,41 +50,22 @@ pub struct TimedOptions<'a> {
 impl<'a> TimedOptions<'a> {
     /// The options before FIELDS, which is at `end`.
     pub fn parse(args: Args<'a>, end: usize, sets: bool) -> Result<Self, ErrorReply> {
-        use Presence::{Absent, There};
+        use Condition::{Absent, Present};
         let (mut options, mut position) = (Self::default(), 2);
         while position < end {
             let word = Word::of(args.get(position));
             match word.as_slice() {
-                b"NX" if sets && options.key != There => options.key = Absent,
-                b"XX" if sets && options.key != Absent => options.key = There,
-                b"FNX" if sets && options.fields != There => options.fields = Absent,
-                b"FXX" if sets && options.fields != Absent => options.fields = There,
-                b"KEEPTTL" if sets && matches!(options.expiry, ExpiryOption::Unsaid | ExpiryOption::Keep) => {
-                    options.expiry = ExpiryOption::Keep;
-                }
-                b"PERSIST" if !sets && matches!(options.expiry, ExpiryOption::Unsaid | ExpiryOption::Persist) => {
-                    options.expiry = ExpiryOption::Persist;
-                }
+                b"NX" if sets && options.key != Present => options.key = Absent,
+                b"XX" if sets && options.key != Absent => options.key = Present,
+                b"FNX" if sets && options.fields != Present => options.fields = Absent,
+                b"FXX" if sets && options.fields != Absent => options.fields = Present,
                 word => {
-                    position += 1;
-                    options.give_time(word, (position < end).then(|| args.get(position)))?;
+                    position +=
+                        options.expiry.parse(word, sets, (position + 1 < end).then(|| args.get(position + 1)))?
                 }
             }
             position += 1;
         }
         Ok(options)
-    }
-
-    /// Parses EX and similar options. The same option may be repeated, but different ones conflict.
-    fn give_time(&mut self, word: &[u8], text: Option<&'a [u8]>) -> CommandResult {
-        let (unit, absolute) = GivenTime::form(word).ok_or(errors::SYNTAX)?;
-        let fits = match self.expiry {
-            ExpiryOption::Unsaid => true,
-            ExpiryOption::At(other) => (other.unit, other.absolute) == (unit, absolute),
-            ExpiryOption::Keep | ExpiryOption::Persist => false,
-        };
-        let text = text.filter(|_| fits).ok_or(errors::SYNTAX)?;
-        self.expiry = ExpiryOption::At(GivenTime { text, unit, absolute });
-        Ok(())
     }
 }

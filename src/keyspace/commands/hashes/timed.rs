@@ -1,7 +1,7 @@
 //! HSETEX, HGETEX and HGETDEL: set or read fields, and also change their expiry or delete them.
 
-use super::super::strings::ExpiryOption;
-use super::options::{Presence, TimedOptions, deadline, fields_from, fields_word};
+use super::super::strings::{Condition, ExpiryOption};
+use super::options::{TimedOptions, deadline, fields_from, fields_word};
 use super::{changed, notify_expiry};
 use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
@@ -61,11 +61,11 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn agrees(condition: Presence, is_there: bool) -> bool {
+fn agrees(condition: Condition, is_there: bool) -> bool {
     match condition {
-        Presence::Any => true,
-        Presence::Absent => !is_there,
-        Presence::There => is_there,
+        Condition::Always => true,
+        Condition::Absent => !is_there,
+        Condition::Present => is_there,
     }
 }
 

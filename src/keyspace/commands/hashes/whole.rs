@@ -1,6 +1,6 @@
 //! HLEN, HGETALL, HKEYS, HVALS and HSCAN: all fields of a hash.
 
-use super::super::element_scan::{ScanOptions, scan_cursor};
+use super::super::element_scan::{ScanOptions, begin_page, scan_cursor};
 use super::hash_of;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{Field, HashEncoding};
@@ -53,9 +53,7 @@ fn reply_fields<'a>(
 fn hscan(call: &mut ReadCall<'_>) -> CommandResult {
     let cursor = scan_cursor(call.args)?;
     let Some(hash) = hash_of(call)? else {
-        call.reply.array(2);
-        call.reply.bulk(b"0");
-        call.reply.array(0);
+        begin_page(&mut call.reply, 0, 0);
         return Ok(());
     };
     let options = ScanOptions::parse(call.args, call.keyspace.level())?;
@@ -64,11 +62,10 @@ fn hscan(call: &mut ReadCall<'_>) -> CommandResult {
     } else {
         options.walk(hash.iter().map(|field| (0, field)), true, |field| field.name)?
     };
-    call.reply.array(2);
-    call.reply.bulk(next.to_string().as_bytes());
+
     let found = || found.iter().filter(|field| !field.is_expired(call.time.now_ms));
     let count = found().count();
-    call.reply.array(if options.no_values { count } else { count * 2 });
+    begin_page(&mut call.reply, next, if options.no_values { count } else { count * 2 });
     for field in found() {
         call.reply.bulk(field.name);
         if !options.no_values {

@@ -5,7 +5,8 @@
 //! it does not own or that is locked, and the proxy sends the cursor to that slot's owner
 //! (docs/internals/consistency.md: each slot once, R15). The scan of a whole (single-slot) database begins and ends in its one slot.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
+use super::super::element_scan::{ScanOptions, begin_page};
+use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::table::{Table, at_or_after};
 use crate::protocol::resp::request::Args;
@@ -14,8 +15,6 @@ use crate::topology::slot::{CURSOR_SLOT_SHIFT, SLOT_COUNT, Slot};
 
 /// The command handlers of this module.
 pub const COMMANDS: Commands = &[("scan", Read(scan))];
-
-const COUNT_DEFAULT: i64 = 10;
 
 /// The point at which a scan resumes. Past the last slot, the scan is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,52 +67,19 @@ pub fn scan_slot(args: Args<'_>) -> Option<Slot> {
     u16::try_from(cursor.slot).ok().and_then(Slot::new)
 }
 
-struct Options<'a> {
-    count: u64,
-    pattern: Option<&'a [u8]>,
-    type_name: Option<&'a [u8]>,
-}
-
-impl<'a> Options<'a> {
-    fn parse(args: Args<'a>) -> Result<Self, ErrorReply> {
-        let mut options = Self { count: COUNT_DEFAULT as u64, pattern: None, type_name: None };
-        let mut position = 2;
-        while position < args.len() {
-            if position + 1 == args.len() {
-                return Err(errors::SYNTAX.into());
-            }
-            match Word::of(args.get(position)).as_slice() {
-                b"COUNT" => {
-                    let count = integer(args, position + 1)?;
-                    options.count = u64::try_from(count).ok().filter(|&count| count > 0).ok_or(errors::SYNTAX)?;
-                }
-                b"MATCH" => options.pattern = Some(args.get(position + 1)),
-                b"TYPE" => options.type_name = Some(args.get(position + 1)),
-                _ => return Err(errors::SYNTAX.into()),
-            }
-            position += 2;
-        }
-        Ok(options)
-    }
-
-    fn has_type(&self, record: &Record) -> bool {
-        self.type_name.is_none_or(|name| record.value.type_name().as_bytes().eq_ignore_ascii_case(name))
-    }
-}
-
 fn scan(call: &mut ReadCall<'_>) -> CommandResult {
     let cursor = Cursor::parse(call.args.get(1)).ok_or(errors::INVALID_CURSOR)?;
-    let options = Options::parse(call.args)?;
+    let options = ScanOptions::parse(call.args, call.keyspace.level())?;
     let (matcher, mut found) = (glob::Matcher::at_level(options.pattern, call.keyspace.level()), Vec::new());
     let next = walk(call, cursor, options.count, |record| {
-        if options.has_type(record) && matcher.matches(record.key.as_bytes()) {
+        let has_type =
+            options.type_name.is_none_or(|name| record.value.type_name().as_bytes().eq_ignore_ascii_case(name));
+        if has_type && matcher.matches(record.key.as_bytes()) {
             found.push(record);
         }
     });
     matcher.finish()?;
-    call.reply.array(2);
-    call.reply.bulk(next.number().to_string().as_bytes());
-    call.reply.array(found.len());
+    begin_page(&mut call.reply, next.number(), found.len());
     found.iter().for_each(|record| call.reply.bulk(record.key.as_bytes()));
     Ok(())
 }

@@ -1,9 +1,8 @@
 //! SSCAN.
 
-use super::super::element_scan::{ScanOptions, scan_cursor};
+use super::super::element_scan::{ScanOptions, begin_page, scan_cursor};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{Set, SetEncoding};
-use crate::protocol::resp::reply::ReplyWriter;
 
 /// The command handlers of this module.
 pub const COMMANDS: Commands = &[("sscan", Read(sscan))];
@@ -11,7 +10,7 @@ pub const COMMANDS: Commands = &[("sscan", Read(sscan))];
 fn sscan(call: &mut ReadCall<'_>) -> CommandResult {
     let cursor = scan_cursor(call.args)?;
     let Some(set) = call.collection::<Set>(call.args.get(1))? else {
-        write_page(&mut call.reply, 0, &[]);
+        begin_page(&mut call.reply, 0, 0);
         return Ok(());
     };
     let options = ScanOptions::parse(call.args, call.keyspace.level())?;
@@ -20,15 +19,9 @@ fn sscan(call: &mut ReadCall<'_>) -> CommandResult {
     } else {
         options.walk(set.in_order().map(|member| (0, member)), true, |member| member)?
     };
-    write_page(&mut call.reply, next, &found);
+    begin_page(&mut call.reply, next, found.len());
+    found.iter().for_each(|member| call.reply.bulk(member));
     Ok(())
-}
-
-fn write_page(reply: &mut ReplyWriter<'_>, cursor: u64, members: &[&[u8]]) {
-    reply.array(2);
-    reply.bulk(cursor.to_string().as_bytes());
-    reply.array(members.len());
-    members.iter().for_each(|member| reply.bulk(member));
 }
 
 #[cfg(test)]

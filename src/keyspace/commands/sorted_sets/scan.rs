@@ -1,6 +1,6 @@
 //! ZSCAN.
 
-use super::super::element_scan::{ScanOptions, scan_cursor};
+use super::super::element_scan::{ScanOptions, begin_page, scan_cursor};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{SortedSet, SortedSetEncoding};
 use crate::protocol::numbers::{format_double, format_double_in_full};
@@ -11,9 +11,7 @@ pub const COMMANDS: Commands = &[("zscan", Read(zscan))];
 fn zscan(call: &mut ReadCall<'_>) -> CommandResult {
     let cursor = scan_cursor(call.args)?;
     let Some(set) = call.collection::<SortedSet>(call.args.get(1))? else {
-        call.reply.array(2);
-        call.reply.bulk(b"0");
-        call.reply.array(0);
+        begin_page(&mut call.reply, 0, 0);
         return Ok(());
     };
     let options = ScanOptions::parse(call.args, call.keyspace.level())?;
@@ -24,9 +22,7 @@ fn zscan(call: &mut ReadCall<'_>) -> CommandResult {
         let members = set.iter_from_position(cursor).map(|(position, member, score)| (position, (member, score)));
         options.walk(members, false, |(member, _)| *member)?
     };
-    call.reply.array(2);
-    call.reply.bulk(next.to_string().as_bytes());
-    call.reply.array(found.len() * 2);
+    begin_page(&mut call.reply, next, found.len() * 2);
     let mut text = Vec::new();
     for (member, score) in found {
         text.clear();

@@ -6,7 +6,7 @@ mod lcs;
 mod options;
 mod range;
 
-pub use options::{ExpiryOption, GivenTime, TimeUnit};
+pub use options::{Condition, ExpiryOption, GivenTime, TimeUnit};
 
 use crate::keyspace::apply::call::Commands;
 

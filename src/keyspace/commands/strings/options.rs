@@ -1,6 +1,6 @@
 //! The options that SET and GETEX share.
 
-use crate::keyspace::apply::call::{CommandResult, ErrorReply, Word};
+use crate::keyspace::apply::call::{ErrorReply, Word};
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::protocol::errors;
@@ -29,7 +29,7 @@ pub struct GivenTime<'a> {
 
 impl GivenTime<'_> {
     /// The unit of the option `word`, and whether it is absolute. Returns `None` if it is not a time option.
-    pub const fn form(word: &[u8]) -> Option<(TimeUnit, bool)> {
+    const fn form(word: &[u8]) -> Option<(TimeUnit, bool)> {
         match word {
             b"EX" => Some((TimeUnit::Seconds, false)),
             b"PX" => Some((TimeUnit::Milliseconds, false)),
@@ -51,7 +51,7 @@ impl GivenTime<'_> {
     }
 }
 
-/// Which keys SET may set.
+/// Which keys or fields a command may set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     /// Any.
@@ -75,6 +75,27 @@ pub enum ExpiryOption<'a> {
     Persist,
     /// EX, PX, EXAT or PXAT.
     At(GivenTime<'a>),
+}
+
+impl<'a> ExpiryOption<'a> {
+    /// Parses the option `word`, and returns 1 if it consumed the `next` argument. The same option may be repeated, but different ones
+    /// conflict. KEEPTTL is for commands that set a value, and PERSIST for the others.
+    pub fn parse(&mut self, word: &[u8], sets: bool, next: Option<&'a [u8]>) -> Result<usize, ErrorReply> {
+        let given = match word {
+            b"KEEPTTL" if sets => Self::Keep,
+            b"PERSIST" if !sets => Self::Persist,
+            _ => {
+                let ((unit, absolute), text) = GivenTime::form(word).zip(next).ok_or(errors::SYNTAX)?;
+                Self::At(GivenTime { text, unit, absolute })
+            }
+        };
+        match (std::mem::replace(self, given), given) {
+            (Self::Unsaid, Self::At(_)) => Ok(1),
+            (Self::At(old), Self::At(new)) if (old.unit, old.absolute) == (new.unit, new.absolute) => Ok(1),
+            (Self::Unsaid, _) | (Self::Keep, Self::Keep) | (Self::Persist, Self::Persist) => Ok(0),
+            _ => Err(errors::SYNTAX.into()),
+        }
+    }
 }
 
 /// The options of SET, or of GETEX, which has only the expiry options.
@@ -108,38 +129,16 @@ impl<'a> SetOptions<'a> {
                 b"NX" if is_set && options.condition != Condition::Present => options.condition = Condition::Absent,
                 b"XX" if is_set && options.condition != Condition::Absent => options.condition = Condition::Present,
                 b"GET" if is_set => options.get = true,
-                b"KEEPTTL" if is_set => match options.expiry {
-                    ExpiryOption::Unsaid | ExpiryOption::Keep => options.expiry = ExpiryOption::Keep,
-                    _ => return Err(errors::SYNTAX.into()),
-                },
-                b"PERSIST" if !is_set => match options.expiry {
-                    ExpiryOption::Unsaid | ExpiryOption::Persist => options.expiry = ExpiryOption::Persist,
-                    _ => return Err(errors::SYNTAX.into()),
-                },
                 word => {
-                    position += 1;
-                    options.give_time(word, (position < args.len()).then(|| args.get(position)))?;
+                    position += options.expiry.parse(
+                        word,
+                        is_set,
+                        (position + 1 < args.len()).then(|| args.get(position + 1)),
+                    )?
                 }
             }
             position += 1;
         }
         Ok(options)
-    }
-
-    /// Parses EX and similar options. The same option may be repeated, but different ones conflict.
-    fn give_time(&mut self, word: &[u8], text: Option<&'a [u8]>) -> CommandResult {
-        let (unit, absolute) = GivenTime::form(word).ok_or(errors::SYNTAX)?;
-        let fits = match self.expiry {
-            ExpiryOption::Unsaid => true,
-            ExpiryOption::At(other) => (other.unit, other.absolute) == (unit, absolute),
-            ExpiryOption::Keep | ExpiryOption::Persist => false,
-        };
-        match text {
-            Some(text) if fits => {
-                self.expiry = ExpiryOption::At(GivenTime { text, unit, absolute });
-                Ok(())
-            }
-            _ => Err(errors::SYNTAX.into()),
-        }
     }
 }
