@@ -33,7 +33,6 @@ pub enum SnapshotError {
     /// A slot's header is inconsistent with its records.
     #[error("damaged snapshot: slot {slot}: {what}")]
     Slot {
-        /// The slot.
         slot: Slot,
         /// What is wrong.
         what: &'static str,

@@ -108,7 +108,6 @@ pub struct WriteCall<'a> {
     pub keyspace: KeyWriter<'a>,
     /// The arguments.
     pub args: Args<'a>,
-    /// The reply.
     pub reply: ReplyWriter<'a>,
     /// Random choices, the same on all replicas.
     pub random: Random,
@@ -196,7 +195,6 @@ pub struct ReadCall<'a> {
     pub selection: Selection,
     /// The arguments.
     pub args: Args<'a>,
-    /// The reply.
     pub reply: ReplyWriter<'a>,
     /// Log time, or a later time if the difference cannot affect the reply.
     pub clock: LogTime,

@@ -16,7 +16,6 @@ use crate::topology::Database;
 /// A key that a write may grow by more than the size of the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reach<'a> {
-    /// The key.
     pub key: &'a [u8],
     /// A lower bound on its size after the write.
     pub bytes: u64,

@@ -18,7 +18,6 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::topology::{Selection, Slot};
 
-/// The command handlers of this file.
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
 
 impl Apply<'_> {

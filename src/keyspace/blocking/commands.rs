@@ -7,20 +7,19 @@ use super::AwaitedType;
 use crate::keyspace::apply::call::{Block, BlockingCommand, CommandResult, Commands, ErrorReply, WriteCall};
 use crate::keyspace::apply::dispatch;
 use crate::keyspace::commands::lists::end_of;
-use crate::keyspace::commands::lists::pop::{MultiPop, pop_many, pop_one};
+use crate::keyspace::commands::lists::pop::{pop_many, pop_one};
 use crate::keyspace::commands::lists::relocate::move_one;
 use crate::keyspace::commands::sorted_sets::{PopForm, PopFrom, pop, pop_members};
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this file.
 pub const COMMANDS: Commands = &[
     ("blmove", Block(&moving(blmove))),
     ("brpoplpush", Block(&moving(brpoplpush))),
     ("blpop", Block(&taking(|call| pop_element(call, End::Left), AwaitedType::List))),
     ("brpop", Block(&taking(|call| pop_element(call, End::Right), AwaitedType::List))),
-    ("blmpop", Block(&taking(blmpop, AwaitedType::List))),
+    ("blmpop", Block(&taking(|call| pop_many(call, NUMBER_OF_KEYS), AwaitedType::List))),
     ("bzpopmin", Block(&taking(|call| pop_member(call, PopFrom::Lowest), AwaitedType::SortedSet))),
     ("bzpopmax", Block(&taking(|call| pop_member(call, PopFrom::Highest), AwaitedType::SortedSet))),
     ("bzmpop", Block(&taking(|call| pop_members(call, NUMBER_OF_KEYS), AwaitedType::SortedSet))),
@@ -84,11 +83,6 @@ fn blmove(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
 
 fn brpoplpush(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     move_one(call, (call.args.get(1), End::Right), (call.args.get(2), End::Left))
-}
-
-fn blmpop(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
-    let MultiPop { keys, end, count } = MultiPop::of(call.args, NUMBER_OF_KEYS)?;
-    pop_many(call, call.args.from(NUMBER_OF_KEYS + 1).take(keys), end, count)
 }
 
 /// All arguments except the last, which is the timeout.

@@ -24,9 +24,7 @@ const WAITER_KEY_BYTES: usize = 160;
 /// The type of value that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AwaitedType {
-    /// A list.
     List,
-    /// A sorted set.
     SortedSet,
     /// Entries of a stream.
     Stream,
@@ -58,7 +56,6 @@ pub struct Waiter {
     pub database: Database,
     /// Its keys, each once; the first names the slot that its answer belongs to.
     pub keys: Vec<Box<[u8]>>,
-    /// Its request.
     pub request: Box<[u8]>,
 }
 

@@ -48,7 +48,6 @@ impl Change {
         Self { database: key.database, key: Key::new(key.bytes), base: None, patch_bytes: 0, held: Held::default() }
     }
 
-    /// The key.
     pub fn key(&self) -> FullKey<'_> {
         FullKey::new(self.database, self.key.as_bytes())
     }
@@ -72,7 +71,6 @@ impl Held {
 /// The earlier state of a large value, against which a patch is computed.
 #[derive(Clone, Debug)]
 pub struct Base {
-    /// Its version.
     pub version: u64,
     /// Its expiry.
     pub expire_at: Option<ExpireAt>,

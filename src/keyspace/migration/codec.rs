@@ -91,7 +91,6 @@ pub enum Aside {
 }
 
 impl Aside {
-    /// The slot.
     pub const fn slot(self) -> Slot {
         match self {
             Self::Frozen(slot) | Self::Staged(_, slot) => slot,

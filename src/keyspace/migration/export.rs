@@ -56,7 +56,6 @@ pub(super) struct ExportedSlot {
 /// The number and size of a set of keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataSize {
-    /// Keys.
     pub keys: u64,
     /// Bytes of keys and values, roughly.
     pub bytes: u64,

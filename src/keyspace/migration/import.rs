@@ -36,7 +36,6 @@ pub struct Import {
     pub(super) waiters: Vec<Arc<Waiter>>,
 }
 
-/// A slot of an import.
 #[derive(Clone, Debug)]
 pub(super) struct ImportSlot {
     /// The epoch of the attempt.
@@ -114,10 +113,10 @@ impl Growing {
         }
     }
 
-    fn into_unfinished(self) -> Option<Value> {
+    fn into_unfinished(self) -> Value {
         match self {
             Self::New(builder) => builder.into_unfinished(),
-            Self::Patched(patcher) => Some(patcher.into_unfinished()),
+            Self::Patched(patcher) => patcher.into_unfinished(),
         }
     }
 }
@@ -169,7 +168,7 @@ impl Staging<'_> {
             if !matches!(item, PieceItem::More)
                 && let Some(half) = self.import.half.take()
             {
-                half.value.into_unfinished().into_iter().for_each(|value| self.garbage.discard(value));
+                self.garbage.discard(half.value.into_unfinished());
             }
             match item {
                 PieceItem::Slot(slot) => self.slot = Some(slot),
@@ -352,11 +351,7 @@ impl Moves {
         let ids: Vec<MoveId> = self.imports.values().filter(|import| which(import)).map(|import| import.id).collect();
         for import in ids.iter().filter_map(|id| self.imports.remove(id)).collect::<Vec<_>>() {
             self.refuse(import.slots());
-            import
-                .half
-                .and_then(|half| half.value.into_unfinished())
-                .into_iter()
-                .for_each(|value| garbage.discard(value));
+            import.half.into_iter().for_each(|half| garbage.discard(half.value.into_unfinished()));
             garbage.discard_slots(import.slots.into_values().map(|slot| slot.data));
         }
     }

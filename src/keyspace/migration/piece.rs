@@ -69,17 +69,22 @@ pub enum PieceItem<'a> {
     /// A key. Its value follows, and the caller must consume it.
     Key(KeyHead<'a>),
     /// A patch against version `base` of a key. The patch follows, and the caller must consume it.
-    Patch { base: u64, head: KeyHead<'a> },
+    Patch {
+        base: u64,
+        head: KeyHead<'a>,
+    },
     /// The continuation of an unfinished value follows, and the caller must consume it.
     More,
     /// The key was deleted.
     Removed(FullKey<'a>),
     /// This database was flushed.
     Reset(Database),
-    /// A session.
     Session(SessionState),
     /// A cached answer of a session that was sent earlier.
-    Answer { id: WriteId, answer: CachedAnswer },
+    Answer {
+        id: WriteId,
+        answer: CachedAnswer,
+    },
     /// The source's `forgotten_until`.
     Forgotten(LogTime),
     /// How far the slot's time is ahead of its shard's log time.
@@ -89,7 +94,11 @@ pub enum PieceItem<'a> {
     /// The databases whose expiry is held.
     Holds(SlotHolds),
     /// A blocked client.
-    Waiter { id: WriteId, mode: u8, request: &'a [u8] },
+    Waiter {
+        id: WriteId,
+        mode: u8,
+        request: &'a [u8],
+    },
 }
 
 /// Writes the slot to which the following items belong.

@@ -31,79 +31,32 @@ pub const KIND_FIRST: u8 = 32;
 pub const KIND_LAST: u8 = 40;
 
 /// A migration step at the source (`Export..`, `Freeze`) or the target (`Import..`). A step that does not match the state is a no-op.
+///
+/// `number` identifies an export at its source, and `id` the same attempt at its target. Pieces have `sequence` numbers from zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// Source: starts an export, under the next number, of those slots that are owned and not already being exported.
-    ExportStart {
-        /// The target.
-        to: ShardId,
-        /// The catalog revision that requested it.
-        revision: Revision,
-        /// The slots.
-        slots: Vec<Slot>,
-    },
-    /// Source: the target has received the previous round, so start a round for the keys changed since that one began.
-    ExportRound {
-        /// The export.
-        number: u64,
-        /// The round that begins: the one before plus one.
-        round: u32,
-    },
+    /// Source: starts an export, under the next number, of those slots that are owned and not already being exported. `revision` is the
+    /// catalog revision that requested it.
+    ExportStart { to: ShardId, revision: Revision, slots: Vec<Slot> },
+    /// Source: the target has received the previous round, so start `round` for the keys changed since that one began.
+    ExportRound { number: u64, round: u32 },
     /// Source: starts the last round, and stops serving the slots.
-    Freeze {
-        /// The export.
-        number: u64,
-        /// The round that begins.
-        round: u32,
-    },
+    Freeze { number: u64, round: u32 },
     /// Source: ends the export.
-    ExportEnd {
-        /// The export.
-        number: u64,
-        /// The outcome.
-        how: ExportEndHow,
-    },
-    /// Target: starts an empty import.
-    ImportStart {
-        /// The attempt.
-        id: MoveId,
-        /// Its slots, in order, with the epochs of the attempt.
-        slots: Vec<SlotEpoch>,
-    },
-    /// Target: stages a piece of the data.
-    ImportPiece {
-        /// The attempt.
-        id: MoveId,
-        /// The piece's sequence number, from zero.
-        sequence: u64,
-        /// The cursor from which the source resumes.
-        cursor: Cow<'a, [u8]>,
-        /// The data (`piece`).
-        body: Cow<'a, [u8]>,
-    },
-    /// Target: stages the last piece, and commits or refuses the import.
-    ImportFinish {
-        /// The attempt.
-        id: MoveId,
-        /// The piece's sequence number.
-        sequence: u64,
-        /// The source's clock.
-        log_time: LogTime,
-        /// The digest and versions that each slot must have, in slot order.
-        seals: Vec<SlotSeal>,
-        /// The data.
-        body: Cow<'a, [u8]>,
-    },
-    /// Target: permanently refuses these attempts.
-    ImportRefuse {
-        /// The slots with the epochs of the attempts.
-        slots: Vec<SlotEpoch>,
-    },
+    ExportEnd { number: u64, how: ExportEndHow },
+    /// Target: starts an empty import of these slots, which are in order and have the epochs of the attempt.
+    ImportStart { id: MoveId, slots: Vec<SlotEpoch> },
+    /// Target: stages a piece of the data, and stores the cursor from which the source resumes.
+    ImportPiece { id: MoveId, sequence: u64, cursor: Cow<'a, [u8]>, body: Cow<'a, [u8]> },
+    /// Target: stages the last piece, and commits the import if each slot, in order, matches its seal. Otherwise it refuses the import.
+    /// `log_time` is the source's.
+    ImportFinish { id: MoveId, sequence: u64, log_time: LogTime, seals: Vec<SlotSeal>, body: Cow<'a, [u8]> },
+    /// Target: permanently refuses the attempts with these epochs.
+    ImportRefuse { slots: Vec<SlotEpoch> },
     /// Target: accepts no more imports, because the shard is being removed.
     Closing,
 }
 
-/// How an export ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ExportEndHow {

@@ -9,7 +9,6 @@ use super::RdbError;
 /// A string of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Element<'a> {
-    /// Its bytes.
     Bytes(Cow<'a, [u8]>),
     /// A number, whose digits are the string.
     Integer(i64),
@@ -22,7 +21,6 @@ impl<'a> From<&'a [u8]> for Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// The bytes.
     pub fn into_bytes(self) -> Cow<'a, [u8]> {
         match self {
             Self::Bytes(bytes) => bytes,

@@ -291,10 +291,7 @@ fn write_library(name: &[u8], library: &LibraryRecord<'_>, with_code: bool, repl
     for function in &library.functions {
         reply.map(3);
         [b"name", &function.name[..], b"description"].iter().for_each(|word| reply.bulk(word));
-        match &function.description {
-            Some(description) => reply.bulk(description),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(function.description.as_deref());
         reply.bulk(b"flags");
         reply.set(function.flags.names().count());
         function.flags.names().for_each(|name| reply.simple(name));

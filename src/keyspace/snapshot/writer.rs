@@ -31,7 +31,6 @@ enum Place {
     Header,
     /// Blocked clients.
     Blocked,
-    /// Moves.
     Moves,
     Scripts,
     /// Locks and decisions.

@@ -8,9 +8,7 @@ use crate::topology::{Database, Slot};
 /// Identifies a key within a cluster. Sorts by database first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FullKey<'a> {
-    /// Its database.
     pub database: Database,
-    /// Its bytes.
     pub bytes: &'a [u8],
 }
 
@@ -34,7 +32,6 @@ impl<'a> FullKey<'a> {
         Self::new(Database::FIRST, bytes)
     }
 
-    /// Its slot.
     #[inline]
     pub fn slot(self) -> Slot {
         self.database.slot(self.bytes)

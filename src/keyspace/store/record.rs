@@ -40,7 +40,6 @@ impl Key {
         Self(Form::Inline { len: key.len() as u8, bytes })
     }
 
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Form::Inline { len, bytes } => &bytes[..usize::from(*len)],
@@ -87,9 +86,7 @@ pub struct RecordBody {
     pub version: u64,
     /// When it expires, if it does.
     pub expire_at: Option<ExpireAt>,
-    /// The key.
     pub key: Key,
-    /// The value.
     pub value: Value,
 }
 

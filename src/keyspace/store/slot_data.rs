@@ -68,7 +68,6 @@ impl Changed {
 /// What an expiry sweep removed.
 #[derive(Debug)]
 pub enum Expired {
-    /// A key.
     Key(Record),
     /// This many fields of the hash at this key.
     Fields(Key, usize),

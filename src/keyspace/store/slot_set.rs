@@ -4,7 +4,6 @@ use crate::topology::{SLOT_COUNT, Slot};
 
 const WORDS: usize = SLOT_COUNT / 64;
 
-/// A set of slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotSet(Box<[u64; WORDS]>);
 

@@ -13,9 +13,7 @@ use crate::topology::{ShardId, Slot};
 /// One participant of an attempt: slots of one shard that are locked together, with their operations.
 #[derive(Debug)]
 pub struct AttemptPart {
-    /// The shard.
     pub shard: ShardId,
-    /// The slots.
     pub slots: Vec<Slot>,
     /// Whether the write set must be refused when memory or disks are full.
     pub adds: bool,

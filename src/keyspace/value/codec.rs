@@ -79,16 +79,7 @@ impl Value {
     /// # Errors
     /// The form is unknown.
     pub fn without_items(form: u8) -> Result<Self, &'static str> {
-        let mut value = match form & 0xf0 {
-            0 => Self::String(Text::raw(Vec::new())),
-            FORM_LIST => List::default().into_value(),
-            FORM_SET => Set::new(order_of(form)).into_value(),
-            FORM_HASH => Hash::new(order_of(form)).into_value(),
-            FORM_SORTED_SET => SortedSet::default().into_value(),
-            FORM_STREAM => Stream::without_items().into_value(),
-            FORM_QUEUE => Queue::default().into_value(),
-            _ => return Err("a value of unknown form"),
-        };
+        let mut value = if form & 0xf0 == 0 { Self::String(Text::raw(Vec::new())) } else { empty_collection(form)? };
         // Match the replicas that reached this state without a restart.
         value.take_form(form)?;
         Ok(value)
@@ -172,6 +163,43 @@ impl Value {
         };
         unfinished.then_some(pen.place)
     }
+
+    /// Adds the item at the start of `bytes` to a collection, and returns its length, or `None` if it is incomplete. It goes to index `at`,
+    /// except in sets, hashes and sorted sets, which choose the index themselves.
+    pub(super) fn insert_item(&mut self, at: usize, bytes: &[u8]) -> Result<Option<usize>, &'static str> {
+        let (length, is_new) = match self {
+            Self::String(_) => return Err("an item of a string"),
+            Self::List(list) => {
+                let Some(([element], length)) = item(bytes) else { return Ok(None) };
+                Arc::make_mut(list).insert(at, element);
+                (length, true)
+            }
+            Self::Set(set) => {
+                let Some(([member], length)) = item(bytes) else { return Ok(None) };
+                (length, Arc::make_mut(set).insert(member))
+            }
+            Self::Hash(hash) => {
+                let Some(([name, value, expiry], length)) = item(bytes) else { return Ok(None) };
+                (length, Arc::make_mut(hash).put(name, value, expiry_of(expiry)?))
+            }
+            Self::SortedSet(set) => {
+                let Some(([member, score], length)) = item(bytes) else { return Ok(None) };
+                let score = score.try_into().map(f64::from_le_bytes).ok().filter(|score| !score.is_nan());
+                (length, Arc::make_mut(set).put(member, score.ok_or("a score that is no number")?))
+            }
+            Self::Stream(stream) => {
+                let Some((row, length)) = item(bytes) else { return Ok(None) };
+                Arc::make_mut(stream).insert_item(at, row)?;
+                (length, true)
+            }
+            Self::Queue(queue) => {
+                let Some((row, length)) = item(bytes) else { return Ok(None) };
+                Arc::make_mut(queue).insert_item(at, row)?;
+                (length, true)
+            }
+        };
+        if is_new { Ok(Some(length)) } else { Err("an item that is there twice") }
+    }
 }
 
 /// Writes a stream until the output limit is reached.
@@ -215,18 +243,8 @@ pub struct ValueBuilder {
     missing: u64,
     /// The buffered bytes of an incomplete item, or of a string. Shared with frozen copies.
     rest: Arc<Vec<u8>>,
-    parts: Parts,
-}
-
-#[derive(Clone, Debug)]
-enum Parts {
-    String,
-    List(List),
-    Set(Set),
-    Hash(Hash),
-    SortedSet(SortedSet),
-    Stream(Stream),
-    Queue(Box<Queue>),
+    /// The complete items of a collection. `None` for a string.
+    items: Option<Value>,
 }
 
 impl ValueBuilder {
@@ -235,20 +253,11 @@ impl ValueBuilder {
     /// # Errors
     /// The form is unknown, or the collection has no items.
     pub fn new(form: u8, size: u64) -> Result<Self, &'static str> {
-        let parts = match form & 0xf0 {
-            0 if form <= FORM_NOTED => Parts::String,
-            FORM_LIST => Parts::List(List::default()),
-            FORM_SET => Parts::Set(Set::new(order_of(form))),
-            FORM_HASH => Parts::Hash(Hash::new(order_of(form))),
-            FORM_SORTED_SET => Parts::SortedSet(SortedSet::default()),
-            FORM_STREAM => Parts::Stream(Stream::without_items()),
-            FORM_QUEUE => Parts::Queue(Box::default()),
-            _ => return Err("a value of unknown form"),
-        };
-        if size == 0 && !matches!(parts, Parts::String) {
+        let items = (form > FORM_NOTED).then(|| empty_collection(form)).transpose()?;
+        if size == 0 && items.is_some() {
             return Err("a collection without items");
         }
-        Ok(Self { form, size, missing: size, rest: Arc::default(), parts })
+        Ok(Self { form, size, missing: size, rest: Arc::default(), items })
     }
 
     /// Whether the whole stream has arrived.
@@ -261,7 +270,7 @@ impl ValueBuilder {
     /// # Errors
     /// An item is invalid.
     pub fn push<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], &'static str> {
-        if let Parts::String = self.parts {
+        if self.items.is_none() {
             let there = usize::try_from(self.missing).unwrap_or(usize::MAX).min(bytes.len());
             Arc::make_mut(&mut self.rest).extend_from_slice(&bytes[..there]);
             self.missing -= there as u64;
@@ -295,16 +304,11 @@ impl ValueBuilder {
         if !self.is_complete() {
             return Err("a value that is not all there");
         }
-        let mut value = match self.parts {
-            Parts::String if self.form == FORM_RAW => Value::String(Text::raw(Arc::unwrap_or_clone(self.rest))),
-            Parts::String if self.form == FORM_NOTED => noted_string(Arc::unwrap_or_clone(self.rest))?,
-            Parts::String => string_of(self.form, &self.rest)?,
-            Parts::List(list) => list.into_value(),
-            Parts::Set(set) => set.into_value(),
-            Parts::Hash(hash) => hash.into_value(),
-            Parts::SortedSet(set) => set.into_value(),
-            Parts::Stream(stream) => stream.into_value(),
-            Parts::Queue(queue) => queue.into_value(),
+        let mut value = match self.items {
+            Some(collection) => collection,
+            None if self.form == FORM_RAW => Value::String(Text::raw(Arc::unwrap_or_clone(self.rest))),
+            None if self.form == FORM_NOTED => noted_string(Arc::unwrap_or_clone(self.rest))?,
+            None => string_of(self.form, &self.rest)?,
         };
         value.take_form(self.form)?;
         Ok(value)
@@ -322,96 +326,43 @@ impl ValueBuilder {
 
     /// The progress so far: a collection's complete items, if any, and the buffered bytes after them.
     pub fn so_far(&self) -> (Option<Value>, &[u8]) {
-        let items = match &self.parts {
-            Parts::String => None,
-            Parts::List(list) => Some(list.clone().into_value()),
-            Parts::Set(set) => Some(set.clone().into_value()),
-            Parts::Hash(hash) => Some(hash.clone().into_value()),
-            Parts::SortedSet(set) => Some(set.clone().into_value()),
-            Parts::Stream(stream) => Some(stream.clone().into_value()),
-            Parts::Queue(queue) => Some(queue.clone().into_value()),
-        };
-        (items.filter(|_| self.missing < self.size), &self.rest)
+        (self.items.clone().filter(|_| self.missing < self.size), &self.rest)
     }
 
     /// Approximate memory usage so far.
     pub fn heap_bytes(&self) -> u64 {
-        let items = match &self.parts {
-            Parts::String => 0,
-            Parts::List(list) => list.heap_bytes(),
-            Parts::Set(set) => set.heap_bytes(),
-            Parts::Hash(hash) => hash.heap_bytes(),
-            Parts::SortedSet(set) => set.heap_bytes(),
-            Parts::Stream(stream) => stream.heap_bytes(),
-            Parts::Queue(queue) => queue.heap_bytes(),
-        };
-        items + self.rest.len() as u64
+        (self.items.as_ref().map_or(0, Value::heap_bytes) + self.rest.len()) as u64
     }
 
     /// Returns the partial value, so that the caller can free it.
-    pub fn into_unfinished(self) -> Option<Value> {
-        match self.parts {
-            Parts::String => Some(Value::String(Text::raw(Arc::unwrap_or_clone(self.rest)))),
-            Parts::List(list) => Some(list.into_value()),
-            Parts::Set(set) => Some(set.into_value()),
-            Parts::Hash(hash) => Some(hash.into_value()),
-            Parts::SortedSet(set) => Some(set.into_value()),
-            Parts::Stream(stream) => Some(stream.into_value()),
-            Parts::Queue(queue) => Some(queue.into_value()),
-        }
+    pub fn into_unfinished(self) -> Value {
+        self.items.unwrap_or_else(|| Value::String(Text::raw(Arc::unwrap_or_clone(self.rest))))
     }
 
     /// Adds the complete items at the start of `bytes`. Returns the number of bytes consumed.
     fn take_items(&mut self, bytes: &[u8]) -> Result<usize, &'static str> {
-        const TWICE: &str = "an item that is there twice";
         let mut taken = 0;
-        while self.missing > 0 {
-            let rest = &bytes[taken..];
-            let length = match &mut self.parts {
-                Parts::String => return Ok(taken),
-                Parts::List(list) => {
-                    let Some(([element], length)) = item(rest) else { break };
-                    list.push(super::End::Right, element);
-                    length
-                }
-                Parts::Set(set) => {
-                    let Some(([member], length)) = item(rest) else { break };
-                    if !set.insert(member) {
-                        return Err(TWICE);
-                    }
-                    length
-                }
-                Parts::Hash(hash) => {
-                    let Some(([name, value, expiry], length)) = item(rest) else { break };
-                    if !hash.put(name, value, expiry_of(expiry)?) {
-                        return Err(TWICE);
-                    }
-                    length
-                }
-                Parts::SortedSet(set) => {
-                    let Some(([member, score], length)) = item(rest) else { break };
-                    let score = score.try_into().map(f64::from_le_bytes).ok().filter(|score| !score.is_nan());
-                    if !set.put(member, score.ok_or("a score that is no number")?) {
-                        return Err(TWICE);
-                    }
-                    length
-                }
-                Parts::Stream(stream) => {
-                    let Some((row, length)) = item(rest) else { break };
-                    stream.insert_item(stream.len(), row)?;
-                    length
-                }
-                Parts::Queue(queue) => {
-                    let Some((row, length)) = item(rest) else { break };
-                    queue.insert_item(queue.len(), row)?;
-                    length
-                }
-            };
+        while self.missing > 0
+            && let Some(items) = &mut self.items
+            && let Some(length) = items.insert_item(items.stream_size() as usize, &bytes[taken..])?
+        {
             taken += length;
             self.missing -= 1;
         }
         Ok(taken)
     }
+}
+
+fn empty_collection(form: u8) -> Result<Value, &'static str> {
+    Ok(match form & 0xf0 {
+        FORM_LIST => List::default().into_value(),
+        FORM_SET => Set::new(order_of(form)).into_value(),
+        FORM_HASH => Hash::new(order_of(form)).into_value(),
+        FORM_SORTED_SET => SortedSet::default().into_value(),
+        FORM_STREAM => Stream::without_items().into_value(),
+        FORM_QUEUE => Queue::default().into_value(),
+        _ => return Err("a value of unknown form"),
+    })
 }
 
 const fn order_of(form: u8) -> ItemOrder {
@@ -434,7 +385,7 @@ fn noted_string(stream: Vec<u8>) -> Result<Value, &'static str> {
     Text::of_noted_stream(stream).map(Value::String).ok_or("a string without the notes of its form")
 }
 
-pub(super) fn expiry_of(bytes: &[u8]) -> Result<Option<ExpireAt>, &'static str> {
+fn expiry_of(bytes: &[u8]) -> Result<Option<ExpireAt>, &'static str> {
     if bytes.is_empty() {
         return Ok(None);
     }

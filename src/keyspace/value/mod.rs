@@ -59,21 +59,14 @@ pub enum Value {
     Queue(Arc<Queue>),
 }
 
-/// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ValueType {
-    /// A string.
     String = 0,
-    /// A list.
     List = 1,
-    /// A set.
     Set = 2,
-    /// A hash.
     Hash = 3,
-    /// A sorted set.
     SortedSet = 4,
-    /// A stream.
     Stream = 5,
     /// A queue, or a group.
     Queue = 6,
@@ -170,7 +163,6 @@ impl Value {
         }
     }
 
-    /// Its type.
     pub const fn value_type(&self) -> ValueType {
         match self {
             Self::String(_) => ValueType::String,

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use super::codec::{expiry_of, item, string_of};
+use super::Value;
+use super::codec::{item, string_of};
 use super::patch::{END, HEADER_BYTES};
-use super::{End, Value};
 
 /// Strings up to this length are rebuilt on completion, in the representation that suits their length.
 const SHORT_BYTES_MAX: u64 = 4096;
@@ -201,51 +201,16 @@ impl Patcher {
 
     /// Inserts the item at the start of `bytes` and returns its length, or `None` if it is incomplete.
     fn insert(&mut self, bytes: &[u8]) -> Result<Option<usize>, &'static str> {
-        const WRONG: &str = "an item that has no place there";
-        let at = self.at;
-        let (length, is_there) = match &mut self.value {
-            Value::String(_) => return Err(WRONG),
-            Value::List(list) => {
-                let Some(([element], length)) = item(bytes) else { return Ok(None) };
-                let list = Arc::make_mut(list);
-                if at == list.len() {
-                    list.push(End::Right, element);
-                } else {
-                    list.insert(at, element);
-                }
-                (length, true)
-            }
-            Value::Set(set) => {
-                let Some(([member], length)) = item(bytes) else { return Ok(None) };
-                let set = Arc::make_mut(set);
-                (length, set.insert(member) && set.nth(at) == Some(member))
-            }
-            Value::Hash(hash) => {
-                let Some(([name, value, expiry], length)) = item(bytes) else { return Ok(None) };
-                let hash = Arc::make_mut(hash);
-                let is_new = hash.put(name, value, expiry_of(expiry)?);
-                (length, is_new && hash.nth(at).is_some_and(|field| field.name == name))
-            }
-            Value::SortedSet(set) => {
-                let Some(([member, score], length)) = item(bytes) else { return Ok(None) };
-                let score = score.try_into().map(f64::from_le_bytes).ok().filter(|score| !score.is_nan());
-                let set = Arc::make_mut(set);
-                let is_new = set.put(member, score.ok_or("a score that is no number")?);
-                (length, is_new && set.tree().get(at).is_some_and(|item| item.part(0) == member))
-            }
-            Value::Stream(stream) => {
-                let Some((row, length)) = item(bytes) else { return Ok(None) };
-                Arc::make_mut(stream).insert_item(at, row)?;
-                (length, true)
-            }
-            Value::Queue(queue) => {
-                let Some((row, length)) = item(bytes) else { return Ok(None) };
-                Arc::make_mut(queue).insert_item(at, row)?;
-                (length, true)
-            }
+        let Some(length) = self.value.insert_item(self.at, bytes)? else { return Ok(None) };
+        let is_named = |name: Option<&[u8]>| name == item(bytes).map(|([name], _)| name);
+        let is_in_place = match &self.value {
+            Value::Set(set) => is_named(set.nth(self.at)),
+            Value::Hash(hash) => is_named(hash.nth(self.at).map(|field| field.name)),
+            Value::SortedSet(set) => is_named(set.tree().get(self.at).map(|item| item.part(0))),
+            _ => true,
         };
-        if !is_there {
-            return Err(WRONG);
+        if !is_in_place {
+            return Err("an item that has no place there");
         }
         self.at += 1;
         self.left -= 1;

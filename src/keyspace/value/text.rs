@@ -146,7 +146,6 @@ impl Text {
         Self(Form::NotedBoxed(ShortBytes::new(&stream)))
     }
 
-    /// Its notes.
     #[inline]
     pub fn notes(&self) -> Notes {
         self.noted_stream().and_then(Notes::behind).unwrap_or_default()

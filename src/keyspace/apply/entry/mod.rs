@@ -61,202 +61,89 @@ const FLAG_IDENTITY: u8 = 2;
 const FLAG_SEEN: u8 = 4;
 const FLAG_SELECTION: u8 = 8;
 
-/// One entry of a data shard's log.
+/// One entry of a data shard's log. Fields of the same name mean the same in all variants:
+///
+/// - `time`: the leader's proposal for log time.
+/// - `seed`: the randomness that the request may use.
+/// - `resp3`: whether the client speaks RESP3.
+/// - `identity`: the write ID, for exactly-once execution. `None` if the sender never retries.
+/// - `seen`: the ownership counter that the leader had seen.
+/// - `selection`: the client's database.
+/// - `request`: one RESP array.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry<'a> {
     /// A client's request.
     Write {
-        /// The leader's proposal for log time.
         time: LogTime,
-        /// The randomness that the request may use.
         seed: u64,
-        /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The write ID, for exactly-once execution. `None` if the sender never retries.
         identity: Option<Identity>,
-        /// The ownership that the leader had seen.
         seen: u64,
-        /// The client's database.
         selection: Selection,
-        /// The request as one RESP array.
         request: &'a [u8],
     },
-    /// A multi-slot request, split into one write per slot.
-    Split {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// The randomness that the requests may use.
-        seed: u64,
-        /// Whether the client speaks RESP3.
-        resp3: bool,
-        /// The write ID of part zero. Each other part adds its ordinal to the sequence number.
-        identity: Identity,
-        /// The ownership that the leader had seen.
-        seen: u64,
-        /// The client's database.
-        selection: Selection,
-        /// The parts, as a [split command](crate::protocol::internal::split).
-        body: &'a [u8],
-    },
-    /// A client's transaction: all or nothing.
+    /// A multi-slot request, as a [split command](crate::protocol::internal::split) with one write per slot. `identity` is that of part
+    /// zero. Each other part adds its ordinal to the sequence number.
+    Split { time: LogTime, seed: u64, resp3: bool, identity: Identity, seen: u64, selection: Selection, body: &'a [u8] },
+    /// A client's [transaction](crate::protocol::internal::transaction), with its watched keys: all or nothing.
     Exec {
-        /// The leader's proposal for log time.
         time: LogTime,
-        /// The randomness that the requests may use.
         seed: u64,
-        /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The write ID, for exactly-once execution. `None` if the sender never retries.
         identity: Option<Identity>,
-        /// The ownership that the leader had seen.
         seen: u64,
-        /// The client's database.
         selection: Selection,
-        /// What is watched and the requests, as a [transaction](crate::protocol::internal::transaction).
         body: &'a [u8],
     },
-    /// A request rejected for lack of memory. The leader decides this, never apply (docs/internals/consistency.md: pure apply, R6). The
-    /// error is cached under the write ID, so that a retry cannot execute after the writes that followed the request.
-    Reject {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// Whether it is a transaction.
-        transaction: bool,
-        /// The write ID of the request, or of its part zero.
-        identity: Identity,
-        /// The ordinal and slot of each part, as [`put_rejected`] writes them.
-        parts: &'a [u8],
-    },
+    /// A request or transaction rejected for lack of memory. The leader decides this, never apply (docs/internals/consistency.md: pure
+    /// apply, R6). The error is cached under the write ID, so that a retry cannot execute after the writes that followed the request.
+    /// `identity` is that of part zero, and [`put_rejected`] writes the `parts`.
+    Reject { time: LogTime, transaction: bool, identity: Identity, parts: &'a [u8] },
     /// Only advances log time, so that reads can see keys expire.
-    Tick {
-        /// The leader's proposal for log time.
-        time: LogTime,
-    },
-    /// Sets the offset of the wall clock from log time, which is used to convert absolute times.
-    Clock {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// How far the wall clock is ahead of log time.
-        distance_ms: i64,
-    },
-    /// Removes expired keys from a slot.
-    Sweep {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// The slot.
-        slot: Slot,
-        /// The maximum number of keys to remove.
-        keys_max: u32,
-    },
-    /// Evicts keys to free memory, except those written since the leader chose them.
-    Evict {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// As [`Victim::encode`] writes them.
-        victims: &'a [u8],
-    },
-    /// Marks a log position at which all replicas freeze their state for comparison.
-    Mark {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// Identifies the verification request.
-        id: MarkId,
-    },
-    /// The source of a script or a library, which later calls reference by its SHA.
-    Source {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// Whether all earlier ones are dropped.
-        replaces_all: bool,
-        /// The source.
-        source: &'a [u8],
-    },
-    /// The leader's [script checksum](crate::keyspace::Keyspace::script_sum) as of the previous such entry, for replicas to compare.
-    ScriptSum {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// The index of that entry.
-        index: LogIndex,
-        /// The checksum at that index.
-        sum: u64,
-    },
-    /// A blocking command, executed now or when data becomes available.
+    Tick { time: LogTime },
+    /// Sets how far the wall clock is ahead of log time, which is used to convert absolute times.
+    Clock { time: LogTime, distance_ms: i64 },
+    /// Removes at most `keys_max` expired keys from a slot.
+    Sweep { time: LogTime, slot: Slot, keys_max: u32 },
+    /// Evicts keys to free memory, except those written since the leader chose them. [`Victim::encode`] writes the `victims`.
+    Evict { time: LogTime, victims: &'a [u8] },
+    /// Marks a log position at which all replicas freeze their state for comparison. `id` identifies the verification request.
+    Mark { time: LogTime, id: MarkId },
+    /// The source of a script or a library, which later calls reference by its SHA. `replaces_all` drops all earlier ones.
+    Source { time: LogTime, replaces_all: bool, source: &'a [u8] },
+    /// The leader's [script checksum](crate::keyspace::Keyspace::script_sum) at `index`, the previous such entry, for replicas to compare.
+    ScriptSum { time: LogTime, index: LogIndex, sum: u64 },
+    /// A blocking command, executed now or when data becomes available. `link` is the proxy connection that holds the request.
     Block {
-        /// The leader's proposal for log time.
         time: LogTime,
-        /// The randomness that the request may use now.
         seed: u64,
-        /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The write ID, for exactly-once execution.
         identity: Identity,
-        /// The proxy connection that holds the request.
         link: WaiterLink,
-        /// The ownership that the leader had seen.
         seen: u64,
-        /// The client's database.
         selection: Selection,
-        /// The request as one RESP array.
         request: &'a [u8],
     },
-    /// A keyspace-wide request, restricted to a set of slots.
+    /// A keyspace-wide request, restricted to a set of slots, in the [coverage format](crate::protocol::internal::coverage).
     Cover {
-        /// The leader's proposal for log time.
         time: LogTime,
-        /// The randomness that the request may use.
         seed: u64,
-        /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The write ID, for exactly-once execution. `None` if the sender never retries.
         identity: Option<Identity>,
-        /// The ownership that the leader had seen.
         seen: u64,
-        /// The client's database.
         selection: Selection,
-        /// The slots and the request, in the [coverage format](crate::protocol::internal::coverage).
         body: &'a [u8],
     },
     /// A step of a slot migration.
-    Move {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// The step.
-        step: Step<'a>,
-    },
-    /// A step of a cross-shard transaction (two-phase commit).
-    CrossShard {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// An encoded [`TxnStep`](crate::protocol::internal::txn::TxnStep).
-        step: &'a [u8],
-    },
-    /// A task queue step initiated by the leader.
-    Queue {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// A [`QueueStep`](crate::keyspace::QueueStep).
-        step: &'a [u8],
-    },
-    /// Detaches blocked clients: they are not served until their proxies resend the requests.
-    Detach {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// The connection whose waiters are detached, or `None` for all.
-        link: Option<WaiterLink>,
-    },
-    /// Cancels a blocked client's wait.
-    Cancel {
-        /// The leader's proposal for log time.
-        time: LogTime,
-        /// The reason for the cancellation.
-        how: CancelHow,
-        /// Whether the client speaks RESP3.
-        resp3: bool,
-        /// The slot of the request's first key.
-        slot: Slot,
-        /// The write ID of the blocked request.
-        identity: Identity,
-    },
+    Move { time: LogTime, step: Step<'a> },
+    /// An encoded [step](crate::protocol::internal::txn::TxnStep) of a cross-shard transaction (two-phase commit).
+    CrossShard { time: LogTime, step: &'a [u8] },
+    /// An encoded [task queue step](crate::keyspace::QueueStep), initiated by the leader.
+    Queue { time: LogTime, step: &'a [u8] },
+    /// Detaches the blocked clients of one connection, or of all: they are not served until their proxies resend the requests.
+    Detach { time: LogTime, link: Option<WaiterLink> },
+    /// Cancels the wait of the request with this `identity`, whose first key is in `slot`.
+    Cancel { time: LogTime, how: CancelHow, resp3: bool, slot: Slot, identity: Identity },
 }
 
 impl<'a> Entry<'a> {

@@ -50,7 +50,6 @@ const HEARD_STEP_MS: u64 = 1000;
 pub const NEWS_AHEAD_MS: u64 = 25_000;
 /// The maximum number of idle sessions, or portions of their replies, that one entry drops.
 const DROPPED_PER_ENTRY_MAX: usize = 16;
-/// Replies in a portion.
 const PORTION_REPLIES: usize = 64;
 const SHELVES: usize = 256;
 
@@ -70,9 +69,7 @@ pub enum CacheLookup {
 /// The size of the reply cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplyCacheUsage {
-    /// Sessions.
     pub sessions: u64,
-    /// Replies.
     pub replies: u64,
     /// Bytes of both.
     pub bytes: u64,

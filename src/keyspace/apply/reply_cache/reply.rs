@@ -75,7 +75,6 @@ pub struct Kept {
     pub sequence: u64,
     /// The slot with which the record migrates, or `None` if the write had no key.
     pub slot: Option<Slot>,
-    /// The answer.
     pub answer: CachedAnswer,
 }
 

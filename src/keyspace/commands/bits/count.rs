@@ -6,7 +6,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, Re
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("bitcount", Read(bitcount)), ("bitpos", Read(bitpos))];
 
 /// Whether the argument at `position` is BIT. The default is BYTE.

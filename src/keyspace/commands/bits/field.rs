@@ -13,7 +13,6 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("bitfield", Write(bitfield)), ("bitfield_ro", Read(bitfield_ro))];
 
 /// A field's offset, width and signedness.

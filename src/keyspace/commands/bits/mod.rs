@@ -11,5 +11,4 @@ pub use single::reach_of_setbit;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[count::COMMANDS, field::COMMANDS, operation::COMMANDS, single::COMMANDS];

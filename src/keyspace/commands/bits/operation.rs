@@ -5,7 +5,6 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::{INTEGER_TEXT_BYTES_MAX, Text, Value};
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("bitop", Write(bitop))];
 
 fn bitop(call: &mut WriteCall<'_>) -> CommandResult {

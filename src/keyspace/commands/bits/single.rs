@@ -9,7 +9,6 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("setbit", Write(setbit)), ("getbit", Read(getbit))];
 
 fn getbit(call: &mut ReadCall<'_>) -> CommandResult {

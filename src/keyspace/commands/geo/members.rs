@@ -6,7 +6,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Word
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("geoadd", Write(geoadd)), ("geopos", Read(geopos)), ("geohash", Read(geohash)), ("geodist", Read(geodist))];
 

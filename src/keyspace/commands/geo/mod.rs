@@ -16,5 +16,4 @@ pub use search::candidates;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[members::COMMANDS, search::COMMANDS];

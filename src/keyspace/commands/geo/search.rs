@@ -17,7 +17,6 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("georadius", Write(|call| search_or_store(call, Radius))),
     ("georadiusbymember", Write(|call| search_or_store(call, RadiusByMember))),

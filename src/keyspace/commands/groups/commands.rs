@@ -13,7 +13,6 @@ use crate::keyspace::value::{NAME_BYTES_MAX, Task, TaskId, TaskState};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("group.join", Block(&BlockingCommand { attempt: join, awaited: AwaitedType::Place, moves: false })),
     ("group.wait", ReadOrBlock(look, &BlockingCommand { attempt: wait, awaited: AwaitedType::Round, moves: false })),

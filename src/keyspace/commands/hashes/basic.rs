@@ -1,13 +1,12 @@
 //! HSET, HGET and other commands on individual fields.
 
-use super::{changed, hash_of};
+use super::hash_of;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("hset", Write(hset)),
     ("hmset", Write(hmset)),
@@ -58,7 +57,7 @@ fn hsetnx(call: &mut WriteCall<'_>) -> CommandResult {
         if absent {
             hash.set(args.get(2), args.get(3), FieldExpiry::Is(None), now_ms, order);
         }
-        (changed(absent), absent)
+        (Changed::when(absent), absent)
     })?;
     if set {
         call.notify(EventClass::Hash, "hset", args.get(1));
@@ -71,7 +70,7 @@ fn hdel(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, now_ms) = (call.args, call.now_ms());
     let removed = call.edit(args.get(1), |hash: &mut Hash| {
         let removed = args.from(2).filter(|name| hash.remove_live(name, now_ms)).count();
-        (changed(removed > 0), removed)
+        (Changed::when(removed > 0), removed)
     })?;
     if removed > 0 {
         call.notify_removal(EventClass::Hash, "hdel", args.get(1));
@@ -82,10 +81,7 @@ fn hdel(call: &mut WriteCall<'_>) -> CommandResult {
 
 fn hget(call: &mut ReadCall<'_>) -> CommandResult {
     let hash = hash_of(call)?;
-    match hash.and_then(|hash| hash.live(call.args.get(2), call.now_ms())) {
-        Some(field) => call.reply.bulk(field.value),
-        None => call.reply.null(),
-    }
+    call.reply.bulk_or_null(hash.and_then(|hash| hash.live(call.args.get(2), call.now_ms())).map(|field| field.value));
     Ok(())
 }
 
@@ -93,10 +89,7 @@ fn hmget(call: &mut ReadCall<'_>) -> CommandResult {
     let hash = hash_of(call)?;
     call.reply.array(call.args.len() - 2);
     for name in call.args.from(2) {
-        match hash.and_then(|hash| hash.live(name, call.now_ms())) {
-            Some(field) => call.reply.bulk(field.value),
-            None => call.reply.null(),
-        }
+        call.reply.bulk_or_null(hash.and_then(|hash| hash.live(name, call.now_ms())).map(|field| field.value));
     }
     Ok(())
 }

@@ -7,7 +7,6 @@ use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float, parse_i64};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("hincrby", Write(hincrby)), ("hincrbyfloat", Write(hincrbyfloat))];
 
 const NOT_AN_INTEGER: &str = "ERR hash value is not an integer";

@@ -1,15 +1,14 @@
 //! Field expiry: HEXPIRE, HTTL, HPERSIST and their variants.
 
-use super::super::keys::Conditions;
+use super::super::keys::{Conditions, ttl_reply};
 use super::super::strings::{GivenTime, TimeUnit};
 use super::options::{FIELD_COUNT, deadline, fields_from, fields_word};
-use super::{changed, hash_of, notify_expiry};
+use super::{edit_fields, hash_of, notify_expiry};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::value::Hash;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("hexpire", Write(|call| hexpire(call, "hexpire", TimeUnit::Seconds, false))),
     ("hpexpire", Write(|call| hexpire(call, "hpexpire", TimeUnit::Milliseconds, false))),
@@ -37,16 +36,10 @@ fn hexpire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool)
     let first = fields_from(args, word, 1)?;
     let at = deadline(GivenTime { text: args.get(2), unit, absolute }, call.time, name)?;
     call.collection::<Hash>(args.get(1))?;
-    let reply = &mut call.reply;
-    reply.array(args.len() - first);
-    let mut any = false;
-    call.keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
-        for field in args.from(first) {
-            let answer = expire_field(hash, field, at, conditions, now_ms);
-            any |= answer > 0;
-            reply.integer(answer);
-        }
-        (changed(any), ())
+    let any = edit_fields(call, first, |hash, field, reply| {
+        let answer = expire_field(hash, field, at, conditions, now_ms);
+        reply.integer(answer);
+        answer > 0
     });
     if any {
         notify_expiry(call, Some(at));
@@ -76,22 +69,14 @@ fn hpersist(call: &mut WriteCall<'_>) -> CommandResult {
     }
     let first = fields_from(args, Some(2), 1)?;
     call.collection::<Hash>(args.get(1))?;
-    let reply = &mut call.reply;
-    reply.array(args.len() - first);
-    let mut any = false;
-    call.keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
-        for name in args.from(first) {
-            let answer = match hash.live(name, now_ms).map(|field| field.expire_at) {
-                None => ABSENT,
-                Some(None) => WITHOUT_EXPIRY,
-                Some(Some(_)) => {
-                    any = hash.set_expiry(name, None);
-                    DONE
-                }
-            };
-            reply.integer(answer);
-        }
-        (changed(any), ())
+    let any = edit_fields(call, first, |hash, name, reply| {
+        let answer = match hash.live(name, now_ms).map(|field| field.expire_at) {
+            None => ABSENT,
+            Some(None) => WITHOUT_EXPIRY,
+            Some(Some(_)) => DONE,
+        };
+        reply.integer(answer);
+        answer == DONE && hash.set_expiry(name, None)
     });
     if any {
         notify_expiry(call, None);
@@ -112,15 +97,8 @@ fn httl(call: &mut ReadCall<'_>, unit: TimeUnit, absolute: bool) -> CommandResul
     let hash = hash_of(call)?;
     call.reply.array(call.args.len() - first);
     for name in call.args.from(first) {
-        let answer = match hash.and_then(|hash| hash.live(name, call.now_ms())).map(|field| field.expire_at) {
-            None => ABSENT,
-            Some(None) => WITHOUT_EXPIRY,
-            Some(Some(at)) => {
-                let ms = if absolute { call.time.date_of(at) } else { call.time.left_ms(at) };
-                (if unit == TimeUnit::Seconds { (ms + 500) / 1000 } else { ms }) as i64
-            }
-        };
-        call.reply.integer(answer);
+        let expiry = hash.and_then(|hash| hash.live(name, call.now_ms())).map(|field| field.expire_at);
+        call.reply.integer(ttl_reply(expiry, call.time, unit, absolute));
     }
     Ok(())
 }

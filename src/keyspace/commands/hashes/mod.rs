@@ -17,8 +17,8 @@ use crate::keyspace::apply::call::{Commands, ErrorReply, ReadCall, WriteCall};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Hash;
+use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] =
     &[basic::COMMANDS, counter::COMMANDS, expire::COMMANDS, random::COMMANDS, timed::COMMANDS, whole::COMMANDS];
 
@@ -37,6 +37,17 @@ fn notify_expiry(call: &mut WriteCall<'_>, at_ms: Option<u64>) {
     call.notify_removal(EventClass::Hash, event, call.args.get(1));
 }
 
-const fn changed(anything: bool) -> Changed {
-    if anything { Changed::Yes } else { Changed::No }
+/// Calls `edit` for each field named from argument `first` on. It writes one element of the reply, and returns whether it changed the hash.
+/// Returns whether any call did. The caller must have checked the key's type.
+fn edit_fields(
+    call: &mut WriteCall<'_>,
+    first: usize,
+    mut edit: impl FnMut(&mut Hash, &[u8], &mut ReplyWriter<'_>) -> bool,
+) -> bool {
+    let WriteCall { keyspace, args, reply, .. } = call;
+    reply.array(args.len() - first);
+    keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
+        let any = args.from(first).filter(|name| edit(hash, name, reply)).count() > 0;
+        (Changed::when(any), any)
+    })
 }

@@ -2,45 +2,27 @@
 
 use std::collections::BTreeSet;
 
+use super::super::arguments::sample_count;
 use super::hash_of;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, check_repeated, integer};
+use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated};
 use crate::keyspace::random::Random;
 use crate::keyspace::value::{Field, Hash};
-use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("hrandfield", Read(hrandfield))];
 
 /// If fewer than one in this many fields is live, the live ones are listed before sampling.
 const LIVE_SHARE_MIN: usize = 8;
-const COUNT_RANGE: &str = "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
 
 fn hrandfield(call: &mut ReadCall<'_>) -> CommandResult {
     if call.args.len() >= 3 {
-        let (count, with_values) = count_of(call)?;
+        let (count, with_values) = sample_count(call.args, "withvalues")?;
         return many(call, count, with_values);
     }
     let hash = hash_of(call)?;
-    match hash.and_then(|hash| Draw::new(hash, call.time.now_ms)?.next(&mut call.random())) {
-        Some((_, field)) => call.reply.bulk(field.name),
-        None => call.reply.null(),
-    }
+    call.reply.bulk_or_null(
+        hash.and_then(|hash| Draw::new(hash, call.time.now_ms)?.next(&mut call.random())).map(|(_, field)| field.name),
+    );
     Ok(())
-}
-
-fn count_of(call: &ReadCall<'_>) -> Result<(i64, bool), ErrorReply> {
-    let count = integer(call.args, 2)?;
-    if count == i64::MIN {
-        return Err(COUNT_RANGE.into());
-    }
-    let with_values = call.args.len() > 3;
-    if call.args.len() > 4 || with_values && !call.args.is(3, "withvalues") {
-        return Err(errors::SYNTAX.into());
-    }
-    if with_values && count.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(errors::OUT_OF_RANGE.into());
-    }
-    Ok((count, with_values))
 }
 
 fn many(call: &mut ReadCall<'_>, count: i64, with_values: bool) -> CommandResult {

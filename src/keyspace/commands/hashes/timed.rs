@@ -2,15 +2,15 @@
 
 use super::super::strings::{Condition, ExpiryOption};
 use super::options::{TimedOptions, deadline, fields_from, fields_word};
-use super::{changed, notify_expiry};
+use super::{edit_fields, notify_expiry};
 use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("hgetex", Write(hgetex)), ("hsetex", Write(hsetex)), ("hgetdel", Write(hgetdel))];
 
 fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
@@ -43,12 +43,12 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
         if at.is_some_and(|at| at <= now_ms) {
             // Fields that would expire immediately are not set, and their old values are removed.
             let removed = names().filter(|name| hash.remove(name)).count();
-            return (changed(removed > 0), ());
+            return (Changed::when(removed > 0), ());
         }
         for position in (first..args.len()).step_by(2) {
             hash.set(args.get(position), args.get(position + 1), expiry, now_ms, order);
         }
-        (changed(true), ())
+        (Changed::Yes, ())
     });
     call.notify(EventClass::Hash, "hset", key);
     if at.is_some() {
@@ -80,19 +80,12 @@ fn hgetex(call: &mut WriteCall<'_>) -> CommandResult {
         _ => None,
     };
     let persist = matches!(options.expiry, ExpiryOption::Persist);
-    let reply = &mut call.reply;
-    reply.array(args.len() - first);
-    let mut any = false;
-    call.keyspace.edit_collection(key, |hash: &mut Hash| {
-        for name in args.from(first) {
-            let Some(had_expiry) = reply_field(reply, hash, name, now_ms) else { continue };
-            any |= match at {
-                Some(at) if at <= now_ms => hash.remove(name),
-                Some(at) => hash.set_expiry(name, ExpireAt::new(at)),
-                None => persist && had_expiry && hash.set_expiry(name, None),
-            };
-        }
-        (changed(any), ())
+    let any = edit_fields(call, first, |hash, name, reply| {
+        reply_field(reply, hash, name, now_ms).is_some_and(|had_expiry| match at {
+            Some(at) if at <= now_ms => hash.remove(name),
+            Some(at) => hash.set_expiry(name, ExpireAt::new(at)),
+            None => persist && had_expiry && hash.set_expiry(name, None),
+        })
     });
     if any {
         notify_expiry(call, at);
@@ -107,16 +100,9 @@ fn hgetdel(call: &mut WriteCall<'_>) -> CommandResult {
     }
     let first = fields_from(args, Some(2), 1)?;
     call.collection::<Hash>(key)?;
-    let reply = &mut call.reply;
-    reply.array(args.len() - first);
-    let mut any = false;
-    call.keyspace.edit_collection(key, |hash: &mut Hash| {
-        for name in args.from(first) {
-            any |= reply_field(reply, hash, name, now_ms).is_some() && hash.remove(name);
-        }
-        (changed(any), ())
-    });
-    if any {
+    if edit_fields(call, first, |hash, name, reply| {
+        reply_field(reply, hash, name, now_ms).is_some() && hash.remove(name)
+    }) {
         call.notify_removal(EventClass::Hash, "hdel", key);
     }
     Ok(())
@@ -125,9 +111,6 @@ fn hgetdel(call: &mut WriteCall<'_>) -> CommandResult {
 /// Replies with a field's value. Returns whether it has an expiry, or `None` if it is absent.
 fn reply_field(reply: &mut ReplyWriter<'_>, hash: &Hash, name: &[u8], now_ms: u64) -> Option<bool> {
     let field = hash.live(name, now_ms);
-    match field {
-        Some(field) => reply.bulk(field.value),
-        None => reply.null(),
-    }
+    reply.bulk_or_null(field.map(|field| field.value));
     field.map(|field| field.expire_at.is_some())
 }

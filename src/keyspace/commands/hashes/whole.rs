@@ -6,7 +6,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{Field, HashEncoding};
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("hlen", Read(hlen)),
     ("hgetall", Read(hgetall)),

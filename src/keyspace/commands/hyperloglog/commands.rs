@@ -6,7 +6,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, Re
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::Text;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("pfadd", Write(pfadd)), ("pfmerge", Write(pfmerge)), ("pfcount", Read(pfcount))];
 
 fn pfadd(call: &mut WriteCall<'_>) -> CommandResult {

@@ -5,7 +5,6 @@ use super::sketch::{DENSE_BYTES, Sketch};
 use super::sparse::RankRun;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("pfdebug", Write(pfdebug))];
 
 const NO_KEY: &str = "ERR The specified key does not exist";

@@ -21,5 +21,4 @@ pub use sketch::sparse_bytes;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[commands::COMMANDS, debug::COMMANDS];

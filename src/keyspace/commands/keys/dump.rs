@@ -14,7 +14,6 @@ use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::{EvictionPolicy, Level};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("restore", Write(restore)), ("restore-asking", Write(restore)), ("dump", Read(dump_key))];
 

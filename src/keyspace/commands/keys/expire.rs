@@ -1,5 +1,7 @@
 //! EXPIRE, TTL and their variants.
 
+use super::super::strings::TimeUnit;
+use crate::keyspace::SlotTime;
 use crate::keyspace::apply::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
 };
@@ -7,43 +9,17 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::record::ExpireAt;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
-    ("expire", Write(|call| expire(call, EXPIRE))),
-    ("pexpire", Write(|call| expire(call, PEXPIRE))),
-    ("expireat", Write(|call| expire(call, EXPIREAT))),
-    ("pexpireat", Write(|call| expire(call, PEXPIREAT))),
+    ("expire", Write(|call| expire(call, "expire", TimeUnit::Seconds, false))),
+    ("pexpire", Write(|call| expire(call, "pexpire", TimeUnit::Milliseconds, false))),
+    ("expireat", Write(|call| expire(call, "expireat", TimeUnit::Seconds, true))),
+    ("pexpireat", Write(|call| expire(call, "pexpireat", TimeUnit::Milliseconds, true))),
     ("persist", Write(persist)),
-    ("ttl", Read(|call| ttl(call, TTL))),
-    ("pttl", Read(|call| ttl(call, PTTL))),
-    ("expiretime", Read(|call| ttl(call, EXPIRETIME))),
-    ("pexpiretime", Read(|call| ttl(call, PEXPIRETIME))),
+    ("ttl", Read(|call| ttl(call, TimeUnit::Seconds, false))),
+    ("pttl", Read(|call| ttl(call, TimeUnit::Milliseconds, false))),
+    ("expiretime", Read(|call| ttl(call, TimeUnit::Seconds, true))),
+    ("pexpiretime", Read(|call| ttl(call, TimeUnit::Milliseconds, true))),
 ];
-
-/// How a command of the EXPIRE family takes its time.
-#[derive(Clone, Copy, Debug)]
-struct ExpireForm {
-    name: &'static str,
-    seconds: bool,
-    absolute: bool,
-}
-
-const EXPIRE: ExpireForm = ExpireForm { name: "expire", seconds: true, absolute: false };
-const PEXPIRE: ExpireForm = ExpireForm { name: "pexpire", seconds: false, absolute: false };
-const EXPIREAT: ExpireForm = ExpireForm { name: "expireat", seconds: true, absolute: true };
-const PEXPIREAT: ExpireForm = ExpireForm { name: "pexpireat", seconds: false, absolute: true };
-
-/// How a command of the TTL family gives its time.
-#[derive(Clone, Copy, Debug)]
-struct TtlForm {
-    seconds: bool,
-    absolute: bool,
-}
-
-const TTL: TtlForm = TtlForm { seconds: true, absolute: false };
-const PTTL: TtlForm = TtlForm { seconds: false, absolute: false };
-const EXPIRETIME: TtlForm = TtlForm { seconds: true, absolute: true };
-const PEXPIRETIME: TtlForm = TtlForm { seconds: false, absolute: true };
 
 /// Under which conditions an expiry is set.
 #[derive(Clone, Copy, Debug, Default)]
@@ -87,13 +63,13 @@ impl Conditions {
     }
 }
 
-fn expire(call: &mut WriteCall<'_>, form: ExpireForm) -> CommandResult {
+fn expire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool) -> CommandResult {
     let conditions = Conditions::parse(call.args.from(3))?;
     let number = integer(call.args, 2)?;
     let now_ms = call.now_ms() as i64;
-    let number = if form.seconds { number.checked_mul(1000) } else { Some(number) };
-    let wanted = number.and_then(|number| number.checked_add(call.time.origin_ms(form.absolute)));
-    let wanted = wanted.ok_or_else(|| errors::invalid_expire(form.name))?;
+    let number = if unit == TimeUnit::Seconds { number.checked_mul(1000) } else { Some(number) };
+    let wanted = number.and_then(|number| number.checked_add(call.time.origin_ms(absolute)));
+    let wanted = wanted.ok_or_else(|| errors::invalid_expire(name))?;
     let key = call.args.get(1);
     let done = match call.find(key).map(|record| record.expire_at) {
         Some(current) if conditions.allow(current, wanted) => {
@@ -123,15 +99,20 @@ fn persist(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn ttl(call: &mut ReadCall<'_>, form: TtlForm) -> CommandResult {
-    let answer = match call.peek(call.args.get(1)).map(|record| record.expire_at) {
+fn ttl(call: &mut ReadCall<'_>, unit: TimeUnit, absolute: bool) -> CommandResult {
+    let expiry = call.peek(call.args.get(1)).map(|record| record.expire_at);
+    call.reply.integer(ttl_reply(expiry, call.time, unit, absolute));
+    Ok(())
+}
+
+/// What TTL and its variants reply for a key or a field: -2 if it is absent, and -1 if it has no expiry.
+pub fn ttl_reply(expiry: Option<Option<ExpireAt>>, time: SlotTime, unit: TimeUnit, absolute: bool) -> i64 {
+    match expiry {
         None => -2,
         Some(None) => -1,
         Some(Some(at)) => {
-            let ms = if form.absolute { call.time.date_of(at) } else { call.time.left_ms(at) };
-            (if form.seconds { (ms + 500) / 1000 } else { ms }) as i64
+            let ms = if absolute { time.date_of(at) } else { time.left_ms(at) };
+            (if unit == TimeUnit::Seconds { (ms + 500) / 1000 } else { ms }) as i64
         }
-    };
-    call.reply.integer(answer);
-    Ok(())
+    }
 }

@@ -16,7 +16,6 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, Slot};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("import.hold", Write(|call| set(call, true))),
     ("import.release", Write(|call| set(call, false))),

@@ -5,7 +5,6 @@ use crate::keyspace::store::record::Record;
 use crate::keyspace::value::Value;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("del", Write(del)),
     ("unlink", Write(del)),

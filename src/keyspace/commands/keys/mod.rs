@@ -9,7 +9,7 @@ mod scan;
 mod sort;
 mod whole;
 
-pub use expire::Conditions;
+pub use expire::{Conditions, ttl_reply};
 pub use scan::{scan_number, scan_slot};
 pub use whole::{check_flush, flushed_by, keys_of, random_key_of};
 
@@ -17,7 +17,6 @@ pub use hold::SlotHolds;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     dump::COMMANDS,
     expire::COMMANDS,

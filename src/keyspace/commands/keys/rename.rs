@@ -9,7 +9,6 @@ use crate::keyspace::value::Value;
 use crate::protocol::errors;
 use crate::topology::{DATABASES_FROM, Database};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("rename", Write(rename)), ("renamenx", Write(renamenx)), ("copy", Write(copy)), ("move", Write(move_key))];
 

@@ -13,7 +13,6 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, SLOT_COUNT, Slot};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("scan", Read(scan))];
 
 /// The point at which a scan resumes. Past the last slot, the scan is complete.

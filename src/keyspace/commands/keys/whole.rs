@@ -9,7 +9,6 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::{Database, LogTime, Slot};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("flushall", Write(|call| flush(call, CommandId::FlushAll))),
     ("flushdb", Write(|call| flush(call, CommandId::FlushDb))),
@@ -82,10 +81,7 @@ fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {
 
 /// RANDOMKEY over the selected slots, which hold `total` keys.
 pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slot) -> bool) {
-    match random_record(call, total, is_wanted) {
-        Some(record) => call.reply.bulk(record.key.as_bytes()),
-        None => call.reply.null(),
-    }
+    call.reply.bulk_or_null(random_record(call, total, is_wanted).map(|record| record.key.as_bytes()));
 }
 
 /// A uniformly random unexpired record.

@@ -9,7 +9,6 @@ use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lset", Write(lset)), ("linsert", Write(linsert)), ("lrem", Write(lrem))];
 
 const INDEX_OUT_OF_RANGE: &str = "ERR index out of range";
@@ -57,7 +56,7 @@ fn lrem(call: &mut WriteCall<'_>) -> CommandResult {
         let runs = runs_of(list, element, count);
         list.remove_ranges(&runs);
         let removed: usize = runs.iter().map(Range::len).sum();
-        (if removed > 0 { Changed::Yes } else { Changed::No }, removed)
+        (Changed::when(removed > 0), removed)
     })?;
     if removed > Some(0) {
         call.notify_removal(EventClass::List, "lrem", call.args.get(1));

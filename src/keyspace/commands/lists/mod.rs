@@ -16,6 +16,5 @@ pub use end::end_of;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] =
     &[element::COMMANDS, pop::COMMANDS, position::COMMANDS, push::COMMANDS, range::COMMANDS, relocate::COMMANDS];

@@ -1,23 +1,19 @@
 //! LPOP, RPOP, LMPOP, and the functions that they share with their blocking variants.
 
-use super::end::{end_of, notify_pop};
+use super::super::arguments::{count_from, multi_pop};
+use super::end::notify_pop;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 use crate::protocol::errors;
-use crate::protocol::numbers::parse_i64;
-use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
+use crate::protocol::resp::reply::ReplyWriter;
+
 pub const COMMANDS: Commands = &[
     ("lpop", Write(|call| pop(call, End::Left))),
     ("rpop", Write(|call| pop(call, End::Right))),
     ("lmpop", Write(lmpop)),
 ];
-
-const COUNT_NOT_POSITIVE: &str = "ERR count should be greater than 0";
-const NUMKEYS_NOT_POSITIVE: &str = "ERR numkeys should be greater than 0";
 
 /// Pops one element, and writes it after the output of `before`. Returns `false`, and writes nothing, if the list does not exist.
 pub fn pop_one(
@@ -38,14 +34,10 @@ pub fn pop_one(
     Ok(popped.is_some())
 }
 
-/// Pops between one and `count` elements from the first of these lists that exists, and writes its key and the elements. Returns `false`,
-/// and writes nothing, if none exists.
-pub fn pop_many<'k>(
-    call: &mut WriteCall<'_>,
-    keys: impl Iterator<Item = &'k [u8]>,
-    end: End,
-    count: usize,
-) -> Result<bool, ErrorReply> {
+/// Parses the arguments from the key count at `numkeys_at`, pops from the first list that exists, and writes its key and the elements.
+/// Returns `false`, and writes nothing, if none exists.
+pub fn pop_many(call: &mut WriteCall<'_>, numkeys_at: usize) -> Result<bool, ErrorReply> {
+    let (keys, end, count) = multi_pop(call.args, numkeys_at, [("left", End::Left), ("right", End::Right)])?;
     for key in keys {
         let popped = call.keyspace.edit_present(key, |list: &mut List| {
             call.reply.array(2);
@@ -103,51 +95,9 @@ fn pop(call: &mut WriteCall<'_>, end: End) -> CommandResult {
     Ok(())
 }
 
-/// The parsed arguments of LMPOP and BLMPOP.
-#[derive(Clone, Copy, Debug)]
-pub struct MultiPop {
-    /// The number of keys, which directly follow this count in the arguments.
-    pub keys: usize,
-    /// The end to pop from.
-    pub end: End,
-    /// The maximum number of elements.
-    pub count: usize,
-}
-
-impl MultiPop {
-    /// Parses the arguments, starting at the key count.
-    pub fn of(args: Args<'_>, numkeys_at: usize) -> Result<Self, ErrorReply> {
-        let keys = count_from(args.get(numkeys_at), 1, NUMKEYS_NOT_POSITIVE)?;
-        let end_at = numkeys_at.saturating_add(keys).saturating_add(1);
-        if end_at >= args.len() {
-            return Err(errors::SYNTAX.into());
-        }
-        let end = end_of(args.get(end_at))?;
-        let (option, count_at) = (end_at + 1, end_at + 2);
-        let mut count = 1;
-        if option < args.len() {
-            if !args.is(option, "count") || count_at == args.len() {
-                return Err(errors::SYNTAX.into());
-            }
-            count = count_from(args.get(count_at), 1, COUNT_NOT_POSITIVE)?;
-            if count_at + 1 < args.len() {
-                return Err(errors::SYNTAX.into());
-            }
-        }
-        Ok(Self { keys, end, count })
-    }
-}
-
 fn lmpop(call: &mut WriteCall<'_>) -> CommandResult {
-    let MultiPop { keys, end, count } = MultiPop::of(call.args, 1)?;
-    let keys = call.args.from(2).take(keys);
-    if !pop_many(call, keys, end, count)? {
+    if !pop_many(call, 1)? {
         call.reply.null_array();
     }
     Ok(())
-}
-
-/// Parses a count of at least `least`, or returns `error`.
-pub fn count_from(text: &[u8], least: i64, error: &'static str) -> Result<usize, ErrorReply> {
-    parse_i64(text).filter(|&count| count >= least).map(|count| count as usize).ok_or_else(|| error.into())
 }

@@ -1,18 +1,15 @@
 //! LPOS: finds the indexes of matching elements.
 
-use super::pop::count_from;
+use super::super::arguments::count_from;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
 use crate::keyspace::value::List;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lpos", Read(lpos))];
 
 const RANK_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
     negative to start from the end of the list";
-const RANK_OUT_OF_RANGE: &str =
-    "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
 const COUNT_NEGATIVE: &str = "ERR COUNT can't be negative";
 const MAXLEN_NEGATIVE: &str = "ERR MAXLEN can't be negative";
 
@@ -49,7 +46,7 @@ impl Options {
 
     fn set_rank(&mut self, rank: i64) -> CommandResult {
         match rank {
-            i64::MIN => return Err(RANK_OUT_OF_RANGE.into()),
+            i64::MIN => return Err(errors::COUNT_OUT_OF_RANGE.into()),
             0 => return Err(RANK_ZERO.into()),
             rank => (self.rank, self.from_tail) = (rank.unsigned_abs() as usize, rank < 0),
         }

@@ -5,7 +5,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("lpush", Write(|call| push(call, End::Left))),
     ("rpush", Write(|call| push(call, End::Right))),

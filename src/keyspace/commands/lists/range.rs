@@ -1,13 +1,11 @@
 //! Commands on list lengths and index ranges: LLEN, LINDEX, LRANGE, LTRIM.
 
-use std::ops::Range;
-
+use super::super::arguments::index_range;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("ltrim", Write(ltrim)), ("llen", Read(llen)), ("lindex", Read(lindex)), ("lrange", Read(lrange))];
 
@@ -22,10 +20,7 @@ fn lindex(call: &mut ReadCall<'_>) -> CommandResult {
         call.reply.null();
         return Ok(());
     };
-    match index_in(integer(call.args, 2)?, list.len()).and_then(|index| list.get(index)) {
-        Some(element) => call.reply.bulk(element),
-        None => call.reply.null(),
-    }
+    call.reply.bulk_or_null(index_in(integer(call.args, 2)?, list.len()).and_then(|index| list.get(index)));
     Ok(())
 }
 
@@ -35,7 +30,7 @@ fn lrange(call: &mut ReadCall<'_>) -> CommandResult {
         call.reply.array(0);
         return Ok(());
     };
-    let elements = list.range(clamp(start, end, list.len()));
+    let elements = list.range(index_range(start, end, list.len()));
     call.reply.array(elements.len());
     elements.for_each(|element| call.reply.bulk(element));
     Ok(())
@@ -44,7 +39,7 @@ fn lrange(call: &mut ReadCall<'_>) -> CommandResult {
 fn ltrim(call: &mut WriteCall<'_>) -> CommandResult {
     let (start, end) = (integer(call.args, 2)?, integer(call.args, 3)?);
     let trimmed = call.keyspace.edit_present(call.args.get(1), |list: &mut List| {
-        let kept = clamp(start, end, list.len());
+        let kept = index_range(start, end, list.len());
         list.remove_range(kept.end..list.len());
         list.remove_range(0..kept.start);
         // Redis notifies the key's watchers even if nothing was trimmed.
@@ -62,12 +57,4 @@ pub fn index_in(given: i64, length: usize) -> Option<usize> {
     let length = length as i64;
     let index = if given < 0 { given.saturating_add(length) } else { given };
     (0..length).contains(&index).then_some(index as usize)
-}
-
-/// The inclusive range from `start` to `end`, clamped to `length`. Negative values count from the end.
-fn clamp(start: i64, end: i64, length: usize) -> Range<usize> {
-    let length = length as i64;
-    let from_front = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
-    let (start, end) = (from_front(start).max(0), from_front(end).min(length - 1));
-    if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }

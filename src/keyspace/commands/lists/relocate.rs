@@ -5,7 +5,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, W
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lmove", Write(lmove)), ("rpoplpush", Write(rpoplpush))];
 
 /// Moves one element and writes it. Returns `false`, and writes nothing, if the source does not exist.

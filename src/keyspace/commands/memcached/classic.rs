@@ -7,7 +7,6 @@ use crate::protocol::memcached::lines;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::Database;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("mc.get", Read(|call| get(call, false))),
     ("mc.gets", Read(|call| get(call, true))),

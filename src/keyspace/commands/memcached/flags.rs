@@ -6,7 +6,6 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::{Notes, Text, Value};
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("mc.add", Write(add)), ("mc.flags", Read(flags))];
 
 /// `MC.ADD key flags expiry data`. The expiry is a date in milliseconds, or 0.

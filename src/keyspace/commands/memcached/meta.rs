@@ -15,7 +15,6 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("mc.mg", Read(get)),
     ("mc.win", Write(win)),

@@ -15,5 +15,4 @@ mod tests;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[classic::COMMANDS, flags::COMMANDS, meta::COMMANDS];

@@ -14,7 +14,6 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("sinterstore", Write(|call| store(call, inter, "sinterstore"))),
     ("sunionstore", Write(|call| store(call, union, "sunionstore"))),

@@ -5,7 +5,6 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Set;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("sadd", Write(sadd)),
     ("srem", Write(srem)),
@@ -18,9 +17,7 @@ pub const COMMANDS: Commands = &[
 
 fn sadd(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, order) = (call.args, call.item_order());
-    for member in args.from(2) {
-        call.check_length(member.len() as u64)?;
-    }
+    call.check_lengths(2)?;
     let added = call.edit(args.get(1), |set: &mut Set| {
         set.expect(args.get(2), args.len() - 2);
         count_changes(args.from(2).filter(|member| set.add(member, order)).count())
@@ -48,7 +45,7 @@ fn srem(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 const fn count_changes(count: usize) -> (Changed, i64) {
-    (if count > 0 { Changed::Yes } else { Changed::No }, count as i64)
+    (Changed::when(count > 0), count as i64)
 }
 
 fn smove(call: &mut WriteCall<'_>) -> CommandResult {

@@ -9,5 +9,4 @@ mod tests;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[algebra::COMMANDS, members::COMMANDS, random::COMMANDS, scan::COMMANDS];

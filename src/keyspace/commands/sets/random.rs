@@ -1,5 +1,6 @@
 //! Random members: SPOP and SRANDMEMBER. Sampling is uniform over members, and over subsets of several.
 
+use super::super::arguments::count_from;
 use super::algebra::union;
 use crate::keyspace::apply::call::{
     CommandResult, Commands, Read, ReadCall, Write, WriteCall, check_repeated, collection_of, integer,
@@ -8,9 +9,7 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{ItemOrder, Set};
 use crate::protocol::errors;
-use crate::protocol::numbers::parse_i64;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("spop", Write(spop)), ("srandmember", Read(srandmember))];
 
 /// Redis rebuilds a set if the popped members are at least this multiple of the remaining ones. That affects the encoding.
@@ -42,8 +41,7 @@ fn pop_one(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
-    let (key, count) = (call.args.get(1), parse_i64(call.args.get(2)));
-    let count = count.and_then(|count| usize::try_from(count).ok()).ok_or(errors::NOT_POSITIVE)?;
+    let (key, count) = (call.args.get(1), count_from(call.args.get(2), 0, errors::NOT_POSITIVE)?);
     let size = call.collection::<Set>(key)?.map_or(0, Set::len);
     if count.min(size) == 0 {
         call.reply.set(0);
@@ -89,10 +87,7 @@ fn srandmember(call: &mut ReadCall<'_>) -> CommandResult {
 
 fn one_of(call: &mut ReadCall<'_>) -> CommandResult {
     let set = call.collection::<Set>(call.args.get(1))?;
-    match set.and_then(|set| set.nth(call.random().below(set.len()))) {
-        Some(member) => call.reply.bulk(member),
-        None => call.reply.null(),
-    }
+    call.reply.bulk_or_null(set.and_then(|set| set.nth(call.random().below(set.len()))));
     Ok(())
 }
 

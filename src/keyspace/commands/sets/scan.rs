@@ -4,7 +4,6 @@ use super::super::element_scan::{ScanOptions, begin_page, scan_cursor};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{Set, SetEncoding};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("sscan", Read(sscan))];
 
 fn sscan(call: &mut ReadCall<'_>) -> CommandResult {

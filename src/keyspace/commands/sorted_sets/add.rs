@@ -8,7 +8,6 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("zadd", Write(|call| zadd(call, false))), ("zincrby", Write(|call| zadd(call, true)))];
 

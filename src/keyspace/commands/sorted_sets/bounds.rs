@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::super::arguments::index_range;
 use crate::keyspace::apply::call::{ErrorReply, integer};
 use crate::keyspace::value::{LexBound, LexRange, ScoreRange, SortedSet};
 use crate::protocol::numbers::parse_bound;
@@ -13,9 +14,7 @@ const NOT_MEMBERS: &str = "ERR min or max not valid string range item";
 /// What a range's bounds refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
-    /// Ranks.
     Rank,
-    /// Scores.
     Score,
     /// Members, by their bytes.
     Member,
@@ -26,9 +25,7 @@ pub enum Measure {
 pub enum Interval<'a> {
     /// An inclusive range of ranks. Negative ones count from the end.
     Ranks(i64, i64),
-    /// Scores.
     Scores(ScoreRange),
-    /// Members.
     Members(LexRange<'a>),
 }
 
@@ -53,14 +50,8 @@ impl<'a> Interval<'a> {
     pub fn ranks(&self, set: &SortedSet, reverse: bool) -> Range<usize> {
         match self {
             Self::Ranks(first, last) => {
-                let length = set.len() as i64;
-                let from_start = |rank: i64| if rank < 0 { rank.saturating_add(length) } else { rank };
-                let (first, last) = (from_start(*first).max(0), from_start(*last).min(length - 1));
-                if first > last {
-                    return 0..0;
-                }
-                let (first, last) = if reverse { (length - 1 - last, length - 1 - first) } else { (first, last) };
-                first as usize..last as usize + 1
+                let Range { start, end } = index_range(*first, *last, set.len());
+                if reverse && start < end { set.len() - end..set.len() - start } else { start..end }
             }
             Self::Scores(range) => set.ranks_of_scores(range),
             Self::Members(range) => set.ranks_of_members(range, reverse),

@@ -16,7 +16,6 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zunionstore", Write(|call| combine_and_store(call, Operation::Union))),
     ("zinterstore", Write(|call| combine_and_store(call, Operation::Intersection))),

@@ -4,7 +4,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zcard", Read(zcard)),
     ("zscore", Read(zscore)),

@@ -18,7 +18,6 @@ pub use range::store;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     add::COMMANDS,
     combine::COMMANDS,

@@ -1,22 +1,19 @@
 //! ZPOPMIN, ZPOPMAX, ZMPOP, and the functions that they share with their blocking variants.
 
+use super::super::arguments::{count_from, multi_pop};
 use crate::keyspace::KeyWriter;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, integer};
+use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, SortedSet};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zpopmin", Write(|call| zpop(call, PopFrom::Lowest))),
     ("zpopmax", Write(|call| zpop(call, PopFrom::Highest))),
     ("zmpop", Write(zmpop)),
 ];
-
-const NO_KEYS: &str = "ERR numkeys should be greater than 0";
-const NO_COUNT: &str = "ERR count should be greater than 0";
 
 /// Which members are popped first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,12 +92,7 @@ fn zpop(call: &mut WriteCall<'_>, from: PopFrom) -> CommandResult {
         return Err(errors::SYNTAX.into());
     }
     let with_count = call.args.len() == 3;
-    let count = if with_count {
-        let count = integer(call.args, 2).ok().and_then(|count| usize::try_from(count).ok());
-        count.ok_or(errors::NOT_POSITIVE)?
-    } else {
-        1
-    };
+    let count = if with_count { count_from(call.args.get(2), 0, errors::NOT_POSITIVE)? } else { 1 };
     let key = call.args.get(1);
     let form = if with_count && call.reply.resp3() { PopForm::Pairs } else { PopForm::Flat };
     call.collection::<SortedSet>(key)?;
@@ -120,30 +112,8 @@ fn zmpop(call: &mut WriteCall<'_>) -> CommandResult {
 /// Parses the arguments from the key count at `number_at`, pops from the first sorted set that exists, and writes its key and the members.
 /// Returns `false`, and writes nothing, if none exists.
 pub fn pop_members(call: &mut WriteCall<'_>, number_at: usize) -> Result<bool, ErrorReply> {
-    let args = call.args;
-    let keys = integer(args, number_at).ok().and_then(|keys| usize::try_from(keys).ok()).filter(|keys| *keys > 0);
-    let keys = keys.ok_or(NO_KEYS)?;
-    let side = keys.checked_add(number_at + 1).filter(|side| *side < args.len()).ok_or(errors::SYNTAX)?;
-    let from = if args.is(side, "MIN") {
-        PopFrom::Lowest
-    } else if args.is(side, "MAX") {
-        PopFrom::Highest
-    } else {
-        return Err(errors::SYNTAX.into());
-    };
-    let count = match args.len() - side - 1 {
-        0 => 1,
-        rest if rest < 2 || !args.is(side + 1, "COUNT") => return Err(errors::SYNTAX.into()),
-        rest => {
-            let count = integer(args, side + 2).ok().and_then(|count| usize::try_from(count).ok());
-            let count = count.filter(|count| *count > 0).ok_or(NO_COUNT)?;
-            if rest > 2 {
-                return Err(errors::SYNTAX.into());
-            }
-            count
-        }
-    };
-    for key in args.from(number_at + 1).take(keys) {
+    let (keys, from, count) = multi_pop(call.args, number_at, [("min", PopFrom::Lowest), ("max", PopFrom::Highest)])?;
+    for key in keys {
         call.collection::<SortedSet>(key)?;
         if pop(&mut call.keyspace, key, from, count, PopForm::KeyAndPairs, &mut call.reply) {
             return Ok(true);

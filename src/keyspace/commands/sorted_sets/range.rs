@@ -12,7 +12,6 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zrangestore", Write(zrangestore)),
     ("zcount", Read(|call| zcount(call, Measure::Score))),

@@ -6,7 +6,6 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::SortedSet;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zrem", Write(zrem)),
     ("zremrangebyrank", Write(|call| zremrange(call, Measure::Rank, "zremrangebyrank"))),
@@ -19,7 +18,7 @@ fn zrem(call: &mut WriteCall<'_>) -> CommandResult {
     let removed = if call.collection::<SortedSet>(key)?.is_some() {
         call.edit(key, |set: &mut SortedSet| {
             let removed = args.from(2).filter(|member| set.remove(member).is_some()).count();
-            (if removed > 0 { Changed::Yes } else { Changed::No }, removed)
+            (Changed::when(removed > 0), removed)
         })?
     } else {
         0

@@ -1,37 +1,21 @@
 //! ZRANDMEMBER.
 
+use super::super::arguments::sample_count;
 use super::range::reply_members;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated, integer};
+use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated};
 use crate::keyspace::value::SortedSet;
-use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("zrandmember", Read(zrandmember))];
-
-const COUNT_RANGE: &str = "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
 
 fn zrandmember(call: &mut ReadCall<'_>) -> CommandResult {
     let args = call.args;
     if args.len() == 2 {
         let set = call.collection::<SortedSet>(args.get(1))?;
         let drawn = set.and_then(|set| set.nth(call.random().below(set.len())));
-        match drawn {
-            Some((member, _)) => call.reply.bulk(member),
-            None => call.reply.null(),
-        }
+        call.reply.bulk_or_null(drawn.map(|(member, _)| member));
         return Ok(());
     }
-    let count = integer(args, 2)?;
-    if count == i64::MIN {
-        return Err(COUNT_RANGE.into());
-    }
-    let with_scores = args.len() > 3;
-    if args.len() > 4 || with_scores && !args.is(3, "WITHSCORES") {
-        return Err(errors::SYNTAX.into());
-    }
-    if with_scores && count.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(errors::OUT_OF_RANGE.into());
-    }
+    let (count, with_scores) = sample_count(args, "withscores")?;
     reply_some(call, count, with_scores)
 }
 

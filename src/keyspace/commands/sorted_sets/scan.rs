@@ -5,7 +5,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{SortedSet, SortedSetEncoding};
 use crate::protocol::numbers::{format_double, format_double_in_full};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("zscan", Read(zscan))];
 
 fn zscan(call: &mut ReadCall<'_>) -> CommandResult {

@@ -9,7 +9,6 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("xclaim", Write(xclaim)), ("xautoclaim", Write(xautoclaim))];
 
 /// XAUTOCLAIM examines this many pending IDs for each entry that it should claim.

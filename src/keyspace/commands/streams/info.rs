@@ -9,7 +9,6 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("xinfo", Read(xinfo))];
 
 /// How many entries and pending IDs `FULL` lists by default.

@@ -24,7 +24,6 @@ pub use work::searches;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     add::COMMANDS,
     claim::COMMANDS,

@@ -8,7 +8,6 @@ use crate::keyspace::value::{ConsumerGroup, Stream};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("xack", Write(xack)), ("xpending", Read(xpending))];
 
 fn xack(call: &mut WriteCall<'_>) -> CommandResult {

@@ -6,7 +6,6 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, inte
 use crate::keyspace::value::Stream;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("xlen", Read(xlen)), ("xrange", Read(|call| range(call, false))), ("xrevrange", Read(|call| range(call, true)))];
 

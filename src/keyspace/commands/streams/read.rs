@@ -15,7 +15,6 @@ use crate::protocol::command::StreamRead;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("xread", ReadOrBlock(xread, &BlockingCommand { attempt: try_xread, awaited: AwaitedType::Stream, moves: false })),
     ("xreadgroup", Block(&BlockingCommand { attempt: try_xreadgroup, awaited: AwaitedType::Stream, moves: false })),

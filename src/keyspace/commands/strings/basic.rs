@@ -7,7 +7,6 @@ use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::value::{Text, Value};
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("set", Write(set)),
     ("setnx", Write(setnx)),

@@ -6,7 +6,6 @@ use crate::keyspace::value::Text;
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("incr", Write(|call| add(call, 1))),
     ("decr", Write(|call| add(call, -1))),

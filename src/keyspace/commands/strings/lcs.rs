@@ -7,7 +7,6 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lcs", Read(lcs))];
 
 #[derive(Clone, Copy, Debug, Default)]

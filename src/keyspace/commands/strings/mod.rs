@@ -10,5 +10,4 @@ pub use options::{Condition, ExpiryOption, GivenTime, TimeUnit};
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[basic::COMMANDS, counter::COMMANDS, lcs::COMMANDS, range::COMMANDS];

@@ -21,7 +21,6 @@ pub enum TimeUnit {
 pub struct GivenTime<'a> {
     /// The number's text.
     pub text: &'a [u8],
-    /// Its unit.
     pub unit: TimeUnit,
     /// Whether it is a Unix time, as opposed to relative to now.
     pub absolute: bool,
@@ -71,7 +70,6 @@ pub enum ExpiryOption<'a> {
     Unsaid,
     /// KEEPTTL.
     Keep,
-    /// PERSIST.
     Persist,
     /// EX, PX, EXAT or PXAT.
     At(GivenTime<'a>),
@@ -103,7 +101,6 @@ impl<'a> ExpiryOption<'a> {
 pub struct SetOptions<'a> {
     /// NX or XX.
     pub condition: Condition,
-    /// GET.
     pub get: bool,
     /// The expiry option.
     pub expiry: ExpiryOption<'a>,

@@ -5,7 +5,6 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::{Text, Value};
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("append", Write(append)),
     ("setrange", Write(setrange)),

@@ -11,7 +11,6 @@ use crate::protocol::errors;
 use crate::protocol::internal::orphan::ORPHAN_TOKEN;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("task.ack", Write(acknowledge)),
     ("task.touch", Write(touch)),

@@ -10,7 +10,6 @@ use crate::protocol::errors;
 use crate::protocol::queue_parts::split_part;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("task.get", Read(get)), ("task.info", Read(info)), ("task.list", Read(list)), ("task.ready", Read(ready))];
 
@@ -23,10 +22,12 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
     let queue = call.queue(call.args.get(1))?;
     call.reply.array(call.args.len() - 2);
     for id in call.args.from(2) {
-        match queue.zip(QueueIds::of(call.args.get(1)).parse(id)).and_then(|((queue, _), id)| queue.get(&id)) {
-            Some((_, data)) => call.reply.bulk(data),
-            None => call.reply.null(),
-        }
+        call.reply.bulk_or_null(
+            queue
+                .zip(QueueIds::of(call.args.get(1)).parse(id))
+                .and_then(|((queue, _), id)| queue.get(&id))
+                .map(|(_, data)| data),
+        );
     }
     Ok(())
 }

@@ -35,7 +35,6 @@ use crate::keyspace::value::{Queue, TaskLine};
 use crate::protocol::errors;
 use crate::protocol::queue_parts::{PartedName, SEVERAL_PARTS};
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     put::COMMANDS,
     take::COMMANDS,

@@ -10,7 +10,6 @@ use crate::protocol::cron::Cron;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("task.put", Write(put))];
 
 const BAD_NAME: &str = "ERR a name has 1 to 200 bytes, and that of a task does not begin with a colon";

@@ -7,7 +7,6 @@ use crate::keyspace::value::QueueHead;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("task.set", Write(set))];
 
 fn set(call: &mut WriteCall<'_>) -> CommandResult {

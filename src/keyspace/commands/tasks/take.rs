@@ -17,7 +17,6 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, integer};
 use crate::topology::{Database, Slot};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("task.take", Block(&BlockingCommand { attempt: take, awaited: AwaitedType::Task, moves: false }))];
 

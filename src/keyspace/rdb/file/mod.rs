@@ -60,7 +60,6 @@ pub(super) mod opcode {
 pub struct RdbKey {
     /// The number of its database.
     pub database: u32,
-    /// Its name.
     pub name: Vec<u8>,
     /// Unix time, at least 1; it may have passed.
     pub expire_at_ms: Option<u64>,
@@ -71,13 +70,11 @@ pub struct RdbKey {
 /// One item of an RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RdbItem {
-    /// A key.
     Key(RdbKey),
     /// A key that cannot be imported.
     Untaken {
         /// The number of its database.
         database: u32,
-        /// Its name.
         name: Vec<u8>,
         /// Why it cannot be imported.
         reason: Untaken,
@@ -86,9 +83,7 @@ pub enum RdbItem {
     Library(Vec<u8>),
     /// Server metadata, such as `redis-ver` or `repl-stream-db`. Before Redis 7, this includes scripts, under `lua`.
     Aux {
-        /// Its name.
         name: Vec<u8>,
-        /// Its value.
         value: Vec<u8>,
     },
     /// A message for the operator about skipped content other than keys. Each message appears only once.

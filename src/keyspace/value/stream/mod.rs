@@ -29,7 +29,6 @@ pub struct Stream {
 /// A borrowed view of one entry.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamEntry<'a> {
-    /// Its id.
     pub id: StreamId,
     /// Its fields and values.
     pub fields: EntryFields<'a>,

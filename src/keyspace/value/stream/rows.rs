@@ -42,7 +42,6 @@ pub struct StreamHead {
     pub added: u64,
 }
 
-/// A consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerGroup {
     pub(super) number: u32,

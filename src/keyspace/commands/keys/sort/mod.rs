@@ -23,7 +23,6 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_weight;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("sort", Write(sort)), ("sort_ro", Read(sort_ro))];
 
 /// The size limit for what SORT returns or stores, needed because elements can expand to a large value many times.
@@ -63,10 +62,7 @@ fn sort_ro(call: &mut ReadCall<'_>) -> CommandResult {
 fn write_results(reply: &mut ReplyWriter<'_>, results: &[Option<Cow<'_, [u8]>>]) {
     reply.array(results.len());
     for result in results {
-        match result {
-            Some(bytes) => reply.bulk(bytes),
-            None => reply.null(),
-        }
+        reply.bulk_or_null(result.as_deref());
     }
 }
 

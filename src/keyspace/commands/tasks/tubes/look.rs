@@ -10,7 +10,6 @@ use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot};
 use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("bs.peek", Read(peek)), ("bs.first", Read(first)), ("bs.job", Read(job)), ("bs.tubes", Read(tubes))];
 

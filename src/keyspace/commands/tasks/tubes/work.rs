@@ -16,7 +16,6 @@ use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskSta
 use crate::protocol::beanstalk::reply::TubeReport;
 use crate::protocol::errors;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("bs.put", Write(put)),
     ("bs.reserve", Block(&BlockingCommand { attempt: reserve, awaited: AwaitedType::Task, moves: false })),
