@@ -71,7 +71,7 @@ impl Keyspace {
     pub fn own(&mut self, slot: Slot, epoch: Epoch) {
         if !self.has(slot) {
             self.store.install(slot, SlotData::new(epoch));
-            self.moves.note_founded(slot, epoch);
+            self.moves.note_bootstrapped(slot, epoch);
         }
     }
 

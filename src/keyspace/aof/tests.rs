@@ -69,7 +69,7 @@ fn scripts_run_on_any_keys() {
 }
 
 #[test]
-fn what_is_spoiled_is_told_as_long_as_it_is_there() {
+fn a_spoiled_key_is_reported_while_it_exists() {
     let unknown = "the AOF has the command NEW.ADD, which is not known here";
     let lines = [
         "0 new.add a 1",
@@ -94,7 +94,7 @@ fn what_is_spoiled_is_told_as_long_as_it_is_there() {
 }
 
 #[test]
-fn libraries_are_those_of_the_end() {
+fn libraries_reflect_the_end_of_the_file() {
     let code = |name| format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
     let load = |name| format!("0 FUNCTION LOAD {:?}", code(name));
     let mut replay = replayed(&[&load("a"), &load("b"), "0 FUNCTION DELETE a", "0 FLUSHALL"]);

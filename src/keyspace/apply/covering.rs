@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_keys_have_an_end_too() {
+    fn the_reply_to_keys_is_limited_in_size() {
         let mut keyspace = whole();
         (0..10).for_each(|number| drop(apply(&mut keyspace, 1, &format!("SET key:{number} v"))));
         let (mut request, mut spans) = (Vec::new(), Vec::new());

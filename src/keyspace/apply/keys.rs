@@ -118,10 +118,10 @@ impl KeyWriter<'_> {
             return None;
         }
         self.entry.journal.keep_value(&self.state.store, key);
-        if !self.state.moves.notes(slot) && !self.state.recorder.recording().changes {
+        if !self.state.moves.is_tracking(slot) && !self.state.recorder.recording().changes {
             return self.state.store.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         }
-        let before = if self.state.moves.notes(slot) { Some(self.note_edit(slot, key)?) } else { None };
+        let before = if self.state.moves.is_tracking(slot) { Some(self.note_edit(slot, key)?) } else { None };
         let version = self.slot(slot).map(SlotData::version);
         let edited = self.state.store.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         before.into_iter().for_each(|before| self.note_edited(slot, key, before));
@@ -225,7 +225,7 @@ impl KeyWriter<'_> {
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
         self.entry.journal.keep_expiry(&self.state.store, key);
-        if self.state.moves.notes(slot) {
+        if self.state.moves.is_tracking(slot) {
             self.note_edit(slot, key);
         }
         self.state.recorder.changed(key, self.scope.writer);
@@ -292,7 +292,7 @@ impl KeyWriter<'_> {
             && !self.state.is_locked(slot)
             && let Some((database, record)) = self.slot(slot).and_then(|data| data.first_due(now))
         {
-            let due = self.state.moves.notes(slot).then(|| record.key.clone());
+            let due = self.state.moves.is_tracking(slot).then(|| record.key.clone());
             let before = due.and_then(|key| self.note_edit(slot, FullKey::new(database, key.as_bytes())));
             match self.state.store.change(slot, database, |data| data.remove_one_expired(now, left, removal)) {
                 Some(Expired::Key(record)) => {
@@ -366,7 +366,7 @@ impl KeyWriter<'_> {
     }
 
     /// Like [`put`](Self::put), but always raises `new`, for commands where Redis deletes the old value first.
-    pub fn put_anew(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
+    pub fn put_as_new(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
         if self.state.recorder.recording().events
             && let Some(old) = self.peek(key).map(|record| record.expire_at)
         {

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pack_is_one_entry() {
+    fn data_that_is_not_a_pack_is_one_entry() {
         for data in [&b""[..], b"{}", &ticks(1..2)[0], &[1, KIND_PACK]] {
             assert_eq!(unpack(data).collect::<Vec<_>>(), [Ok(data)]);
         }

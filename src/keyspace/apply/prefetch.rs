@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_a_write_is_known_beforehand_and_of_what_is_none_it_is_not() {
+    fn only_complete_writes_have_a_key_to_prefetch() {
         let entry = write(&[b"SET", b"{tag}k", b"v"]);
         assert_eq!(key_of(&entry), Some(FullKey::first(b"{tag}k")));
         assert_eq!(key_of(&write(&[b"FLUSHALL"])), None);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_ahead_changes_nothing() {
+    fn prefetching_changes_nothing() {
         let mut keyspace = Keyspace::new(1);
         Slot::all().take(9_000).for_each(|slot| keyspace.own(slot, Epoch(1)));
         let value = [b'v'; 100];

@@ -60,7 +60,7 @@ mod tests {
     use crate::protocol::resp::request::{parse_array, write_array};
 
     #[test]
-    fn what_a_write_is_said_to_reach_it_reaches() {
+    fn a_write_reaches_its_predicted_size() {
         let mut keyspace = whole();
         keyspace.rise(crate::topology::Level::NEWEST);
         for line in

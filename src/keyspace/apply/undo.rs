@@ -236,7 +236,7 @@ impl Rollback<'_> {
     }
 
     fn undo_flush(&mut self, slot: Slot, data: Arc<SlotData>) {
-        if self.moves.notes(slot) {
+        if self.moves.is_tracking(slot) {
             for (database, record) in data.records() {
                 self.moves.note_replaced(slot, FullKey::new(database, record.key.as_bytes()), self.garbage);
             }

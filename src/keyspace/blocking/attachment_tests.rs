@@ -1,4 +1,4 @@
-//! Stories of waiters whose proxies die and come back, and of results that must not depend on a batch size.
+//! Tests of waiters whose proxies die and come back, and of results that must not depend on a batch size.
 
 use super::super::tests::{apply, read};
 use super::super::{Entry, Loader, QueueStep};
@@ -44,7 +44,7 @@ fn reloaded(keyspace: &Keyspace) -> Keyspace {
 }
 
 #[test]
-fn no_kind_of_waiter_is_served_until_its_proxy_asks_again() {
+fn no_detached_waiter_is_served_until_its_proxy_retries() {
     let stories = [
         ("PING", "BRPOP k 0", "LPUSH k job"),
         ("PING", "BLMOVE k {k}2 LEFT LEFT 0", "LPUSH k job"),

@@ -197,7 +197,7 @@ impl Apply<'_> {
         };
         let slot = spec.slots(args, self.scope.selection).next().unwrap_or_else(|| Slot::of_key(b""));
         if let Some(foreign) = self.foreign_slot(spec, args) {
-            return Ok(self.turn_waiter_away(identity, slot, foreign, out));
+            return Ok(self.refuse_waiter(identity, slot, foreign, out));
         }
         self.state.reply_cache.hear(identity, self.log_time());
         if self.blocking.waiting.contains(identity.id) {
@@ -238,13 +238,13 @@ impl Apply<'_> {
 
     /// Refuses a waiter for a foreign slot. Its proxy continues under a new write ID, so return any cached reply now, and never serve it
     /// later.
-    fn turn_waiter_away(&mut self, identity: Identity, record: Slot, foreign: Slot, out: &mut Vec<u8>) -> Applied {
+    fn refuse_waiter(&mut self, identity: Identity, record: Slot, foreign: Slot, out: &mut Vec<u8>) -> Applied {
         if self.level() < ACROSS_FROM || !self.has(record) {
             return Applied::NotOwner(foreign);
         }
         self.state.reply_cache.hear(identity, self.log_time());
         if !self.has(foreign) {
-            self.state.blocking.let_go(identity.id, foreign);
+            self.state.blocking.release(identity.id, foreign);
         }
         let known = if self.blocking.waiting.contains(identity.id) {
             None
@@ -278,7 +278,7 @@ impl Apply<'_> {
             if how == CancelHow::Unread
                 && self.reply_cache.known(identity, self.log_time(), &mut answer) == Some(Applied::Repeated)
             {
-                self.keys().give_back_unread(slot, &answer);
+                self.keys().revoke_unread(slot, &answer);
             }
             return Applied::Nothing;
         }
@@ -287,7 +287,7 @@ impl Apply<'_> {
         let mut reply = Vec::new();
         let answer = match how {
             CancelHow::Gone | CancelHow::Unread => {
-                waiter.and_then(|waiter| waiter.asks_again()).unwrap_or(CachedAnswer::Gone)
+                waiter.and_then(|waiter| waiter.retry_reply()).unwrap_or(CachedAnswer::Gone)
             }
             CancelHow::Timeout => {
                 ReplyWriter::new(&mut reply, resp3).null_array();
@@ -410,9 +410,9 @@ impl Apply<'_> {
         let args = Args::new(&waiter.request, spans);
         let Ok(spec) = resolve(args) else { return };
         if let Some(slot) = self.foreign_slot(spec, args) {
-            self.state.blocking.let_go(waiter.id, slot);
+            self.state.blocking.release(waiter.id, slot);
             return waiter
-                .asks_again()
+                .retry_reply()
                 .into_iter()
                 .for_each(|answer| self.state.remember(waiter.id, waiter.slot(), answer));
         }

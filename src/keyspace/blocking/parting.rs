@@ -51,7 +51,7 @@ impl Waiter {
     }
 
     /// The reply to an `XREAD` that is released without entries. It tells the proxy to reissue the command with `$` resolved.
-    pub(super) fn asks_again(&self) -> Option<CachedAnswer> {
+    pub(super) fn retry_reply(&self) -> Option<CachedAnswer> {
         if planted::is(Bug::DollarAskedAgain) {
             return None;
         }
@@ -97,11 +97,11 @@ impl BlockedClients {
     }
 
     /// Releases all waiters on keys of these slots.
-    pub fn let_go_of_waiters(&mut self, slots: &[Slot]) {
-        self.let_go_of(slots, |_| true);
+    pub fn release_all(&mut self, slots: &[Slot]) {
+        self.release_matching(slots, |_| true);
     }
 
-    fn let_go_of(&mut self, slots: &[Slot], which: impl Fn(&Waiter) -> bool) -> Vec<Arc<Waiter>> {
+    fn release_matching(&mut self, slots: &[Slot], which: impl Fn(&Waiter) -> bool) -> Vec<Arc<Waiter>> {
         let mut gone = Vec::new();
         if self.waiting.is_empty() {
             return gone;
@@ -109,14 +109,14 @@ impl BlockedClients {
         for slot in slots {
             for id in self.waiting.names_of_slot(*slot) {
                 if self.waiting.find(id).is_some_and(&which) {
-                    gone.extend(self.let_go(id, *slot));
+                    gone.extend(self.release(id, *slot));
                 }
             }
         }
         gone
     }
 
-    pub(super) fn let_go(&mut self, id: WriteId, slot: Slot) -> Option<Arc<Waiter>> {
+    pub(super) fn release(&mut self, id: WriteId, slot: Slot) -> Option<Arc<Waiter>> {
         let waiter = Arc::make_mut(&mut self.waiting).remove(id)?;
         self.parted.push((id, slot));
         Some(waiter)
@@ -131,9 +131,9 @@ impl Keyspace {
     }
 
     /// Releases the waiters that use both these slots, which are about to move together, and other slots.
-    pub(in super::super) fn let_go_of_parted(&mut self, slots: &[Slot]) {
-        for waiter in self.blocking.let_go_of(slots, |waiter| waiter.slot_outside(slots).is_some()) {
-            waiter.asks_again().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
+    pub(in super::super) fn release_split_waiters(&mut self, slots: &[Slot]) {
+        for waiter in self.blocking.release_matching(slots, |waiter| waiter.slot_outside(slots).is_some()) {
+            waiter.retry_reply().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
         }
     }
 }

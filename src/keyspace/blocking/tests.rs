@@ -1,4 +1,4 @@
-//! Stories of blocked clients on the state machine alone, and a model that no element is lost or doubled in.
+//! Tests of blocked clients on the state machine alone, and a model that no element is lost or doubled in.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ fn elements(keyspace: &Keyspace, key: &str) -> Vec<String> {
     list.into_iter().flat_map(List::iter).map(|e| String::from_utf8(e.to_vec()).unwrap()).collect()
 }
 
-/// Who got what since the last look.
+/// The waiters served since the last call, with their replies.
 fn served(keyspace: &mut Keyspace) -> Vec<(u64, String)> {
     let text = |answer| match answer {
         CachedAnswer::Reply(reply) => String::from_utf8(reply.to_vec()).unwrap(),
@@ -75,7 +75,7 @@ fn popped(key: &str, element: &str) -> String {
 }
 
 #[test]
-fn the_first_who_came_is_served_first() {
+fn waiters_are_served_in_arrival_order() {
     let mut k = whole();
     waits(&mut k, 1, "BLPOP a b 0");
     waits(&mut k, 2, "BRPOP b 0");
@@ -91,7 +91,7 @@ fn the_first_who_came_is_served_first() {
 }
 
 #[test]
-fn a_request_that_comes_again_is_executed_once() {
+fn a_retried_request_is_executed_once() {
     let mut k = whole();
     push(&mut k, "a", &["1", "2", "3"]);
     for applied in [Applied::Reply, Applied::Repeated, Applied::Repeated] {
@@ -107,7 +107,7 @@ fn a_request_that_comes_again_is_executed_once() {
 }
 
 #[test]
-fn the_end_of_a_wait_is_what_the_state_says() {
+fn the_replicated_state_decides_how_a_wait_ends() {
     let mut k = whole();
     for sequence in 1..=3 {
         waits(&mut k, sequence, "BLPOP a 0");
@@ -287,7 +287,7 @@ fn restored(keyspace: &Keyspace, piece_bytes: usize) -> Keyspace {
 }
 
 #[test]
-fn a_restored_replica_knows_who_waits_and_what_became_of_the_others() {
+fn a_restored_replica_has_the_waiters_and_their_cached_replies() {
     let mut k = whole();
     for sequence in 1..200 {
         waits(&mut k, sequence, &format!("BLPOP {} a{} b 0", "k".repeat(sequence as usize), sequence % 7));
@@ -375,7 +375,7 @@ proptest! {
                     prop_assert_eq!(before, reply, "answered twice, differently");
                 }
             }
-            // Whoever waits for a key that has elements would have been served.
+            // No client may still wait for a key that has elements.
             for key in 0..4 {
                 let key = format!("k{key}");
                 prop_assert!(elements(&k, &key).is_empty() || !k.blocking.waiting.has_key(FullKey::first(key.as_bytes())));
@@ -417,7 +417,7 @@ fn ask(
 }
 
 #[test]
-fn what_is_popped_at_once_ends_where_a_reply_ends() {
+fn a_blocking_pop_obeys_the_reply_size_limit() {
     let mut k = whole();
     push(&mut k, "l", &["element:1", "element:2", "element:3"]);
     let (request, mut spans) = (request("BLMPOP 0 1 l LEFT COUNT 3"), Vec::new());

@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_wait_take_only_so_much() {
+    fn the_memory_of_waiters_is_limited() {
         let mut waiting = WaitQueues::default();
         let large = |sequence| Waiter { request: vec![0; 100 << 20].into(), ..waiter(sequence, &["a"]) };
         for sequence in 1..=2 {

@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_pushed_takes_no_more_room_than_it_needs_in_the_end() {
+    fn pushed_items_end_up_without_spare_capacity() {
         for count in [1, 9, 61, 64, 65, 70, 128, 129, 200] {
             let mut map = Pairs::default();
             (0..count).for_each(|key| map.push_last((key, 0)));

@@ -126,7 +126,7 @@ mod tests {
     const NOW_MS: u64 = 1_800_000_000_000;
 
     #[test]
-    fn idle_time_is_told_across_a_wrap_and_by_a_clock_that_is_behind() {
+    fn idle_time_survives_wraparound_and_clock_skew() {
         for then_ms in [NOW_MS, STEPS * STEP_MS * 100 - 1000, SECONDS * 1000 * 200 - 1000] {
             for stamp in [Stamp::at(then_ms), Stamp::counted(then_ms, 9)] {
                 assert_eq!([stamp.idle_ms(then_ms + 5000), stamp.idle_ms(then_ms - 5000)], [5000, 0]);

@@ -10,9 +10,9 @@ use crate::topology::{Database, LogTime};
 
 const READ_BYTES: usize = ADDRESS_BYTES + 1;
 /// The limit on unreported reads: one tick's worth at a million reads per second.
-const UNTOLD_BYTES_MAX: usize = 25_000 * READ_BYTES;
+const UNREPORTED_BYTES_MAX: usize = 25_000 * READ_BYTES;
 /// Under LRU, only a key's first read in each interval of this length is reported.
-const TOLD_SPAN_MS: u64 = 64;
+const REPORT_INTERVAL_MS: u64 = 64;
 
 impl Eviction {
     /// Records a read of a key. A logged read is seen by all replicas, so it is not reported.
@@ -32,11 +32,11 @@ impl Eviction {
             let after = before.count(now_ms, store.draw());
             (after, after != before)
         } else {
-            (Stamp::at(now_ms), self.policy().is_lru() && before.idle_ms(now_ms) > now_ms % TOLD_SPAN_MS)
+            (Stamp::at(now_ms), self.policy().is_lru() && before.idle_ms(now_ms) > now_ms % REPORT_INTERVAL_MS)
         };
         record.accessed.set(after);
         let mut reads = self.reads.borrow_mut();
-        if is_news && !is_logged && reads.len() < UNTOLD_BYTES_MAX {
+        if is_news && !is_logged && reads.len() < UNREPORTED_BYTES_MAX {
             Address { slot: database.slot(record.key.as_bytes()), database, position: record.position }
                 .encode(&mut reads);
             reads.push(after.counter().unwrap_or(0));

@@ -1,4 +1,4 @@
-//! What is chosen, and what apply makes of it.
+//! Tests of victim selection, and of applying an eviction entry.
 
 use super::super::tests::{apply, read, whole};
 use super::super::value::{Text, Value};
@@ -46,7 +46,7 @@ fn evict(keyspace: &mut Keyspace, mut keys: u64) {
 }
 
 #[test]
-fn each_policy_evicts_what_it_says() {
+fn each_policy_evicts_the_expected_keys() {
     for policy in [AllkeysLru, AllkeysLfu, VolatileLru, VolatileLfu, VolatileTtl] {
         let mut keyspace = under(policy);
         fill(&mut keyspace, "often", 200, " EX 900");
@@ -95,7 +95,7 @@ fn a_victim_stays_if_it_was_written_since_and_watchers_see_one_go() {
 }
 
 #[test]
-fn keys_of_all_databases_go_but_for_the_hidden_one() {
+fn keys_of_all_databases_are_evicted_except_the_hidden_one() {
     let mut keyspace = under(AllkeysLru);
     for database in Database::all() {
         keyspace.with_keys(database, |keyspace| keyspace.put(b"k", Value::String(Text::encode(b"v")), None));
@@ -116,7 +116,7 @@ fn an_entry_that_ends_inside_a_victim_is_refused() {
 }
 
 #[test]
-fn a_hot_key_is_told_seldom_and_counts_the_same_on_another_replica() {
+fn a_hot_key_is_reported_rarely_and_counts_the_same_on_another_replica() {
     let [mut one, mut other] = [AllkeysLfu; 2].map(under);
     [&mut one, &mut other].into_iter().for_each(|keyspace| fill(keyspace, "k", 1, ""));
     assert_eq!(read(&one, NOW_MS, "OBJECT FREQ k0"), ":5\r\n");

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_base_is_what_was_there_before_the_first_change_until_the_key_is_replaced() {
+    fn the_base_is_the_value_before_the_first_change_until_the_key_is_replaced() {
         let record = |version, byte| {
             let value = Value::String(Text::raw(vec![byte; 5000]));
             Record::new(HashPosition(1), b"k", value, None, version)
@@ -265,7 +265,7 @@ mod tests {
         };
         (0..10).for_each(|n| edit(&mut changes, n));
         assert!((1..100_000).contains(&changes.held_bytes()), "{} of {whole}", changes.held_bytes());
-        // Never less than it is, and not much more: what was measured, and an eighth.
+        // The estimate is never too low, and at most an eighth above the measurement.
         (10..1000).for_each(|n| edit(&mut changes, n));
         let base = changes.find(FullKey::first(b"k")).unwrap().base.clone().unwrap();
         let held = base.value.unshared_bytes(&value);

@@ -29,7 +29,7 @@ use super::super::blocking::Waiter;
 use super::super::value::{Patcher, Patching, StreamPlace, Value, ValueBuilder};
 use super::changes::{Base, Change, Changes};
 use super::export::{Export, ExportPhase, ExportedSlot};
-use super::import::{Growing, Half, Import, ImportSlot};
+use super::import::{Import, ImportSlot, PartialKey, PartialValue};
 use super::{Moves, Past};
 use crate::keyspace::fields::{Fault, Fields, put_numbers};
 use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
@@ -75,7 +75,7 @@ enum Place {
     BaseValue(Arc<Base>, StreamPlace),
     Import(MoveId),
     ImportSlot(MoveId, Slot),
-    Half(MoveId),
+    PartialKey(MoveId),
     HalfItems(MoveId, StreamPlace),
     HalfRest(MoveId, usize),
     Waiter(MoveId, usize),
@@ -117,7 +117,7 @@ impl Moves {
             next.push_back(Place::Import(*id));
             next.extend(import.slots.keys().map(|slot| Place::ImportSlot(*id, *slot)));
             if import.half.is_some() {
-                next.push_back(Place::Half(*id));
+                next.push_back(Place::PartialKey(*id));
                 next.push_back(Place::HalfItems(*id, StreamPlace::default()));
             }
             next.extend((0..import.waiters.len()).map(|at| Place::Waiter(*id, at)));
@@ -210,15 +210,15 @@ impl FrozenMoves {
                 let held = self.moves.imports.get(&id)?.slots.get(&slot)?;
                 put_slot(out, 7, slot, &[held.epoch.get(), held.digest, held.version_max]);
             }
-            Place::Half(id) => {
+            Place::PartialKey(id) => {
                 let half = self.moves.imports.get(&id)?.half.as_ref()?;
                 let expire_at = half.expire_at.map_or(0, |at| at.get());
                 match &half.value {
-                    Growing::New(builder) => {
+                    PartialValue::New(builder) => {
                         put_slot(out, 8, half.slot, &[half.version, expire_at, builder.size()]);
                         out.push(builder.form());
                     }
-                    Growing::Patched(patcher) => {
+                    PartialValue::Patched(patcher) => {
                         let (Patching { form, size, at, left }, (value, _)) = (patcher.place(), patcher.so_far());
                         let numbers = [half.version, expire_at, size, at, u64::from(left), value.stream_size()];
                         put_slot(out, 13, half.slot, &numbers);
@@ -230,8 +230,8 @@ impl FrozenMoves {
             Place::HalfItems(id, from) => return self.fill_half(id, from, out),
             Place::HalfRest(id, from) => {
                 let (what, rest) = match &self.moves.imports.get(&id)?.half.as_ref()?.value {
-                    Growing::New(builder) => (9, builder.so_far().1),
-                    Growing::Patched(patcher) => (14, patcher.so_far().1),
+                    PartialValue::New(builder) => (9, builder.so_far().1),
+                    PartialValue::Patched(patcher) => (14, patcher.so_far().1),
                 };
                 let bytes = rest.get(from..).filter(|bytes| !bytes.is_empty())?;
                 let end = bytes.len().min(HALF_ITEM_BYTES);
@@ -284,8 +284,8 @@ impl FrozenMoves {
 
     fn fill_half(&mut self, id: MoveId, from: StreamPlace, out: &mut Vec<u8>) -> Option<()> {
         let value = match &self.moves.imports.get(&id)?.half.as_ref()?.value {
-            Growing::New(builder) => builder.so_far().0,
-            Growing::Patched(patcher) => Some(patcher.so_far().0.clone()),
+            PartialValue::New(builder) => builder.so_far().0,
+            PartialValue::Patched(patcher) => Some(patcher.so_far().0.clone()),
         };
         let Some(value) = value.filter(|value| value.stream_size() > 0) else {
             self.next.push_front(Place::HalfRest(id, 0));
@@ -391,8 +391,8 @@ impl MovesLoader {
             [8] => {
                 let (slot, version, expire_at) = (fields.get()?, fields.get()?, ExpireAt::new(fields.get()?));
                 let (size, [form], key) = (fields.get()?, fields.array()?, fields.key()?.into());
-                let value = Growing::New(ValueBuilder::new(form, size)?);
-                self.import()?.half = Some(Half { slot, key, version, expire_at, value });
+                let value = PartialValue::New(ValueBuilder::new(form, size)?);
+                self.import()?.half = Some(PartialKey { slot, key, version, expire_at, value });
             }
             [9] => self.take_more(&mut fields)?,
             [11] => {
@@ -407,7 +407,7 @@ impl MovesLoader {
             [14] => {
                 let half = self.import()?.half.as_mut().ok_or("more of no patch")?;
                 let rest = fields.rest();
-                let Growing::Patched(patcher) = &mut half.value else { return Err("more of no patch") };
+                let PartialValue::Patched(patcher) = &mut half.value else { return Err("more of no patch") };
                 if !patcher.push(rest)?.is_empty() || patcher.is_complete() {
                     return Err("more of a patch than it has");
                 }
@@ -486,12 +486,12 @@ impl MovesLoader {
                 return Ok(());
             }
             let patcher = Patcher::resume(builder.finish()?, place)?;
-            self.import()?.half.as_mut().ok_or(TOO_MUCH)?.value = Growing::Patched(patcher);
+            self.import()?.half.as_mut().ok_or(TOO_MUCH)?.value = PartialValue::Patched(patcher);
             return Ok(());
         }
         match &mut self.import()?.half.as_mut().ok_or("more of no value")?.value {
-            Growing::New(builder) => builder.push(bytes)?.is_empty().then_some(()).ok_or(TOO_MUCH),
-            Growing::Patched(_) => Err(TOO_MUCH),
+            PartialValue::New(builder) => builder.push(bytes)?.is_empty().then_some(()).ok_or(TOO_MUCH),
+            PartialValue::Patched(_) => Err(TOO_MUCH),
         }
     }
 
@@ -501,12 +501,12 @@ impl MovesLoader {
         let (size_before, [form, form_before], key) = (fields.get()?, fields.array()?, fields.key()?.into());
         let place = Patching { form, size, at, left: u32::try_from(left).map_err(|_| "a patch of too much")? };
         let value = if size_before == 0 {
-            Growing::Patched(Patcher::resume(Value::without_items(form_before)?, place)?)
+            PartialValue::Patched(Patcher::resume(Value::without_items(form_before)?, place)?)
         } else {
             self.patched = Some((ValueBuilder::new(form_before, size_before)?, place));
-            Growing::New(ValueBuilder::new(form, size)?)
+            PartialValue::New(ValueBuilder::new(form, size)?)
         };
-        self.import()?.half = Some(Half { slot, key, version, expire_at, value });
+        self.import()?.half = Some(PartialKey { slot, key, version, expire_at, value });
         Ok(())
     }
 

@@ -204,13 +204,13 @@ impl Keyspace {
         if let Some(export) = self.moves.exports.get_mut(&number) {
             export.phase = ExportPhase::Frozen;
         }
-        self.let_go_of_parted(&slots);
+        self.release_split_waiters(&slots);
     }
 
     pub(super) fn end_export(&mut self, number: u64, how: ExportEndHow) {
         let Some(export) = self.moves.exports.get(&number) else { return };
         match (export.phase, how) {
-            (ExportPhase::Frozen, ExportEndHow::Gone) => self.give_away(number),
+            (ExportPhase::Frozen, ExportEndHow::Gone) => self.complete_export(number),
             (_, ExportEndHow::UndoRefused) | (ExportPhase::Copying, ExportEndHow::Undo) => {
                 self.moves.undo_export(number, &mut self.store, &mut self.garbage)
             }
@@ -218,8 +218,8 @@ impl Keyspace {
         }
     }
 
-    fn give_away(&mut self, number: u64) {
-        self.blocking.let_go_of_waiters(&self.moves.slots_of_export(number));
+    fn complete_export(&mut self, number: u64) {
+        self.blocking.release_all(&self.moves.slots_of_export(number));
         let Some(export) = self.moves.exports.remove(&number) else { return };
         for SlotEpoch { slot, epoch } in export.slots {
             self.moves.past_of(slot).gone = Some((export.to, epoch));

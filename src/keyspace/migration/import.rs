@@ -32,7 +32,7 @@ pub struct Import {
     /// The cursor from which the source resumes.
     pub(super) cursor: Vec<u8>,
     pub(super) slots: BTreeMap<Slot, ImportSlot>,
-    pub(super) half: Option<Half>,
+    pub(super) half: Option<PartialKey>,
     pub(super) waiters: Vec<Arc<Waiter>>,
 }
 
@@ -67,24 +67,24 @@ impl ImportSlot {
 
 /// A key whose value is only partly received.
 #[derive(Clone, Debug)]
-pub(super) struct Half {
+pub(super) struct PartialKey {
     pub slot: Slot,
     pub key: OwnedKey,
     pub version: u64,
     pub expire_at: Option<ExpireAt>,
-    pub value: Growing,
+    pub value: PartialValue,
 }
 
 /// A value under construction.
 #[derive(Clone, Debug)]
-pub(super) enum Growing {
+pub(super) enum PartialValue {
     /// Built from scratch.
     New(ValueBuilder),
     /// Built by patching an earlier state.
     Patched(Patcher),
 }
 
-impl Growing {
+impl PartialValue {
     fn push<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], Fault> {
         match self {
             Self::New(builder) => builder.push(bytes),
@@ -121,8 +121,8 @@ impl Growing {
     }
 }
 
-impl Half {
-    fn of(slot: Slot, head: &KeyHead<'_>, value: Growing) -> Self {
+impl PartialKey {
+    fn of(slot: Slot, head: &KeyHead<'_>, value: PartialValue) -> Self {
         Self { slot, key: head.key.into(), version: head.version, expire_at: head.expire_at, value }
     }
 }
@@ -179,19 +179,19 @@ impl Staging<'_> {
                         self.stage(slot, head.key, head.version, head.expire_at, value?)?;
                         continue;
                     }
-                    let value = Growing::New(ValueBuilder::new(head.form, head.size)?);
-                    self.go_on_with(Half::of(slot, &head, value), &mut items)?;
+                    let value = PartialValue::New(ValueBuilder::new(head.form, head.size)?);
+                    self.continue_value(PartialKey::of(slot, &head, value), &mut items)?;
                 }
                 PieceItem::Patch { base, head } => {
                     let slot = self.slot_of(head.key)?;
                     let before = self.take_staged(slot, head.key)?.filter(|record| record.version == base);
                     let before = before.ok_or("a patch of a value that is not here")?;
-                    let value = Growing::Patched(Patcher::new(before.into_value(), head.form, head.size));
-                    self.go_on_with(Half::of(slot, &head, value), &mut items)?;
+                    let value = PartialValue::Patched(Patcher::new(before.into_value(), head.form, head.size));
+                    self.continue_value(PartialKey::of(slot, &head, value), &mut items)?;
                 }
                 PieceItem::More => {
                     let half = self.import.half.take().ok_or("more of no value")?;
-                    self.go_on_with(half, &mut items)?;
+                    self.continue_value(half, &mut items)?;
                 }
                 PieceItem::Removed(key) => {
                     let slot = self.slot.ok_or(OF_ANOTHER_MOVE)?;
@@ -240,7 +240,7 @@ impl Staging<'_> {
         Ok(taken)
     }
 
-    fn go_on_with(&mut self, mut half: Half, items: &mut Fields<'_>) -> Result<(), Fault> {
+    fn continue_value(&mut self, mut half: PartialKey, items: &mut Fields<'_>) -> Result<(), Fault> {
         items.0 = half.value.push(items.0)?;
         if !half.value.is_complete() {
             self.import.half = Some(half);

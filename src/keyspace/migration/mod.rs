@@ -80,14 +80,14 @@ pub struct Moves {
 impl Moves {
     /// Whether the slot's dirty keys are tracked.
     #[inline]
-    pub fn notes(&self, slot: Slot) -> bool {
+    pub fn is_tracking(&self, slot: Slot) -> bool {
         self.copying.contains(slot)
     }
 
     /// Marks a key as replaced or removed. Its base, if any, becomes garbage.
     #[inline]
     pub fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>, garbage: &mut Garbage) {
-        if self.notes(slot)
+        if self.is_tracking(slot)
             && let Some(base) = self.changed_mut(slot).and_then(|changed| changed.note_replaced(key))
         {
             garbage.discard(base);
@@ -96,7 +96,7 @@ impl Moves {
 
     /// Records a flush of one database in a slot. Returns the obsolete dirty set, for the caller to free.
     pub fn note_reset(&mut self, slot: Slot, database: Database) -> Option<Changes> {
-        if self.notes(slot) { self.changed_mut(slot).map(|changed| changed.reset(database)) } else { None }
+        if self.is_tracking(slot) { self.changed_mut(slot).map(|changed| changed.reset(database)) } else { None }
     }
 
     /// The slot's dirty set for the current round.
@@ -120,7 +120,7 @@ impl Moves {
     }
 
     /// Records that a slot has been owned since the shard was bootstrapped.
-    pub fn note_founded(&mut self, slot: Slot, epoch: Epoch) {
+    pub fn note_bootstrapped(&mut self, slot: Slot, epoch: Epoch) {
         self.past_of(slot).own(epoch);
     }
 

@@ -57,7 +57,7 @@ enum Place {
     Keys {
         slot: Option<Slot>,
         after: Option<OwnedKey>,
-        half: Option<HalfSent>,
+        half: Option<PartlySent>,
     },
     RoundDone,
     Answers(Option<WriteId>),
@@ -68,7 +68,7 @@ enum Place {
 
 /// A partly sent value. It belongs to the key in `after`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HalfSent {
+enum PartlySent {
     /// The value itself.
     Whole { version: u64, form: u8, size: u64, at: StreamPlace },
     /// A patch against version `base`.
@@ -77,7 +77,7 @@ enum HalfSent {
 
 /// What a key held when the round began.
 #[derive(Clone, Copy, Debug)]
-enum Then<'a> {
+enum RoundStart<'a> {
     /// Unknown: it has changed since, so the next round sends it.
     Changed,
     /// The key was absent.
@@ -86,7 +86,7 @@ enum Then<'a> {
     Held(KeyHead<'a>, &'a Value),
 }
 
-impl<'a> Then<'a> {
+impl<'a> RoundStart<'a> {
     fn of(exported: &'a ExportedSlot, record: Option<&'a Record>, key: FullKey<'a>) -> Self {
         match (exported.changed.find(key), record) {
             (Some(Change { base: Some(base), .. }), _) => {
@@ -135,7 +135,7 @@ pub enum Next {
 }
 
 /// The output buffer for one piece, with its size and work budgets.
-struct Pen {
+struct PieceWriter {
     out: Vec<u8>,
     end: usize,
     visits: usize,
@@ -143,7 +143,7 @@ struct Pen {
     slot: Option<Slot>,
 }
 
-impl Pen {
+impl PieceWriter {
     /// Whether one more item may be looked at.
     fn go_on(&mut self) -> bool {
         let goes = self.visits < VISITS_MAX && (self.out.is_empty() || self.room() >= ROOM_MIN_BYTES);
@@ -162,14 +162,14 @@ impl Pen {
     }
 
     /// Writes a key with its value. Returns the resume position if it did not fit.
-    fn whole(&mut self, head: KeyHead<'_>, value: &Value) -> Option<HalfSent> {
+    fn whole(&mut self, head: KeyHead<'_>, value: &Value) -> Option<PartlySent> {
         let room = self.room();
         let at = piece::put_key(&mut self.out, head, value, room)?;
-        Some(HalfSent::Whole { version: head.version, form: head.form, size: head.size, at })
+        Some(PartlySent::Whole { version: head.version, form: head.form, size: head.size, at })
     }
 
     /// Writes a changed key, as a patch if possible. Returns the resume position if it did not fit.
-    fn change(&mut self, slot: Slot, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<HalfSent> {
+    fn change(&mut self, slot: Slot, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<PartlySent> {
         let base = base.filter(|base| value.has_patch_from(&base.value));
         let Some(base) = base else {
             self.slot(slot);
@@ -183,23 +183,23 @@ impl Pen {
         self.patch(PatchPlace::default(), head, value, base)
     }
 
-    fn patch(&mut self, from: PatchPlace, head: KeyHead<'_>, value: &Value, base: &Base) -> Option<HalfSent> {
+    fn patch(&mut self, from: PatchPlace, head: KeyHead<'_>, value: &Value, base: &Base) -> Option<PartlySent> {
         let (room, mut visits) = (self.room(), VISITS_MAX.saturating_sub(self.visits));
         let at = value.write_patch(&base.value, from, room, &mut visits, &mut self.out);
         self.visits = VISITS_MAX - visits;
-        at.map(|at| HalfSent::Patch { base: base.version, version: head.version, at })
+        at.map(|at| PartlySent::Patch { base: base.version, version: head.version, at })
     }
 
     /// Continues a partly sent value, unless it was replaced. Returns the resume position if it is still unfinished.
-    fn more(&mut self, sent: HalfSent, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<HalfSent> {
+    fn more(&mut self, sent: PartlySent, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<PartlySent> {
         match sent {
-            HalfSent::Whole { version, form, size, at } => {
+            PartlySent::Whole { version, form, size, at } => {
                 let is_it = (version, form, size) == (head.version, head.form, head.size);
                 let room = self.room();
                 let at = is_it.then(|| piece::put_more(&mut self.out, value, at, room)).flatten()?;
-                Some(HalfSent::Whole { version, form, size, at })
+                Some(PartlySent::Whole { version, form, size, at })
             }
-            HalfSent::Patch { base: before, version, at } => {
+            PartlySent::Patch { base: before, version, at } => {
                 let base = base.filter(|base| (base.version, head.version) == (before, version))?;
                 piece::put_more_follows(&mut self.out);
                 self.patch(at, head, value, base)
@@ -210,7 +210,7 @@ impl Pen {
 
 impl Moves {
     /// Returns whether the stage is complete, in which case `place` has advanced to the next stage.
-    fn read_keys(&self, store: &Store, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+    fn read_keys(&self, store: &Store, export: &Export, place: &mut Place, writer: &mut PieceWriter) -> bool {
         loop {
             let Place::Keys { slot, after, half } = place else { return true };
             let slots = export.slots.iter().map(|known| known.slot);
@@ -223,7 +223,7 @@ impl Moves {
             if *slot != Some(number) {
                 (*slot, *after, *half) = (Some(number), None, None);
             }
-            if !self.read_slot(store, export.round, number, (after, half), pen) {
+            if !self.read_slot(store, export.round, number, (after, half), writer) {
                 return false;
             }
             // Advance to the next slot, or after the last one to the next stage.
@@ -240,41 +240,41 @@ impl Moves {
         store: &Store,
         round: u32,
         slot: Slot,
-        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
-        pen: &mut Pen,
+        (after, half): (&mut Option<OwnedKey>, &mut Option<PartlySent>),
+        writer: &mut PieceWriter,
     ) -> bool {
         let Some(exported) = self.exported.get(&slot) else { return true };
         let Some(data) = exported.frozen.as_deref().or_else(|| store.slot(slot)) else { return true };
         if let Some(sent) = half.take() {
             let key = after.as_ref().map(OwnedKey::as_key).unwrap_or_default();
-            let then = Then::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key);
+            let then = RoundStart::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key);
             let base = exported.sent.find(key).and_then(|change| change.base.as_deref());
-            *half = if let Then::Held(head, value) = then { pen.more(sent, head, value, base) } else { None };
+            *half = if let RoundStart::Held(head, value) = then { writer.more(sent, head, value, base) } else { None };
             if half.is_some() {
                 return false;
             }
         }
         if round == 0 {
-            return store.read_records(slot, data, exported, (after, half), pen);
+            return store.read_records(slot, data, exported, (after, half), writer);
         }
         for database in exported.sent.reset_databases().filter(|_| after.is_none()) {
-            pen.slot(slot);
-            piece::put_reset(&mut pen.out, database);
+            writer.slot(slot);
+            piece::put_reset(&mut writer.out, database);
         }
         let from = after.clone();
         for change in exported.sent.after(from.as_ref().map(OwnedKey::as_key)) {
-            if !pen.go_on() {
+            if !writer.go_on() {
                 return false;
             }
             let key = change.key();
             *after = Some(key.into());
-            match Then::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key) {
-                Then::Changed => {}
-                Then::Nothing => {
-                    pen.slot(slot);
-                    piece::put_removed(&mut pen.out, key);
+            match RoundStart::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key) {
+                RoundStart::Changed => {}
+                RoundStart::Nothing => {
+                    writer.slot(slot);
+                    piece::put_removed(&mut writer.out, key);
                 }
-                Then::Held(head, value) => *half = pen.change(slot, head, value, change.base.as_deref()),
+                RoundStart::Held(head, value) => *half = writer.change(slot, head, value, change.base.as_deref()),
             }
             if half.is_some() {
                 return false;
@@ -285,11 +285,11 @@ impl Moves {
 }
 
 impl ReplyCache {
-    fn read_answers(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+    fn read_answers(&self, export: &Export, place: &mut Place, writer: &mut PieceWriter) -> bool {
         let Place::Answers(after) = place else { return true };
         let mut said = None;
         for (session, kept) in self.answers_after(*after) {
-            if !pen.go_on() {
+            if !writer.go_on() {
                 return false;
             }
             let id = WriteId { session: session.id, sequence: kept.sequence };
@@ -299,29 +299,29 @@ impl ReplyCache {
             }
             let Some(slot) = kept.slot.filter(|slot| export.has(*slot)) else { continue };
             if said.replace(session.id) != Some(session.id) {
-                piece::put_session(&mut pen.out, session);
+                piece::put_session(&mut writer.out, session);
             }
-            pen.slot(slot);
-            piece::put_answer(&mut pen.out, session.id, kept);
+            writer.slot(slot);
+            piece::put_answer(&mut writer.out, session.id, kept);
         }
         *place = Place::Sessions(None);
         true
     }
 
-    fn read_sessions(&self, store: &Store, place: &mut Place, pen: &mut Pen) -> bool {
+    fn read_sessions(&self, store: &Store, place: &mut Place, writer: &mut PieceWriter) -> bool {
         let Place::Sessions(after) = place else { return true };
         let heard_min = LogTime(store.log_time().get().saturating_sub(SESSION_AGE_MAX_MS));
         for session in self.sessions_after(*after) {
-            if !pen.go_on() {
+            if !writer.go_on() {
                 return false;
             }
             *after = Some(session.id);
             if session.heard >= heard_min {
-                piece::put_session(&mut pen.out, session);
+                piece::put_session(&mut writer.out, session);
             }
         }
         if store.level() < FORGOTTEN_LAST_FROM {
-            piece::put_forgotten(&mut pen.out, self.forgotten_until());
+            piece::put_forgotten(&mut writer.out, self.forgotten_until());
         }
         *place = Place::Waiters(None);
         true
@@ -329,15 +329,15 @@ impl ReplyCache {
 }
 
 impl BlockedClients {
-    fn read_waiters(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+    fn read_waiters(&self, export: &Export, place: &mut Place, writer: &mut PieceWriter) -> bool {
         let Place::Waiters(after) = place else { return true };
         for waiter in self.waiters_after(*after) {
-            if !pen.go_on() {
+            if !writer.go_on() {
                 return false;
             }
             *after = Some(waiter.id);
             if export.has(waiter.slot()) {
-                piece::put_waiter(&mut pen.out, waiter);
+                piece::put_waiter(&mut writer.out, waiter);
             }
         }
         *place = Place::Seals;
@@ -351,20 +351,20 @@ impl Store {
         slot: Slot,
         data: &SlotData,
         exported: &ExportedSlot,
-        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
-        pen: &mut Pen,
+        (after, half): (&mut Option<OwnedKey>, &mut Option<PartlySent>),
+        writer: &mut PieceWriter,
     ) -> bool {
         let mut last = None;
         let mut is_over = true;
         for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), self.seed()) {
-            if !pen.go_on() {
+            if !writer.go_on() {
                 is_over = false;
                 break;
             }
             last = Some(key);
-            if let Then::Held(head, value) = Then::of(exported, Some(record), key) {
-                pen.slot(slot);
-                *half = pen.whole(head, value);
+            if let RoundStart::Held(head, value) = RoundStart::of(exported, Some(record), key) {
+                writer.slot(slot);
+                *half = writer.whole(head, value);
             }
             if half.is_some() {
                 is_over = false;
@@ -389,30 +389,30 @@ impl Keyspace {
         if reader.round < export.round {
             *reader = ExportReader { round: export.round, last: reader.last, ..ExportReader::default() };
         }
-        let mut pen = Pen { out: Vec::new(), end: bytes_max, visits: 0, slot: None };
+        let mut writer = PieceWriter { out: Vec::new(), end: bytes_max, visits: 0, slot: None };
         let next = loop {
             let is_done = match &reader.place {
-                Place::Keys { .. } => self.moves.read_keys(self, export, &mut reader.place, &mut pen),
+                Place::Keys { .. } => self.moves.read_keys(self, export, &mut reader.place, &mut writer),
                 Place::RoundDone => break Next::RoundDone,
-                Place::Answers(_) => self.reply_cache.read_answers(export, &mut reader.place, &mut pen),
-                Place::Sessions(_) => self.reply_cache.read_sessions(self, &mut reader.place, &mut pen),
-                Place::Waiters(_) => self.blocking.read_waiters(export, &mut reader.place, &mut pen),
+                Place::Answers(_) => self.reply_cache.read_answers(export, &mut reader.place, &mut writer),
+                Place::Sessions(_) => self.reply_cache.read_sessions(self, &mut reader.place, &mut writer),
+                Place::Waiters(_) => self.blocking.read_waiters(export, &mut reader.place, &mut writer),
                 Place::Seals => {
                     let frozen: Vec<(Slot, &SlotData)> =
                         self.moves.frozen(export).map(|(slot, data)| (slot, &**data)).collect();
-                    if reader.read_seals(&frozen, self.seed(), &mut pen) {
+                    if reader.read_seals(&frozen, self.seed(), &mut writer) {
                         if self.level() >= FORGOTTEN_LAST_FROM {
-                            piece::put_forgotten(&mut pen.out, self.reply_cache.forgotten_until());
+                            piece::put_forgotten(&mut writer.out, self.reply_cache.forgotten_until());
                         }
                         for (slot, data) in frozen.iter().filter(|(_, data)| data.holds.any()) {
-                            pen.slot(*slot);
-                            piece::put_holds(&mut pen.out, data.holds);
+                            writer.slot(*slot);
+                            piece::put_holds(&mut writer.out, data.holds);
                         }
                         for (slot, data) in
                             frozen.into_iter().filter(|(_, it)| it.shift_ms != 0 || it.lease_lag_ms != 0)
                         {
-                            pen.slot(slot);
-                            piece::put_times(&mut pen.out, data);
+                            writer.slot(slot);
+                            piece::put_times(&mut writer.out, data);
                         }
                         break Next::Finish(reader.seals.clone());
                     }
@@ -424,10 +424,10 @@ impl Keyspace {
             }
         };
         let cursor = reader.cursor();
-        if pen.out.is_empty() && !matches!(next, Next::Finish(_)) {
-            return Some(Piece { body: pen.out, cursor, next });
+        if writer.out.is_empty() && !matches!(next, Next::Finish(_)) {
+            return Some(Piece { body: writer.out, cursor, next });
         }
-        let body = piece::after(std::mem::replace(&mut reader.last, piece::mark_of(&cursor)), &pen.out);
+        let body = piece::after(std::mem::replace(&mut reader.last, piece::mark_of(&cursor)), &writer.out);
         Some(Piece { body, cursor, next })
     }
 }
@@ -485,12 +485,12 @@ impl ExportReader {
                 slot.put(&mut out);
                 put_option(&mut out, after.as_ref(), |out, key| key.as_key().put(out));
                 put_option(&mut out, *half, |out, half| match half {
-                    HalfSent::Whole { version, form, size, at } => {
+                    PartlySent::Whole { version, form, size, at } => {
                         let (item, byte) = at.parts();
                         out.extend_from_slice(&[0, form]);
                         put_numbers(out, &[version, size, item, byte]);
                     }
-                    HalfSent::Patch { base, version, at } => {
+                    PartlySent::Patch { base, version, at } => {
                         out.push(1);
                         put_numbers(out, &[base, version, at.base, at.item, at.byte]);
                     }
@@ -515,17 +515,17 @@ impl ExportReader {
     }
 
     /// Computes the slots' seals incrementally, and returns whether all are done.
-    fn read_seals(&mut self, frozen: &[(Slot, &SlotData)], seed: u64, pen: &mut Pen) -> bool {
+    fn read_seals(&mut self, frozen: &[(Slot, &SlotData)], seed: u64, writer: &mut PieceWriter) -> bool {
         while let Some((_, data)) = frozen.get(self.seals.len()) {
             let (after, mut sum) = std::mem::take(&mut self.sum);
             let mut last = None;
             for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), seed) {
-                if pen.visits >= VISITS_MAX {
+                if writer.visits >= VISITS_MAX {
                     let last = last.map(OwnedKey::from);
                     self.sum = (last.or_else(|| after.clone()), sum);
                     return false;
                 }
-                pen.visits += 1;
+                writer.visits += 1;
                 sum = record_digest(key.database, record).wrapping_add(sum);
                 last = Some(key);
             }
@@ -555,15 +555,15 @@ fn option<'a, T>(
     }
 }
 
-fn read_half(fields: &mut Fields<'_>) -> Result<HalfSent, Fault> {
+fn read_half(fields: &mut Fields<'_>) -> Result<PartlySent, Fault> {
     if fields.array()? == [1] {
         let (base, version) = (fields.get()?, fields.get()?);
         let at = PatchPlace { base: fields.get()?, item: fields.get()?, byte: fields.get()? };
-        return Ok(HalfSent::Patch { base, version, at });
+        return Ok(PartlySent::Patch { base, version, at });
     }
     let (form, version, size) = (fields.get()?, fields.get()?, fields.get()?);
     let (item, byte) = (fields.get()?, fields.get()?);
     let at =
         StreamPlace::of_parts(item, byte).filter(|_| item <= size).ok_or("a position past the end of the value")?;
-    Ok(HalfSent::Whole { version, form, size, at })
+    Ok(PartlySent::Whole { version, form, size, at })
 }

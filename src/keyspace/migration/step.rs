@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_as_released_and_reads_back_and_what_is_cut_does_not() {
+    fn steps_keep_their_released_encoding_and_truncation_is_detected() {
         for (step, released) in examples() {
             let mut payload = Vec::new();
             step.encode(&mut payload);

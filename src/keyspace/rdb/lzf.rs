@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_and_references_come_out() {
+    fn runs_and_references_are_expanded() {
         assert_eq!(expand(b"\x02abc", 3).unwrap(), b"abc");
         assert_eq!(expand(b"\x02abc\x20\x02", 6).unwrap(), b"abcabc");
         assert_eq!(expand(b"\x00a\xe0\x0a\x00", 20).unwrap(), [b'a'; 20]);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_nothing() {
+    fn input_that_does_not_match_its_length_is_rejected() {
         for (bytes, length) in [
             (&b"\x02ab"[..], 3),
             (b"\x02abc", 4),

@@ -83,7 +83,7 @@ fn no_part_of_a_value_is_one_and_no_other_value_has_its_checksum() {
 }
 
 #[test]
-fn an_object_that_was_cut_before_it_was_sealed_is_none() {
+fn an_object_truncated_before_it_was_sealed_is_rejected() {
     for (server, expected, payload) in SAMPLES {
         let object = unseal(payload).unwrap();
         for end in 0..object.len() {
@@ -159,7 +159,7 @@ fn contradictions_are_refused() {
 }
 
 #[test]
-fn strings_have_a_longest_whatever_they_claim() {
+fn strings_are_limited_whatever_length_they_claim() {
     assert_eq!(decode(b"\0\x03abc", 2, Level::NEWEST).err(), Some(RdbError::TooLarge));
     assert_eq!(decode(b"\0\xc3\x05\x14\0a\xe0\x0a\0", 19, Level::NEWEST).err(), Some(RdbError::TooLarge));
     // A claim alone takes no memory: 2^32 - 1 bytes out of one.
@@ -234,7 +234,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn every_value_comes_back(value in values()) {
+    fn every_value_round_trips(value in values()) {
         let back = load(&dump(&value, SlotTime::default())).unwrap();
         prop_assert_eq!(describe(&back), describe(&value));
         // The items, byte for byte; an encoding may have had a history.

@@ -321,8 +321,8 @@ impl<'a> ScriptHost<'a> {
         *self.time_us.get_or_insert_with(|| {
             let mut log_time_us = self.at.clock.get().saturating_mul(1000);
             if let StateAccess::Logged(apply) = &mut self.state {
-                log_time_us = log_time_us.max(apply.state.scripts.state.told_time_us.saturating_add(1));
-                apply.state.scripts.state.told_time_us = log_time_us;
+                log_time_us = log_time_us.max(apply.state.scripts.state.last_time_us.saturating_add(1));
+                apply.state.scripts.state.last_time_us = log_time_us;
             }
             log_time_us.saturating_add_signed(distance_ms.saturating_mul(1000))
         })

@@ -14,7 +14,7 @@ pub struct ScriptState {
     /// A running checksum of all logged scripts' commands, replies and results. It detects replicas whose scripts ran differently.
     pub(super) sum: u64,
     /// The last log time that `TIME` returned.
-    pub(super) told_time_us: u64,
+    pub(super) last_time_us: u64,
     /// The sources that calls may reference by SHA.
     pub(super) sources: BTreeMap<Sha, Arc<[u8]>>,
 }
@@ -29,7 +29,7 @@ pub struct ScriptItems {
 impl ScriptState {
     /// A point-in-time copy, for a snapshot or a digest.
     pub fn freeze(&self) -> ItemPieces<ScriptItems> {
-        let numbers = (*self != Self::default()).then_some([self.sum, self.told_time_us]);
+        let numbers = (*self != Self::default()).then_some([self.sum, self.last_time_us]);
         ItemPieces::new(ScriptItems { numbers, sources: Vec::from_iter(self.sources.values().cloned()).into_iter() })
     }
 }
@@ -57,7 +57,7 @@ impl ScriptStateLoader {
             }
             let mut fields = Fields(item);
             self.state =
-                Some(ScriptState { sum: fields.get()?, told_time_us: fields.get()?, sources: BTreeMap::new() });
+                Some(ScriptState { sum: fields.get()?, last_time_us: fields.get()?, sources: BTreeMap::new() });
             fields.end()
         })
     }

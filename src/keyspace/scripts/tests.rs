@@ -125,7 +125,7 @@ fn values_are_converted_as_redis_does() {
 }
 
 #[test]
-fn an_error_names_its_line_and_leaves_what_was_written() {
+fn an_error_names_its_line_and_keeps_earlier_writes() {
     let (mut keyspace, source) =
         (of_some_slots(), "#!lua\nredis.call('set', KEYS[1], 'x')\nredis.call('incr', KEYS[1])");
     let sha = shown(&Sha::of(source.as_bytes()).hex());
@@ -135,7 +135,7 @@ fn an_error_names_its_line_and_leaves_what_was_written() {
 }
 
 #[test]
-fn what_is_over_its_budget_is_stopped_whatever_pcall_says() {
+fn pcall_cannot_catch_an_exceeded_budget() {
     let mut keyspace = of_all_slots();
     apply(&mut keyspace, NOW, "SADD s m");
     apply(&mut keyspace, NOW, "SETRANGE long 100000 x");
@@ -422,7 +422,7 @@ proptest! {
     }
 
     #[test]
-    fn a_slot_that_moves_arrives_without_what_was_stopped(rounds in prop::collection::vec((writes(), writes()), 3)) {
+    fn a_moving_slot_arrives_without_the_writes_of_a_stopped_script(rounds in prop::collection::vec((writes(), writes()), 3)) {
         let (mut source, mut target) = (of_some_slots(), Keyspace::new(SEED));
         target.rise(Level(1));
         let slots: Vec<Slot> = source.owned().iter().collect();

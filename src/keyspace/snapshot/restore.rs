@@ -106,7 +106,7 @@ impl Keyspace {
             (data.epoch, data.shift_ms, data.holds) = (epoch, shift_ms, Default::default());
             data.set_versions(data.version() + VERSIONS_SKIPPED, data.last_removal_version());
             keyspace.store.install(restored.slot, data);
-            keyspace.moves.note_founded(restored.slot, epoch);
+            keyspace.moves.note_bootstrapped(restored.slot, epoch);
         }
         keyspace.store.end_leases();
         keyspace

@@ -91,7 +91,7 @@ mod tests {
         Value::String(Text::raw(vec![0; bytes]))
     }
 
-    /// What a look at all keys finds.
+    /// The sizes of the big keys, found by a full scan.
     fn scanned(keyspace: &Keyspace) -> Vec<u64> {
         let records = keyspace.occupied().iter().flat_map(|slot| keyspace.slot(slot).unwrap().records());
         let mut all: Vec<u64> = records.map(|(_, it)| it.bytes()).filter(|it| *it >= BIG_KEY_BYTES_MIN).collect();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_biggest_are_those_that_a_scan_finds_whatever_becomes_of_keys() {
+    fn the_index_of_big_keys_always_matches_a_scan() {
         let (mut keyspace, mut random) = (Keyspace::new(1), Random::new(5));
         let keys: Vec<String> = (0..12).map(|number| format!("{{{}}}{number}", number % 3)).collect();
         keys.iter().for_each(|key| keyspace.own(Slot::of_key(key.as_bytes()), Epoch(1)));

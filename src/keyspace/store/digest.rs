@@ -165,7 +165,7 @@ mod tests {
         keyspace.freeze().digest(LogIndex(9))
     }
 
-    /// Two states that heard the same, and then one of them another line.
+    /// Two states with the same history, after which one of them applies another command.
     fn pair(lines: &[&str], planted: &str) -> (Keyspace, Keyspace) {
         let (mut one, mut other) = (whole(), whole());
         for keyspace in [&mut one, &mut other] {

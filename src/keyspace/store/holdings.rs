@@ -97,11 +97,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_follows_every_change_of_a_key_and_of_its_type() {
+    fn usage_follows_every_change_of_a_key_and_of_its_type() {
         let mut slot = SlotData::new(Epoch(1));
         let mut seen = Holdings::default();
         for value in examples() {
-            // The same key every time: what it was before is gone.
+            // Always the same key, so each value replaces the previous one.
             let value_type = value.value_type();
             slot.put(HashPosition(1), FullKey::first(b"k"), value, None, 0);
             let held = slot.sums(Database::FIRST).held;
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_every_type_are_near_to_what_it_holds() {
+    fn the_accounted_size_of_every_type_is_close_to_its_contents() {
         for value in examples() {
             let (name, bytes) = (value.type_name(), value.heap_bytes() as u64);
             // A sorted set holds each member twice, and a stream has ids.

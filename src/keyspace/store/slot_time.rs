@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_told_by_the_wall_clock_and_durations_count_elapsed_time() {
+    fn dates_use_the_wall_clock_and_durations_use_elapsed_time() {
         let mut keyspace = set_back();
         for line in ["SET ex v PX 2000", "SET at v PXAT 150000", "SET old v PXAT 99999", "SET ancient v PXAT 1"] {
             assert_eq!(apply(&mut keyspace, 400_000, line), "+OK\r\n");
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distance_that_was_told_before_log_time_was_raised_is_that_of_then() {
+    fn a_clock_offset_proposed_before_a_log_time_jump_is_adjusted() {
         let mut keyspace = set_back();
         keyspace.catch_up_with(LogTime(900_000));
         keyspace.apply(&Entry::Clock { time: LogTime(400_500), distance_ms: -300_500 }, &mut Vec::new()).unwrap();

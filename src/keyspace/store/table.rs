@@ -104,16 +104,16 @@ impl Table {
         change: impl FnOnce(&mut Record, G) -> R,
     ) -> Result<R, G> {
         let Some(record) = self.records.find_mut(|record| record.order(position, key)) else { return Err(given) };
-        let before = Standing::of(record);
+        let before = Contribution::of(record);
         let result = change(record, given);
-        let after = Standing::of(record);
+        let after = Contribution::of(record);
         self.account(position, Some(before), Some(after));
         Ok(result)
     }
 
     /// Appends a loaded record, which must sort after all others. Its version is at most the slot's.
     pub fn load(&mut self, record: Record) {
-        self.account(record.position, None, Some(Standing::of(&record)));
+        self.account(record.position, None, Some(Contribution::of(&record)));
         self.records.push_last(record);
     }
 
@@ -128,11 +128,11 @@ impl Table {
             self.load(record);
             return None;
         }
-        let (position, after) = (record.position, Standing::of(&record));
+        let (position, after) = (record.position, Contribution::of(&record));
         match self.records.find_mut(|other| other.order(position, record.key.as_bytes())) {
             Some(old) => {
                 let old = std::mem::replace(old, record);
-                self.account(position, Some(Standing::of(&old)), Some(after));
+                self.account(position, Some(Contribution::of(&old)), Some(after));
                 Some(old)
             }
             None => {
@@ -145,7 +145,7 @@ impl Table {
     /// Takes a record out.
     pub fn remove(&mut self, position: HashPosition, key: &[u8]) -> Option<Record> {
         let record = self.records.remove(|record| record.order(position, key))?;
-        self.account(position, Some(Standing::of(&record)), None);
+        self.account(position, Some(Contribution::of(&record)), None);
         Some(record)
     }
 
@@ -172,13 +172,13 @@ impl Table {
 
     /// Adds a record whose key is not there.
     pub fn add(&mut self, record: Record) {
-        self.account(record.position, None, Some(Standing::of(&record)));
+        self.account(record.position, None, Some(Contribution::of(&record)));
         let (position, key) = (record.position, record.key.clone());
         self.records.insert(record, |other| other.order(position, key.as_bytes()));
     }
 
     /// Updates the totals and indexes for a record that changed from `before` to `after`. Call it after the change.
-    fn account(&mut self, position: HashPosition, before: Option<Standing>, after: Option<Standing>) {
+    fn account(&mut self, position: HashPosition, before: Option<Contribution>, after: Option<Contribution>) {
         if let Some(standing) = before {
             self.held.take(standing.value_type, standing.bytes);
             self.expiring -= u64::from(standing.expires);
@@ -245,14 +245,14 @@ impl Table {
 
 /// A record's contribution to its table's totals and indexes.
 #[derive(Clone, Copy, Debug)]
-struct Standing {
+struct Contribution {
     value_type: ValueType,
     bytes: u64,
     expires: bool,
     due: Option<ExpireAt>,
 }
 
-impl Standing {
+impl Contribution {
     fn of(record: &Record) -> Self {
         let value_type = record.value.value_type();
         Self { value_type, bytes: record.bytes(), expires: record.expire_at.is_some(), due: record.due() }

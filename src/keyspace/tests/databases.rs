@@ -1,4 +1,4 @@
-//! Stories of several databases in one state. Replies are compared with Redis's in `tests/oracle`, moves are tried in `moves::tests`.
+//! Tests of several databases in one state. Replies are compared with Redis's in `tests/oracle`, moves are tested in `migration::tests`.
 
 use super::whole;
 use crate::keyspace::*;

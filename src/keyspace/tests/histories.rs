@@ -1,4 +1,4 @@
-//! Properties over random histories: replicas agree, a restored replica goes on as if nothing had been, SCAN misses
+//! Properties over random histories: replicas agree, a restored replica continues identically, SCAN misses
 //! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,7 +111,7 @@ proptest! {
         apply_all(&mut other, before);
         let frozen = other.freeze();
         let midway = state(&other);
-        // The one that was frozen goes on, and its frozen copy stays as it was.
+        // The original continues, and its frozen copy does not change.
         prop_assert_eq!(&apply_all(&mut other, after)[..], &replies[before.len()..]);
         prop_assert_eq!(state(&one), state(&other));
         let mut restored = reloaded(frozen, piece_bytes);

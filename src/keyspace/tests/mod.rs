@@ -1,4 +1,4 @@
-//! Stories over the whole state machine: entries in, replies out, snapshots beside.
+//! Tests of the whole state machine: entries, replies and snapshots.
 
 #[cfg(test)]
 mod databases;
@@ -40,7 +40,7 @@ fn request(line: &str) -> Vec<u8> {
     out
 }
 
-/// Applies one request at a time, and says what came of it.
+/// Applies one request at the given time, and returns the outcome.
 pub fn try_apply(keyspace: &mut Keyspace, time: u64, line: &str) -> (Applied, String) {
     let (request, mut out, seen) = (request(line), Vec::new(), keyspace.ownership());
     let entry = Entry::Write {
@@ -103,7 +103,7 @@ fn a_key_expires_by_log_time_and_a_reader_ahead_of_it_has_to_wait() {
 }
 
 #[test]
-fn sweeps_remove_what_is_due_in_bounded_steps() {
+fn sweeps_remove_expired_keys_in_bounded_steps() {
     let mut keyspace = whole();
     for number in 0..10 {
         apply(&mut keyspace, 1000, &format!("SET {{tag}}{number} v PX {}", 100 + number));
@@ -230,7 +230,7 @@ fn a_scan_stops_where_the_shard_owns_no_more() {
 }
 
 #[test]
-fn a_key_that_was_set_and_expired_at_once_is_another_to_those_who_watch_it() {
+fn watchers_notice_a_key_that_was_set_and_expired_at_once() {
     let mut keyspace = whole();
     let before = keyspace.version_of(Database::FIRST, b"k");
     assert_eq!(apply(&mut keyspace, 5000, "SET k v PXAT 1"), "+OK\r\n");
@@ -239,7 +239,7 @@ fn a_key_that_was_set_and_expired_at_once_is_another_to_those_who_watch_it() {
 }
 
 #[test]
-fn replies_to_what_is_in_the_log_end_where_they_can_still_move_with_their_slot() {
+fn logged_replies_stay_small_enough_to_move_with_their_slot() {
     let mut keyspace = whole();
     apply(&mut keyspace, 1, "SETRANGE k 67108863 x");
     let request = request(&["MGET", "k", "k", "k", "k", "k", "k", "k", "k", "k"].join(" "));

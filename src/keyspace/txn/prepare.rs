@@ -54,7 +54,7 @@ impl Keyspace {
 
 impl Apply<'_> {
     /// Runs `change`, then restores these slots to their previous state.
-    fn without_trace<R>(&mut self, slots: &[Slot], change: impl FnOnce(&mut Self) -> R) -> R {
+    fn dry_run<R>(&mut self, slots: &[Slot], change: impl FnOnce(&mut Self) -> R) -> R {
         let before: Vec<_> = slots.iter().map(|slot| self.slots()[slot.index()].clone()).collect();
         let result = change(self);
         for (slot, data) in slots.iter().zip(before) {
@@ -65,7 +65,7 @@ impl Apply<'_> {
     }
 
     /// Appends the answer to an operation, unless the answers would be too long.
-    fn try_one(&mut self, operation: Operation<'_>, answers: &mut Vec<u8>) -> Result<(), OperationAnswer<'static>> {
+    fn prepare_one(&mut self, operation: Operation<'_>, answers: &mut Vec<u8>) -> Result<(), OperationAnswer<'static>> {
         let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
         let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let answer = match operation {
@@ -76,10 +76,10 @@ impl Apply<'_> {
             Operation::Probe { selection, resp3, request } => {
                 let slots: Vec<Slot> = keys_of(request, selection, &mut spans).iter().map(|key| key.slot()).collect();
                 let command = Operation::Command { selection, resp3, seed: 0, request };
-                self.without_trace(&slots, |it| it.operate(command, &mut reply));
+                self.dry_run(&slots, |it| it.operate(command, &mut reply));
                 OperationAnswer::Reply { reply: &reply }
             }
-            Operation::Version { database, key } => self.without_trace(&[database.slot(key)], |it| {
+            Operation::Version { database, key } => self.dry_run(&[database.slot(key)], |it| {
                 // An expired field counts as a change to its hash.
                 it.keys().within(database).remove_if_expired(key);
                 let version = it.watch_state(database, key);
@@ -127,7 +127,7 @@ impl Apply<'_> {
         changes: &mut Vec<u8>,
     ) -> Result<(), u64> {
         let slots: Vec<Slot> = keys.iter().map(|key| key.slot()).collect();
-        self.without_trace(&slots, |it| {
+        self.dry_run(&slots, |it| {
             // Guest keys inherit the expiry holds of the host's slots.
             let mut empty = SlotData::default();
             empty.holds = SlotHolds::in_any_of(slots.iter().filter_map(|slot| it.slot(*slot)));
@@ -176,7 +176,7 @@ impl ScratchKeyspace {
             let before = scratch.usage().bytes.cast_signed();
             trial.refusal = trial.refusal.or((trial.room_bytes < 0).then_some(OperationAnswer::NoRoom));
             trial.refusal =
-                trial.refusal.or_else(|| scratch.with_context(|apply, _| apply.try_one(operation, answers)).err());
+                trial.refusal.or_else(|| scratch.with_context(|apply, _| apply.prepare_one(operation, answers)).err());
             trial.refusal.iter().for_each(|refusal| refusal.put(answers));
             trial.room_bytes = trial.room_bytes.saturating_sub(scratch.usage().bytes.cast_signed() - before);
             count += 1;

@@ -116,7 +116,7 @@ fn work_is_done_once_and_at_the_time_of_its_lock() {
 }
 
 #[test]
-fn a_trial_leaves_the_state_as_it_is() {
+fn the_prepare_phase_does_not_change_the_state() {
     let mut k = shard();
     apply(&mut k, NOW, "RPUSH a 1 2");
     let lock = lock(&mut k, &[slot("a")]);
@@ -251,7 +251,7 @@ fn a_reader_of_streams_that_meets_a_lock_misses_no_entry() {
 }
 
 #[test]
-fn a_blocked_client_that_was_served_hears_so_though_its_keys_have_parted() {
+fn a_served_waiter_gets_its_reply_after_its_keys_moved_apart() {
     let mut k = shard();
     assert_eq!(block(&mut k, "BLPOP a b 0").0, Applied::Waits(IDENTITY.id));
     apply(&mut k, NOW, "RPUSH a job");

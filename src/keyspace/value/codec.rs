@@ -145,23 +145,23 @@ impl Value {
     /// Appends the stream starting at `from`: at least one byte if any remain, and at most about `room`. Returns the position at which to
     /// resume, or `None` at the end.
     pub fn write_stream(&self, from: StreamPlace, room: usize, out: &mut Vec<u8>) -> Option<StreamPlace> {
-        let mut pen = Pen { place: from, end: out.len() + room.max(1), out };
+        let mut writer = StreamWriter { place: from, end: out.len() + room.max(1), out };
         let unfinished = match self {
-            Self::String(text) => text.with_stream(|bytes| !pen.write(&mut { from.byte }, bytes)),
-            Self::List(list) => !list.tree().iter_from(from.item).all(|item| pen.item(item.parts::<1>())),
-            Self::Set(set) => !set.tree().iter_from(from.item).all(|item| pen.item(item.parts::<1>())),
-            Self::Hash(hash) => !hash.tree().iter_from(from.item).all(|item| pen.item(item.parts::<3>())),
-            Self::SortedSet(set) => !set.tree().iter_from(from.item).all(|item| pen.item(item.parts::<2>())),
+            Self::String(text) => text.with_stream(|bytes| !writer.write(&mut { from.byte }, bytes)),
+            Self::List(list) => !list.tree().iter_from(from.item).all(|item| writer.item(item.parts::<1>())),
+            Self::Set(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<1>())),
+            Self::Hash(hash) => !hash.tree().iter_from(from.item).all(|item| writer.item(item.parts::<3>())),
+            Self::SortedSet(set) => !set.tree().iter_from(from.item).all(|item| writer.item(item.parts::<2>())),
             Self::Stream(stream) => {
                 let mut rows = stream.tree().iter_from(from.item);
-                !rows.all(|row| pen.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1)]))
+                !rows.all(|row| writer.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1)]))
             }
             Self::Queue(queue) => {
                 let mut rows = queue.tree().iter_from(from.item);
-                !rows.all(|row| pen.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1), row.part(2)]))
+                !rows.all(|row| writer.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1), row.part(2)]))
             }
         };
-        unfinished.then_some(pen.place)
+        unfinished.then_some(writer.place)
     }
 
     /// Adds the item at the start of `bytes` to a collection, and returns its length, or `None` if it is incomplete. It goes to index `at`,
@@ -203,13 +203,13 @@ impl Value {
 }
 
 /// Writes a stream until the output limit is reached.
-struct Pen<'a> {
+struct StreamWriter<'a> {
     place: StreamPlace,
     end: usize,
     out: &'a mut Vec<u8>,
 }
 
-impl Pen<'_> {
+impl StreamWriter<'_> {
     /// Writes the unwritten part of one item. Returns whether the item is complete.
     pub(super) fn item<const PARTS: usize>(&mut self, parts: [&[u8]; PARTS]) -> bool {
         let mut skip = self.place.byte;
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_value_is_left() {
+    fn bytes_after_a_value_are_not_consumed() {
         for value in examples() {
             let mut whole = pieces(&value, usize::MAX / 2).concat();
             whole.extend_from_slice(b"next");
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_an_error() {
+    fn an_invalid_stream_is_an_error() {
         assert!(ValueBuilder::new(4, 1).is_err());
         assert!(ValueBuilder::new(0x70, 1).is_err());
         assert!(ValueBuilder::new(FORM_LIST, 0).is_err());

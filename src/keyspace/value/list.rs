@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_element_takes_what_a_listpack_gives_it() {
+    fn an_element_has_its_listpack_size() {
         for (element, bytes) in [
             ("0", 2),
             ("127", 2),

@@ -156,7 +156,7 @@ impl Patcher {
             self.at += keep as usize;
             if let Value::String(text) = &mut self.value {
                 let (at, added) = (self.at, &bytes[taken..taken + insert as usize]);
-                text.edit(|whole| drop_in(whole, at, drop as usize, added));
+                text.edit(|whole| replace_bytes(whole, at, drop as usize, added));
                 self.at += added.len();
                 taken += added.len();
             } else {
@@ -219,7 +219,7 @@ impl Patcher {
 }
 
 /// Replaces the `count` bytes at `at` with `added`.
-fn drop_in(whole: &mut Vec<u8>, at: usize, count: usize, added: &[u8]) {
+fn replace_bytes(whole: &mut Vec<u8>, at: usize, count: usize, added: &[u8]) {
     if count == added.len() {
         whole[at..at + count].copy_from_slice(added);
     } else {

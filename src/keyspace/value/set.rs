@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_follows_what_a_command_names() {
+    fn the_encoding_follows_the_members_that_a_command_passes() {
         let encoding = |first: &[u8], count| {
             let mut set = Set::default();
             set.expect(first, count);

@@ -47,7 +47,7 @@ const KIND_REJECT: u8 = 6;
 const KIND_MARK: u8 = 16;
 const KIND_SOURCE: u8 = 17;
 const KIND_SCRIPT_SUM: u8 = 18;
-const KIND_ACROSS: u8 = 20;
+const KIND_CROSS_SHARD: u8 = 20;
 const KIND_QUEUE: u8 = 21;
 const KIND_DETACH: u8 = 22;
 const KIND_BLOCK: u8 = 8;
@@ -267,7 +267,7 @@ impl<'a> Entry<'a> {
             Self::Cancel { .. } => KIND_CANCEL,
             Self::Detach { .. } => KIND_DETACH,
             Self::Cover { .. } => KIND_COVER,
-            Self::CrossShard { .. } => KIND_ACROSS,
+            Self::CrossShard { .. } => KIND_CROSS_SHARD,
             Self::Queue { .. } => KIND_QUEUE,
             Self::Move { step, .. } => step.kind(),
         };
@@ -326,7 +326,7 @@ impl<'a> Entry<'a> {
     /// The payload of the encoded entry, if it is a cross-shard transaction step.
     #[inline]
     pub fn cross_shard_step(bytes: &'a [u8]) -> Option<&'a [u8]> {
-        if bytes.get(1) == Some(&KIND_ACROSS) { bytes.get(2 + size_of::<LogTime>()..) } else { None }
+        if bytes.get(1) == Some(&KIND_CROSS_SHARD) { bytes.get(2 + size_of::<LogTime>()..) } else { None }
     }
 
     /// Decodes one entry, which must span all of `bytes`.
@@ -370,7 +370,7 @@ impl<'a> Entry<'a> {
                 Ok(Self::Reject { time, transaction: transaction == 1, identity, parts })
             }
             KIND_FIRST..=KIND_LAST => Ok(Self::Move { time, step: Step::decode(*kind, rest)? }),
-            KIND_ACROSS => Ok(Self::CrossShard { time, step: rest }),
+            KIND_CROSS_SHARD => Ok(Self::CrossShard { time, step: rest }),
             KIND_TICK => end(rest, Self::Tick { time }),
             KIND_CLOCK => {
                 let (distance, rest) = take(rest)?;

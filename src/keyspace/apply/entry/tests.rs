@@ -103,7 +103,7 @@ fn entries_read_back_what_was_written() {
     }
 }
 
-/// What released nodes have in their logs: of each example the kind, what comes before its name and after it.
+/// The released encoding of each example: its kind, and the bytes before and after its write ID.
 #[test]
 fn the_bytes_of_every_kind_stay_as_they_are() {
     const TIME: &[u8] = b"\x04\x03\x02\x01\0\0\0\0";

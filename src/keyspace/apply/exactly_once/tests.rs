@@ -29,7 +29,7 @@ fn apply(keyspace: &mut Keyspace, entry: &Entry<'_>) -> (Applied, String) {
 }
 
 fn write_as(keyspace: &mut Keyspace, identity: Identity, time: LogTime, line: &str) -> (Applied, String) {
-    // Another seed each time: what was drawn the first time counts.
+    // Each retry has another seed, but the first result counts.
     let seed = keyspace.reply_cache_usage().replies ^ time.get();
     let request = request(line);
     apply(
@@ -306,7 +306,7 @@ fn replicas_that_restart_from_snapshots_anywhere_remember_alike() {
 }
 
 #[test]
-fn r9_a_session_that_had_to_go_for_others_leaves_no_write_to_be_executed_twice() {
+fn r9_writes_of_an_evicted_session_are_not_executed_twice() {
     for speaks_between in [false, true] {
         let mut k = whole();
         assert_eq!(write(&mut k, 5, "INCR a").1, ":1\r\n");
@@ -329,7 +329,7 @@ fn r9_a_session_that_had_to_go_for_others_leaves_no_write_to_be_executed_twice()
 }
 
 #[test]
-fn r6_what_is_forgotten_little_by_little_is_the_same_on_a_replica_that_restarted() {
+fn r6_incremental_cache_cleanup_is_the_same_after_a_restart() {
     let mut k = whole();
     for number in 0..5000 {
         let identity = Identity { low: if number == 4000 { 37 } else { 0 }, ..identity(number) };
@@ -347,7 +347,7 @@ fn r6_what_is_forgotten_little_by_little_is_the_same_on_a_replica_that_restarted
 }
 
 #[test]
-fn r9_what_was_rejected_for_want_of_memory_is_not_executed_behind_what_followed_it() {
+fn r9_a_write_rejected_for_memory_is_not_executed_after_later_writes() {
     let mut k = whole();
     let (slot, other) = (Slot::of_key(b"a"), Slot::of_key(b"b"));
     let mut parts = Vec::new();

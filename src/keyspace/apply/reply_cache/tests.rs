@@ -1,4 +1,4 @@
-//! What is remembered, for how long, and that what is dropped is never taken for new.
+//! Which replies are cached and for how long. A dropped write must never be mistaken for a new one.
 
 use super::*;
 
@@ -75,7 +75,7 @@ fn a_write_is_refused_long_before_its_record_could_be_gone() {
 }
 
 #[test]
-fn there_are_never_too_many_replies_and_what_had_to_go_is_not_executed_again() {
+fn replies_are_bounded_and_evicted_writes_are_not_executed_again() {
     let mut reply_cache = ReplyCache::default();
     keep(&mut reply_cache, 9, 1, b"+OK\r\n", 5_000);
     for sequence in 0..REPLIES_MAX as u64 + 9 {
@@ -107,7 +107,7 @@ fn there_are_never_too_many_replies_and_what_had_to_go_is_not_executed_again() {
 }
 
 #[test]
-fn there_are_never_too_many_sessions_and_those_that_had_to_go_are_not_taken_for_new_ones() {
+fn sessions_are_bounded_and_evicted_ones_are_not_mistaken_for_new() {
     let mut reply_cache = ReplyCache::default();
     for session in 0..SESSIONS_MAX as u128 + 100 {
         let now = 1_000_000 + session as u64;
@@ -122,7 +122,7 @@ fn there_are_never_too_many_sessions_and_those_that_had_to_go_are_not_taken_for_
 }
 
 #[test]
-fn a_frozen_copy_stays_and_what_is_loaded_from_it_is_the_same() {
+fn a_frozen_copy_is_stable_and_loads_to_the_same_state() {
     let mut reply_cache = ReplyCache::default();
     for number in 0..3000_u64 {
         let session = u128::from(number % 7) << 64 | u128::from(number % 300);

@@ -83,7 +83,7 @@ fn check_lows<const PREFIX: usize, const PARTS: usize>(tree: &Packed<PREFIX, PAR
 }
 
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
-    /// The addresses of all nodes: what two trees share has the same.
+    /// The addresses of all nodes. A node that two trees share has the same address in both.
     pub fn nodes(&self) -> BTreeSet<usize> {
         fn visit(node: &Node, found: &mut BTreeSet<usize>) {
             match node {
@@ -241,7 +241,7 @@ fn an_item_between_two_children_is_found_again() {
 }
 
 #[test]
-fn a_search_for_what_two_trees_share_costs_little_and_is_paid_for() {
+fn the_search_for_shared_leaves_is_cheap_and_charged() {
     let of = |items: usize| {
         let mut tree = Sequence::default();
         (0..items).for_each(|n| tree.push(0, &[format!("{n:08}").as_bytes().into()]));

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_takes_what_was_changed_since() {
+    fn a_copy_costs_only_the_changed_nodes() {
         let base = tree();
         let whole = base.heap_bytes();
         let mut tree = base.clone();
@@ -90,7 +90,7 @@ mod tests {
         (0..100).for_each(|n| tree.replace(n * 500, n as u64 * 500, &[PackedPart::Bytes(b"another")]));
         let many = base.unshared_bytes(&tree);
         assert!((one * 50..one * 150).contains(&many), "{many}");
-        // What is put in or taken out at one end leaves the rest where it is.
+        // An insertion or removal at one end does not move the other items.
         let mut tree = base.clone();
         tree.remove_range(0..1000);
         (0..3000).for_each(|n| tree.insert(0, 0, &[PackedPart::Bytes(format!("new {n}").as_bytes())]));

@@ -87,7 +87,7 @@ fn beat(call: &mut WriteCall<'_>) -> CommandResult {
         };
         let mut shares = MemberShares::of(&member);
         // A member cannot have seen a future round.
-        let are_free = seen <= GroupHead::of(group).round && shares.let_go(seen);
+        let are_free = seen <= GroupHead::of(group).round && shares.release(seen);
         group.put(&Task { lease_end_ms: clock.lease_ms + lease_ms, extra: shares.encode(), ..member }, None);
         if are_free {
             shares::divide(group, false);

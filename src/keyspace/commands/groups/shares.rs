@@ -46,7 +46,7 @@ impl MemberShares {
     }
 
     /// Frees the shares revoked up to round `seen`, which the member has confirmed. Returns whether any were freed.
-    pub fn let_go(&mut self, seen: u64) -> bool {
+    pub fn release(&mut self, seen: u64) -> bool {
         self.leaving.extract_if(.., |(_, round)| *round <= seen).count() > 0
     }
 }

@@ -13,7 +13,7 @@ fn say(keyspace: &mut Keyspace, time: u64, line: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_lock_goes_to_who_has_waited_longest_with_a_higher_token() {
+fn a_lock_goes_to_the_oldest_waiter_with_a_higher_token() {
     let g = &mut keyspace();
     assert_eq!(say(g, T, "JOIN lock :a 100 MAX 1 DATA host"), ["1"]);
     assert_eq!(apply(g, T, "GROUP.JOIN lock x 100 MAX 1") + &read(g, T, "TYPE lock"), "*-1\r\n+group\r\n");
@@ -75,7 +75,7 @@ struct Worker {
     weight: u64,
     round: u64,
     shares: Vec<u16>,
-    /// When it stops unless it hears more.
+    /// When it stops unless its lease is renewed.
     until: u64,
 }
 

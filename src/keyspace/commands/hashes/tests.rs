@@ -1,4 +1,4 @@
-//! Stories of hashes: what a Valkey answered about fields that expire, and what only a log knows about time.
+//! Tests of hashes: Valkey's recorded replies for expiring fields, and behavior that depends on log time.
 
 use crate::keyspace::tests::{apply, read, try_read, whole};
 use crate::keyspace::*;
@@ -196,7 +196,7 @@ fn sweeps_remove_fields_in_steps_and_raise_the_version() {
 }
 
 #[test]
-fn what_changes_nothing_does_not_raise_the_version() {
+fn a_command_that_changes_nothing_does_not_raise_the_version() {
     let mut keyspace = whole();
     apply(&mut keyspace, 1, "HSET h a 1 b 2");
     apply(&mut keyspace, 1, "HEXPIRE h 100 FIELDS 1 b");

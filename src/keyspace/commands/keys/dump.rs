@@ -104,7 +104,7 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     let left = live(value, time).filter(|_| expire_at.is_none_or(|at| at.get() > time.now_ms));
     match left {
         Some(value) => {
-            call.keyspace.put_anew(key, value, expire_at);
+            call.keyspace.put_as_new(key, value, expire_at);
             call.notify(EventClass::Generic, "restore", key);
             let stamp = options.stamp(call.keyspace.policy(), call.keyspace.log_time().get());
             call.keyspace.peek(key).into_iter().for_each(|record| record.accessed.set(stamp));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_comes_with_its_expiry_and_its_age() {
+    fn restore_sets_the_expiry_and_the_idle_time() {
         let mut keyspace = whole();
         let time = 100_000_000;
         assert_eq!(restore(&mut keyspace, time, "500", b"\0\x01a", ""), "+OK\r\n");
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_expired_on_the_way_replaces_and_is_gone() {
+    fn restoring_an_expired_value_removes_the_key() {
         let mut keyspace = whole();
         apply(&mut keyspace, 1000, "SET k v");
         assert_eq!(restore(&mut keyspace, 1000, "1000", b"\0\x01b", "ABSTTL REPLACE"), "+OK\r\n");
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_changes_nothing() {
+    fn a_refused_restore_changes_nothing() {
         let mut keyspace = whole();
         apply(&mut keyspace, 1000, "SET k v");
         let version = keyspace.version_of(Database::FIRST, b"k");

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_extended_late_is_still_there_and_the_rest_expires_with_the_release() {
+    fn held_keys_can_be_extended_late_and_otherwise_expire_on_release() {
         let mut keyspace = held();
         for line in ["SET session 7 PXAT 1000", "SET over v PX 100", "HSET h f v", "HPEXPIREAT h 1000 FIELDS 1 f"] {
             apply(&mut keyspace, 5000, line);

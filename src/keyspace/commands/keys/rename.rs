@@ -95,7 +95,7 @@ fn put_from(
         value.shift_expiries(by_ms);
     }
     call.keyspace.put_moved(to, value, clocks, |keyspace, value| {
-        keyspace.within(to.database).put_anew(to.bytes, value, expire_at.map(|at| shifted(at, by_ms)));
+        keyspace.within(to.database).put_as_new(to.bytes, value, expire_at.map(|at| shifted(at, by_ms)));
     });
 }
 

@@ -65,7 +65,7 @@ fn a_write_to_a_list_of_a_million_elements_copies_a_path_of_it() {
 }
 
 #[test]
-fn a_watcher_sees_the_writes_that_redis_tells_of() {
+fn a_watcher_sees_the_same_writes_as_in_redis() {
     let mut keyspace = whole();
     apply(&mut keyspace, 1, "RPUSH k a b c");
     apply(&mut keyspace, 1, "SET string v");

@@ -1,4 +1,4 @@
-//! Flags, marks and tokens beside the commands of Redis. What memcached itself answers is compared in `tests/oracle/memcached.rs`.
+//! Flags, marks and tokens in combination with Redis commands. Replies are compared with memcached's in `tests/oracle/memcached.rs`.
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::tests::{apply, read, whole};
@@ -53,7 +53,7 @@ fn changes_in_place_keep_flags_and_new_values_drop_them() {
 }
 
 #[test]
-fn who_has_read_an_older_value_does_not_win() {
+fn a_client_that_read_an_older_value_does_not_win() {
     let mut keyspace = newest();
     let token = |keyspace: &Keyspace| read(keyspace, 1, "MC.MG k c").split("\r\n").nth(6).unwrap().to_owned();
     let win = |keyspace: &mut Keyspace, token: &str| apply(keyspace, 1, &format!("MC.WIN k {token} X HD\r\n"));

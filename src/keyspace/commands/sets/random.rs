@@ -13,7 +13,7 @@ use crate::protocol::errors;
 pub const COMMANDS: Commands = &[("spop", Write(spop)), ("srandmember", Read(srandmember))];
 
 /// Redis rebuilds a set if the popped members are at least this multiple of the remaining ones. That affects the encoding.
-const ANEW_FACTOR: usize = 5;
+const REBUILD_FACTOR: usize = 5;
 
 fn spop(call: &mut WriteCall<'_>) -> CommandResult {
     match call.args.len() {
@@ -68,7 +68,7 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
     keyspace.edit_collection(key, |set: &mut Set| {
         ranks.iter().filter_map(|&rank| set.nth(rank)).for_each(|member| reply.bulk(member));
         set.remove_ranks(&ranks);
-        if (size - count) * ANEW_FACTOR <= count {
+        if (size - count) * REBUILD_FACTOR <= count {
             set.pack();
         }
         (Changed::Yes, ())

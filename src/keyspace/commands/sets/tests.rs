@@ -1,4 +1,4 @@
-//! What the oracle cannot see: random choices, versions, and that large sets do not take long.
+//! Cases that the oracle cannot check: random choices, versions, and that large sets do not take long.
 
 use crate::keyspace::tests::{apply, read, whole};
 use crate::keyspace::{Entry, Keyspace};
@@ -37,7 +37,7 @@ fn members(reply: &str) -> Vec<String> {
 }
 
 #[test]
-fn what_is_popped_follows_the_seed_alone_and_is_gone() {
+fn popped_members_depend_only_on_the_seed_and_are_removed() {
     for count in [1, 7, 30, 90, 99, 100, 500] {
         let popped = |seed| {
             let mut keyspace = whole();

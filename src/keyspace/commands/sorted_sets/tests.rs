@@ -39,7 +39,7 @@ fn a_version_rises_only_with_a_change() {
 }
 
 #[test]
-fn what_is_stored_over_loses_its_expiry_and_may_be_one_of_the_inputs() {
+fn a_destination_loses_its_expiry_and_may_be_an_input() {
     let mut keyspace = whole();
     apply(&mut keyspace, 1, "ZADD z 1 a 2 b");
     apply(&mut keyspace, 1, "EXPIRE z 100");

@@ -1,4 +1,4 @@
-//! Stories of streams that a plain Redis cannot tell: waits in the log, clocks, snapshots, damaged values. Replies are the oracle's.
+//! Stream tests that a plain Redis cannot check: waits in the log, clocks, snapshots, damaged values. Replies are the oracle's.
 
 use crate::keyspace::rdb::{decode, dump, unseal};
 use crate::keyspace::store::slot_time::SlotTime;
@@ -46,7 +46,7 @@ fn words(reply: &[u8]) -> String {
     lines.filter(|line| !line.starts_with(['*', '$'])).collect::<Vec<_>>().join(" ")
 }
 
-/// What a client is answered at once; none: it waits.
+/// A client's immediate reply, or `None` if it blocks.
 fn block(keyspace: &mut Keyspace, client: u128, line: &str) -> Option<String> {
     let (mut request, mut out) = (Vec::new(), Vec::new());
     write_array(&mut request, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
@@ -64,7 +64,7 @@ fn block(keyspace: &mut Keyspace, client: u128, line: &str) -> Option<String> {
     (!matches!(keyspace.apply(&entry, &mut out).unwrap(), Applied::Waits(_))).then(|| words(&out))
 }
 
-/// Who was answered since the last call, and what.
+/// The waiters served since the last call, with their replies.
 fn served(keyspace: &mut Keyspace) -> Vec<String> {
     let told = keyspace.take_served().into_iter().map(|served| match served.answer {
         CachedAnswer::Reply(reply) => format!("{}: {}", served.id.session.0, words(&reply)),
@@ -108,7 +108,7 @@ fn an_entry_is_for_all_readers_and_for_the_first_of_each_group() {
 }
 
 #[test]
-fn consumers_hear_that_their_stream_or_group_is_gone_and_readers_wait_on() {
+fn deletion_fails_blocked_consumers_but_not_plain_readers() {
     for (lines, code) in [
         (&["DEL s"][..], "NOGROUP"),
         (&["RENAME s t"], "NOGROUP"),
@@ -132,7 +132,7 @@ fn consumers_hear_that_their_stream_or_group_is_gone_and_readers_wait_on() {
 }
 
 #[test]
-fn a_reader_that_was_taken_for_gone_is_told_where_it_was() {
+fn a_reader_presumed_disconnected_gets_its_position() {
     let mut keyspace = newest();
     apply(&mut keyspace, 1, "XADD s 7-1 f v");
     let line = "XREAD BLOCK 0 STREAMS s none $ $";

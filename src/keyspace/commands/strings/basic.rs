@@ -61,7 +61,7 @@ fn set(call: &mut WriteCall<'_>) -> CommandResult {
     let expire_at = match options.expiry {
         ExpiryOption::At(given) => Some(given.resolve(call.time, "set")?),
         ExpiryOption::Keep => call.find(key).and_then(|record| record.expire_at),
-        ExpiryOption::Unsaid | ExpiryOption::Persist => None,
+        ExpiryOption::NotGiven | ExpiryOption::Persist => None,
     };
     if options.get {
         reply_old(call)?;

@@ -67,7 +67,7 @@ pub enum Condition {
 pub enum ExpiryOption<'a> {
     /// Not given.
     #[default]
-    Unsaid,
+    NotGiven,
     /// KEEPTTL.
     Keep,
     Persist,
@@ -88,9 +88,9 @@ impl<'a> ExpiryOption<'a> {
             }
         };
         match (std::mem::replace(self, given), given) {
-            (Self::Unsaid, Self::At(_)) => Ok(1),
+            (Self::NotGiven, Self::At(_)) => Ok(1),
             (Self::At(old), Self::At(new)) if (old.unit, old.absolute) == (new.unit, new.absolute) => Ok(1),
-            (Self::Unsaid, _) | (Self::Keep, Self::Keep) | (Self::Persist, Self::Persist) => Ok(0),
+            (Self::NotGiven, _) | (Self::Keep, Self::Keep) | (Self::Persist, Self::Persist) => Ok(0),
             _ => Err(errors::SYNTAX.into()),
         }
     }

@@ -64,7 +64,7 @@ impl KeyWriter<'_> {
         if self.queue_at(full_key, self.log_time()).is_some_and(|queue| !queue.head().is_group) {
             let clocks = self.slot_clocks(full_key, self.log_time());
             self.edit_collection(key, |queue: &mut Queue| {
-                (Changed::when(queue.bring_due(clocks.of(queue), ADVANCED_MAX)), ())
+                (Changed::when(queue.promote_due(clocks.of(queue), ADVANCED_MAX)), ())
             });
             self.note_ready(full_key);
             self.note_queue(full_key);

@@ -9,7 +9,7 @@ use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskSta
 use crate::planted::{self, Bug};
 
 /// Below feature level 2: the maximum number of due tasks that one command moves to their proper lines.
-pub const BROUGHT_MAX: usize = 64;
+pub const PROMOTED_MAX: usize = 64;
 /// The retry backoff after the first failure. It doubles with each further failure.
 const PAUSE_MS: u64 = 1000;
 const PAUSE_MAX_MS: u64 = 3_600_000;
@@ -104,7 +104,7 @@ impl Queue {
     }
 
     /// Moves at most `most` due tasks to their proper lines. Returns whether there were any.
-    pub(in crate::keyspace) fn bring_due(&mut self, clock: QueueClock, most: usize) -> bool {
+    pub(in crate::keyspace) fn promote_due(&mut self, clock: QueueClock, most: usize) -> bool {
         let mut brought = 0;
         for (line, now_ms) in Self::timed_lines(clock) {
             while brought < most

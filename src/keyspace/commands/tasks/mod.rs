@@ -59,10 +59,10 @@ impl WriteCall<'_> {
         }
         let full_key = self.keyspace.selected(key);
         let clocks = self.keyspace.slot_clocks(full_key, self.keyspace.log_time());
-        let most = self.keyspace.batch_limit(life::BROUGHT_MAX);
+        let most = self.keyspace.batch_limit(life::PROMOTED_MAX);
         let (changed, needs_leader, result) = self.edit(key, |queue: &mut Queue| {
             let clock = clocks.of(queue);
-            let brought = queue.bring_due(clock, most);
+            let brought = queue.promote_due(clock, most);
             let (changed, result) = change(queue, clock);
             let changed = Changed::when(brought || changed == Changed::Yes);
             if changed == Changed::Yes {

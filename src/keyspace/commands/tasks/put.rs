@@ -18,7 +18,7 @@ const NEEDS_ID: &str = "ERR NX, XX, EVERY and CRON need an ID";
 
 /// The parsed options of a `PUT`.
 #[derive(Debug, Default)]
-struct Wish<'a> {
+struct PutOptions<'a> {
     name: Option<&'a [u8]>,
     /// Whether the task must exist (`XX`) or must not exist (`NX`).
     is_there: Option<bool>,
@@ -32,7 +32,7 @@ struct Wish<'a> {
 }
 
 fn put(call: &mut WriteCall<'_>) -> CommandResult {
-    let (wish, data) = (Wish::parse(call.args)?, call.args.get(2));
+    let (wish, data) = (PutOptions::parse(call.args)?, call.args.get(2));
     call.check_length(data.len() as u64)?;
     let ids = QueueIds::of(call.args.get(1));
     if wish.name.is_some_and(|name| ids.parse(name).is_none()) {
@@ -49,7 +49,7 @@ fn put(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-impl<'a> Wish<'a> {
+impl<'a> PutOptions<'a> {
     fn parse(args: Args<'a>) -> Result<Self, ErrorReply> {
         let (mut wish, mut at, mut times) = (Self::default(), 3, 0);
         let name = |at| Some(args.get(at)).filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len())).ok_or(BAD_NAME);

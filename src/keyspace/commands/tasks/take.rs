@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::clock::QueueClock;
 use super::ids::QueueIds;
-use super::life::BROUGHT_MAX;
+use super::life::PROMOTED_MAX;
 use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{Block, BlockingCommand, Commands, ErrorReply, WriteCall};
 use crate::keyspace::blocking::{AwaitedType, DETACHING_FROM};
@@ -27,7 +27,7 @@ fn take(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     let request = TakeRequest::parse(call.args)?;
     for key in request.queues(call.args) {
         let tasks = call.edit_queue(key, |queue, clock| {
-            let brought = queue.bring_due(clock, request.count.saturating_sub(BROUGHT_MAX));
+            let brought = queue.promote_due(clock, request.count.saturating_sub(PROMOTED_MAX));
             let tasks = take_from(queue, &request, clock);
             (Changed::when(brought || !tasks.is_empty()), tasks)
         })?;
@@ -77,7 +77,7 @@ pub fn write_row(reply: &mut ReplyWriter<'_>, [queue, id, data]: [&[u8]; 3], [to
 
 impl KeyWriter<'_> {
     /// Revokes what an unread reply granted: membership in a group of this slot, or task leases, which then do not count as attempts.
-    pub(in crate::keyspace) fn give_back_unread(&mut self, slot: Slot, answer: &[u8]) {
+    pub(in crate::keyspace) fn revoke_unread(&mut self, slot: Slot, answer: &[u8]) {
         let mut rows = elements(answer);
         if self.level() >= DETACHING_FROM {
             if let Some(token) = integer(answer) {

@@ -1,4 +1,4 @@
-//! Stories of queues on the state machine alone, and random ones beside a naive model.
+//! Tests of queues on the state machine alone, and random histories checked against a naive model.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +77,7 @@ pub fn block(keyspace: &mut Keyspace, sequence: u64, line: &str) {
     assert_eq!(keyspace.apply(&entry, &mut Vec::new()), Ok(Applied::Waits(identity.id)), "{line}");
 }
 
-/// Who got what since the last look.
+/// The waiters served since the last call, with their replies.
 pub fn served(keyspace: &mut Keyspace) -> Vec<(u64, Vec<String>)> {
     let words = |answer| match answer {
         CachedAnswer::Reply(reply) => words(std::str::from_utf8(&reply).unwrap()),
@@ -171,7 +171,7 @@ fn no_late_result_covers_an_update() {
 }
 
 #[test]
-fn a_schedule_keeps_its_times_whoever_says_it_again() {
+fn redeclaring_a_schedule_keeps_its_times() {
     let q = &mut keyspace();
     say(q, T, "SET q TRIES 2");
     say(q, T, "PUT q x ID tick EVERY 100");
@@ -274,7 +274,7 @@ fn tokens_rise_wherever_a_queue_goes() {
 }
 
 #[test]
-fn those_who_wait_are_served_in_order_by_a_put_or_by_the_leader() {
+fn waiters_are_served_in_order_by_a_put_or_by_the_leader() {
     let (q, key) = (&mut keyspace(), FullKey::first(b"q"));
     (1..=3).for_each(|sequence| block(q, sequence, "TASK.TAKE other BLOCK 0 OR q"));
     let served =
@@ -307,7 +307,7 @@ fn a_task_that_came_due_is_handed_out_before_a_wait_ends() {
 }
 
 #[test]
-fn a_result_of_an_orphan_counts_unless_its_task_was_put_anew_or_has_a_later_one() {
+fn a_result_of_an_orphan_counts_unless_its_task_was_replaced_or_has_a_later_one() {
     let q = &mut keyspace();
     say(q, T, "SET q ORPHAN yes");
     for (name, deadline) in [("kept", T - 1), ("anew", T), ("far", T + 60_001)] {
@@ -364,7 +364,7 @@ fn expected(jobs: &[Job], time: u64) -> Option<usize> {
 }
 
 #[test]
-fn random_stories_are_those_of_a_naive_model() {
+fn random_histories_match_a_naive_model() {
     for seed in 0..6 {
         let (mut q, mut random, mut time, mut jobs) = (keyspace(), Random::new(seed), T, Vec::<Job>::new());
         let mut draw = |below: u64| random.next() % below;

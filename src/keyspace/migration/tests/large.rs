@@ -1,4 +1,4 @@
-//! Stories of large values that are written while they move: what is sent of them, and who may go on with it.
+//! Tests of large values that are written while they move: how much is sent, and which replicas can resume.
 
 use super::super::super::snapshot::Loader;
 use super::*;
@@ -40,7 +40,7 @@ fn touch(keyspace: &mut Keyspace, round: usize) {
     }
 }
 
-/// Sends what there is to send with many readers, each going on where the target is; how many bytes.
+/// Sends all pending data through many readers, each resuming at the target's cursor. Returns the bytes sent.
 fn send_counted(
     source: &mut Keyspace,
     target: &mut Keyspace,
@@ -98,7 +98,7 @@ fn check_moved(source: &mut Keyspace, target: &mut Keyspace, number: u64, digest
 }
 
 #[test]
-fn large_values_that_are_written_all_the_time_are_sent_once_and_then_what_changes_of_them() {
+fn busy_large_values_are_sent_once_and_then_patched() {
     let (mut source, mut target) = pair();
     fill_large(&mut source);
     let number = export(&mut source, TARGET, &[slot("t")]);
@@ -130,7 +130,7 @@ fn digest_of(data: &std::sync::Arc<crate::keyspace::store::slot_data::SlotData>)
 }
 
 #[test]
-fn who_has_it_from_a_snapshot_goes_on_in_the_middle_of_a_patch() {
+fn a_restored_source_resumes_in_the_middle_of_a_patch() {
     let (mut source, mut target) = pair();
     fill_large(&mut source);
     let number = export(&mut source, TARGET, &[slot("t")]);
@@ -157,7 +157,7 @@ fn who_has_it_from_a_snapshot_goes_on_in_the_middle_of_a_patch() {
 }
 
 #[test]
-fn a_target_that_is_restored_in_the_middle_of_a_patch_goes_on() {
+fn a_restored_target_resumes_in_the_middle_of_a_patch() {
     let (mut source, mut target) = pair();
     fill_large(&mut source);
     let number = export(&mut source, TARGET, &[slot("t")]);

@@ -27,14 +27,14 @@ fn assert_rest_of_lease(keyspace: &mut Keyspace) {
 }
 
 #[test]
-fn a_lease_goes_on_at_the_target() {
+fn a_lease_continues_at_the_target() {
     let (source, mut target, number) = frozen_with_a_lease();
     send(&source, &mut target, number, PIECE_BYTES);
     assert_rest_of_lease(&mut target);
 }
 
 #[test]
-fn a_lease_goes_on_when_the_move_is_undone() {
+fn a_lease_continues_when_the_move_is_undone() {
     let (mut source, _, number) = frozen_with_a_lease();
     end(&mut source, number, ExportEndHow::UndoRefused);
     assert_rest_of_lease(&mut source);

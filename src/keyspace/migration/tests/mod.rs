@@ -1,4 +1,4 @@
-//! Stories of moves: two shards, and the steps that their leaders would log.
+//! Tests of moves: two shards, and the steps that their leaders would log.
 
 mod large;
 mod leases;
@@ -117,7 +117,7 @@ fn fill(keyspace: &mut Keyspace) {
 }
 
 #[test]
-fn a_moved_slot_is_at_the_target_what_it_was_at_the_source() {
+fn a_moved_slot_is_identical_at_the_target() {
     let (mut source, mut target) = pair();
     fill(&mut source);
     apply(&mut source, 1000, "DEL {t}7");
@@ -141,7 +141,7 @@ fn a_moved_slot_is_at_the_target_what_it_was_at_the_source() {
 }
 
 #[test]
-fn what_changes_during_the_copy_is_sent_in_rounds() {
+fn changes_during_the_copy_are_sent_in_rounds() {
     let (mut source, mut target) = pair();
     fill(&mut source);
     let number = export(&mut source, TARGET, &[slot("t"), slot("u")]);
@@ -184,7 +184,7 @@ fn what_changes_during_the_copy_is_sent_in_rounds() {
 }
 
 #[test]
-fn a_large_value_goes_in_pieces_and_another_leader_goes_on_in_the_middle() {
+fn a_large_value_is_sent_in_pieces_and_a_new_leader_resumes_midway() {
     let (mut source, mut target) = pair();
     fill(&mut source);
     let number = export(&mut source, TARGET, &[slot("t")]);

@@ -108,7 +108,7 @@ fn r13_silence_never_unfreezes_and_a_late_piece_of_an_undone_move_does_nothing()
 }
 
 #[test]
-fn r13_a_copy_that_is_not_what_it_must_be_is_refused() {
+fn r13_a_copy_that_does_not_match_its_seal_is_refused() {
     let (mut source, mut target) = pair();
     for number in 0..50 {
         apply(&mut source, 1000, &format!("SET {{t}}{number} v"));
@@ -117,7 +117,7 @@ fn r13_a_copy_that_is_not_what_it_must_be_is_refused() {
     let id = import(&source, &mut target, number);
     let mut reader = ExportReader::default();
     let piece = source.read_export(number, &mut reader, 500).unwrap();
-    // The piece is lost, and yet the target is told that it came.
+    // The piece's data is lost, but the target's cursor advances.
     log(&mut target, Step::ImportPiece { id, sequence: 0, cursor: (&piece.cursor).into(), body: vec![0; 8].into() });
     send(&source, &mut target, number, 4096);
     freeze(&mut source, number);
@@ -222,7 +222,7 @@ fn r15_the_record_of_a_flush_moves_with_the_first_slot_that_it_was_wanted_for() 
     let (applied, covered, reply) = cover(&mut target, 1, &both, "FLUSHALL");
     assert_eq!((applied, covered, reply.as_str()), (Applied::Repeated, both.clone(), "+OK\r\n"));
     assert_eq!(read(&target, 1000, "DBSIZE"), ":2\r\n");
-    // Where the slot is no more nobody flushes anything.
+    // A shard that no longer owns the slot flushes nothing.
     let (mut body, mut out, time) = (Vec::new(), Vec::new(), source.log_time());
     coverage::put(&mut body, &both);
     body.extend_from_slice(&request("FLUSHALL"));
@@ -295,7 +295,7 @@ fn blocked_clients_move_with_their_slot_in_their_order() {
 }
 
 #[test]
-fn a_blocked_client_that_puts_into_a_slot_that_left_asks_again_when_there_is_something() {
+fn a_waiter_whose_destination_moved_retries_when_an_element_arrives() {
     let (mut source, mut target) = pair();
     tick(&mut source, 1000);
     assert_eq!(block(&mut source, 1, "BLMOVE {u}q {t}q LEFT LEFT 0"), Applied::Waits(id(1)));
@@ -308,7 +308,7 @@ fn a_blocked_client_that_puts_into_a_slot_that_left_asks_again_when_there_is_som
 }
 
 #[test]
-fn a_snapshot_in_the_middle_of_a_large_value_goes_on_where_it_was() {
+fn a_snapshot_in_the_middle_of_a_large_value_resumes_there() {
     let (mut source, mut target) = pair();
     fill(&mut source);
     let number = export(&mut source, TARGET, &[slot("t"), slot("u")]);
@@ -326,7 +326,7 @@ fn a_snapshot_in_the_middle_of_a_large_value_goes_on_where_it_was() {
         let restored = loader.finish().unwrap();
         let index = crate::topology::LogIndex(1);
         assert_eq!(restored.freeze().digest(index), target.freeze().digest(index));
-        // Now and then the one that was restored goes on.
+        // Sometimes continue with the restored copy.
         if sequence % 3 == 0 {
             target = restored;
         }

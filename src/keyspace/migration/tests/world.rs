@@ -1,5 +1,5 @@
 //! A random world: shards with replicas that are restored from snapshots, moves between them in all stages, messages that
-//! come twice, late or never; beside it one keyspace that never moved anything. Log times of shards may lie apart.
+//! come twice, late or never; a reference keyspace never moves anything. The shards' log times may differ.
 
 use std::collections::BTreeMap;
 
@@ -35,9 +35,9 @@ pub struct World {
     lows: [u64; SESSIONS as usize],
     /// Blocking commands that were sent.
     blocks: u64,
-    /// Named writes that were executed: what was answered, and the entry.
+    /// The executed writes that have an ID, each with its reply and its entry.
     answered: Vec<(WriteId, Vec<String>, String, Selection)>,
-    /// Who owned each slot under which epoch.
+    /// The owner of each slot under each epoch.
     owners: BTreeMap<(Slot, Epoch), ShardId>,
     /// What blocked clients got, and what they would have got had nothing moved.
     served: Vec<Served>,
@@ -105,12 +105,12 @@ impl World {
         world
     }
 
-    /// What the clock of a shard's leader shows.
+    /// The clock of a shard's leader.
     fn time_at(&self, shard: ShardId) -> LogTime {
         LogTime(self.time + self.ahead_ms.get(&shard).copied().unwrap_or_default())
     }
 
-    /// Both ends of a move say what time it is when a message arrives.
+    /// Both ends of a move report their time when a message arrives.
     fn stamped(&self, to: ShardId, mut entry: Vec<u8>) -> Vec<u8> {
         if let Ok(Entry::Move { step: Step::ImportFinish { id, .. }, .. }) = Entry::decode(&entry) {
             entry[34..42].copy_from_slice(&self.time_at(id.source).0.to_le_bytes());
@@ -160,7 +160,7 @@ impl World {
         let raised_ms = self.leader(shard).log_time().0.saturating_sub(self.time_at(shard).0);
         if raised_ms > 0 {
             *self.ahead_ms.entry(shard).or_default() += raised_ms;
-            // What it sent of the ends of its moves says how it was before: they are read anew.
+            // The final pieces that it sent describe the earlier state, so they are read again.
             self.messages.retain(|(_, entry)| {
                 let Ok(Entry::Move { step: Step::ImportFinish { id, .. }, .. }) = Entry::decode(entry) else {
                     return true;
@@ -234,7 +234,7 @@ impl World {
         self.select(tag);
         let words = self.words(tag);
         let Some(shard) = self.owner(tag_slot(tag)) else {
-            // Frozen: nobody answers.
+            // Frozen, so no shard answers.
             let shard = self.any_shard();
             let result = self.write(shard, None, &words);
             assert_eq!(result.0, Applied::NotOwner(tag_slot(tag)));
@@ -283,7 +283,7 @@ impl World {
         applied
     }
 
-    /// The entry at whoever serves the slot, and at the reference; none serves it, and then it is refused.
+    /// Applies the entry at the slot's owner and at the reference. It is refused if no shard serves the slot.
     fn apply_both(&mut self, slot: Slot, entry: impl Fn(&Keyspace, LogTime) -> Vec<u8>) {
         let Some(shard) = self.owner(slot) else {
             let shard = self.any_shard();
@@ -327,7 +327,7 @@ impl World {
         });
     }
 
-    /// Somebody waits no longer; those who did not wait are remembered as gone.
+    /// Cancels a wait. A request that was not waiting is cached as gone.
     fn cancel(&mut self) {
         let (tag, born) = (self.draw(TAGS), LogTime(self.time));
         let waiting: Vec<WriteId> =
@@ -428,7 +428,7 @@ impl World {
             Entry::Sweep { time, slot, keys_max: 3 }.encode(Level::FIRST, &mut entry);
             entry
         };
-        // What is frozen is not swept; and then the reference is not, so that versions stay in step.
+        // A frozen slot is not swept. Neither is the reference then, so that versions stay equal.
         if let Some(shard) = self.owner(slot) {
             self.apply(shard, &sweep(self.time_at(shard)));
             self.apply_reference(&sweep(LogTime(self.time)), &mut Vec::new());
@@ -471,7 +471,7 @@ impl World {
         self.log(from, Step::ExportStart { to, revision: Revision(1), slots });
     }
 
-    /// A leader does what there is to do for one of its exports.
+    /// A leader takes the next step of one of its exports.
     fn drive(&mut self) {
         let from = self.any_shard();
         let exports: Vec<(u64, ShardId, ExportPhase, u32)> =
@@ -509,7 +509,7 @@ impl World {
         (sequence, cursor): (u64, &[u8]),
     ) {
         let number = id.number;
-        // The next piece is always read from where the target is: what is on its way may be lost.
+        // The next piece is always read from the target's cursor, because pieces in flight may be lost.
         let reader = ExportReader::resume(cursor).unwrap();
         let known = self.readers.remove(&(from, number)).filter(|(_, sent)| sent == cursor);
         let mut reader = known.map_or(reader, |(known, _)| known);
@@ -565,7 +565,7 @@ impl World {
         }
     }
 
-    /// A replica goes on from a snapshot, and is equal to the other.
+    /// A replica restarts from a snapshot, and must equal the original.
     fn restore(&mut self) {
         let (shard, piece_bytes) = (self.any_shard(), 1000 + self.random.next() as usize % 5000);
         let replicas = self.shards.get_mut(&shard).unwrap();
@@ -619,7 +619,7 @@ impl World {
         assert_eq!((one.next_expiry(), one.usage()), (other.next_expiry(), other.usage()));
     }
 
-    /// Ends all moves, and compares what came of it with what never moved.
+    /// Finishes all moves, and compares the result with the reference.
     pub fn settle(&mut self) {
         self.messages.clear();
         assert_eq!(self.served, self.expected, "who waited got the same");

@@ -38,7 +38,7 @@ pub struct RdbOrigin {
 
 /// The layout of an object.
 #[derive(Clone, Copy, Debug)]
-pub enum Anatomy {
+pub enum ObjectLayout {
     String,
     /// An item count, followed by items that each have this many lengths, strings and raw bytes, in that order.
     Items(u64, u64, u64),
@@ -60,27 +60,27 @@ impl RdbOrigin {
         self.version > VERSION_OF_REDIS_7_2 && self.version <= VERSION_OF_REDIS_8_10
     }
 
-    pub const fn anatomy(self, form: u8) -> Result<Anatomy, RdbFault> {
+    pub const fn anatomy(self, form: u8) -> Result<ObjectLayout, RdbFault> {
         Ok(match form {
             form::STRING
             | form::HASH_ZIPMAP..=form::HASH_ZIPLIST
             | form::HASH_LISTPACK
             | form::SORTED_SET_LISTPACK
-            | form::SET_LISTPACK => Anatomy::String,
-            form::LIST | form::SET | form::LIST_QUICKLIST => Anatomy::Items(0, 1, 0),
-            form::LIST_QUICKLIST_2 => Anatomy::Items(1, 1, 0),
-            form::HASH => Anatomy::Items(0, 2, 0),
-            form::SORTED_SET => Anatomy::Items(0, 1, 8),
-            form::SORTED_SET_TEXT => Anatomy::TextScores,
-            form::STREAM | form::STREAM_2 | form::STREAM_3 => Anatomy::Stream,
-            foreign::MODULE => Anatomy::Module,
-            foreign::MODULE_BEFORE_4_0 => Anatomy::OldModule,
-            form::HASH_WITH_EXPIRIES if self.is_valkey_9() => Anatomy::Items(0, 2, TIME_BYTES),
+            | form::SET_LISTPACK => ObjectLayout::String,
+            form::LIST | form::SET | form::LIST_QUICKLIST => ObjectLayout::Items(0, 1, 0),
+            form::LIST_QUICKLIST_2 => ObjectLayout::Items(1, 1, 0),
+            form::HASH => ObjectLayout::Items(0, 2, 0),
+            form::SORTED_SET => ObjectLayout::Items(0, 1, 8),
+            form::SORTED_SET_TEXT => ObjectLayout::TextScores,
+            form::STREAM | form::STREAM_2 | form::STREAM_3 => ObjectLayout::Stream,
+            foreign::MODULE => ObjectLayout::Module,
+            foreign::MODULE_BEFORE_4_0 => ObjectLayout::OldModule,
+            form::HASH_WITH_EXPIRIES if self.is_valkey_9() => ObjectLayout::Items(0, 2, TIME_BYTES),
             _ if !self.is_after_redis_7_2() => return Err(RdbFault::UnknownForm(form)),
-            foreign::HASH_WITH_DATES | foreign::HASH_FROM_EARLIEST => Anatomy::RedisHash,
-            foreign::HASH_LISTPACK_WITH_DATES | foreign::HASH_LISTPACK_FROM_EARLIEST => Anatomy::RedisHashListpack,
-            foreign::STREAM_WITH_PRODUCERS | foreign::STREAM_WITH_RELEASED => Anatomy::Stream,
-            foreign::ARRAY => Anatomy::Array,
+            foreign::HASH_WITH_DATES | foreign::HASH_FROM_EARLIEST => ObjectLayout::RedisHash,
+            foreign::HASH_LISTPACK_WITH_DATES | foreign::HASH_LISTPACK_FROM_EARLIEST => ObjectLayout::RedisHashListpack,
+            foreign::STREAM_WITH_PRODUCERS | foreign::STREAM_WITH_RELEASED => ObjectLayout::Stream,
+            foreign::ARRAY => ObjectLayout::Array,
             _ => return Err(RdbFault::UnknownForm(form)),
         })
     }
@@ -116,34 +116,34 @@ pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
 pub fn payload<R: Read>(
     source: &mut RdbBytes<R>,
     form: u8,
-    anatomy: Anatomy,
+    anatomy: ObjectLayout,
     origin: RdbOrigin,
     note: &mut dyn FnMut(&str),
 ) -> Result<Result<Vec<u8>, Untaken>, RdbFault> {
     let written = match anatomy {
-        Anatomy::Module => return Ok(Err(Untaken::Module(pass_module(source)?))),
-        Anatomy::OldModule => return Err(RdbFault::OldModule(module_name(source.length()?))),
-        Anatomy::Array => return pass_array(source).map(|()| Err(Untaken::Array)),
-        Anatomy::RedisHash | Anatomy::RedisHashListpack => form::HASH_WITH_EXPIRIES,
-        Anatomy::Stream => form.min(form::STREAM_3),
-        Anatomy::String | Anatomy::Items(..) | Anatomy::TextScores => form,
+        ObjectLayout::Module => return Ok(Err(Untaken::Module(pass_module(source)?))),
+        ObjectLayout::OldModule => return Err(RdbFault::OldModule(module_name(source.length()?))),
+        ObjectLayout::Array => return pass_array(source).map(|()| Err(Untaken::Array)),
+        ObjectLayout::RedisHash | ObjectLayout::RedisHashListpack => form::HASH_WITH_EXPIRIES,
+        ObjectLayout::Stream => form.min(form::STREAM_3),
+        ObjectLayout::String | ObjectLayout::Items(..) | ObjectLayout::TextScores => form,
     };
     source.kept = Some(Vec::with_capacity(128));
     source.keep(|kept| kept.push(written));
     match anatomy {
-        Anatomy::Items(lengths, strings, bytes) => each(source, |source| {
+        ObjectLayout::Items(lengths, strings, bytes) => each(source, |source| {
             source.pass_lengths(lengths)?;
             source.pass_strings(strings)?;
             source.pass(bytes)
         }),
-        Anatomy::TextScores => each(source, |source| {
+        ObjectLayout::TextScores => each(source, |source| {
             source.pass_strings(1)?;
             let length = source.byte()?;
             source.pass(if length < SCORE_NONE { length.into() } else { 0 })
         }),
-        Anatomy::Stream => stream(source, form, note),
-        Anatomy::RedisHash => redis_hash(source, form),
-        Anatomy::RedisHashListpack => redis_hash_listpack(source, form),
+        ObjectLayout::Stream => stream(source, form, note),
+        ObjectLayout::RedisHash => redis_hash(source, form),
+        ObjectLayout::RedisHashListpack => redis_hash_listpack(source, form),
         _ => source.pass_strings(1),
     }?;
     let Some(mut payload) = source.kept.take() else { return Ok(Err(Untaken::TooLarge)) };

@@ -99,7 +99,7 @@ fn the_end_of_every_form_is_found() {
 }
 
 #[test]
-fn what_else_a_file_may_have() {
+fn optional_sections_of_a_file_are_read() {
     type Pieces<'a> = &'a [&'a [u8]];
     let module = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03";
     let values = b"\x01\x05\x02\x40\xff\x03abcd\x04abcdefgh\x05\x02{}\0";
@@ -135,13 +135,13 @@ fn what_else_a_file_may_have() {
 }
 
 #[test]
-fn errors_say_what_and_where() {
+fn errors_report_the_cause_and_the_position() {
     for (file, expected) in [
         (&b"*2\r\n$6\r\nSELECT"[..], "this is no RDB"),
         (b"REDIS0016", "the RDB is of version 16, which is not known here"),
         (b"REDIS0009\xfa", "the RDB is cut short, at byte 10, before the first key"),
         (b"REDIS0009\0\x01k\x05ab", "the RDB is cut short, at byte 15, in the key \"k\""),
-        // What is announced takes no memory.
+        // A claimed length allocates nothing.
         (b"REDIS0009\0\x01k\x81\x7f\0\0\0\0\0\0\0", "the RDB is cut short, at byte 21, in the key \"k\""),
         (b"REDIS0009\0\x01k\x01v\xff12345678", "the RDB is damaged: its checksum does not fit the 23 bytes"),
         (
@@ -176,7 +176,7 @@ fn nothing_behind_the_checksum_is_read() {
 }
 
 #[test]
-fn a_file_that_is_cut_anywhere_says_so_once() {
+fn a_truncated_file_gives_exactly_one_error() {
     for file in FILES {
         for end in 0..file.len() {
             let errors: Vec<_> = RdbReader::new(&file[..end]).filter_map(Result::err).collect();
@@ -202,7 +202,7 @@ fn damage_never_goes_unnoticed() {
         }
         let mut reader = RdbReader::new(&damaged[..]);
         let whole = reader.by_ref().map(|item| item.map(line)).filter(Result::is_err).count() == 0;
-        // A false end before eight zeros is one without a checksum: what follows it tells.
+        // A false end before eight zeros looks like one without a checksum. Only the data after it reveals the damage.
         assert!(!whole || !reader.get_ref().is_empty() || damaged == file, "round {round}");
     }
 }

@@ -19,7 +19,7 @@ fn words(keyspace: &Keyspace, line: &str) -> String {
 }
 
 #[test]
-fn members_come_as_they_were_added_but_for_the_numbers_of_an_intset() {
+fn members_keep_insertion_order_except_in_an_intset() {
     let lines = ["SADD s 30 4 z 2 y x", "SREM s y", "SADD s y z", "SADD t m", "SMOVE t s m", "COPY s c"];
     let keyspace = after(Level(1), &lines);
     for line in ["SMEMBERS s", "SRANDMEMBER s 7", "SORT_RO s BY nosort", "SMEMBERS c"] {
@@ -72,7 +72,7 @@ fn items_from_before_the_upgrade_stay_where_they_are_and_new_ones_follow_them() 
 }
 
 #[test]
-fn what_outgrows_a_listpack_is_as_if_it_had_never_been_one() {
+fn an_outgrown_listpack_leaves_no_trace() {
     let many = |count: usize| (0..count).map(|number| format!(" w{number}")).collect::<String>();
     let (hash, set, long) = (format!("HSET k{}", many(1024)), format!("SADD k{}", many(128)), "l".repeat(65));
     for lines in [

@@ -58,27 +58,27 @@ impl Value {
         out: &mut Vec<u8>,
     ) -> Option<PatchPlace> {
         let sends_prefix = matches!(self, Self::Stream(_) | Self::Queue(_));
-        let mut pen = Pen { place: from, end: out.len() + room.max(1), sends_prefix, visits, out };
+        let mut writer = PatchWriter { place: from, end: out.len() + room.max(1), sends_prefix, visits, out };
         let is_over = match (self, base) {
             (Self::String(new), Self::String(base)) => {
-                new.with_stream(|new| base.with_stream(|base| pen.write_string(new, base)))
+                new.with_stream(|new| base.with_stream(|base| writer.write_string(new, base)))
             }
-            (Self::List(new), Self::List(base)) => pen.write_items(new.tree(), base.tree()),
-            (Self::Set(new), Self::Set(base)) => pen.write_items(new.tree(), base.tree()),
-            (Self::Hash(new), Self::Hash(base)) => pen.write_items(new.tree(), base.tree()),
-            (Self::SortedSet(new), Self::SortedSet(base)) => pen.write_items(new.tree(), base.tree()),
-            (Self::Stream(new), Self::Stream(base)) => pen.write_items(new.tree(), base.tree()),
-            (Self::Queue(new), Self::Queue(base)) => pen.write_items(new.tree(), base.tree()),
+            (Self::List(new), Self::List(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::Set(new), Self::Set(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::Hash(new), Self::Hash(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::SortedSet(new), Self::SortedSet(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::Stream(new), Self::Stream(base)) => writer.write_items(new.tree(), base.tree()),
+            (Self::Queue(new), Self::Queue(base)) => writer.write_items(new.tree(), base.tree()),
             _ => true,
         };
         if is_over {
-            pen.operation(0, 0, END);
+            writer.operation(0, 0, END);
         }
-        (!is_over).then_some(pen.place)
+        (!is_over).then_some(writer.place)
     }
 }
 
-struct Pen<'a> {
+struct PatchWriter<'a> {
     place: PatchPlace,
     end: usize,
     /// Whether each item's prefix is sent before its parts, because it cannot be derived from them.
@@ -87,7 +87,7 @@ struct Pen<'a> {
     out: &'a mut Vec<u8>,
 }
 
-impl Pen<'_> {
+impl PatchWriter<'_> {
     const fn room(&self) -> usize {
         self.end.saturating_sub(self.out.len())
     }

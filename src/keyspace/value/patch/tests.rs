@@ -1,4 +1,4 @@
-//! Patches of random values: whatever was done to a copy, what is made of the original is the copy.
+//! Patches of random values: however a copy was changed, patching the original must reproduce it.
 
 use super::super::{
     Collection, End, FieldExpiry, Hash, LastDelivery, List, Notes, Patcher, Patching, Queue, Set, SortedSet, Stream,
@@ -33,7 +33,7 @@ fn patch(new: &Value, base: &Value, room: usize, visits_max: usize) -> usize {
         assert_eq!(patcher.push(&piece), Ok(&[][..]));
         pieces += 1;
         if pieces % 16 == 5 && !patcher.is_complete() && patcher.so_far().0.stream_size() > 0 {
-            // Another goes on with what this one has.
+            // Another patcher resumes from this one's progress.
             let (value, rest) = patcher.so_far();
             let (value, rest) = (apart(value), rest.to_vec());
             patcher = Patcher::resume(value, patcher.place()).unwrap();
@@ -235,7 +235,7 @@ fn few_changes_of_a_large_value_are_a_small_patch() {
 }
 
 #[test]
-fn what_does_not_fit_is_an_error() {
+fn a_patch_that_does_not_match_is_an_error() {
     let mut set = Set::default();
     (0..10).for_each(|n| assert!(set.insert(format!("m{n}").as_bytes())));
     let set = set.into_value();

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_cut_to_what_is_there() {
+    fn a_limit_is_clamped_to_the_length() {
         let range = |start, count| SortOptions { limit: Some((start, count)), ..SortOptions::default() }.range(5);
         assert_eq!(SortOptions::default().range(5), 0..5);
         assert_eq!((range(1, 2), range(-3, 2), range(3, 100)), (1..3, 0..2, 3..5));

@@ -1,4 +1,4 @@
-//! What the oracle, whose server is no cluster, cannot see: slots of patterns, and times.
+//! Cases that the oracle, a standalone server, cannot check: slots of patterns, and times.
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::tests::{apply, read, tick, whole};
@@ -54,7 +54,7 @@ fn other_keys_and_their_fields_are_gone_by_log_time() {
 }
 
 #[test]
-fn a_large_value_is_not_returned_without_end() {
+fn the_result_size_is_limited() {
     let mut keyspace = whole();
     apply(&mut keyspace, 1, "SETRANGE {t}x 60000000 v");
     apply(&mut keyspace, 1, "RPUSH {t}l x x x x x x x x x");
