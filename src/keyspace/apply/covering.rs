@@ -58,7 +58,7 @@ impl Keyspace {
             }
         };
         let clock = at.clock.max(self.log_time());
-        let (time, selection) = (self.time_of(None, clock), at.selection);
+        let (time, selection, caller) = (self.time_of(None, clock), at.selection, Caller::CURRENT);
         let done = match spec.id {
             CommandId::DbSize => {
                 reply.integer(self.key_counts(covered, selection.database).all as i64);
@@ -81,32 +81,14 @@ impl Keyspace {
                 Ok(())
             }
             CommandId::Keys => {
-                let mut call = ReadCall {
-                    keyspace: self,
-                    selection,
-                    args,
-                    reply,
-                    clock,
-                    time,
-                    logged: None,
-                    caller: Caller::CURRENT,
-                };
+                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None, caller };
                 keys::keys_of(&mut call, covered.slots());
                 call.reply.end(errors::REPLY_TOO_LONG);
                 return Read::Answered;
             }
             CommandId::RandomKey => {
                 let total = self.key_counts(covered, selection.database).all;
-                let mut call = ReadCall {
-                    keyspace: self,
-                    selection,
-                    args,
-                    reply,
-                    clock,
-                    time,
-                    logged: None,
-                    caller: Caller::CURRENT,
-                };
+                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None, caller };
                 keys::random_key_of(&mut call, total, |slot| covered.contains(slot));
                 return Read::Answered;
             }
@@ -157,7 +139,6 @@ impl Apply<'_> {
             self.read_covering_within(most, &covered, args, at, out);
             return Applied::Reply;
         };
-
         coverage::put(out, &covered);
         let mut reply = ReplyWriter::new(out, resp3);
         let done = keys::check_flush(args);

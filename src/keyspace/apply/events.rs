@@ -2,7 +2,7 @@
 //!
 //! Notifications are not replicated state, and no reply depends on them. Events and changes are recorded only while the node asks for them,
 //! so without subscribers each costs one branch. Commands raise events with [`WriteCall::notify`]. The `KeyWriter` records changes
-//! and raise `new`, `expired` and `evicted`. Migrating a slot raises no events.
+//! and raises `new`, `expired` and `evicted`. Migrating a slot raises no events.
 
 use super::call::WriteCall;
 use crate::keyspace::Keyspace;

@@ -144,8 +144,8 @@ impl Keyspace {
         reply_bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> Read {
-        let (at, caller) =
-            (ReadAt { clock: at.clock.max(self.log_time()), ..at }, Caller { is_script, ..Caller::CURRENT });
+        let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
+        let caller = Caller { is_script, ..Caller::CURRENT };
         if let Some(slot) = self.foreign_slot(spec, args, at.selection, caller.seen) {
             return Read::NotOwner(slot);
         }

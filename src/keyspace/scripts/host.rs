@@ -344,9 +344,8 @@ impl<'a> ScriptHost<'a> {
         self.has_used_keys |= !spec.keys.is_empty();
         let keyspace = self.keyspace();
         let kept = (self.undo_steps() - kept_before) as u64 * KEPT_KEY_STEPS;
-        lua.charge(
-            matched / MATCHED_BYTES + kept + prices::of_change(keyspace, database, spec, args, bytes_before, out),
-        )
+        let changed = prices::of_change(keyspace, database, spec, args, bytes_before, out);
+        lua.charge(matched / MATCHED_BYTES + kept + changed)
     }
 
     /// The ownership counter by which the script's keys are judged.

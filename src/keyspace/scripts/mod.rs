@@ -125,7 +125,6 @@ pub struct RemoteRun<'a> {
 #[derive(Debug, Default)]
 pub struct Scripts {
     pub(super) state: ScriptState,
-
     /// Whether the last call issued no read command.
     read_nothing: Cell<bool>,
     /// The keys read by calls that request this. The caller takes them after each run, so this is empty between requests.
@@ -341,14 +340,8 @@ impl Apply<'_> {
         };
         let code = self.scripts.code_of(&head, source)?;
         let (reply_end, buffers) = (self.scope.reply_end, self.scripts.buffers.take());
-        let ran = run(
-            ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers),
-            &code,
-            args,
-            &mut steps_left,
-            out,
-        );
-
+        let host = ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers);
+        let ran = run(host, &code, args, &mut steps_left, out);
         let budget = &mut self.entry.budget;
         budget.steps_left = steps_left;
         budget.stop = ran.err().or((out.len() > reply_end).then_some(ScriptStop::Memory));
@@ -365,12 +358,10 @@ fn run(
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
     let (before, start, end) = (*steps_left, out.len(), host.reply_end());
-
     let ran = interpreter::run_call(&mut host, code, args, steps_left, out);
     std::mem::take(&mut host.trace).put_before(start, end, out);
     let buffers = std::mem::take(&mut host.buffers).kept();
     let scripts = &host.keyspace().scripts;
-
     scripts.read_nothing.set(!host.has_read);
     scripts.buffers.replace(buffers);
     scripts.count(|counts| {

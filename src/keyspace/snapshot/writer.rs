@@ -90,7 +90,6 @@ impl Pieces {
     fn header(&mut self, piece: &mut Vec<u8>) {
         let StoreHeader { seed, clock, level, limits } = self.frozen.header;
         let slots = self.frozen.slots.iter().flatten().count() as u32;
-
         let format = if level.is_first() { FORMAT_FIRST } else { FORMAT_LEVELS };
         self.record(piece, KIND_HEADER, |out| {
             out.extend_from_slice(&MAGIC);
