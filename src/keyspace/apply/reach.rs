@@ -5,8 +5,8 @@
 //! (`SINTERSTORE`, `SORT` with `STORE` and so on) are counted only once they exist.
 
 use super::call::{integer, text_of};
+use crate::keyspace::Store;
 use crate::keyspace::commands::bits;
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::protocol::command::{CommandId, resolve};
@@ -16,7 +16,6 @@ use crate::topology::Database;
 /// A key that a write may grow by more than the size of the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reach<'a> {
-    /// The key.
     pub key: &'a [u8],
     /// A lower bound on its size after the write.
     pub bytes: u64,
@@ -24,7 +23,7 @@ pub struct Reach<'a> {
     pub present_bytes: u64,
 }
 
-impl Keyspace {
+impl Store {
     /// Predicts the growth that a request causes, if it is a command that can amplify its size.
     pub fn reach<'a>(&self, args: Args<'a>, database: Database) -> Option<Reach<'a>> {
         use CommandId as C;
@@ -61,7 +60,7 @@ mod tests {
     use crate::protocol::resp::request::{parse_array, write_array};
 
     #[test]
-    fn what_a_write_is_said_to_reach_it_reaches() {
+    fn a_write_reaches_its_predicted_size() {
         let mut keyspace = whole();
         keyspace.rise(crate::topology::Level::NEWEST);
         for line in

@@ -29,20 +29,20 @@ use super::super::blocking::Waiter;
 use super::super::value::{Patcher, Patching, StreamPlace, Value, ValueBuilder};
 use super::changes::{Base, Change, Changes};
 use super::export::{Export, ExportPhase, ExportedSlot};
-use super::import::{Growing, Half, Import, ImportSlot};
+use super::import::{Import, ImportSlot, PartialKey, PartialValue};
 use super::{Moves, Past};
-use crate::keyspace::snapshot::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_bytes, put_numbers};
+use crate::keyspace::fields::{Fault, Fields, put_numbers};
+use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::keyspace::store::full_key::OwnedKey;
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_data::SlotData;
-use crate::topology::{Epoch, LogTime, MoveId, Revision, SessionId, ShardId, Slot, SlotEpoch, WriteId};
+use crate::protocol::wire::Wire;
+use crate::topology::{MoveId, Slot, SlotEpoch};
 
 /// Keys in one item.
 const KEYS_PER_ITEM: usize = 64;
 /// The maximum number of value bytes in one item.
 const HALF_ITEM_BYTES: usize = 256 * 1024;
-
-type Fault = &'static str;
 
 /// The migration state at one log position, as bytes.
 pub type MovesPieces = ItemPieces<FrozenMoves>;
@@ -75,7 +75,7 @@ enum Place {
     BaseValue(Arc<Base>, StreamPlace),
     Import(MoveId),
     ImportSlot(MoveId, Slot),
-    Half(MoveId),
+    PartialKey(MoveId),
     HalfItems(MoveId, StreamPlace),
     HalfRest(MoveId, usize),
     Waiter(MoveId, usize),
@@ -91,7 +91,6 @@ pub enum Aside {
 }
 
 impl Aside {
-    /// The slot.
     pub const fn slot(self) -> Slot {
         match self {
             Self::Frozen(slot) | Self::Staged(_, slot) => slot,
@@ -118,7 +117,7 @@ impl Moves {
             next.push_back(Place::Import(*id));
             next.extend(import.slots.keys().map(|slot| Place::ImportSlot(*id, *slot)));
             if import.half.is_some() {
-                next.push_back(Place::Half(*id));
+                next.push_back(Place::PartialKey(*id));
                 next.push_back(Place::HalfItems(*id, StreamPlace::default()));
             }
             next.extend((0..import.waiters.len()).map(|at| Place::Waiter(*id, at)));
@@ -183,7 +182,7 @@ impl FrozenMoves {
                 out.push(3);
                 put_numbers(out, &[number, export.to.get(), export.revision.get(), export.started.get()]);
                 out.push(u8::from(export.is_frozen()));
-                out.extend_from_slice(&export.round.to_le_bytes());
+                export.round.put(out);
             }
             Place::ExportedSlot(SlotEpoch { slot, epoch }) => {
                 let exported = self.moves.exported.get(&slot)?;
@@ -205,21 +204,21 @@ impl FrozenMoves {
                 let import = self.moves.imports.get(&id)?;
                 out.push(6);
                 put_numbers(out, &[id.source.get(), id.number, import.next, import.started.get()]);
-                put_bytes(out, &import.cursor);
+                import.cursor.as_slice().put(out);
             }
             Place::ImportSlot(id, slot) => {
                 let held = self.moves.imports.get(&id)?.slots.get(&slot)?;
                 put_slot(out, 7, slot, &[held.epoch.get(), held.digest, held.version_max]);
             }
-            Place::Half(id) => {
+            Place::PartialKey(id) => {
                 let half = self.moves.imports.get(&id)?.half.as_ref()?;
                 let expire_at = half.expire_at.map_or(0, |at| at.get());
                 match &half.value {
-                    Growing::New(builder) => {
+                    PartialValue::New(builder) => {
                         put_slot(out, 8, half.slot, &[half.version, expire_at, builder.size()]);
                         out.push(builder.form());
                     }
-                    Growing::Patched(patcher) => {
+                    PartialValue::Patched(patcher) => {
                         let (Patching { form, size, at, left }, (value, _)) = (patcher.place(), patcher.so_far());
                         let numbers = [half.version, expire_at, size, at, u64::from(left), value.stream_size()];
                         put_slot(out, 13, half.slot, &numbers);
@@ -231,8 +230,8 @@ impl FrozenMoves {
             Place::HalfItems(id, from) => return self.fill_half(id, from, out),
             Place::HalfRest(id, from) => {
                 let (what, rest) = match &self.moves.imports.get(&id)?.half.as_ref()?.value {
-                    Growing::New(builder) => (9, builder.so_far().1),
-                    Growing::Patched(patcher) => (14, patcher.so_far().1),
+                    PartialValue::New(builder) => (9, builder.so_far().1),
+                    PartialValue::Patched(patcher) => (14, patcher.so_far().1),
                 };
                 let bytes = rest.get(from..).filter(|bytes| !bytes.is_empty())?;
                 let end = bytes.len().min(HALF_ITEM_BYTES);
@@ -243,10 +242,7 @@ impl FrozenMoves {
             Place::Waiter(id, at) => {
                 let waiter = self.moves.imports.get(&id)?.waiters.get(at)?;
                 out.push(10);
-                out.extend_from_slice(&waiter.id.session.0.to_le_bytes());
-                put_numbers(out, &[waiter.id.sequence]);
-                out.push(waiter.mode());
-                put_bytes(out, &waiter.request);
+                waiter.put(out);
             }
         }
         Some(())
@@ -288,8 +284,8 @@ impl FrozenMoves {
 
     fn fill_half(&mut self, id: MoveId, from: StreamPlace, out: &mut Vec<u8>) -> Option<()> {
         let value = match &self.moves.imports.get(&id)?.half.as_ref()?.value {
-            Growing::New(builder) => builder.so_far().0,
-            Growing::Patched(patcher) => Some(patcher.so_far().0.clone()),
+            PartialValue::New(builder) => builder.so_far().0,
+            PartialValue::Patched(patcher) => Some(patcher.so_far().0.clone()),
         };
         let Some(value) = value.filter(|value| value.stream_size() > 0) else {
             self.next.push_front(Place::HalfRest(id, 0));
@@ -304,7 +300,7 @@ impl FrozenMoves {
 
 fn put_slot(out: &mut Vec<u8>, what: u8, slot: Slot, numbers: &[u64]) {
     out.push(what);
-    out.extend_from_slice(&slot.number().to_le_bytes());
+    slot.put(out);
     put_numbers(out, numbers);
 }
 
@@ -369,7 +365,7 @@ impl MovesLoader {
         let mut fields = Fields(item);
         match fields.array()? {
             [1] => {
-                (self.moves.last_number, self.moves.ownership) = (fields.u64()?, fields.u64()?);
+                (self.moves.last_number, self.moves.ownership) = (fields.get()?, fields.get()?);
                 self.moves.is_closing = fields.array()? == [1];
             }
             [2] => {
@@ -387,39 +383,37 @@ impl MovesLoader {
             }
             [6] => self.take_import(&mut fields)?,
             [7] => {
-                let (slot, epoch) = (slot(&mut fields)?, Epoch(fields.u64()?));
-                let (digest, version_max) = (fields.u64()?, fields.u64()?);
+                let (slot, epoch) = (fields.get()?, fields.get()?);
+                let (digest, version_max) = (fields.get()?, fields.get()?);
                 let data = Arc::new(SlotData::new(epoch));
                 self.import()?.slots.insert(slot, ImportSlot { epoch, data, digest, version_max });
             }
             [8] => {
-                let (slot, version, expire_at) = (slot(&mut fields)?, fields.u64()?, ExpireAt::new(fields.u64()?));
-                let (size, [form], key) = (fields.u64()?, fields.array()?, fields.key()?.into());
-                let value = Growing::New(ValueBuilder::new(form, size)?);
-                self.import()?.half = Some(Half { slot, key, version, expire_at, value });
+                let (slot, version, expire_at) = (fields.get()?, fields.get()?, ExpireAt::new(fields.get()?));
+                let (size, [form], key) = (fields.get()?, fields.array()?, fields.key()?.into());
+                let value = PartialValue::New(ValueBuilder::new(form, size)?);
+                self.import()?.half = Some(PartialKey { slot, key, version, expire_at, value });
             }
             [9] => self.take_more(&mut fields)?,
             [11] => {
-                let (is_sent, version) = (fields.array()? == [1], fields.u64()?);
-                let (expire_at, patch_bytes, size) = (ExpireAt::new(fields.u64()?), fields.u64()?, fields.u64()?);
+                let (is_sent, version) = (fields.array()? == [1], fields.get()?);
+                let (expire_at, patch_bytes, size) = (ExpireAt::new(fields.get()?), fields.get()?, fields.get()?);
                 let ([form], key) = (fields.array()?, fields.key()?.into());
                 let value = ValueBuilder::new(form, size)?;
                 self.base = Some(LoadingBase { is_sent, key, version, expire_at, patch_bytes, value });
             }
-            [12] => self.take_base(std::mem::take(&mut fields.0))?,
+            [12] => self.take_base(fields.rest())?,
             [13] => self.take_half_patch(&mut fields)?,
             [14] => {
                 let half = self.import()?.half.as_mut().ok_or("more of no patch")?;
-                let rest = std::mem::take(&mut fields.0);
-                let Growing::Patched(patcher) = &mut half.value else { return Err("more of no patch") };
+                let rest = fields.rest();
+                let PartialValue::Patched(patcher) = &mut half.value else { return Err("more of no patch") };
                 if !patcher.push(rest)?.is_empty() || patcher.is_complete() {
                     return Err("more of a patch than it has");
                 }
             }
             [10] => {
-                let session = SessionId(u128::from_le_bytes(fields.array()?));
-                let (sequence, [mode]) = (fields.u64()?, fields.array()?);
-                let waiter = Waiter::of(WriteId { session, sequence }, mode, fields.bytes()?)?;
+                let waiter = Waiter::of(fields.get()?, fields.get()?, fields.get()?)?;
                 self.import()?.waiters.push(Arc::new(waiter));
             }
             _ => return Err("no part of a move"),
@@ -428,10 +422,10 @@ impl MovesLoader {
     }
 
     fn take_export(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let (number, to) = (fields.u64()?, ShardId(fields.u64()?));
-        let (revision, started) = (Revision(fields.u64()?), LogTime(fields.u64()?));
+        let (number, to) = (fields.get()?, fields.get()?);
+        let (revision, started) = (fields.get()?, fields.get()?);
         let phase = if fields.array()? == [1] { ExportPhase::Frozen } else { ExportPhase::Copying };
-        let round = u32::from_le_bytes(fields.array()?);
+        let round = fields.get()?;
         (self.export, self.exported) = (Some(number), None);
         let export = Export { number, to, revision, started, phase, round, slots: Vec::new() };
         self.moves.exports.insert(number, export);
@@ -439,9 +433,9 @@ impl MovesLoader {
     }
 
     fn take_export_slot(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let (slot, epoch) = (slot(fields)?, Epoch(fields.u64()?));
+        let (slot, epoch) = (fields.get()?, fields.get()?);
         let first = fields.array()?.map(u64::from);
-        let resets = if fields.0.is_empty() { first } else { [fields.u64()?, fields.u64()?] };
+        let resets = if fields.0.is_empty() { first } else { [fields.get()?, fields.get()?] };
         let [changed, sent] = resets.map(|resets| {
             let mut changes = Changes::default();
             changes.resets = resets;
@@ -482,7 +476,7 @@ impl MovesLoader {
     /// Continues a partial value, or one that is being patched.
     fn take_more(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
         const TOO_MUCH: Fault = "more of a value than it has";
-        let bytes = std::mem::take(&mut fields.0);
+        let bytes = fields.rest();
         if let Some((mut builder, place)) = self.patched.take() {
             if !builder.push(bytes)?.is_empty() {
                 return Err(TOO_MUCH);
@@ -492,33 +486,33 @@ impl MovesLoader {
                 return Ok(());
             }
             let patcher = Patcher::resume(builder.finish()?, place)?;
-            self.import()?.half.as_mut().ok_or(TOO_MUCH)?.value = Growing::Patched(patcher);
+            self.import()?.half.as_mut().ok_or(TOO_MUCH)?.value = PartialValue::Patched(patcher);
             return Ok(());
         }
         match &mut self.import()?.half.as_mut().ok_or("more of no value")?.value {
-            Growing::New(builder) => builder.push(bytes)?.is_empty().then_some(()).ok_or(TOO_MUCH),
-            Growing::Patched(_) => Err(TOO_MUCH),
+            PartialValue::New(builder) => builder.push(bytes)?.is_empty().then_some(()).ok_or(TOO_MUCH),
+            PartialValue::Patched(_) => Err(TOO_MUCH),
         }
     }
 
     fn take_half_patch(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let (slot, version, expire_at) = (slot(fields)?, fields.u64()?, ExpireAt::new(fields.u64()?));
-        let (size, at, left) = (fields.u64()?, fields.u64()?, fields.u64()?);
-        let (size_before, [form, form_before], key) = (fields.u64()?, fields.array()?, fields.key()?.into());
+        let (slot, version, expire_at) = (fields.get()?, fields.get()?, ExpireAt::new(fields.get()?));
+        let (size, at, left) = (fields.get()?, fields.get()?, fields.get::<u64>()?);
+        let (size_before, [form, form_before], key) = (fields.get()?, fields.array()?, fields.key()?.into());
         let place = Patching { form, size, at, left: u32::try_from(left).map_err(|_| "a patch of too much")? };
         let value = if size_before == 0 {
-            Growing::Patched(Patcher::resume(Value::without_items(form_before)?, place)?)
+            PartialValue::Patched(Patcher::resume(Value::without_items(form_before)?, place)?)
         } else {
             self.patched = Some((ValueBuilder::new(form_before, size_before)?, place));
-            Growing::New(ValueBuilder::new(form, size)?)
+            PartialValue::New(ValueBuilder::new(form, size)?)
         };
-        self.import()?.half = Some(Half { slot, key, version, expire_at, value });
+        self.import()?.half = Some(PartialKey { slot, key, version, expire_at, value });
         Ok(())
     }
 
     fn take_import(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        let id = MoveId { source: ShardId(fields.u64()?), number: fields.u64()? };
-        let (next, started, cursor) = (fields.u64()?, LogTime(fields.u64()?), fields.bytes()?.to_vec());
+        let (id, next, started) = (fields.get()?, fields.get()?, fields.get()?);
+        let cursor = fields.get::<&[u8]>()?.to_vec();
         self.import = Some(id);
         let (slots, waiters) = (BTreeMap::new(), Vec::new());
         self.moves.imports.insert(id, Import { id, next, started, cursor, slots, half: None, waiters });
@@ -530,16 +524,12 @@ impl MovesLoader {
     }
 }
 
-fn slot(fields: &mut Fields<'_>) -> Result<Slot, Fault> {
-    Slot::new(u16::from_le_bytes(fields.array()?)).ok_or("no such slot")
-}
-
 fn past(fields: &mut Fields<'_>) -> Result<(Slot, Past), Fault> {
-    let slot = slot(fields)?;
-    let (taken, refused) = (Epoch(fields.u64()?), Epoch(fields.u64()?));
-    let (highest, gained) = (Epoch(fields.u64()?), fields.u64()?);
+    let slot = fields.get()?;
+    let (taken, refused) = (fields.get()?, fields.get()?);
+    let (highest, gained) = (fields.get()?, fields.get()?);
     let gone = match fields.array()? {
-        [1] => Some((ShardId(fields.u64()?), Epoch(fields.u64()?))),
+        [1] => Some((fields.get()?, fields.get()?)),
         _ => None,
     };
     Ok((slot, Past { taken, refused, highest, gained, gone }))

@@ -125,7 +125,7 @@ fn values_are_converted_as_redis_does() {
 }
 
 #[test]
-fn an_error_names_its_line_and_leaves_what_was_written() {
+fn an_error_names_its_line_and_keeps_earlier_writes() {
     let (mut keyspace, source) =
         (of_some_slots(), "#!lua\nredis.call('set', KEYS[1], 'x')\nredis.call('incr', KEYS[1])");
     let sha = shown(&Sha::of(source.as_bytes()).hex());
@@ -135,7 +135,7 @@ fn an_error_names_its_line_and_leaves_what_was_written() {
 }
 
 #[test]
-fn what_is_over_its_budget_is_stopped_whatever_pcall_says() {
+fn pcall_cannot_catch_an_exceeded_budget() {
     let mut keyspace = of_all_slots();
     apply(&mut keyspace, NOW, "SADD s m");
     apply(&mut keyspace, NOW, "SETRANGE long 100000 x");
@@ -260,7 +260,7 @@ fn apply_knows_the_sources_of_the_log_alone_also_after_a_snapshot() {
     ask(&keyspace, NOW, &call(head(&source)));
     assert_eq!(ask(&keyspace, NOW, &by_sha).0, Read::Answered);
     begins(&log(&mut keyspace, &by_sha), "-NOSCRIPT");
-    keyspace.apply_source(false, source.as_bytes());
+    keyspace.scripts.add_source(false, source.as_bytes());
     begins(&log(&mut keyspace, &by_sha), "*2");
 
     let mut loader = Loader::new();
@@ -272,7 +272,7 @@ fn apply_knows_the_sources_of_the_log_alone_also_after_a_snapshot() {
     eval(&mut loaded, "redis.call('echo', 1)");
     eval(&mut keyspace, "redis.call('echo', 2)");
     assert_ne!(digest(&loaded), digest(&keyspace), "what scripts called is in the state");
-    keyspace.apply_source(true, b"return 1");
+    keyspace.scripts.add_source(true, b"return 1");
     begins(&log(&mut keyspace, &by_sha), "-NOSCRIPT");
 }
 
@@ -352,7 +352,7 @@ fn shared_scripts_evict_the_least_recently_used_and_never_a_loaded_one() {
 fn loaded_scripts_have_limits_from_level_2_on() {
     let load = |keyspace: &mut Keyspace, source: &str| log(keyspace, &request(&["SCRIPT", "LOAD", source]));
     let mut keyspace = of_all_slots();
-    keyspace.within(Database::HIDDEN, |keyspace| {
+    keyspace.with_keys(Database::HIDDEN, |keyspace| {
         keyspace.edit_collection(registry::SCRIPTS, |all: &mut super::super::value::Hash| {
             (1..registry::LOADED_SCRIPTS_MAX).for_each(|n| _ = all.put(&n.to_le_bytes(), b"", None));
             (crate::keyspace::store::slot_data::Changed::Yes, ())
@@ -368,7 +368,7 @@ fn loaded_scripts_have_limits_from_level_2_on() {
 
     log(&mut keyspace, &request(&["SCRIPT", "FLUSH"]));
     let nearly_all = registry::LOADED_BYTES_MAX - 10;
-    keyspace.within(Database::HIDDEN, |keyspace| keyspace.set_number(b"scripts:bytes", nearly_all));
+    keyspace.with_keys(Database::HIDDEN, |keyspace| keyspace.set_number(b"scripts:bytes", nearly_all));
     begins(&load(&mut keyspace, "return 3"), "$40");
     begins(&load(&mut keyspace, "return 4"), "-ERR too many scripts");
     log(&mut keyspace, &request(&["SCRIPT", "FLUSH"]));
@@ -422,7 +422,7 @@ proptest! {
     }
 
     #[test]
-    fn a_slot_that_moves_arrives_without_what_was_stopped(rounds in prop::collection::vec((writes(), writes()), 3)) {
+    fn a_moving_slot_arrives_without_the_writes_of_a_stopped_script(rounds in prop::collection::vec((writes(), writes()), 3)) {
         let (mut source, mut target) = (of_some_slots(), Keyspace::new(SEED));
         target.rise(Level(1));
         let slots: Vec<Slot> = source.owned().iter().collect();

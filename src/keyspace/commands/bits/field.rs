@@ -13,7 +13,6 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("bitfield", Write(bitfield)), ("bitfield_ro", Read(bitfield_ro))];
 
 /// A field's offset, width and signedness.
@@ -42,7 +41,7 @@ enum Action {
 type Step = (Field, Action);
 
 fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
-    let steps = parse(call.args, call.keyspace.limits)?;
+    let steps = parse(call.args, call.keyspace.limits())?;
     let key = call.args.get(1);
     let Some(bit_max) = last_written_bit(&steps) else {
         let text = call.keyspace.peek(key).map(text_of).transpose()?;
@@ -93,7 +92,7 @@ fn last_written_bit(steps: &[Step]) -> Option<u64> {
 }
 
 fn bitfield_ro(call: &mut ReadCall<'_>) -> CommandResult {
-    let steps = parse(call.args, call.keyspace.limits)?;
+    let steps = parse(call.args, call.keyspace.limits())?;
     if steps.iter().any(|(_, action)| !matches!(action, Action::Get)) {
         return Err(errors::BITFIELD_READ_ONLY.into());
     }

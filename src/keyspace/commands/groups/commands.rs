@@ -13,7 +13,6 @@ use crate::keyspace::value::{NAME_BYTES_MAX, Task, TaskId, TaskState};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("group.join", Block(&BlockingCommand { attempt: join, awaited: AwaitedType::Place, moves: false })),
     ("group.wait", ReadOrBlock(look, &BlockingCommand { attempt: wait, awaited: AwaitedType::Round, moves: false })),
@@ -47,7 +46,7 @@ fn join(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
             _ => return Err(errors::SYNTAX.into()),
         }
     }
-    let has_candidates = most.is_some() && call.keyspace.has_candidates(args.get(1));
+    let has_candidates = most.is_some() && call.keyspace.is_awaited(args.get(1), AwaitedType::Place);
     let token = call.keyspace.edit_group(args.get(1), |group, clock, have_ended| {
         // A place that has just become free goes to the client that has waited longest.
         let is_full = most.is_some_and(|most| group.task_count() >= most) || have_ended && has_candidates;
@@ -88,7 +87,7 @@ fn beat(call: &mut WriteCall<'_>) -> CommandResult {
         };
         let mut shares = MemberShares::of(&member);
         // A member cannot have seen a future round.
-        let are_free = seen <= GroupHead::of(group).round && shares.let_go(seen);
+        let are_free = seen <= GroupHead::of(group).round && shares.release(seen);
         group.put(&Task { lease_end_ms: clock.lease_ms + lease_ms, extra: shares.encode(), ..member }, None);
         if are_free {
             shares::divide(group, false);
@@ -160,7 +159,7 @@ fn members(call: &mut ReadCall<'_>) -> CommandResult {
 }
 
 fn wait(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
-    let round = call.keyspace.round_of(call.keyspace.selected(call.args.get(1)), call.keyspace.log_time)?;
+    let round = call.keyspace.round_of(call.keyspace.selected(call.args.get(1)), call.keyspace.log_time())?;
     let is_next = round > within(call.args, 2, 0, ANY)?;
     is_next.then(|| call.reply.integer(round.cast_signed()));
     Ok(is_next)

@@ -1,7 +1,7 @@
 //! Commands on all keys of a shard: FLUSHALL, DBSIZE, KEYS, RANDOMKEY. They cover the slots that it owns at their log position.
 
+use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::store::Keyspace;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::command::CommandId;
@@ -9,7 +9,6 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::{Database, LogTime, Slot};
 
-/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("flushall", Write(|call| flush(call, CommandId::FlushAll))),
     ("flushdb", Write(|call| flush(call, CommandId::FlushDb))),
@@ -24,9 +23,9 @@ const DRAWS_MAX: usize = 100;
 /// FLUSHALL and FLUSHDB. The data is freed on another thread, whether the client passes SYNC or ASYNC.
 fn flush(call: &mut WriteCall<'_>, command: CommandId) -> CommandResult {
     check_flush(call.args)?;
-    let selected = call.keyspace.selection.database;
+    let selected = call.keyspace.selection().database;
     let scope = if command == CommandId::FlushDb { selected } else { Database::FIRST };
-    let slots: Vec<_> = occupied(call.keyspace, scope).filter(|slot| call.keyspace.admits(*slot)).collect();
+    let slots: Vec<_> = occupied(&call.keyspace, scope).filter(|slot| call.keyspace.admits(*slot)).collect();
     call.keyspace.clear(slots, flushed_by(command, selected));
     call.reply.ok();
     Ok(())
@@ -38,7 +37,7 @@ pub fn flushed_by(command: CommandId, selected: Database) -> impl Fn(Database) -
 }
 
 /// The slots that may hold keys of a database.
-fn occupied(keyspace: &Keyspace, database: Database) -> impl Iterator<Item = Slot> {
+fn occupied(keyspace: &Store, database: Database) -> impl Iterator<Item = Slot> {
     let spread = (!database.is_whole()).then(|| keyspace.occupied().iter());
     database.home().into_iter().chain(spread.into_iter().flatten())
 }
@@ -82,10 +81,7 @@ fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {
 
 /// RANDOMKEY over the selected slots, which hold `total` keys.
 pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slot) -> bool) {
-    match random_record(call, total, is_wanted) {
-        Some(record) => call.reply.bulk(record.key.as_bytes()),
-        None => call.reply.null(),
-    }
+    call.reply.bulk_or_null(random_record(call, total, is_wanted).map(|record| record.key.as_bytes()));
 }
 
 /// A uniformly random unexpired record.

@@ -6,9 +6,8 @@ mod lcs;
 mod options;
 mod range;
 
-pub use options::{ExpiryOption, GivenTime, TimeUnit};
+pub use options::{Condition, ExpiryOption, GivenTime, TimeUnit};
 
 use crate::keyspace::apply::call::Commands;
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[basic::COMMANDS, counter::COMMANDS, lcs::COMMANDS, range::COMMANDS];

@@ -35,7 +35,6 @@ use crate::keyspace::value::{Queue, TaskLine};
 use crate::protocol::errors;
 use crate::protocol::queue_parts::{PartedName, SEVERAL_PARTS};
 
-/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     put::COMMANDS,
     take::COMMANDS,
@@ -59,11 +58,11 @@ impl WriteCall<'_> {
             return Err(errors::WRONG_TYPE.into());
         }
         let full_key = self.keyspace.selected(key);
-        let clocks = self.keyspace.slot_clocks(full_key, self.keyspace.log_time);
-        let most = self.keyspace.batch_limit(life::BROUGHT_MAX);
+        let clocks = self.keyspace.slot_clocks(full_key, self.keyspace.log_time());
+        let most = self.keyspace.batch_limit(life::PROMOTED_MAX);
         let (changed, needs_leader, result) = self.edit(key, |queue: &mut Queue| {
             let clock = clocks.of(queue);
-            let brought = queue.bring_due(clock, most);
+            let brought = queue.promote_due(clock, most);
             let (changed, result) = change(queue, clock);
             let changed = Changed::when(brought || changed == Changed::Yes);
             if changed == Changed::Yes {
@@ -75,7 +74,7 @@ impl WriteCall<'_> {
             self.note_ready(key);
         }
         if needs_leader {
-            self.keyspace.blocking.queue_news.note(full_key);
+            self.keyspace.note_queue(full_key);
         }
         Ok(result)
     }
