@@ -256,7 +256,7 @@ pub fn growth(
     growth
 }
 
-/// A fast filter, by name length and first letter, for the commands that [`Keyspace::reach`] handles.
+/// A fast filter, by name length and first letter, for the commands that [`Store::reach`](crate::keyspace::Store::reach) handles.
 fn may_reach_far(request: &[u8]) -> bool {
     let Some(at) = request.iter().take(NAME_AT_MAX).position(|byte| *byte == b'$') else { return true };
     let name = match &request[at + 1..] {
