@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon::cluster_view::routing::NodeIndex;
-use pontoon::frontend::Action;
+use pontoon::frontend::{Action, ClientId};
 use pontoon::net::Moment;
 use pontoon::protocol::internal::control::Welcome;
 use pontoon::protocol::internal::frame::{
@@ -27,9 +27,9 @@ struct Proxy {
     engine: RaftFrontend,
     now: Moment,
     catalog: Arc<Catalog>,
-    clients: Vec<u32>,
+    clients: Vec<ClientId>,
     /// Bytes that each client got.
-    received: BTreeMap<u32, usize>,
+    received: BTreeMap<ClientId, usize>,
 }
 
 impl Proxy {

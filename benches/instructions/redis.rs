@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon::cluster_view::routing::NodeIndex;
-use pontoon::frontend::Action;
+use pontoon::frontend::{Action, ClientId};
 use pontoon::net::Moment;
 use pontoon::proxy::redis::RedisFrontend;
 use pontoon::topology::{LogTime, ShardsFile};
@@ -21,9 +21,9 @@ const TICKS_MAX: usize = 1_000;
 struct Proxy {
     engine: RedisFrontend,
     now: Moment,
-    clients: Vec<u32>,
+    clients: Vec<ClientId>,
     /// Bytes that each client got.
-    received: BTreeMap<u32, usize>,
+    received: BTreeMap<ClientId, usize>,
 }
 
 impl Proxy {

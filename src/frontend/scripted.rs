@@ -1,11 +1,15 @@
 //! A mock backend for frontend tests: two shards whose answers the test supplies.
 
 use super::backend::{Backend, Taken};
+use super::backend::{BackendStats, ShardMap, TickRate};
+use super::capabilities::{FanOut, Supported, Unsupported};
 use super::routing::request::{Request, RequestKey, State};
+use super::routing::route::Place;
 use super::routing::scatter::Cut;
 use super::stats::metrics::WorkerStats;
 use super::{Frontend, Settings};
 use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::ClientId;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, resolve};
 use crate::protocol::internal::identity::CancelHow;
@@ -25,20 +29,7 @@ pub struct Scripted<L = ()> {
     names: Vec<ShardName>,
 }
 
-impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
-    type Client = ();
-    type Request = ();
-
-    const HEARS_OF_OWNERS: bool = false;
-    const TELLS_CLIENTS_APART: bool = false;
-
-    fn new(_: &Settings, _: Moment) -> Self {
-        let names = ["a", "b"].map(ShardName::new);
-        Self { launched: Vec::new(), links: L::default(), names: names.to_vec() }
-    }
-
-    fn new_client(&self) {}
-
+impl<L> ShardMap for Scripted<L> {
     fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         Some(ShardIndex(slot.index() as u32 * SHARDS / SLOT_COUNT as u32))
     }
@@ -51,54 +42,87 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
         &self.names[shard.at()]
     }
 
-    fn can_count_keys(&self) -> bool {
-        false
-    }
-
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
         resolve(args)
     }
+}
 
-    fn take(side: &mut Frontend<Self>, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let taken = side.take_one_shard(client, spec, args, None);
-        if spec.is_blocking() {
-            side.block(side.backend.launched[side.backend.launched.len() - 1]);
-        }
-        taken
+impl<L> BackendStats for Scripted<L> {
+    fn report(&self, _: &WorkerStats) {}
+}
+
+impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
+    type Client = ();
+    type Request = ();
+    type FanOut = Supported;
+    type CrossShard = Unsupported;
+    type Subscribers = Unsupported;
+    type PubSub = Unsupported;
+    type ExternalServers = Unsupported;
+    type AnswerHook = Unsupported;
+
+    fn new(_: &Settings, _: Moment) -> Self {
+        let names = ["a", "b"].map(ShardName::new);
+        Self { launched: Vec::new(), links: L::default(), names: names.to_vec() }
     }
 
-    fn fill_part(request: &mut Request<Self>, args: Args<'_>, cut: &Cut, part: usize, _: Merge) {
-        cut.write_part(args, part, &mut request.bytes);
+    fn new_client(&self) {}
+
+    fn take(frontend: &mut Frontend<Self>, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let taken = frontend.take_one_shard(client, spec, args, None);
+        if spec.is_blocking() {
+            frontend.block(frontend.backend.launched[frontend.backend.launched.len() - 1]);
+        }
+        taken
     }
 
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
         request.fill_with(transaction);
     }
 
-    fn launch(side: &mut Frontend<Self>, request: RequestKey, _: bool) {
-        side.requests[request].state = State::Handed;
-        side.backend.launched.push(request);
+    fn launch(frontend: &mut Frontend<Self>, request: RequestKey, _: bool) {
+        frontend.requests[request].state = State::Handed;
+        frontend.backend.launched.push(request);
     }
 
-    fn end_wait(side: &mut Frontend<Self>, client: u32, _: CancelHow) {
-        let request = side.clients[client as usize].blocked.expect("it waits");
-        side.answer(request, b"*-1\r\n", None);
+    fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, _: CancelHow) {
+        let request = frontend.clients[client].blocked.expect("it waits");
+        frontend.answer(request, b"*-1\r\n", None);
     }
 
-    fn withdraw(side: &mut Frontend<Self>, request: RequestKey) {
-        side.backend.launched.retain(|launched| *launched != request);
+    fn withdraw(frontend: &mut Frontend<Self>, request: RequestKey) {
+        frontend.backend.launched.retain(|launched| *launched != request);
     }
 
-    fn client_leaves(_: &mut Frontend<Self>, _: u32) {}
+    fn client_leaves(_: &mut Frontend<Self>, _: ClientId) {}
     fn settle(_: &mut Frontend<Self>) {}
     fn tick(_: &mut Frontend<Self>) {}
     fn expire(_: &mut Frontend<Self>) {}
 
-    fn is_waiting(_: &Frontend<Self>) -> bool {
-        true
+    fn tick_rate(_: &Frontend<Self>) -> TickRate {
+        TickRate::Fast
+    }
+}
+
+impl<L: Default + std::fmt::Debug + 'static> FanOut<Scripted<L>> for Supported {
+    fn fill_part(self, request: &mut Request<Scripted<L>>, args: Args<'_>, cut: &Cut, part: usize, _: Merge) {
+        cut.write_part(args, part, &mut request.bytes);
     }
 
-    fn report(&self, _: &WorkerStats) {}
+    fn can_count_keys(self, _: &Scripted<L>) -> bool {
+        false
+    }
+
+    fn ask_all(
+        self,
+        frontend: &mut Frontend<Scripted<L>>,
+        whole: RequestKey,
+        spec: &'static CommandSpec,
+        command: &[u8],
+    ) {
+        let places = frontend.backend.shards().map(|shard| Place { shard, slot: None, many: false }).collect();
+        frontend.scatter(whole, spec, places, |_, part| part.fill(command, None));
+    }
 }
 
 /// Settings and shared parts for one worker.

@@ -8,7 +8,7 @@ use super::*;
 
 struct Side {
     frontend: Frontend<Scripted>,
-    client: u32,
+    client: ClientId,
 }
 
 impl Side {

@@ -35,151 +35,158 @@ impl Upstreams {
 /// A backend that reaches its shards over connections that a worker opens for it.
 pub trait BackendLinks: Backend {
     /// Applies the file after it was loaded or edited.
-    fn follow(side: &mut Frontend<Self>, upstreams: Upstreams);
+    fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams);
     /// Reports that a connection is established.
-    fn connected(side: &mut Frontend<Self>, link: NodeIndex);
+    fn connected(frontend: &mut Frontend<Self>, link: NodeIndex);
     /// Reports that a connection broke or could not be established.
-    fn lost(side: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError);
-    /// Reports that a [probe](crate::frontend::Action::SoundOut) found the node at this address.
-    fn found_at(_side: &mut Frontend<Self>, _link: NodeIndex, _addr: &str) {}
+    fn lost(frontend: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError);
+    /// Reports that a [probe](crate::frontend::Action::Probe) found the node at this address.
+    fn found_at(_frontend: &mut Frontend<Self>, _link: NodeIndex, _addr: &str) {}
     /// Replaces a connection without causing errors for clients.
-    fn renew(_side: &mut Frontend<Self>, _link: NodeIndex) {}
+    fn renew(_frontend: &mut Frontend<Self>, _link: NodeIndex) {}
     /// Passes a new load report on to the nodes, if the backend has any.
-    fn tell_load(_side: &mut Frontend<Self>, _frame: Vec<u8>) {}
+    fn tell_load(_frontend: &mut Frontend<Self>, _frame: Vec<u8>) {}
+    /// Called at shutdown, so that the backend can notify peers that would otherwise miss this process.
+    fn announce_shutdown(_frontend: &mut Frontend<Self>) {}
+
     /// The newest catalog, if the backend has one.
-    fn catalog(_side: &Frontend<Self>) -> Option<&Catalog> {
+    fn catalog(_frontend: &Frontend<Self>) -> Option<&Catalog> {
         None
     }
     /// Handles received bytes.
-    fn received(side: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]);
+    fn received(frontend: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]);
     /// The buffer into which the rest of a large message can be read directly.
-    fn room(_side: &mut Frontend<Self>, _link: NodeIndex) -> Option<&mut Vec<u8>> {
+    fn room(_frontend: &mut Frontend<Self>, _link: NodeIndex) -> Option<&mut Vec<u8>> {
         None
     }
     /// Handles bytes that were read into that buffer.
-    fn received_in_room(_side: &mut Frontend<Self>, _link: NodeIndex) {}
+    fn received_in_room(_frontend: &mut Frontend<Self>, _link: NodeIndex) {}
     /// A connection's output buffer.
-    fn output(side: &Frontend<Self>, link: NodeIndex) -> &Outbox;
+    fn output(frontend: &Frontend<Self>, link: NodeIndex) -> &Outbox;
     /// Records that `count` bytes were sent.
-    fn sent(side: &mut Frontend<Self>, link: NodeIndex, count: usize);
+    fn sent(frontend: &mut Frontend<Self>, link: NodeIndex, count: usize);
     /// Whether some connection has bytes to send.
-    fn has_dirty(side: &Frontend<Self>) -> bool;
+    fn has_dirty(frontend: &Frontend<Self>) -> bool;
     /// Takes the list of connections with bytes to send. Each appears once.
-    fn dirty(side: &mut Frontend<Self>) -> Vec<NodeIndex>;
+    fn dirty(frontend: &mut Frontend<Self>) -> Vec<NodeIndex>;
     /// Takes that list back to reuse its allocation.
-    fn reuse_dirty(side: &mut Frontend<Self>, list: Vec<NodeIndex>);
+    fn reuse_dirty(frontend: &mut Frontend<Self>, list: Vec<NodeIndex>);
 }
 
 /// Large messages arrive in small frames, so this backend needs no buffer for direct reads.
 impl BackendLinks for RaftShards {
-    fn follow(side: &mut Frontend<Self>, upstreams: Upstreams) {
+    fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams) {
         if let Upstreams::Seeds(nodes) = upstreams {
-            side.seed_nodes(nodes);
+            frontend.seed_nodes(nodes);
         }
     }
 
-    fn connected(side: &mut Frontend<Self>, link: NodeIndex) {
-        side.node_connected(link);
+    fn connected(frontend: &mut Frontend<Self>, link: NodeIndex) {
+        frontend.node_connected(link);
     }
 
-    fn lost(side: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError) {
-        side.node_lost(link, reason);
+    fn lost(frontend: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError) {
+        frontend.node_lost(link, reason);
     }
 
-    fn found_at(side: &mut Frontend<Self>, link: NodeIndex, addr: &str) {
-        side.node_answers(link, addr);
+    fn found_at(frontend: &mut Frontend<Self>, link: NodeIndex, addr: &str) {
+        frontend.node_answers(link, addr);
     }
 
-    fn renew(side: &mut Frontend<Self>, link: NodeIndex) {
-        side.renew_link(link);
+    fn renew(frontend: &mut Frontend<Self>, link: NodeIndex) {
+        frontend.renew_link(link);
     }
 
-    fn tell_load(side: &mut Frontend<Self>, frame: Vec<u8>) {
-        side.offer_load(frame);
+    fn tell_load(frontend: &mut Frontend<Self>, frame: Vec<u8>) {
+        frontend.offer_load(frame);
     }
 
-    fn catalog(side: &Frontend<Self>) -> Option<&Catalog> {
-        side.catalog().map(Arc::as_ref)
+    fn announce_shutdown(frontend: &mut Frontend<Self>) {
+        frontend.tell_end();
     }
 
-    #[inline]
-    fn received(side: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]) {
-        side.node_data(link, bytes);
-    }
-
-    #[inline]
-    fn output(side: &Frontend<Self>, link: NodeIndex) -> &Outbox {
-        side.node_output(link)
+    fn catalog(frontend: &Frontend<Self>) -> Option<&Catalog> {
+        frontend.catalog().map(Arc::as_ref)
     }
 
     #[inline]
-    fn sent(side: &mut Frontend<Self>, link: NodeIndex, count: usize) {
-        side.node_sent(link, count);
+    fn received(frontend: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]) {
+        frontend.node_data(link, bytes);
     }
 
-    fn has_dirty(side: &Frontend<Self>) -> bool {
-        side.has_dirty_nodes()
+    #[inline]
+    fn output(frontend: &Frontend<Self>, link: NodeIndex) -> &Outbox {
+        frontend.node_output(link)
     }
 
-    fn dirty(side: &mut Frontend<Self>) -> Vec<NodeIndex> {
-        side.dirty_nodes()
+    #[inline]
+    fn sent(frontend: &mut Frontend<Self>, link: NodeIndex, count: usize) {
+        frontend.node_sent(link, count);
     }
 
-    fn reuse_dirty(side: &mut Frontend<Self>, list: Vec<NodeIndex>) {
-        side.reuse_dirty_nodes(list);
+    fn has_dirty(frontend: &Frontend<Self>) -> bool {
+        frontend.has_dirty_nodes()
+    }
+
+    fn dirty(frontend: &mut Frontend<Self>) -> Vec<NodeIndex> {
+        frontend.dirty_nodes()
+    }
+
+    fn reuse_dirty(frontend: &mut Frontend<Self>, list: Vec<NodeIndex>) {
+        frontend.reuse_dirty_nodes(list);
     }
 }
 
 /// Servers are always at the file's addresses, so the worker never has to probe one.
 impl BackendLinks for RedisShards {
-    fn follow(side: &mut Frontend<Self>, upstreams: Upstreams) {
+    fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams) {
         if let Upstreams::Redis(config) = upstreams {
-            side.follow(&config);
+            frontend.follow(&config);
         }
     }
 
-    fn connected(side: &mut Frontend<Self>, link: NodeIndex) {
-        side.node_connected(link);
+    fn connected(frontend: &mut Frontend<Self>, link: NodeIndex) {
+        frontend.node_connected(link);
     }
 
-    fn lost(side: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError) {
-        side.node_lost(link, reason);
-    }
-
-    #[inline]
-    fn received(side: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]) {
-        side.node_data(link, bytes);
+    fn lost(frontend: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError) {
+        frontend.node_lost(link, reason);
     }
 
     #[inline]
-    fn room(side: &mut Frontend<Self>, link: NodeIndex) -> Option<&mut Vec<u8>> {
-        side.node_room(link)
+    fn received(frontend: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]) {
+        frontend.node_data(link, bytes);
     }
 
     #[inline]
-    fn received_in_room(side: &mut Frontend<Self>, link: NodeIndex) {
-        side.node_read_on(link);
+    fn room(frontend: &mut Frontend<Self>, link: NodeIndex) -> Option<&mut Vec<u8>> {
+        frontend.node_room(link)
     }
 
     #[inline]
-    fn output(side: &Frontend<Self>, link: NodeIndex) -> &Outbox {
-        side.node_output(link)
+    fn received_in_room(frontend: &mut Frontend<Self>, link: NodeIndex) {
+        frontend.node_read_on(link);
     }
 
     #[inline]
-    fn sent(side: &mut Frontend<Self>, link: NodeIndex, count: usize) {
-        side.node_sent(link, count);
+    fn output(frontend: &Frontend<Self>, link: NodeIndex) -> &Outbox {
+        frontend.node_output(link)
     }
 
-    fn has_dirty(side: &Frontend<Self>) -> bool {
-        side.has_dirty_nodes()
+    #[inline]
+    fn sent(frontend: &mut Frontend<Self>, link: NodeIndex, count: usize) {
+        frontend.node_sent(link, count);
     }
 
-    fn dirty(side: &mut Frontend<Self>) -> Vec<NodeIndex> {
-        side.dirty_nodes()
+    fn has_dirty(frontend: &Frontend<Self>) -> bool {
+        frontend.has_dirty_nodes()
     }
 
-    fn reuse_dirty(side: &mut Frontend<Self>, list: Vec<NodeIndex>) {
-        side.reuse_dirty_nodes(list);
+    fn dirty(frontend: &mut Frontend<Self>) -> Vec<NodeIndex> {
+        frontend.dirty_nodes()
+    }
+
+    fn reuse_dirty(frontend: &mut Frontend<Self>, list: Vec<NodeIndex>) {
+        frontend.reuse_dirty_nodes(list);
     }
 }

@@ -117,7 +117,6 @@ pub struct ProxyOptions {
     pub lost_lines: LostLines,
     /// Its secrets, its certificate, and its initial access policy.
     pub keyring: Keyring,
-    /// The clock.
     pub clock: Clock,
     /// The source of random seeds.
     pub entropy: Entropy,

@@ -10,7 +10,7 @@ use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use pontoon::frontend::limits::WorkerLimits;
 use pontoon::frontend::stats::metrics::WorkerStats;
 use pontoon::frontend::stats::process::Process;
-use pontoon::frontend::{Action, ServerState, ServerStats, Session, Settings, Shared};
+use pontoon::frontend::{Action, ClientId, ClientRef, ServerState, ServerStats, Session, Settings, Shared, TickRate};
 use pontoon::net::Moment;
 use pontoon::protocol::internal::frame::ReadLevel;
 use pontoon::protocol::resp::request::Limits;
@@ -48,7 +48,7 @@ pub struct Proxy {
 pub struct Running {
     engine: RaftFrontend,
     links: BTreeMap<u32, Link>,
-    clients: BTreeMap<u32, ClientSocket>,
+    clients: BTreeMap<ClientId, ClientSocket>,
     /// What each connection is for.
     places: BTreeMap<StreamId, Place>,
     next_client: u64,
@@ -59,7 +59,7 @@ pub struct Running {
 #[derive(Clone, Copy)]
 enum Place {
     Node(NodeIndex),
-    Client(u32),
+    Client(ClientId),
 }
 
 #[derive(Default)]
@@ -177,7 +177,7 @@ impl World {
         match happening {
             ProxyHappening::Tick => {
                 running.engine.tick(now, wall);
-                let soon = running.engine.is_waiting();
+                let soon = running.engine.tick_rate() == TickRate::Fast;
                 let next = self.proxies[proxy].clock.takes_us(if soon { TICK_SOON_US } else { TICK_US });
                 self.tell_proxy(proxy, next, ProxyHappening::Tick);
             }
@@ -223,7 +223,7 @@ impl World {
     fn carry_out_order(&mut self, proxy: usize, running: &mut Running, order: Action) {
         match order {
             Action::Connect(node, _) | Action::ConnectInTurn(node, ..) => self.connect(proxy, running, node),
-            Action::SoundOut(node, target, _) => {
+            Action::Probe(node, target, _) => {
                 let (here, there) = (Host::Proxy(proxy), Host::Node(node.at()));
                 let blocked = self.blocks.contains_key(&(here, there)) || self.blocks.contains_key(&(there, here));
                 if !blocked && !self.is_off(there) && self.members[node.at()].running.is_some() {
@@ -238,8 +238,8 @@ impl World {
                     self.close_end(stream, 0);
                 }
             }
-            Action::CloseClient(key, id) => {
-                if running.clients.get(&key).is_some_and(|socket| socket.id == id) {
+            Action::CloseClient(ClientRef { id: key, serial }) => {
+                if running.clients.get(&key).is_some_and(|socket| socket.id == serial) {
                     let socket = running.clients.remove(&key).expect("just seen");
                     running.places.remove(&socket.stream);
                     self.close_end(socket.stream, 1);
@@ -247,7 +247,7 @@ impl World {
             }
             Action::ResumeClient(key) => running.feed(key),
             Action::CatalogLearned(_) => {}
-            Action::CollectViews(key, id) => running.engine.take_views(key, id, Vec::new()),
+            Action::CollectViews(client) => running.engine.take_views(client, Vec::new()),
             Action::Redirect(_) => unreachable!("no client redirects invalidations"),
             Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
             Action::Kill(ids) => running.engine.kill(&ids),
@@ -288,7 +288,7 @@ impl World {
         }
     }
 
-    fn flush_to_client(&mut self, running: &mut Running, key: u32) {
+    fn flush_to_client(&mut self, running: &mut Running, key: ClientId) {
         loop {
             let (Some(output), Some(socket)) = (running.engine.client_output(key), running.clients.get(&key)) else {
                 return;
@@ -334,7 +334,7 @@ impl Running {
     }
 
     /// Passes a client's input to the engine, as much as it accepts.
-    fn feed(&mut self, key: u32) {
+    fn feed(&mut self, key: ClientId) {
         let Some(socket) = self.clients.get_mut(&key) else { return };
         if !socket.unread.is_empty() && self.engine.wants_input(key) {
             let bytes = std::mem::take(&mut socket.unread);

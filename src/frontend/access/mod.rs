@@ -1,7 +1,7 @@
 //! Client authentication and authorization (docs/operations/users.md).
 //!
 //! [`AccessControl`] is shared by all workers of a process. It holds the latest [`Users`], the denials (`audit`), and the addresses of
-//! clients without a login (`visitors`). Each worker has a `guard`, which checks its clients against the users that the worker knows.
+//! clients without a login (`visitors`). Each worker `checks` its clients against the users that its `guard` holds.
 //!
 //! A connection has no user until it logs in. At its first request that needs a login it becomes `default`, if that user has no password.
 //! So a client that is about to log in neither counts as `default` nor is disconnected along with that user.
@@ -10,6 +10,7 @@
 //! that it used is valid. Requests of an unrestricted user are not checked.
 
 pub mod audit;
+pub(super) mod checks;
 pub(super) mod guard;
 mod rate;
 #[cfg(test)]

@@ -6,7 +6,7 @@ use super::*;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::scripted::{Scripted, parts};
-use crate::frontend::{Frontend, Session};
+use crate::frontend::{ClientId, Frontend, Session};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::password::PasswordHash;
 use crate::topology::{LogTime, ShardsFile};
@@ -40,11 +40,11 @@ impl Side {
     }
 
     fn edit(&mut self, default: &str, shop: &str) {
-        self.0.follow_users(self.0.guard.users.version + 1, || Some(users(default, shop)));
+        self.0.follow_users(self.0.guard.users().version + 1, || Some(users(default, shop)));
         self.0.settle();
     }
 
-    fn connect(&mut self) -> u32 {
+    fn connect(&mut self) -> ClientId {
         let id = self.0.stats.connections_taken.get() + 1;
         self.0.client_opened(
             Session::new(id, ReadLevel::Session, self.0.now),
@@ -53,19 +53,19 @@ impl Side {
         )
     }
 
-    fn log_in(&mut self, words: &str) -> u32 {
+    fn log_in(&mut self, words: &str) -> ClientId {
         let client = self.connect();
         assert_eq!(self.ask(client, &format!("AUTH {words}")), "+OK");
         client
     }
 
     /// Sends requests that `;` divides. What reaches a shard is answered by `+shard`.
-    fn ask(&mut self, client: u32, requests: &str) -> String {
+    fn ask(&mut self, client: ClientId, requests: &str) -> String {
         self.0.client_data(client, format!("{}\r\n", requests.replace(';', "\r\n")).as_bytes());
         self.heard(client)
     }
 
-    fn heard(&mut self, client: u32) -> String {
+    fn heard(&mut self, client: ClientId) -> String {
         std::mem::take(&mut self.0.backend.launched)
             .into_iter()
             .for_each(|request| self.0.answer(request, b"+shard\r\n", None));
@@ -80,8 +80,8 @@ impl Side {
         self.0.settle();
     }
 
-    fn are_connected<const N: usize>(&self, clients: [u32; N]) -> [bool; N] {
-        clients.map(|client| self.0.clients.contains(client as usize))
+    fn are_connected<const N: usize>(&self, clients: [ClientId; N]) -> [bool; N] {
+        clients.map(|client| self.0.clients.get(client).is_some())
     }
 
     fn report(&self) -> UsersReport {

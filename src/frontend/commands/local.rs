@@ -5,22 +5,25 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
-use crate::frontend::backend::Backend;
+use crate::frontend::capabilities::{Capabilities, Capability, FanOut, PubSub};
 use crate::frontend::connection::client::Client;
 use crate::frontend::connection::pause::ClientPause;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::process::Process;
 use crate::frontend::transaction::ReplyPlan;
-use crate::frontend::{Action, ClientView, ConnectionInfo, Frontend, ServerStats, Transaction, slow_from};
+use crate::frontend::{
+    Action, Backend, ClientId, ClientRef, ClientView, ConnectionInfo, Frontend, ServerStats, Transaction, slow_from,
+};
 use crate::net::Moment;
-use crate::protocol::command::{CommandId, CommandSpec, Merge, lookup, resolve};
+use crate::protocol::command::{CommandId, CommandSpec, Merge, lookup};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::{Args, parse_array, write_array};
+use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::{DATABASE_NUMBERS, LogTime};
 
 /// The process information that the commands can query.
@@ -47,7 +50,7 @@ impl<B: Backend> ProcessInfo for Asked<'_, B> {
     }
 
     fn has_messages(&self) -> bool {
-        self.backend.has_messages()
+        B::PubSub::SUPPORT.is_some_and(|it| it.is_available(self.backend))
     }
 
     fn roster(&self) -> Option<&[RosterEntry]> {
@@ -62,67 +65,63 @@ impl<B: Backend> ProcessInfo for Asked<'_, B> {
 impl<B: Backend> Frontend<B> {
     /// The connections of this worker.
     pub fn views(&self) -> Vec<ClientView> {
-        self.real_clients().map(|(_, client)| client.session.view(&connection_info(client), self.now)).collect()
+        self.clients.connected().map(|(_, client)| client.session.view(&connection_info(client), self.now)).collect()
     }
 
     /// Delivers the other workers' connection lists to the client that requested them.
-    pub fn take_views(&mut self, key: u32, id: u64, views: Vec<ClientView>) {
-        if self.clients.get(key as usize).is_some_and(|client| client.id == id) {
-            self.views_for.retain(|(asked, _)| *asked != id);
-            self.views_for.push((id, views));
-            self.resumable.push((key, id));
+    pub fn take_views(&mut self, client: ClientRef, views: Vec<ClientView>) {
+        if self.clients.find(client).is_some() {
+            self.peer_views.insert(client.serial, views);
+            self.clients.wake(client);
         }
     }
 
-    /// Whether the connection lists that a client requested have arrived.
-    pub(in crate::frontend) fn has_views(&self, key: u32) -> bool {
-        let id = self.clients[key as usize].id;
-        self.views_for.iter().any(|(asked, _)| *asked == id)
+    /// If the other workers' connection lists are missing for a client, requests them and returns `true`.
+    pub(in crate::frontend) fn must_collect_views(&mut self, id: ClientId) -> bool {
+        let client = self.clients.reference(id);
+        let is_missing = self.settings.workers > 1 && self.peer_views.get(client.serial).is_none();
+        if is_missing {
+            self.actions.push(Action::CollectViews(client));
+        }
+        is_missing
     }
 
     /// This worker's connections and any collected from other workers, with an up-to-date entry for the caller.
-    fn all_views(&self, key: u32, args: Args<'_>) -> Vec<ClientView> {
-        let client = &self.clients[key as usize];
+    fn all_views(&self, id: ClientId, args: Args<'_>) -> Vec<ClientView> {
+        let client = &self.clients[id];
         let mut clients = self.views();
-        clients.retain(|view| view.id != client.id);
+        clients.retain(|view| view.id != client.serial);
         clients.push(client.session.view(&asking(client, args), self.now));
-        let others = self.views_for.iter().filter(|(asked, _)| *asked == client.id);
-        clients.extend(others.flat_map(|(_, views)| views.iter().cloned()));
-        clients.sort_unstable_by_key(|client| client.id);
+        clients.extend_from_slice(self.peer_views.get(client.serial).unwrap_or_default());
+        clients.sort_unstable_by_key(|view| view.id);
         clients
     }
 
-    /// Discards the other workers' connection lists, which are stale after one use.
-    pub(in crate::frontend) fn forget_views(&mut self, key: u32) {
-        let id = self.clients[key as usize].id;
-        self.views_for.retain(|(asked, _)| *asked != id);
-    }
-
     /// Answers a connection command.
-    pub(in crate::frontend) fn answer_here(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) {
-        let mut reply = self.pooled_buffer();
-        let action = self.ask_here(key, spec, args, DatabaseKeys::default(), &mut reply);
-        self.forget_views(key);
-        if self.backend.has_blanks() {
-            let request = self.claim(key, spec, 0);
-            self.clients[key as usize].enlist(&mut self.requests, request);
+    pub(in crate::frontend) fn answer_here(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) {
+        let mut reply = self.clients.take_buffer();
+        let action = self.ask_here(id, spec, args, DatabaseKeys::default(), &mut reply);
+        self.peer_views.forget(self.clients[id].serial);
+        if self.backend.with_blanks().is_some() {
+            let request = self.claim(id, spec, 0);
+            self.clients[id].enlist(&mut self.requests, request);
             // A read after `CLIENT TRACKING` must not be answered before the nodes have started to record changes.
             if spec.id == CommandId::Client {
                 self.await_answer(request);
             }
             self.answer_with(request, reply);
         } else {
-            self.reply_here(key, |out| out.extend_from_slice(&reply));
-            self.pool_buffer(reply);
+            self.reply_here(id, |out| out.extend_from_slice(&reply));
+            self.clients.recycle(reply);
         }
-        self.carry_out(key, action);
-        self.weigh_transaction(key);
+        self.carry_out(id, action);
+        self.account_transaction(id);
     }
 
     /// Answers a connection command that was queued in a transaction.
     pub(in crate::frontend) fn answer_queued(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         keys: DatabaseKeys,
@@ -131,35 +130,37 @@ impl<B: Backend> Frontend<B> {
         if spec.id == CommandId::Monitor {
             return ReplyWriter::new(out, false).error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
-        let action = self.ask_here(key, spec, args, keys, out);
-        self.carry_out(key, action);
+        let action = self.ask_here(id, spec, args, keys, out);
+        self.carry_out(id, action);
     }
 
     fn ask_here(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
-        self.audit_command(key, spec);
-        let clients = if needs_views(spec, args) { self.all_views(key, args) } else { Vec::new() };
-        let action = self.carry_out_for(key, spec, args, (clients, keys), out);
-        if action == ConnectionAction::Messages {
-            B::carry_out_messages(self, key, spec, args, out);
+        self.audit_command(id, spec);
+        let clients = if needs_views(spec, args) { self.all_views(id, args) } else { Vec::new() };
+        let action = self.carry_out_for(id, spec, args, (clients, keys), out);
+        if action == ConnectionAction::Messages
+            && let Some(pubsub) = B::PubSub::SUPPORT
+        {
+            pubsub.execute(self, id, spec, args, out);
         }
         // The command may have changed the threshold. Its own duration is below the clock's resolution.
         self.slow_from = slow_from(&self.server_state);
         if self.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
-            self.keep_slow(key, args, Duration::ZERO, (WaitedFor::Proxy, None));
+            self.keep_slow(id, args, Duration::ZERO, (WaitedFor::Proxy, None));
         }
         action
     }
 
     fn carry_out_for(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         (clients, keys): (Vec<ClientView>, DatabaseKeys),
@@ -167,12 +168,12 @@ impl<B: Backend> Frontend<B> {
     ) -> ConnectionAction {
         let wall = self.wall();
         let process_info = Asked { process: &self.process, backend: &self.backend, now: self.now, keys, clients };
-        let client = &mut self.clients[key as usize];
+        let client = &mut self.clients[id];
         let connection_info = asking(client, args);
         let context = Context {
             server_state: &self.server_state,
             process_info: &process_info,
-            users: &self.guard.users,
+            users: self.guard.users(),
             access: &self.process.access,
             connection_info: &connection_info,
             now: self.now,
@@ -186,36 +187,29 @@ impl<B: Backend> Frontend<B> {
         LogTime(then.0.saturating_add(self.now.since(read).as_millis() as u64))
     }
 
-    fn carry_out(&mut self, key: u32, action: ConnectionAction) {
+    fn carry_out(&mut self, id: ClientId, action: ConnectionAction) {
         match action {
             ConnectionAction::None | ConnectionAction::Messages => {}
-            ConnectionAction::Close => self.end_client(key),
+            ConnectionAction::Close => self.clients.close_after_replies(id),
             ConnectionAction::Kill(ids) => {
-                if ids.contains(&self.clients[key as usize].id) {
-                    self.end_client(key);
+                if ids.contains(&self.clients[id].serial) {
+                    self.clients.close_after_replies(id);
                 }
                 self.actions.push(Action::Kill(ids));
             }
             ConnectionAction::Pause { until, writes_only } => self.actions.push(Action::Pause(until, writes_only)),
-            ConnectionAction::Unblock { id, how } => self.actions.push(Action::Unblock(id, how)),
-            ConnectionAction::LoginFailed(incident) => self.login_failed(key, incident),
-            ConnectionAction::Monitor => self.add_monitor(key),
+            ConnectionAction::Unblock { id: serial, how } => self.actions.push(Action::Unblock(serial, how)),
+            ConnectionAction::LoginFailed(incident) => self.login_failed(id, incident),
+            ConnectionAction::Monitor => self.monitors.add(id, &mut self.clients, &self.server_state),
             ConnectionAction::Unpause => self.actions.push(Action::Pause(self.now, false)),
             ConnectionAction::ResetStatistics => self.process.reset_statistics(),
         }
     }
 
-    /// Closes a client once all replies up to the current one are sent.
-    pub(in crate::frontend) fn end_client(&mut self, key: u32) {
-        self.clients[key as usize].closing = true;
-        self.mark_client(key);
-    }
-
-    /// Closes the clients with these IDs, except those that are already closing.
-    pub fn kill(&mut self, ids: &[u64]) {
-        let killed = self.real_clients().filter(|(_, client)| ids.contains(&client.id) && !client.closing);
-        let killed: Vec<u32> = killed.map(|(key, _)| key).collect();
-        killed.into_iter().for_each(|key| self.close_client(key));
+    /// Closes the clients with these serial numbers, except those that are already closing.
+    pub fn kill(&mut self, serials: &[u64]) {
+        let killed = self.clients.select(|client| serials.contains(&client.serial) && !client.closing);
+        killed.into_iter().for_each(|id| self.close_client(id));
     }
 
     /// Pauses all requests, or only writes, until `until`.
@@ -225,40 +219,27 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether a request has to wait for the end of a pause.
     #[inline]
-    pub(in crate::frontend) fn is_paused(&self, key: u32, spec: &CommandSpec) -> bool {
+    pub(in crate::frontend) fn is_paused(&self, id: ClientId, spec: &CommandSpec) -> bool {
         self.pause.holds(self.now, || {
-            let transaction = self.clients[key as usize].session.transaction();
+            let transaction = self.clients[id].session.transaction();
             spec.is_write()
                 || spec.publishes()
                 || spec.id == CommandId::Exec && transaction.is_some_and(Transaction::writes)
         })
     }
 
-    /// `CLIENT UNBLOCK`: unblocks the client with this ID, if it belongs to this worker.
-    pub fn unblock(&mut self, id: u64, how: CancelHow) {
-        let found = self.clients.iter().find(|(_, client)| client.id == id && client.blocked.is_some());
-        if let Some(key) = found.map(|(key, _)| key as u32) {
-            B::end_wait(self, key, how);
+    /// `CLIENT UNBLOCK`: unblocks the client with this serial number, if it belongs to this worker.
+    pub fn unblock(&mut self, serial: u64, how: CancelHow) {
+        for id in self.clients.select(|client| client.serial == serial && client.blocked.is_some()) {
+            B::end_wait(self, id, how);
         }
-    }
-
-    /// Whether a request is an `INFO` that needs key counts from the shards.
-    pub(in crate::frontend) fn wants_keys(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
-        let sections = ["keyspace", "default", "all", "everything"];
-        let wanted = args.len() == 1 || (1..args.len()).any(|at| sections.iter().any(|section| args.is(at, section)));
-        spec.id == CommandId::Info && wanted && self.backend.can_count_keys()
-    }
-
-    /// Starts an `INFO` by fetching the shards' key counts. [`Self::finish_info`] writes the reply.
-    pub(in crate::frontend) fn take_info(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
-        let whole = self.claim_whole(key, spec, args.bytes().len());
-        self.count_keys_for(whole, args.bytes(), None);
     }
 
     /// Fetches the shards' key counts for a request. `bytes` is the `INFO` request, or the shard's reply to the transaction that contains
     /// it.
     pub(in crate::frontend) fn count_keys_for(
         &mut self,
+        fan_out: B::FanOut,
         whole: RequestKey,
         bytes: &[u8],
         queued_in: Option<Box<ReplyPlan>>,
@@ -271,7 +252,7 @@ impl<B: Backend> Frontend<B> {
         self.await_answer(whole);
         let mut command = Vec::new();
         write_array(&mut command, [&b"INFO"[..], b"keyspace"].into_iter());
-        B::ask_all(self, whole, info, &command);
+        fan_out.ask_all(self, whole, info, &command);
     }
 
     /// Writes the reply, with the key counts that the shards could provide.
@@ -287,14 +268,17 @@ impl<B: Backend> Frontend<B> {
         if let Some(plan) = queued_in {
             return self.merge_here(key, plan, &request, &keys, out);
         }
-        let mut spans = Vec::new();
-        if parse_array(&request, &mut spans).is_ok()
-            && let Ok(spec) = resolve(Args::new(&request, &spans))
-        {
-            let action = self.carry_out_for(key, spec, Args::new(&request, &spans), (Vec::new(), keys), out);
+        if let Some((spec, args)) = command_of(&request, &mut Vec::new()) {
+            let action = self.carry_out_for(key, spec, args, (Vec::new(), keys), out);
             self.carry_out(key, action);
         }
     }
+}
+
+/// Whether a request is an `INFO` that includes the shards' key counts.
+pub(in crate::frontend) fn wants_key_counts(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let has_keys = |at| ["keyspace", "default", "all", "everything"].iter().any(|section| args.is(at, section));
+    spec.id == CommandId::Info && (args.len() == 1 || (1..args.len()).any(has_keys))
 }
 
 /// Whether a request may contain a password, and so must stay out of the slow log.

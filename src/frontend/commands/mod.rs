@@ -24,6 +24,7 @@ pub(super) mod local;
 mod memory_request;
 mod parameter_kind;
 mod parameters;
+pub(super) mod peer_views;
 mod replication;
 mod server;
 mod slow_log;
@@ -32,6 +33,7 @@ mod tracking;
 #[cfg(test)]
 mod golden;
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use arc_swap::ArcSwapOption;
@@ -81,6 +83,12 @@ pub struct ServerState {
 }
 
 impl ServerState {
+    /// Whether the process has any monitor.
+    #[inline]
+    pub(super) fn is_monitored(&self) -> bool {
+        self.monitors.load(Relaxed) > 0
+    }
+
     /// The value that the Redis servers report for one of their parameters. The outer `None` means that the parameter is this process's
     /// own.
     fn parameter_behind(&self, name: &str) -> Option<Option<String>> {
@@ -127,9 +135,7 @@ pub struct Context<'a> {
     pub access: &'a AccessControl,
     /// The calling connection's addresses and buffer sizes.
     pub connection_info: &'a ConnectionInfo,
-    /// The monotonic clock.
     pub now: Moment,
-    /// The wall clock.
     pub wall: LogTime,
 }
 
@@ -161,14 +167,13 @@ pub enum ConnectionAction {
     },
     /// End the wait of the connection with this id, if it is blocked.
     Unblock {
-        /// The connection's ID.
         id: u64,
         /// Whether it gets a timeout or an error.
         how: CancelHow,
     },
     /// Record a failed login.
     LoginFailed(Incident),
-    /// Let the backend [carry out the rest](super::Backend::carry_out_messages).
+    /// Let the backend [carry out the rest](super::capabilities::PubSub::execute).
     Messages,
     /// Put this connection into `MONITOR` mode.
     Monitor,

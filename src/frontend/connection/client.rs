@@ -4,40 +4,45 @@
 
 use std::net::SocketAddr;
 
+use super::backpressure::Backlog;
 use super::outbox::Outbox;
-use crate::frontend::Session;
-use crate::frontend::backend::Backend;
 use crate::frontend::limits::window::Window;
-use crate::frontend::protocols::beanstalk::BeanstalkClient;
+use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{RequestKey, Requests};
+use crate::frontend::{Backend, Session};
 use crate::net::Moment;
-use crate::protocol::memcached::MemcachedParser;
-use crate::protocol::resp::request::RequestParser;
 
-/// One parser per protocol. A connection uses the one for its port.
-#[derive(Debug, Default)]
-pub struct ClientParsers {
-    /// For clients of Redis.
-    pub resp: RequestParser,
-    /// For clients of memcached.
-    pub memcached: MemcachedParser,
-    /// For a beanstalkd client. Also holds the connection state that its requests depend on.
-    pub beanstalk: Option<Box<BeanstalkClient>>,
+/// Identifies a connected client within its worker. The ID of a closed client is reused, so keep a [`ClientRef`] to refer to it later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientId(pub u32);
+
+impl ClientId {
+    /// Its position in a table of clients.
+    #[inline]
+    pub const fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
+/// Refers to a client that may have disconnected, even if its ID has been reused since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientRef {
+    pub id: ClientId,
+    /// Its [serial number](Client::serial).
+    pub serial: u64,
 }
 
 /// One client connection.
 #[derive(Debug)]
 pub struct Client<B: Backend> {
-    /// Unique for the lifetime of the process.
-    pub id: u64,
-    /// The connection's settings and state.
+    /// The number that `CLIENT ID` returns. It is unique for the lifetime of the process.
+    pub serial: u64,
     pub session: Session,
-    /// The peer address.
     pub address: Option<SocketAddr>,
     /// The proxy's end of the connection.
     pub local_address: Option<SocketAddr>,
-    /// The parser state of a partially received request.
-    pub parsers: ClientParsers,
+    /// Its wire protocol, with the parser state of a partially received request.
+    pub codec: Codec,
     /// Bytes that are not parsed yet.
     pub input: Vec<u8>,
     /// The length that `input` must reach before parsing can make progress.
@@ -52,8 +57,8 @@ pub struct Client<B: Backend> {
     pub window: Window,
     /// The bytes of those requests.
     pub in_flight_bytes: usize,
-    /// The number of its requests and request parts that cannot be sent yet.
-    pub waiting: u32,
+    /// Its requests and request parts that cannot be sent yet.
+    pub backlog: Backlog,
     /// Whether its next request must wait until all earlier ones are answered.
     pub draining: bool,
     /// The number of answers that must arrive before more of its requests are accepted.
@@ -63,16 +68,15 @@ pub struct Client<B: Backend> {
     /// The size of its transaction when last measured.
     pub transaction_bytes: usize,
     /// Whether it is on the list of clients with replies to send.
-    pub dirty: bool,
+    pub(super) dirty: bool,
     /// Whether backpressure has stopped reading from it.
-    pub stalled: bool,
+    pub(super) stalled: bool,
     /// The blocking request that it is waiting on.
     pub blocked: Option<RequestKey>,
     /// Whether it is to be closed when all is answered and sent.
     pub closing: bool,
     /// When it last read a reply, or last had nothing to read.
     pub progress: Moment,
-    /// Per-client backend state.
     pub backend: B::Client,
 }
 
@@ -80,11 +84,11 @@ impl<B: Backend> Client<B> {
     /// Creates a newly connected client.
     pub fn new(session: Session, backend: B::Client, now: Moment) -> Self {
         Self {
-            id: session.id(),
+            serial: session.id(),
             session,
             address: None,
             local_address: None,
-            parsers: ClientParsers::default(),
+            codec: Codec::default(),
             input: Vec::new(),
             input_wanted: 0,
             output: Outbox::default(),
@@ -92,7 +96,7 @@ impl<B: Backend> Client<B> {
             last: RequestKey::NONE,
             window: Window::new(u32::MAX),
             in_flight_bytes: 0,
-            waiting: 0,
+            backlog: Backlog::default(),
             draining: false,
             awaited: 0,
             waits_since: None,
@@ -104,6 +108,12 @@ impl<B: Backend> Client<B> {
             progress: now,
             backend,
         }
+    }
+
+    /// A lasting reference to this client, whose ID is `id`.
+    #[inline]
+    pub const fn reference(&self, id: ClientId) -> ClientRef {
+        ClientRef { id, serial: self.serial }
     }
 
     /// Appends a request to the reply order.
@@ -131,7 +141,7 @@ impl<B: Backend> Client<B> {
 
     /// Removes the oldest request from the reply order.
     #[inline]
-    pub fn dismiss_first(&mut self, requests: &Requests<B>) {
+    pub fn remove_first(&mut self, requests: &Requests<B>) {
         let request = &requests[self.first];
         self.window.in_flight -= 1;
         self.in_flight_bytes -= request.cost_bytes;

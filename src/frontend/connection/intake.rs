@@ -10,13 +10,14 @@ use bytes::Bytes;
 use super::client::Client;
 use super::inbox::room_behind;
 use super::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
-use crate::frontend::access::guard::must_read_first;
-use crate::frontend::backend::{Backend, Taken};
+use crate::frontend::access::checks::must_read_first;
+use crate::frontend::capabilities::{Capability, Subscribers};
 use crate::frontend::limits::window::Window;
-use crate::frontend::protocols::beanstalk::BeanstalkClient;
+use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{Answer, RequestKey};
-use crate::frontend::stats::metrics::{CommandClass, Counter};
-use crate::frontend::{Action, ClientProtocol, Frontend, Session};
+use crate::frontend::stats::load::sampling::count_for_user;
+use crate::frontend::stats::metrics::CommandClass;
+use crate::frontend::{Action, Backend, ClientId, ClientProtocol, Frontend, Session, Taken};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, Form, Limits, Parsed, Span};
 
@@ -29,118 +30,131 @@ pub struct Parsing {
     /// The positions of the arguments.
     spans: Vec<Span>,
     /// A request that had to be re-encoded.
-    side: Vec<u8>,
+    scratch: Vec<u8>,
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Registers a new client, whose ID is in `session`. Returns its key.
-    pub fn client_opened(&mut self, session: Session, address: Option<SocketAddr>, local: Option<SocketAddr>) -> u32 {
+    /// Registers a new RESP client, whose serial number is in `session`.
+    pub fn client_opened(
+        &mut self,
+        session: Session,
+        address: Option<SocketAddr>,
+        local: Option<SocketAddr>,
+    ) -> ClientId {
+        self.client_opened_with(ClientProtocol::Redis, session, address, local)
+    }
+
+    /// Registers a new client of any protocol.
+    pub fn client_opened_with(
+        &mut self,
+        protocol: ClientProtocol,
+        session: Session,
+        address: Option<SocketAddr>,
+        local_address: Option<SocketAddr>,
+    ) -> ClientId {
         self.stats.connections_taken.add(1);
         self.stats.connections.set(self.client_count() as u64 + 1);
-        let mut client = Client::new(session, self.backend.new_client(), self.now);
-        if client.session.protocol() == ClientProtocol::Beanstalk {
-            client.parsers.beanstalk = Some(Box::new(BeanstalkClient::open(&self.process.beanstalk)));
-        }
+        let client = Client::new(session, self.backend.new_client(), self.now);
+        let codec = Codec::new(protocol, &self.process.beanstalk);
         let window = Window::new(self.settings.limits.pipeline_depth_max);
-        self.clients.insert(Client { address, local_address: local, window, ..client }) as u32
+        self.clients.insert(Client { address, local_address, codec, window, ..client })
     }
 
     /// Handles input from a client. The shell must not read from it again while [`Self::wants_input`] is false.
-    pub fn client_data(&mut self, key: u32, bytes: &[u8]) {
-        let Some(client) = self.clients.get_mut(key as usize) else { return };
+    pub fn client_data(&mut self, id: ClientId, bytes: &[u8]) {
+        let Some(client) = self.clients.get_mut(id) else { return };
         self.stats.bytes_in.add(bytes.len() as u64);
         if client.closing {
             return;
         }
         if client.blocked.is_some() {
-            return self.keep_input(key, bytes);
+            return self.clients.keep_input(id, bytes);
         }
         if client.input.is_empty() {
             // Pipelined requests that wait for a slot's owner all time out from their arrival, not one after another.
             client.waits_since = None;
-            let taken = self.take_requests(key, bytes, None);
-            return self.keep_input(key, &bytes[taken..]);
+            let taken = self.take_requests(id, bytes, None);
+            return self.clients.keep_input(id, &bytes[taken..]);
         }
         client.input.extend_from_slice(bytes);
-        self.take_input_if_due(key);
+        self.take_input_if_due(id);
     }
 
     /// The buffer into which the rest of a large request can be read directly.
     #[inline]
-    pub fn client_room(&mut self, key: u32) -> Option<&mut Vec<u8>> {
-        let client = self.clients.get_mut(key as usize).filter(|client| !client.closing && client.blocked.is_none())?;
+    pub fn client_room(&mut self, id: ClientId) -> Option<&mut Vec<u8>> {
+        let client = self.clients.get_mut(id).filter(|client| !client.closing && client.blocked.is_none())?;
         room_behind(&mut client.input, client.input_wanted)
     }
 
     /// Reports that `count` bytes were read into the buffer from `client_room`.
-    pub fn client_read_on(&mut self, key: u32, count: usize) {
+    pub fn client_read_on(&mut self, id: ClientId, count: usize) {
         self.stats.bytes_in.add(count as u64);
-        self.take_input_if_due(key);
+        self.take_input_if_due(id);
     }
 
-    fn take_input_if_due(&mut self, key: u32) {
-        if self.clients.get(key as usize).is_some_and(|client| client.input.len() >= client.input_wanted) {
-            self.take_input(key);
+    fn take_input_if_due(&mut self, id: ClientId) {
+        if self.clients.get(id).is_some_and(|client| client.input.len() >= client.input_wanted) {
+            self.take_input(id);
         }
     }
 
     /// Whether the shell should read a client's socket. A blocked client is still read, to detect a disconnect.
     #[inline]
-    pub fn wants_input(&self, key: u32) -> bool {
-        self.clients.get(key as usize).is_some_and(|client| {
+    pub fn wants_input(&self, id: ClientId) -> bool {
+        self.clients.get(id).is_some_and(|client| {
             let has_room = client.blocked.is_none() || client.input.len() < BLOCKED_INPUT_BYTES_MAX;
             !client.stalled && !client.closing && has_room
         })
     }
 
     /// Whether a client waits in a blocking command, and is not being closed.
-    pub fn is_blocked(&self, key: u32) -> bool {
-        self.clients.get(key as usize).is_some_and(|client| client.blocked.is_some() && !client.closing)
+    pub fn is_blocked(&self, id: ClientId) -> bool {
+        self.clients.get(id).is_some_and(|client| client.blocked.is_some() && !client.closing)
     }
 
     /// Handles EOF from a client. Its requests are still answered, but a blocked client is closed immediately, as in Redis.
-    pub fn client_ended(&mut self, key: u32) {
-        let Some(client) = self.clients.get(key as usize) else { return };
+    pub fn client_ended(&mut self, id: ClientId) {
+        let Some(client) = self.clients.get(id) else { return };
         // A lease or lock that was granted in this turn is released.
-        let waits = client.blocked.is_some() || B::has_unsent_grant(self, key);
-        if waits && client.session.protocol() != ClientProtocol::Beanstalk {
-            return self.close_client(key);
+        let waits = client.blocked.is_some() || B::has_unsent_grant(self, id);
+        if waits && !client.codec.times_out_on_eof() {
+            return self.close_client(id);
         }
-        let client = &mut self.clients[key as usize];
+        let client = &mut self.clients[id];
         client.closing = true;
-        // beanstalkd replies with a timeout here.
         if client.blocked.is_some() {
-            B::end_wait(self, key, CancelHow::Timeout);
+            B::end_wait(self, id, CancelHow::Timeout);
         }
-        self.close_if_done(key);
+        self.close_if_done(id);
     }
 
     /// Handles a failed client connection.
-    pub fn client_broke(&mut self, key: u32) {
-        if self.clients.contains(key as usize) {
-            self.forget_client(key);
+    pub fn client_broke(&mut self, id: ClientId) {
+        if self.clients.get(id).is_some() {
+            self.forget_client(id);
         }
     }
 
     /// A client's pending output.
     #[inline]
-    pub fn client_output(&self, key: u32) -> Option<&Outbox> {
-        self.clients.get(key as usize).map(|client| &client.output)
+    pub fn client_output(&self, id: ClientId) -> Option<&Outbox> {
+        self.clients.get(id).map(|client| &client.output)
     }
 
     /// Notes that bytes were sent to a client.
-    pub fn client_sent(&mut self, key: u32, count: usize) {
-        let Some(client) = self.clients.get_mut(key as usize) else { return };
+    pub fn client_sent(&mut self, id: ClientId, count: usize) {
+        let Some(client) = self.clients.get_mut(id) else { return };
         self.stats.bytes_out.add(count as u64);
         client.output.advance(count);
         client.progress = self.now;
         if client.output.is_empty() && client.is_answered() {
             let buffer = client.output.take_buffer();
-            self.pool_buffer(buffer);
+            self.clients.recycle(buffer);
         }
-        B::output_sent(self, key);
-        self.consider_resuming(key);
-        self.close_if_done(key);
+        B::output_sent(self, id);
+        self.consider_resuming(id);
+        self.close_if_done(id);
     }
 
     /// Enforces the `timeout` parameter. Subscribers and clients that wait for a reply are not idle.
@@ -150,34 +164,33 @@ impl<B: Backend> Frontend<B> {
             let since = client.session.idle_since().map(|since| since.max(client.progress));
             client.is_done() && client.input.is_empty() && since.is_some_and(|since| self.now.since(since) > idle_max)
         };
-        let idle = self.real_clients().filter(|(key, client)| is_idle(client) && !B::is_subscriber(self, *key));
-        let idle: Vec<u32> = idle.map(|(key, _)| key).collect();
-        idle.into_iter().for_each(|key| self.close_client(key));
+        for id in self.clients.select(is_idle) {
+            if !B::Subscribers::SUPPORT.is_some_and(|it| it.is_subscriber(self, id)) {
+                self.close_client(id);
+            }
+        }
     }
 
-    pub(super) fn close_if_done(&mut self, key: u32) {
-        if self.clients.get(key as usize).is_some_and(|client| client.closing && client.is_done()) {
-            self.close_client(key);
+    pub(super) fn close_if_done(&mut self, id: ClientId) {
+        if self.clients.get(id).is_some_and(|client| client.closing && client.is_done()) {
+            self.close_client(id);
         }
     }
 
     /// Frees a client's state, and tells the shell to close its socket.
-    pub fn close_client(&mut self, key: u32) {
-        let id = self.clients[key as usize].id;
-        self.forget_client(key);
-        self.actions.push(Action::CloseClient(key, id));
+    pub fn close_client(&mut self, id: ClientId) {
+        let client = self.clients.reference(id);
+        self.forget_client(id);
+        self.actions.push(Action::CloseClient(client));
     }
 
     /// Frees all of a client's state.
-    pub fn forget_client(&mut self, key: u32) {
-        self.end_block(key);
-        let client = &mut self.clients[key as usize];
-        if std::mem::take(&mut client.stalled) {
-            take_one_off(&self.stats.stalled);
-        }
-        self.guard.forget(key, client.id);
-        self.sampler.holds.forget(key);
-        self.transaction_bytes -= client.transaction_bytes;
+    pub fn forget_client(&mut self, id: ClientId) {
+        self.clients.end_waits(id, &self.stats);
+        let client = &mut self.clients[id];
+        self.guard.forget(client.reference(id));
+        self.holds.forget(id);
+        self.transactions.release(client);
         let input = std::mem::take(&mut client.input);
         let mut next = client.first.some();
         while let Some(request) = next {
@@ -187,10 +200,10 @@ impl<B: Backend> Frontend<B> {
             }
             self.forget_request(request);
         }
-        self.pool_buffer(input);
-        self.give_jobs_back(key);
-        B::client_leaves(self, key);
-        self.clients.remove(key as usize);
+        self.clients.recycle(input);
+        self.release_jobs(id);
+        B::client_leaves(self, id);
+        self.clients.remove(id);
         self.stats.connections.set(self.client_count() as u64);
     }
 
@@ -202,53 +215,17 @@ impl<B: Backend> Frontend<B> {
 
     /// Schedules a stalled client to resume, if it is within its limits again.
     #[inline]
-    pub fn consider_resuming(&mut self, key: u32) {
-        let Some(client) = self.clients.get(key as usize).filter(|client| client.stalled && !client.closing) else {
-            return;
-        };
-        if self.has_room(client) {
-            self.resumable.push((key, client.id));
+    pub fn consider_resuming(&mut self, id: ClientId) {
+        let stalled = self.clients.get(id).filter(|client| client.stalled && !client.closing);
+        if let Some(client) = stalled.filter(|client| self.backpressure.has_room(client, self.now)) {
+            self.clients.wake(client.reference(id));
         }
     }
 
-    pub(in crate::frontend) fn resume_client(&mut self, key: u32, id: u64) {
-        let Some(client) = self.clients.get_mut(key as usize).filter(|c| c.id == id && c.stalled) else { return };
-        client.stalled = false;
-        take_one_off(&self.stats.stalled);
-        self.take_input(key);
-        if self.wants_input(key) || self.is_blocked(key) {
-            self.actions.push(Action::ResumeClient(key));
-        }
-    }
-
-    /// Whether a client's next request may be accepted.
-    #[inline]
-    fn has_room(&self, client: &Client<B>) -> bool {
-        let limits = &self.settings.limits;
-        client.window.has_room()
-            && client.awaited == 0
-            && (!client.draining || client.is_answered())
-            && client.in_flight_bytes < limits.in_flight_bytes_max
-            && self.has_output_room(client)
-            && (client.waiting == 0
-                || self.waiting < limits.waiting_requests_max && self.waiting_bytes < limits.waiting_bytes_max)
-    }
-
-    /// Whether a client has read enough of its replies to be given more.
-    #[inline]
-    pub fn has_output_room(&self, client: &Client<B>) -> bool {
-        let unread_for = self.now.since(client.progress);
-        self.settings.limits.has_output_room(client.output.waiting_bytes(), unread_for, self.unread_bytes)
-    }
-
-    fn stall(&mut self, key: u32) {
-        let client = &mut self.clients[key as usize];
-        if !std::mem::replace(&mut client.stalled, true) {
-            self.stats.stalled.add(1);
-        }
-        // The limit on waiting requests is shared, so this client's own answers may not clear it. Retry at the next tick.
-        if client.waiting > 0 {
-            self.postponed.push((key, client.id));
+    pub(in crate::frontend) fn resume_client(&mut self, id: ClientId) {
+        self.take_input(id);
+        if self.wants_input(id) || self.is_blocked(id) {
+            self.actions.push(Action::ResumeClient(id));
         }
     }
 
@@ -256,67 +233,59 @@ impl<B: Backend> Frontend<B> {
     pub fn block(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         (request.answer, request.class) = (Answer::Block, CommandClass::Blocking);
-        self.clients[request.client as usize].blocked = Some(key);
+        self.clients[request.client].blocked = Some(key);
         self.stats.clients_blocked.add(1);
     }
 
-    fn end_block(&mut self, key: u32) {
-        if self.clients[key as usize].blocked.take().is_some() {
-            take_one_off(&self.stats.clients_blocked);
-        }
-    }
-
-    /// Resumes a blocked client that has its answer, as after a stall: buffered input is parsed first, then its socket is read again.
-    pub(super) fn unblock_client(&mut self, key: u32) {
-        self.end_block(key);
-        let client = &mut self.clients[key as usize];
-        if !std::mem::replace(&mut client.stalled, true) {
-            self.stats.stalled.add(1);
-        }
-        self.resumable.push((key, client.id));
-    }
-
     /// Parses a client's buffered input.
-    fn take_input(&mut self, key: u32) {
-        let mut input = std::mem::take(&mut self.clients[key as usize].input);
+    fn take_input(&mut self, id: ClientId) {
+        let mut input = std::mem::take(&mut self.clients[id].input);
         if input.len() <= KEPT_BYTES_MAX {
-            let taken = self.take_held(key, |side| side.take_requests(key, &input, None));
+            let taken = self.take_held(id, |it| it.take_requests(id, &input, None));
             input.drain(..taken);
-            match self.clients.get_mut(key as usize) {
+            match self.clients.get_mut(id) {
                 Some(client) if !input.is_empty() => client.input = input,
-                _ => self.pool_buffer(input),
+                _ => self.clients.recycle(input),
             }
             return;
         }
         // Large requests share the input buffer instead of being copied.
         let input = Bytes::from(input);
-        let taken = self.take_held(key, |side| side.take_requests(key, &input, Some(&input)));
-        let Some(client) = self.clients.get_mut(key as usize) else { return };
+        let taken = self.take_held(id, |it| it.take_requests(id, &input, Some(&input)));
+        let Some(client) = self.clients.get_mut(id) else { return };
         let rest = input.slice(taken..);
         drop(input);
         client.input = Vec::from(rest);
     }
 
-    /// Buffers input that cannot be processed yet.
-    fn keep_input(&mut self, key: u32, rest: &[u8]) {
-        let client = self.clients.get_mut(key as usize).filter(|client| !client.closing && !rest.is_empty());
-        let Some(client) = client else { return };
-        if client.input.is_empty() {
-            client.input = self.buffers.pop().unwrap_or_default();
-        }
-        client.input.extend_from_slice(rest);
+    /// Accepts a memcached or beanstalkd request. Returns its length, 0 if it is incomplete, or `None` if it must wait.
+    #[inline]
+    fn take_translated(
+        &mut self,
+        id: ClientId,
+        input: &[u8],
+        scratch: &mut Vec<u8>,
+        spans: &mut Vec<Span>,
+    ) -> Option<usize> {
+        let Codec::Memcached(parser) = &mut self.clients[id].codec else {
+            return self.take_beanstalk(id, input, scratch, spans);
+        };
+        let mut parser = std::mem::take(parser);
+        let length = self.take_memcached(id, &mut parser, input, scratch, spans);
+        self.clients[id].codec = Codec::Memcached(parser);
+        length
     }
 
     /// Accepts the requests at the start of `buffer`. Returns the number of bytes consumed.
-    fn take_requests(&mut self, key: u32, buffer: &[u8], shared: Option<&Bytes>) -> usize {
-        let Parsing { mut spans, mut side } = std::mem::take(&mut self.parsing);
+    fn take_requests(&mut self, id: ClientId, buffer: &[u8], shared: Option<&Bytes>) -> usize {
+        let Parsing { mut spans, mut scratch } = std::mem::take(&mut self.parsing);
         let limits = self.settings.request_limits;
-        let needs_login = self.guard.users.needs_login;
+        let needs_login = self.guard.users().needs_login;
         let requests_before = self.stats.requests.get();
         let (mut taken, mut is_late) = (0, false);
-        B::begin_intake(&mut self.clients[key as usize].backend);
+        B::begin_intake(&mut self.clients[id].backend);
         while taken < buffer.len() {
-            let client = &self.clients[key as usize];
+            let client = &self.clients[id];
             if client.closing {
                 taken = buffer.len();
                 break;
@@ -325,33 +294,31 @@ impl<B: Backend> Frontend<B> {
                 break;
             }
             let lacks_login = needs_login && client.session.seat().is_none();
-            if !self.has_room(client) || lacks_login && must_read_first(client) {
-                self.stall(key);
+            if !self.backpressure.has_room(client, self.now) || lacks_login && must_read_first(client) {
+                self.clients.stall(id, &self.stats);
                 break;
             }
             let rest = &buffer[taken..];
-            let client = &mut self.clients[key as usize];
+            let client = &mut self.clients[id];
             client.draining = false;
-            if client.session.protocol() != ClientProtocol::Redis {
-                let is_memcached = client.session.protocol() == ClientProtocol::Memcached;
-                let take = if is_memcached { Self::take_of_memcached } else { Self::take_of_beanstalk };
-                match take(self, key, rest, &mut side, &mut spans) {
+            let Codec::Resp(parser) = &mut client.codec else {
+                match self.take_translated(id, rest, &mut scratch, &mut spans) {
                     Some(0) => break,
                     Some(length) => taken += length,
-                    None => is_late = true,
-                }
-                if is_late {
-                    break;
+                    None => {
+                        is_late = true;
+                        break;
+                    }
                 }
                 continue;
-            }
+            };
             let bounds = if lacks_login { &Limits::BEFORE_LOGIN } else { &limits };
-            match client.parsers.resp.parse(rest, bounds, &mut spans, &mut side) {
+            match parser.parse(rest, bounds, &mut spans, &mut scratch) {
                 Ok(Parsed::Request { consumed, form }) => {
-                    let bytes = if form == Form::InPlace { &rest[..consumed] } else { &side };
+                    let bytes = if form == Form::InPlace { &rest[..consumed] } else { &scratch };
                     let large = shared.filter(|_| form == Form::InPlace && consumed > COPY_BYTES_MAX);
                     let large = large.map(|shared| shared.slice(taken..taken + consumed));
-                    is_late = self.take_request(key, Args::new(bytes, &spans), large) == Taken::Later;
+                    is_late = self.take_request(id, Args::new(bytes, &spans), large) == Taken::Later;
                     if is_late {
                         break;
                     }
@@ -364,29 +331,25 @@ impl<B: Backend> Frontend<B> {
                 }
                 Err(error) => {
                     let error = if lacks_login { error.before_login(rest, &limits) } else { error };
-                    self.reply_here(key, |out| error.write(out));
-                    self.clients[key as usize].closing = true;
-                    self.mark_client(key);
+                    self.reply_here(id, |out| error.write(out));
+                    self.clients.close_after_replies(id);
                 }
             }
         }
-        self.parsing = Parsing { spans, side };
-        if self.has_users() {
-            self.count_for_user(key, self.stats.requests.get() - requests_before);
+        self.parsing = Parsing { spans, scratch };
+        if self.has_users()
+            && let Some(client) = self.clients.get_mut(id)
+        {
+            count_for_user(&mut client.session, &self.stats, self.stats.requests.get() - requests_before);
         }
         if is_late {
-            self.note_hold(key);
-            self.keep_turn(key);
-            self.stall(key);
-        } else if B::HEARS_OF_OWNERS {
-            self.clients[key as usize].waits_since = None;
+            self.note_hold(id);
+            self.keep_turn(id);
+            self.clients.stall(id, &self.stats);
+        } else if B::RETRIES {
+            self.clients[id].waits_since = None;
         }
-        B::end_intake(self, key);
+        B::end_intake(self, id);
         taken
     }
-}
-
-/// Decrements a gauge of clients.
-fn take_one_off(clients: &Counter) {
-    clients.set(clients.get() - 1);
 }

@@ -1,10 +1,11 @@
 //! One client connection without its socket: input, session state, the order of replies, and output.
 
+pub mod backpressure;
 pub mod client;
 mod drain;
 pub mod inbox;
 pub(super) mod intake;
-mod monitor;
+pub(super) mod monitor;
 pub mod outbox;
 pub(super) mod pause;
 pub mod pushes;
@@ -13,3 +14,4 @@ pub(super) mod session;
 pub mod subscription_quota;
 pub mod subscriptions;
 pub mod sync;
+pub mod table;

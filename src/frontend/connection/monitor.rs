@@ -6,85 +6,79 @@
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
-
-use crate::frontend::{Action, Backend, Frontend};
-use crate::protocol::command::{CommandId, CommandSpec, Flag, resolve};
-use crate::protocol::resp::request::{Args, parse_array};
+use super::client::Client;
+use super::table::ClientTable;
+use crate::frontend::commands::local::text;
+use crate::frontend::routing::route::command_of;
+use crate::frontend::{Action, Backend, ClientId, ClientRef, ServerState};
+use crate::protocol::command::{CommandId, CommandSpec, Flag};
+use crate::protocol::resp::request::Args;
 use crate::protocol::script::traced_commands;
+use crate::topology::LogTime;
 
 /// The most bytes shown of one request.
 const SHOWN_BYTES_MAX: usize = 256 * 1024;
 
-impl<B: Backend> Frontend<B> {
-    /// Whether the process has any monitor.
-    #[inline]
-    pub(in crate::frontend) fn is_monitored(&self) -> bool {
-        self.server_state.monitors.load(Relaxed) > 0
-    }
+/// One worker's clients that have sent `MONITOR`. The process-wide count is in [`ServerState`].
+#[derive(Debug, Default)]
+pub struct Monitors(Vec<ClientRef>);
 
-    pub(in crate::frontend) fn add_monitor(&mut self, key: u32) {
-        self.forget_former_monitors();
-        let client = &mut self.clients[key as usize];
-        if client.session.start_monitoring() {
-            self.monitors.push((key, client.id));
-            self.server_state.monitors.fetch_add(1, Relaxed);
+impl Monitors {
+    pub fn add<B: Backend>(&mut self, id: ClientId, clients: &mut ClientTable<B>, server_state: &ServerState) {
+        self.prune(clients, server_state);
+        if clients[id].session.start_monitoring() {
+            self.0.push(clients.reference(id));
+            server_state.monitors.fetch_add(1, Relaxed);
         }
     }
 
-    /// Removes the monitors that have disconnected or sent `RESET`.
-    pub(in crate::frontend) fn forget_former_monitors(&mut self) {
-        let (clients, before) = (&self.clients, self.monitors.len());
-        self.monitors
-            .retain(|(key, id)| clients.get(*key as usize).is_some_and(|it| it.id == *id && it.session.is_monitor()));
-        if self.monitors.len() < before {
-            self.server_state.monitors.fetch_sub(before - self.monitors.len(), Relaxed);
+    /// Removes the monitors that have disconnected or sent `RESET`, and returns the others.
+    pub fn prune<B: Backend>(&mut self, clients: &mut ClientTable<B>, server_state: &ServerState) -> &[ClientRef] {
+        let before = self.0.len();
+        self.0.retain(|monitor| clients.find(*monitor).is_some_and(|it| it.session.is_monitor()));
+        if self.0.len() < before {
+            server_state.monitors.fetch_sub(before - self.0.len(), Relaxed);
         }
+        &self.0
     }
+}
 
-    /// Shows an accepted request.
-    #[cold]
-    pub(in crate::frontend) fn show_request(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
-        let client = &self.clients[key as usize];
-        let (database, address) = (client.session.database(), crate::frontend::commands::local::text(client.address));
-        self.show(database, &address, spec, args);
-    }
+/// Shows an accepted request.
+#[cold]
+pub fn show_request<B: Backend>(
+    client: &Client<B>,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    wall: LogTime,
+    actions: &mut Vec<Action>,
+) {
+    show((client.session.database(), &text(client.address)), spec, args, wall, actions);
+}
 
-    /// Shows the commands that a script executed.
-    #[cold]
-    pub(super) fn show_trace(&mut self, trace: &[u8]) {
-        let mut spans = Vec::new();
-        for (database, request) in traced_commands(trace) {
-            if parse_array(request, &mut spans).is_ok()
-                && let Ok(spec) = resolve(Args::new(request, &spans))
-            {
-                self.show(database, "lua", spec, Args::new(request, &spans));
-            }
+/// Shows the commands that a script executed.
+#[cold]
+pub fn show_trace(trace: &[u8], wall: LogTime, actions: &mut Vec<Action>) {
+    let mut spans = Vec::new();
+    for (database, request) in traced_commands(trace) {
+        if let Some((spec, args)) = command_of(request, &mut spans) {
+            show((database, "lua"), spec, args, wall, actions);
         }
     }
+}
 
-    /// As in Redis, admin commands are not shown: they can contain secrets in many positions.
-    fn show(&mut self, database: u8, sender: &str, spec: &CommandSpec, args: Args<'_>) {
-        if spec.flags.has(Flag::Admin) {
-            return;
-        }
-        let wall_ms = self.wall().get();
-        if !matches!(self.actions.last(), Some(Action::ShowMonitors(_))) {
-            self.actions.push(Action::ShowMonitors(Vec::new()));
-        }
-        let Some(Action::ShowMonitors(lines)) = self.actions.last_mut() else { return };
-        write!(lines, "+{}.{:03}000 [{database} {sender}]", wall_ms / 1000, wall_ms % 1000).expect("a Vec takes all");
-        write_arguments(spec.id, args, lines);
-        lines.extend_from_slice(b"\r\n");
+/// As in Redis, admin commands are not shown: they can contain secrets in many positions.
+fn show((database, sender): (u8, &str), spec: &CommandSpec, args: Args<'_>, wall: LogTime, actions: &mut Vec<Action>) {
+    if spec.flags.has(Flag::Admin) {
+        return;
     }
-
-    /// Gives this worker's monitors what a worker has posted by [`Action::ShowMonitors`].
-    pub fn show_monitors(&mut self, lines: &Bytes) {
-        self.forget_former_monitors();
-        for at in 0..self.monitors.len() {
-            self.push_in_order(self.monitors[at].0, lines, None);
-        }
+    let wall_ms = wall.get();
+    if !matches!(actions.last(), Some(Action::ShowMonitors(_))) {
+        actions.push(Action::ShowMonitors(Vec::new()));
     }
+    let Some(Action::ShowMonitors(lines)) = actions.last_mut() else { return };
+    write!(lines, "+{}.{:03}000 [{database} {sender}]", wall_ms / 1000, wall_ms % 1000).expect("a Vec takes all");
+    write_arguments(spec.id, args, lines);
+    lines.extend_from_slice(b"\r\n");
 }
 
 fn write_arguments(command: CommandId, args: Args<'_>, out: &mut Vec<u8>) {
@@ -132,6 +126,8 @@ fn write_quoted(argument: &[u8], out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::command::resolve;
+    use crate::protocol::resp::request::parse_array;
     use crate::protocol::resp::request::write_array;
 
     fn shown(words: &[&[u8]]) -> String {

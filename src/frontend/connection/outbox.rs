@@ -42,7 +42,6 @@ impl Outbox {
         self.tail = buffer;
     }
 
-    /// Whether everything has been sent.
     pub const fn is_empty(&self) -> bool {
         self.waiting == 0
     }
@@ -128,6 +127,16 @@ impl Outbox {
             count += 1;
         }
         count
+    }
+
+    /// Calls `write` with the next slices to send.
+    pub fn with_slices<T>(&self, write: impl FnOnce(&[IoSlice<'_>]) -> T) -> T {
+        if let Some(bytes) = self.contiguous() {
+            return write(&[IoSlice::new(bytes)]);
+        }
+        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        let count = self.slices(&mut slices);
+        write(&slices[..count])
     }
 
     /// Notes that `count` bytes were sent.

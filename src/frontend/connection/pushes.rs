@@ -2,54 +2,51 @@
 
 use bytes::Bytes;
 
+use super::subscriptions::Redirected;
+use crate::frontend::capabilities::{Capability, PubSub};
 use crate::frontend::routing::request::State;
-use crate::frontend::{Backend, Frontend};
+use crate::frontend::{Backend, ClientId, Frontend};
 
 /// A subscriber with more unread output is disconnected. This is Redis's default.
 pub const UNREAD_BYTES_MAX: usize = 32 << 20;
 
 impl<B: Backend> Frontend<B> {
-    /// Like [`Self::push`], but ordered after the client's outstanding replies. It may overtake the reply to a blocking command.
-    pub fn push_in_order(&mut self, key: u32, message: &[u8], shared: Option<&Bytes>) {
-        let (client, limits) = (&self.clients[key as usize], &self.settings.limits);
+    /// Like [`ClientTable::push`](super::table::ClientTable::push), but ordered after the client's outstanding replies.
+    /// It may overtake the reply to a blocking command.
+    pub fn push_in_order(&mut self, id: ClientId, message: &[u8], shared: Option<&Bytes>) {
+        let client = &self.clients[id];
         // A half-closed client must still receive what its unanswered requests publish.
         if client.closing && (client.is_answered() || client.blocked.is_some()) {
             return;
         }
-        let room =
-            if self.unread_bytes < limits.outputs_bytes_max { UNREAD_BYTES_MAX } else { limits.output_bytes_max };
-        if client.output.waiting_bytes() > room || client.in_flight_bytes > 2 * limits.in_flight_bytes_max {
+        if self.backpressure.is_flooded(client) {
             if !client.closing {
-                tracing::warn!(client = client.id, "client disconnected: it does not read its messages");
+                tracing::warn!(client = client.serial, "client disconnected: it does not read its messages");
             }
-            return self.dismiss_listener(key);
+            return self.clients.dismiss(id, &self.stats);
         }
         if client.is_answered() || client.blocked == Some(client.first) {
-            self.push(key, message, shared);
+            self.clients.push(id, message, shared, self.now);
             return;
         }
-        let record = self.requests.claim(key, self.now, self.now);
-        let (push, client) = (&mut self.requests[record], &mut self.clients[key as usize]);
+        let record = self.requests.claim(id, self.now, self.now);
+        let (push, client) = (&mut self.requests[record], &mut self.clients[id]);
         push.bytes.push(first_byte(message, client.session.resp3()));
         push.bytes.extend_from_slice(&message[1..]);
         (push.state, push.cost_bytes) = (State::Ready, message.len() + size_of_val(push));
         client.enlist_before_blocked(&mut self.requests, record);
     }
 
-    /// Disconnects a client that has missed a message, at the end of this turn. It is sent nothing more until then.
-    pub fn dismiss_listener(&mut self, key: u32) {
-        let client = &mut self.clients[key as usize];
-        if !std::mem::replace(&mut client.closing, true) {
-            self.stats.listeners_dismissed.add(1);
-            self.dismissed.push((key, client.id));
-        }
+    /// Gives this worker's monitors what a worker has posted by [`Action::ShowMonitors`](crate::frontend::Action::ShowMonitors).
+    pub fn show_monitors(&mut self, lines: &Bytes) {
+        let monitors = self.monitors.prune(&mut self.clients, &self.server_state).to_vec();
+        monitors.into_iter().for_each(|monitor| self.push_in_order(monitor.id, lines, None));
     }
 
-    pub(in crate::frontend) fn close_dismissed(&mut self) {
-        while let Some((key, id)) = self.dismissed.pop() {
-            if self.clients.get(key as usize).is_some_and(|client| client.id == id) {
-                self.close_client(key);
-            }
+    /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](crate::frontend::Action::Redirect).
+    pub fn deliver_redirected(&mut self, redirected: Redirected) {
+        if let Some(pubsub) = B::PubSub::SUPPORT {
+            pubsub.take_redirected(self, redirected);
         }
     }
 }

@@ -12,22 +12,6 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::config::DEFAULT_USER;
 
-/// A client's wire protocol. Each has its own port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ClientProtocol {
-    /// RESP.
-    Redis,
-    /// [memcached's](crate::frontend::protocols::memcached).
-    Memcached,
-    /// [beanstalkd's](crate::frontend::protocols::beanstalk).
-    Beanstalk,
-}
-
-impl ClientProtocol {
-    /// All protocols, indexed by discriminant.
-    pub const ALL: [Self; 3] = [Self::Redis, Self::Memcached, Self::Beanstalk];
-}
-
 /// One client connection's state.
 #[derive(Debug)]
 pub struct Session {
@@ -43,7 +27,6 @@ pub struct Session {
     no_evict: bool,
     no_touch: bool,
     is_monitor: bool,
-    protocol: ClientProtocol,
     /// Whether its requests need extra checks: it is not authenticated, its user is restricted, or it subscribes or tracks keys.
     is_checked: bool,
     seat: Option<Box<Seat>>,
@@ -88,25 +71,12 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_monitor: false,
-            protocol: ClientProtocol::Redis,
             is_checked: true,
             seat: None,
             labels: None,
             listening: None,
             transaction: None,
         }
-    }
-
-    /// A session for a protocol that cannot choose a read level. Its reads are strong, because a stale read breaks locks that are built on
-    /// memcached's `add` and `get`.
-    pub fn speaking(protocol: ClientProtocol, id: u64, now: Moment) -> Self {
-        Self { protocol, ..Self::new(id, ReadLevel::Strong, now) }
-    }
-
-    /// The client's wire protocol.
-    #[inline]
-    pub const fn protocol(&self) -> ClientProtocol {
-        self.protocol
     }
 
     /// Sets whether the reply to the next request is suppressed.
@@ -133,7 +103,6 @@ impl Session {
         &mut self.labels.get_or_insert_default().sync_wish
     }
 
-    /// Whether the client speaks RESP3.
     pub const fn resp3(&self) -> bool {
         self.resp3
     }
@@ -143,7 +112,6 @@ impl Session {
         self.database
     }
 
-    /// The client's read level.
     pub const fn reads(&self) -> ReadLevel {
         self.reads
     }
@@ -225,8 +193,9 @@ impl Session {
         self.review_checks();
     }
 
+    /// Whether it subscribes to something.
     #[inline]
-    pub(in crate::frontend) fn is_subscriber(&self) -> bool {
+    pub fn is_subscriber(&self) -> bool {
         self.listening.as_ref().is_some_and(|listening| listening.counts != [0; 3])
     }
 
@@ -241,7 +210,6 @@ impl Session {
         self.listening.as_ref()?.tracking.as_ref()
     }
 
-    /// Mutable access to its key tracking options.
     pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
         self.listening.as_mut()?.tracking.as_mut()
     }
@@ -259,7 +227,6 @@ impl Session {
         }
     }
 
-    /// The name of its user.
     pub fn user_name(&self) -> &str {
         self.seat().map_or(DEFAULT_USER, |seat| &seat.user.config.name)
     }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::frontend::ClientId;
 use crate::protocol::internal::pubsub::{check_channel, check_pattern};
 
 const CLIENT_MAX: SubscriptionUsage = SubscriptionUsage { channels: 1_000_000, patterns: 10_000, bytes: 64 << 20 };
@@ -21,7 +22,7 @@ struct SubscriptionUsage {
 /// Counts subscriptions.
 #[derive(Debug, Default)]
 pub struct SubscriptionQuota {
-    by_client: BTreeMap<u32, SubscriptionUsage>,
+    by_client: BTreeMap<ClientId, SubscriptionUsage>,
     total: SubscriptionUsage,
 }
 
@@ -30,7 +31,6 @@ pub struct SubscriptionQuota {
 pub struct Subscription<'a> {
     /// The channel or the pattern.
     pub name: &'a [u8],
-    /// Whether `name` is a pattern.
     pub is_pattern: bool,
     /// Whether another client of the worker has it.
     pub is_shared: bool,
@@ -60,7 +60,7 @@ impl SubscriptionQuota {
     ///
     /// # Errors
     /// A name is invalid, or a limit would be exceeded. The text is the error reply.
-    pub fn admit<'a>(&self, client: u32, wanted: impl Iterator<Item = Subscription<'a>>) -> Result<(), String> {
+    pub fn admit<'a>(&self, client: ClientId, wanted: impl Iterator<Item = Subscription<'a>>) -> Result<(), String> {
         let (mut own, mut total) = (self.by_client.get(&client).copied().unwrap_or_default(), self.total);
         let mut seen = BTreeSet::new();
         for it in wanted.filter(|it| seen.insert(it.name)) {
@@ -74,7 +74,7 @@ impl SubscriptionQuota {
     }
 
     /// Counts a subscription that begins or ends.
-    pub fn count(&mut self, client: u32, subscription: Subscription<'_>, begins: bool) {
+    pub fn count(&mut self, client: ClientId, subscription: Subscription<'_>, begins: bool) {
         let (own, sign) = (self.by_client.entry(client).or_default(), if begins { 1 } else { -1 });
         own.change(subscription, false, sign);
         if *own == SubscriptionUsage::default() {
@@ -90,7 +90,7 @@ mod tests {
 
     fn refusal(quota: &SubscriptionQuota, client: u32, names: &[&str], is_pattern: bool, is_shared: bool) -> String {
         let wanted = names.iter().map(|name| Subscription { name: name.as_bytes(), is_pattern, is_shared });
-        quota.admit(client, wanted).err().unwrap_or_default()
+        quota.admit(ClientId(client), wanted).err().unwrap_or_default()
     }
 
     #[test]
@@ -100,7 +100,10 @@ mod tests {
             patterns: most.patterns - 1,
             bytes: most.bytes - 2,
         };
-        let own = SubscriptionQuota { by_client: [(1, one_less(CLIENT_MAX))].into(), ..SubscriptionQuota::default() };
+        let own = SubscriptionQuota {
+            by_client: [(ClientId(1), one_less(CLIENT_MAX))].into(),
+            ..SubscriptionQuota::default()
+        };
         assert_eq!(refusal(&own, 1, &["a", "a"], false, false), "");
         assert!(refusal(&own, 1, &["a", "b"], false, false).contains("one connection is 1000000 channels"));
         assert!(refusal(&own, 1, &["a", "b"], true, true).contains("one connection is 10000 patterns"));
@@ -116,7 +119,7 @@ mod tests {
     fn subscriptions_that_ended_count_for_nothing() {
         let mut quota = SubscriptionQuota::default();
         for (client, is_shared, begins) in [(1, false, true), (2, true, true), (1, true, false), (2, false, false)] {
-            quota.count(client, Subscription { name: b"a*", is_pattern: true, is_shared }, begins);
+            quota.count(ClientId(client), Subscription { name: b"a*", is_pattern: true, is_shared }, begins);
             assert_eq!(quota.total.patterns, usize::from(begins || is_shared));
         }
         assert_eq!((quota.total, quota.by_client.len()), (SubscriptionUsage::default(), 0));

@@ -37,7 +37,7 @@ pub struct Tracking {
     pub prefixes: BTreeSet<Box<[u8]>>,
     /// Whether its own writes send it no invalidations.
     pub no_loop: bool,
-    /// The ID of the client that receives its invalidations.
+    /// The serial number of the client that receives its invalidations.
     pub redirect: Option<u64>,
     /// Whether the redirect target has disconnected.
     pub is_broken: bool,
@@ -48,9 +48,9 @@ pub struct Tracking {
 /// An invalidation for a client that may belong to another worker.
 #[derive(Clone, Debug)]
 pub struct Redirected {
-    /// The recipient's client ID.
+    /// The recipient's serial number.
     pub to: u64,
-    /// The sender's client ID.
+    /// The sender's serial number.
     pub from: u64,
     /// The message for `to`.
     pub news: Invalidation,

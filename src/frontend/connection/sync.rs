@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 
-use crate::frontend::routing::request::{RequestKey, State};
-use crate::frontend::{Action, Backend, Frontend, Taken};
+use crate::frontend::routing::request::State;
+use crate::frontend::{Action, Backend, ClientId, ClientRef, Frontend, Taken};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::reply::ReplyWriter;
 
@@ -38,32 +38,31 @@ pub enum SyncNews {
 
 impl<B: Backend> Frontend<B> {
     /// Starts an export. Returns `None` if the client is a replica, which is refused as for `PSYNC`.
-    pub fn take_sync(&mut self, key: u32, spec: &'static CommandSpec) -> Option<Taken> {
-        let wish = self.clients[key as usize].session.sync_wish();
+    pub fn take_sync(&mut self, id: ClientId, spec: &'static CommandSpec) -> Option<Taken> {
+        let wish = self.clients[id].session.sync_wish();
         if wish.listens && !wish.file_only {
             return None;
         }
         // The file must include the client's own writes, and no other reply may be mixed into it.
-        if self.must_drain(key) {
+        if self.clients.must_drain(id) {
             return Some(Taken::Later);
         }
-        self.audit_command(key, spec);
-        let request = self.claim_whole(key, spec, 0);
+        self.audit_command(id, spec);
+        let request = self.claim_whole(id, spec, 0);
         self.requests[request].state = State::Scattered;
         self.await_answer(request);
-        self.end_client(key);
-        self.actions.push(Action::Export(key, self.clients[key as usize].id, wish));
+        self.clients.close_after_replies(id);
+        self.actions.push(Action::Export(self.clients.reference(id), wish));
         Some(Taken::Yes)
     }
 
-    /// Delivers export progress to a client (key, ID). Returns `false` if the client is gone.
-    pub fn take_sync_news(&mut self, key: u32, id: u64, news: SyncNews) -> bool {
-        let client = self.clients.get(key as usize).filter(|client| client.id == id);
-        let Some(request): Option<RequestKey> = client.and_then(|client| client.first.some()) else { return false };
+    /// Delivers export progress to a client. Returns `false` if the client is gone.
+    pub fn take_sync_news(&mut self, client: ClientRef, news: SyncNews) -> bool {
+        let Some(request) = self.clients.find(client).and_then(|client| client.first.some()) else { return false };
         match news {
             SyncNews::Bytes(bytes) => {
-                self.output(key).put_shared(bytes);
-                self.mark_client(key);
+                self.clients.output(client.id, self.now).put_shared(bytes);
+                self.clients.mark_dirty(client.id);
             }
             SyncNews::Done => self.answer_with(request, Vec::new()),
             SyncNews::Refused(reason) => {
@@ -71,7 +70,7 @@ impl<B: Backend> Frontend<B> {
                 ReplyWriter::new(&mut reply, false).error(&format!("ERR SYNC failed: {reason}"));
                 self.answer_with(request, reply);
             }
-            SyncNews::Broken => self.close_client(key),
+            SyncNews::Broken => self.close_client(client.id),
         }
         true
     }

@@ -4,6 +4,7 @@ pub mod window;
 
 use std::time::Duration;
 
+use crate::frontend::ClientId;
 use crate::protocol::deadlines;
 
 /// The limits of one worker. Unless noted otherwise, reaching one applies backpressure: the client's socket is no longer read.
@@ -48,10 +49,10 @@ const ROOM_GROWS: usize = 8;
 pub struct Readers {
     /// Unread bytes of all clients.
     pub unread_bytes: usize,
-    /// The keys of clients whose output limit may have grown.
-    pub full: Vec<u32>,
-    /// The keys of clients to disconnect.
-    pub late: Vec<u32>,
+    /// The clients whose output limit may have grown.
+    pub full: Vec<ClientId>,
+    /// The clients to disconnect.
+    pub late: Vec<ClientId>,
 }
 
 impl WorkerLimits {
@@ -75,15 +76,15 @@ impl WorkerLimits {
         unread_bytes < room.min(self.output_bytes_hard_max) && unread_by_all < self.outputs_bytes_max
     }
 
-    /// Scans all clients, given as (key, unread bytes, time since the last read).
-    pub fn look_at_readers(&self, clients: impl Iterator<Item = (u32, usize, Duration)> + Clone) -> Readers {
+    /// Scans all clients, given as (ID, unread bytes, time since the last read).
+    pub fn scan_readers(&self, clients: impl Iterator<Item = (ClientId, usize, Duration)> + Clone) -> Readers {
         let unread_bytes = clients.clone().map(|(_, unread, _)| unread).sum();
         let full = clients.filter(|(_, unread, _)| *unread >= self.output_bytes_max);
         let (late, full): (Vec<_>, Vec<_>) = full.partition(|(_, unread, unread_for)| {
             *unread_for >= self.unread_max && !self.has_output_room(*unread, *unread_for, unread_bytes)
         });
-        let keys = |clients: Vec<(u32, _, _)>| clients.into_iter().map(|(key, ..)| key).collect();
-        Readers { unread_bytes, full: keys(full), late: keys(late) }
+        let ids = |clients: Vec<(ClientId, _, _)>| clients.into_iter().map(|(id, ..)| id).collect();
+        Readers { unread_bytes, full: ids(full), late: ids(late) }
     }
 }
 

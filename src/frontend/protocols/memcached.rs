@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::frontend::backend::{Backend, Taken};
 use crate::frontend::connection::outbox::KEPT_BYTES_MAX;
-use crate::frontend::routing::request::{RequestKey, State};
-use crate::frontend::routing::route::{Place, command_of};
+use crate::frontend::routing::request::RequestKey;
+use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::stats::metrics::CommandClass;
-use crate::frontend::{Frontend, NOBODY};
+use crate::frontend::{Backend, ClientId, Frontend, NOBODY, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, resolve};
 use crate::protocol::errors;
 use crate::protocol::memcached::{
-    DURATION_SECONDS_MAX, Demand, MemcachedRequest, Permissions, around_marks, lines, stats, translate, translate_error,
+    DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, Permissions, around_marks, lines, stats,
+    translate, translate_error,
 };
 use crate::protocol::resp::request::{Args, Span, write_array};
 
@@ -44,50 +44,50 @@ pub struct MemcachedPort {
 impl<B: Backend> Frontend<B> {
     /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
-    pub(in crate::frontend) fn take_of_memcached(
+    pub(in crate::frontend) fn take_memcached(
         &mut self,
-        key: u32,
+        id: ClientId,
+        parser: &mut MemcachedParser,
         input: &[u8],
-        side: &mut Vec<u8>,
+        scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
-        let permissions = self.permissions(key);
-        let client = &mut self.clients[key as usize];
-        let request = match client.parsers.memcached.parse(input, permissions, side, spans) {
+        let permissions = self.permissions(id);
+        let request = match parser.parse(input, permissions, scratch, spans) {
             Ok(request) => request,
             Err(bytes_min) => {
-                client.input_wanted = bytes_min;
+                self.clients[id].input_wanted = bytes_min;
                 return Some(0);
             }
         };
         // A large command is shared, not copied again, and its buffer is not kept.
-        let large = (side.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(side)));
-        let args = Args::new(large.as_deref().unwrap_or(side), spans);
-        if self.meet(key, request, input, args, large.clone()) == Taken::Later {
+        let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
+        let args = Args::new(large.as_deref().unwrap_or(scratch), spans);
+        if self.meet(id, request, input, args, large.clone()) == Taken::Later {
             return None;
         }
-        Some(self.clients[key as usize].parsers.memcached.advance(request, input.len()))
+        Some(parser.advance(request, input.len()))
     }
 
-    fn permissions(&self, key: u32) -> Permissions {
+    fn permissions(&self, id: ClientId) -> Permissions {
         let MemcachedPort { may_flush, data_bytes_max, .. } = self.process.memcached;
-        Permissions { lacks_login: self.lacks_login(key), may_flush, data_bytes_max }
+        Permissions { lacks_login: self.lacks_login(id), may_flush, data_bytes_max }
     }
 
     /// Executes a parsed request. `args` is valid only if the request translates into a command.
     fn meet(
         &mut self,
-        key: u32,
+        id: ClientId,
         request: MemcachedRequest,
         input: &[u8],
         args: Args<'_>,
         large: Option<Bytes>,
     ) -> Taken {
         let MemcachedRequest { demand, noreply, .. } = request;
-        self.clients[key as usize].session.skip_next_reply(noreply || demand == Demand::TooLarge);
+        self.clients[id].session.skip_next_reply(noreply || demand == Demand::TooLarge);
         let taken = match demand {
-            Demand::Command | Demand::TooLarge => self.take_request(key, args, large),
-            Demand::Flush(expiry) => self.take_flush(key, expiry, args),
+            Demand::Command | Demand::TooLarge => self.take_request(id, args, large),
+            Demand::Flush(expiry) => self.take_flush(id, expiry, args),
             _ => Taken::Yes,
         };
         if taken == Taken::Later || demand == Demand::Unwanted {
@@ -99,39 +99,39 @@ impl<B: Backend> Frontend<B> {
         match demand {
             _ if noreply => {}
             Demand::Line(line) | Demand::Error(line) | Demand::Fatal(line) => {
-                self.put_here(key, |out| lines::put(out, line))
+                self.put_here(id, |out| lines::put(out, line))
             }
-            Demand::TooLarge => self.put_here(key, |out| lines::put(out, lines::TOO_LARGE)),
-            Demand::Binary => self.put_here(key, |out| refuse_binary(input, out)),
+            Demand::TooLarge => self.put_here(id, |out| lines::put(out, lines::TOO_LARGE)),
+            Demand::Binary => self.put_here(id, |out| refuse_binary(input, out)),
             Demand::Settings => {
                 let (clients_max, workers) = (self.server_state.parameters.clients_max(), self.settings.workers);
-                let (permissions, needs_login) = (self.permissions(key), self.guard.users.needs_login);
-                self.put_here(key, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
+                let (permissions, needs_login) = (self.permissions(id), self.guard.users().needs_login);
+                self.put_here(id, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
             }
             Demand::Command | Demand::Flush(_) | Demand::Quit | Demand::Unwanted => {}
         }
         if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) {
-            self.end_client(key);
+            self.clients.close_after_replies(id);
         }
         Taken::Yes
     }
 
     /// As in memcached, each `flush_all` replaces a pending one.
-    fn take_flush(&mut self, key: u32, expiry: i64, args: Args<'_>) -> Taken {
+    fn take_flush(&mut self, id: ClientId, expiry: i64, args: Args<'_>) -> Taken {
         let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.wall().get());
         let origin_ms = if expiry > DURATION_SECONDS_MAX { 0 } else { now_ms };
         let due_ms = origin_ms.saturating_add(expiry.max(0).cast_unsigned().saturating_mul(1000));
         if due_ms <= now_ms {
-            let taken = self.take_request(key, args, None);
-            if taken == Taken::Yes && self.has_rights(key, spec, args) {
+            let taken = self.take_request(id, args, None);
+            if taken == Taken::Yes && self.has_rights(id, spec, args) {
                 self.process.memcached.flush_due_ms.store(0, Relaxed);
             }
             return taken;
         }
-        self.intercept(key, spec, args).unwrap_or_else(|| {
+        self.intercept(id, spec, args).unwrap_or_else(|| {
             self.process.memcached.flush_due_ms.store(due_ms, Relaxed);
-            if self.clients[key as usize].session.starts_request() {
-                self.put_here(key, |out| lines::put(out, "OK"));
+            if self.clients[id].session.starts_request() {
+                self.put_here(id, |out| lines::put(out, "OK"));
             }
             Taken::Yes
         })
@@ -141,53 +141,51 @@ impl<B: Backend> Frontend<B> {
     pub(in crate::frontend) fn flush_if_due(&mut self) {
         let due_ms = self.process.memcached.flush_due_ms.load(Relaxed);
         let exchange =
-            |side: &Self, from, to| side.process.memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed);
+            |it: &Self, from, to| it.process.memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed);
         if due_ms == 0 || due_ms > self.wall().get() || exchange(self, due_ms, 0).is_err() {
             return;
         }
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         write_array(&mut bytes, std::iter::once(&b"FLUSHDB"[..]));
         let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
-        self.clients[NOBODY as usize].session.skip_next_reply(true);
+        self.clients[NOBODY].session.skip_next_reply(true);
         if self.is_paused(NOBODY, spec) || self.take_ordinary(NOBODY, spec, args, None) == Taken::Later {
             // Put it back for the next scan. This fails if a newer one has arrived in the meantime.
             let _ = exchange(self, 0, due_ms);
         }
-        let nobody = &mut self.clients[NOBODY as usize];
+        let nobody = &mut self.clients[NOBODY];
         nobody.session.skip_next_reply(false);
         nobody.waits_since = None;
     }
 
-    fn has_rights(&self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> bool {
-        self.clients[key as usize].session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
+    fn has_rights(&self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+        self.clients[id].session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
     }
 
     /// Accepts a multi-key `gat`. Each key is a separate write, so that the values stay in order even if their slots move.
     #[cold]
-    pub(in crate::frontend) fn take_by_key(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(in crate::frontend) fn take_by_key(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
         if args.len().is_multiple_of(2) || args.len() / 2 > TOUCHED_KEYS_MAX {
-            return self.refuse_known(key, &errors::wrong_arity(spec.name));
+            return self.refuse_known(id, &errors::wrong_arity(spec.name));
         }
-        let place = |slot| Some(Place { shard: self.backend.owner(slot)?, slot: Some(slot), many: false });
-        let Some(places) = spec.slots(args, self.selection(key)).map(place).collect::<Option<Vec<_>>>() else {
-            return self.refuse_without_owner(key);
+        let Some(places) = spec.slots(args, self.selection(id)).map(|slot| self.backend.place_of(slot)).collect()
+        else {
+            return self.refuse_without_owner(id);
         };
-        let whole = self.claim_scatter(key, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, true));
-        let parts: Vec<RequestKey> = places.iter().map(|_| self.claim_part(key, spec, whole)).collect();
-        for ((part, place), at) in parts.into_iter().zip(places).zip((1..).step_by(2)) {
-            write_array(&mut self.requests[part].bytes, [args.name(), args.get(at), args.get(at + 1)].into_iter());
-            self.launch(part, place);
-        }
+        let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, true));
+        self.scatter(whole, spec, places, |at, part| {
+            write_array(&mut part.bytes, [args.name(), args.get(2 * at + 1), args.get(2 * at + 2)].into_iter());
+        });
         Taken::Yes
     }
 
     /// Translates an answer for a memcached client, records its latency, and delivers it.
     #[inline(never)]
     pub(in crate::frontend) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
-        let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
+        let (command, mut text) = (self.requests[key].command, self.clients.take_buffer());
         let (found, missed) = if command.id() == CommandId::McMg && reply.starts_with(b"*") {
             if self.send_to_win(key, reply, &mut text) {
-                return self.pool_buffer(text);
+                return self.clients.recycle(text);
             }
             (1, 0)
         } else {
@@ -208,19 +206,17 @@ impl<B: Backend> Frontend<B> {
             translate_error(errors::UNEXPECTED_REPLY, text);
             return false;
         };
-        let shard = slot.and_then(|slot| self.backend.owner(slot));
-        let Some(shard) = shard.filter(|_| self.has_rights(client, spec, args) && !self.is_paused(client, spec)) else {
+        let place = slot.and_then(|slot| self.backend.place_of(slot));
+        let Some(place) = place.filter(|_| self.has_rights(client, spec, args) && !self.is_paused(client, spec)) else {
             let (before, behind) = around_marks(args.get(4));
             [before, args.get(3), behind].iter().for_each(|part| text.extend_from_slice(part));
             return false;
         };
-        self.requests.change_id(key);
-        let request = &mut self.requests[key];
-        (request.state, request.backend) = (State::Waiting, B::Request::default());
+        let request = self.requests.restart(key);
         (request.write, request.class, request.large) = (true, CommandClass::Write, None);
         request.deadline = request.deadline.max(request.born + self.settings.limits.patience(write.len()));
         request.fill_with(write.to_vec());
-        self.launch(key, Place { shard, slot, many: false });
+        self.launch(key, place);
         true
     }
 }

@@ -35,11 +35,9 @@ pub struct ClusterPresence {
 /// A proxy with its slot range.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Master<'a> {
-    /// Its run id.
     pub id: &'a str,
     /// The host at which the requesting client can reach it.
     pub host: String,
-    /// The port there.
     pub port: u16,
     /// Never empty.
     pub slots: RangeInclusive<usize>,

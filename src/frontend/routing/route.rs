@@ -4,13 +4,16 @@
 
 use bytes::Bytes;
 
-use super::request::{Answer, RequestKey, State};
+use super::request::{Answer, Request, RequestKey, State};
 use super::scatter::{Cut, Scatter};
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::backend::{Backend, Taken};
+use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers, FanOut};
+use crate::frontend::commands::local::{is_secret, wants_key_counts};
+use crate::frontend::connection::monitor::show_request;
+use crate::frontend::stats::load::sampling::count_sample;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::transaction::Misplaced;
-use crate::frontend::{Action, Frontend, needs_views, transaction};
+use crate::frontend::{Backend, ClientId, Frontend, Taken, needs_views, transaction};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Merge, Route, resolve};
 use crate::protocol::errors;
 use crate::protocol::resp::request::{Args, Span, parse_array};
@@ -28,10 +31,7 @@ pub struct Place {
 }
 
 /// Parses a request that the proxy or a shard has encoded.
-pub(in crate::frontend) fn command_of<'a>(
-    bytes: &'a [u8],
-    spans: &'a mut Vec<Span>,
-) -> Option<(&'static CommandSpec, Args<'a>)> {
+pub(crate) fn command_of<'a>(bytes: &'a [u8], spans: &'a mut Vec<Span>) -> Option<(&'static CommandSpec, Args<'a>)> {
     parse_array(bytes, spans).ok()?;
     let args = Args::new(bytes, spans);
     Some((resolve(args).ok()?, args))
@@ -39,132 +39,145 @@ pub(in crate::frontend) fn command_of<'a>(
 
 impl<B: Backend> Frontend<B> {
     #[inline]
-    pub(in crate::frontend) fn take_request(&mut self, key: u32, args: Args<'_>, large: Option<Bytes>) -> Taken {
+    pub(in crate::frontend) fn take_request(&mut self, id: ClientId, args: Args<'_>, large: Option<Bytes>) -> Taken {
         let spec = match self.backend.resolve(args) {
             Ok(spec) => spec,
             // Never query a server about a command on behalf of an unauthenticated client.
-            Err(error) if self.lacks_login(key) => return self.refuse_unresolved(key, args, error),
-            Err(error) => match B::take_unresolved(self, key, args, error) {
+            Err(error) if self.lacks_login(id) => return self.refuse_unresolved(id, args, error),
+            Err(error) => match B::take_unresolved(self, id, args, error) {
                 Ok(spec) => spec,
                 Err(taken) => return taken,
             },
         };
-        let is_checked = self.clients[key as usize].session.is_checked();
+        let is_checked = self.clients[id].session.is_checked();
         if is_checked
-            && let Some(taken) = self.intercept(key, spec, args).or_else(|| self.intercept_subscriber(key, spec))
+            && let Some(taken) = self.intercept(id, spec, args).or_else(|| self.intercept_subscriber(id, spec))
         {
             return taken;
         }
-        if self.is_paused(key, spec) {
-            return self.postpone(key);
+        if self.is_paused(id, spec) {
+            return self.clients.postpone(id);
         }
-        if B::could_overtake(self, key, spec) && self.must_drain(key) {
+        if B::ExternalServers::SUPPORT.is_some_and(|it| it.could_overtake(self, id, spec))
+            && self.clients.must_drain(id)
+        {
             return Taken::Later;
         }
-        let session = &mut self.clients[key as usize].session;
+        let session = &mut self.clients[id].session;
         session.note(spec, self.now);
         let is_transactional = spec.group == CommandGroup::Transactions || session.transaction().is_some();
-        let is_of_tasks = spec.group == CommandGroup::Task;
-        let taken =
-            match (is_transactional && !is_of_tasks).then(|| self.take_of_transaction(key, spec, args)).flatten() {
-                Some(taken) => taken,
-                None if is_of_tasks => self.take_of_queues(key, spec, args, large),
-                None => self.take_ordinary(key, spec, args, large),
-            };
+        let taken = if let Some(handling) = spec.queue {
+            self.take_queue_command(id, spec, handling, args, large)
+        } else if is_transactional && let Some(taken) = self.take_transactional(id, spec, args) {
+            taken
+        } else {
+            self.take_ordinary(id, spec, args, large)
+        };
         if taken == Taken::Yes {
             let number = self.stats.requests.get() + 1;
             self.stats.requests.set(number);
-            if number >= self.sampler.look_at {
-                self.look_at_request(key, spec, args);
+            if self.sampler.is_due(number) {
+                self.inspect_request(id, spec, args);
             }
             self.stats.command_stats.called(spec.row());
-            if self.is_monitored() {
-                self.show_request(key, spec, args);
+            if self.server_state.is_monitored() {
+                show_request(&self.clients[id], spec, args, self.wall(), &mut self.actions);
             }
             if is_checked && spec.id != CommandId::Client {
-                self.clients[key as usize].session.end_caching();
+                self.clients[id].session.end_caching();
             }
         }
         taken
     }
 
+    /// Inspects an accepted request that is a sample, or that was held for a long time.
+    #[cold]
+    fn inspect_request(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) {
+        if let Some(hold) = self.holds.take_overdue().filter(|_| !is_secret(spec, args)) {
+            self.keep_slow(id, args, self.now.since(hold.since), (hold.waits_for, None));
+        }
+        if self.sampler.is_sample(self.stats.requests.get()) {
+            count_sample(&self.stats, self.next_selection(id).database, spec, args);
+        }
+    }
+
     /// Refuses most commands from a RESP2 subscriber, which could not distinguish their replies from messages.
     #[inline]
-    fn intercept_subscriber(&mut self, key: u32, spec: &CommandSpec) -> Option<Taken> {
-        let is_refused = self.clients[key as usize].session.only_listens()
+    fn intercept_subscriber(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
+        let is_refused = self.clients[id].session.only_listens()
             && !matches!(spec.id, CommandId::Ping | CommandId::Quit | CommandId::Reset)
             && !spec.name.ends_with("subscribe");
-        is_refused.then(|| self.refuse_known(key, &errors::only_listens(spec.name)))
+        is_refused.then(|| self.refuse_known(id, &errors::only_listens(spec.name)))
     }
 
     /// Replies with an error to a request whose command could not be resolved.
     #[cold]
-    pub fn refuse_unresolved(&mut self, key: u32, args: Args<'_>, error: CommandError) -> Taken {
+    pub fn refuse_unresolved(&mut self, id: ClientId, args: Args<'_>, error: CommandError) -> Taken {
         self.stats.command_stats.rejected(error);
         let mut reply = Vec::new();
-        transaction::complain(error, args, &mut self.clients[key as usize].session, &mut reply);
-        self.complain_here(key, |out| out.extend_from_slice(&reply));
-        self.weigh_transaction(key);
+        transaction::complain(error, args, &mut self.clients[id].session, &mut reply);
+        self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
+        self.account_transaction(id);
         Taken::Yes
     }
 
     /// Refuses a known command before any other check, and makes an open transaction abort.
-    pub fn refuse_known(&mut self, key: u32, error: &str) -> Taken {
-        self.clients[key as usize].session.break_transaction();
-        self.error_here(key, error);
-        self.weigh_transaction(key);
+    pub fn refuse_known(&mut self, id: ClientId, error: &str) -> Taken {
+        self.clients[id].session.break_transaction();
+        self.error_here(id, error);
+        self.account_transaction(id);
         Taken::Yes
     }
 
     #[inline]
     pub(in crate::frontend) fn take_ordinary(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         large: Option<Bytes>,
     ) -> Taken {
         match spec.route {
-            Route::OneShard if !spec.may_wait(args) => self.take_one_shard(key, spec, args, large),
-            Route::Split(merge) if B::CUTS_REQUESTS => self.take_split(key, spec, args, merge, large),
-            Route::Split(_) => self.take_one_shard(key, spec, args, large),
-            Route::Script => self.take_of_scripts(key, spec, args),
-            Route::Connection => self.take_connection(key, spec, args),
-            _ if spec.is_about_home(self.selection(key).database) => self.take_one_shard(key, spec, args, large),
-            Route::OneShard | Route::EveryShard(_) | Route::Cursor => B::take(self, key, spec, args),
+            Route::OneShard if !spec.may_wait(args) => self.take_one_shard(id, spec, args, large),
+            Route::Split(merge) => self.take_split(id, spec, args, merge, large),
+            Route::Script => self.take_scripting(id, spec, args),
+            Route::Connection => self.take_connection(id, spec, args),
+            _ if spec.is_about_home(self.selection(id).database) => self.take_one_shard(id, spec, args, large),
+            Route::OneShard | Route::EveryShard(_) | Route::Cursor => B::take(self, id, spec, args),
         }
     }
 
-    fn take_connection(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if needs_views(spec, args) && self.settings.workers > 1 && !self.has_views(key) {
-            let id = self.clients[key as usize].id;
-            self.actions.push(Action::CollectViews(key, id));
+    fn take_connection(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        if needs_views(spec, args) && self.must_collect_views(id) {
             return Taken::Later;
         }
         if self.selects_too_early(spec, args) {
-            let taken = self.refuse_without_owner(key);
+            let taken = self.refuse_without_owner(id);
             // Requests pipelined after the failed `SELECT` must not run in the wrong database.
             if taken == Taken::Yes {
-                self.end_client(key);
+                self.clients.close_after_replies(id);
             }
             return taken;
         }
-        if let Some(taken) = B::take_connection(self, key, spec, args) {
+        if let Some(taken) = B::take_connection(self, id, spec, args) {
             return taken;
         }
         self.stats.answered_here.add(1);
-        if self.wants_keys(spec, args) {
-            self.take_info(key, spec, args)
+        if wants_key_counts(spec, args)
+            && let Some(fan_out) = self.backend.key_counter()
+        {
+            let whole = self.claim_whole(id, spec, args.bytes().len());
+            self.count_keys_for(fan_out, whole, args.bytes(), None);
         } else {
-            self.answer_here(key, spec, args)
+            self.answer_here(id, spec, args);
         }
         Taken::Yes
     }
 
     /// A client's database selection.
     #[inline]
-    pub fn selection(&self, key: u32) -> Selection {
-        self.backend.spread().selection(self.clients[key as usize].session.database())
+    pub fn selection(&self, id: ClientId) -> Selection {
+        self.backend.spread().selection(self.clients[id].session.database())
     }
 
     /// Whether a request selects a database before it is known whether databases are supported. A refusal would make the client give up.
@@ -172,68 +185,35 @@ impl<B: Backend> Frontend<B> {
         spec.id == CommandId::Select && !args.is(1, "0") && self.backend.has_databases().is_none()
     }
 
-    /// Retries a client's request at the next tick.
-    pub fn postpone(&mut self, key: u32) -> Taken {
-        self.postponed.push((key, self.clients[key as usize].id));
-        Taken::Later
-    }
-
-    /// Whether a request has to wait until all before it are answered.
-    pub fn must_drain(&mut self, key: u32) -> bool {
-        let client = &mut self.clients[key as usize];
-        client.draining = !client.is_answered();
-        client.draining
-    }
-
-    /// The shard that owns all keys of a request.
-    ///
-    /// # Errors
-    /// The keys span several shards, or a slot's owner is unknown.
+    /// Like [`ShardMap::place`](crate::frontend::ShardMap::place), for an incoming request. `Err` means that it was refused or postponed.
     #[inline]
-    pub fn place(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection) -> Result<Place, Misplaced> {
-        let mut found: Option<Place> = None;
-        for slot in spec.slots(args, selection) {
-            let shard = self.backend.owner(slot).ok_or(Misplaced::NoOwner)?;
-            match &mut found {
-                None => found = Some(Place { shard, slot: Some(slot), many: false }),
-                Some(place) if place.shard == shard => place.many |= place.slot != Some(slot),
-                Some(_) => return Err(Misplaced::SeveralShards),
-            }
-        }
-        // A command without keys that one shard answers may go to any.
-        let any = || self.backend.any_shard(spec, args).map(|shard| Place { shard, slot: None, many: false });
-        found.or_else(any).ok_or(Misplaced::NoOwner)
-    }
-
-    /// Like `place`, for an incoming request. `Err` means that it was refused or postponed.
-    #[inline]
-    pub fn find_place(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Place, Taken> {
-        self.accept_place(key, spec, args, self.place(spec, args, self.selection(key)))
+    pub fn find_place(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<Place, Taken> {
+        self.accept_place(id, spec, args, self.backend.place(spec, args, self.selection(id)))
     }
 
     #[inline]
     pub(super) fn accept_place(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
         placed: Result<Place, Misplaced>,
     ) -> Result<Place, Taken> {
         match placed {
-            Ok(place) if place.many && B::must_wait_for(self, key, spec.slots(args, self.selection(key))) => {
-                Err(self.postpone(key))
+            Ok(place) if place.many && B::must_wait_for(self, id, spec.slots(args, self.selection(id))) => {
+                Err(self.clients.postpone(id))
             }
             Ok(place) => Ok(place),
-            Err(Misplaced::NoOwner) => Err(self.refuse_without_owner(key)),
-            Err(Misplaced::SeveralShards) => Err(self.refuse_cross_slot(key)),
+            Err(Misplaced::NoOwner) => Err(self.refuse_without_owner(id)),
+            Err(Misplaced::SeveralShards) => Err(self.refuse_cross_slot(id)),
         }
     }
 
     #[inline]
-    pub fn take_one_shard(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, large: Option<Bytes>) -> Taken {
-        match self.find_destination(key, spec, args) {
+    pub fn take_one_shard(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, large: Option<Bytes>) -> Taken {
+        match self.find_destination(id, spec, args) {
             Ok(destination) => {
-                let request = self.prepare(key, spec, args.bytes(), large);
+                let request = self.prepare(id, spec, args.bytes(), large);
                 self.launch_to(request, destination);
                 Taken::Yes
             }
@@ -243,40 +223,40 @@ impl<B: Backend> Frontend<B> {
 
     fn take_split(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
         merge: Merge,
         large: Option<Bytes>,
     ) -> Taken {
-        if args.len() <= 1 + spec.key_step() {
-            return self.take_one_shard(key, spec, args, large);
-        }
+        let Some(fan_out) = B::FanOut::SUPPORT.filter(|_| args.len() > 1 + spec.key_step()) else {
+            return self.take_one_shard(id, spec, args, large);
+        };
         if merge == Merge::Concatenate {
-            return self.take_by_key(key, spec, args);
+            return self.take_by_key(id, spec, args);
         }
-        let database = self.selection(key).database;
+        let database = self.selection(id).database;
         let Some(cut) = Cut::new(args, spec.key_step(), database, |slot| self.backend.owner(slot)) else {
-            return self.refuse_without_owner(key);
+            return self.refuse_without_owner(id);
         };
         let many = !cut.is_of_one_slot();
-        if many && B::must_wait_for(self, key, cut.slots().iter().copied()) {
-            return self.postpone(key);
+        if many && B::must_wait_for(self, id, cut.slots().iter().copied()) {
+            return self.clients.postpone(id);
         }
         if let [place] = cut.parts[..] {
-            let request = self.claim_whole(key, spec, args.bytes().len());
+            let request = self.claim_whole(id, spec, args.bytes().len());
             if many && spec.is_write() {
-                B::fill_part(&mut self.requests[request], args, &cut, 0, merge);
+                fan_out.fill_part(&mut self.requests[request], args, &cut, 0, merge);
             } else {
                 self.requests[request].fill(args.bytes(), large);
             }
             self.launch(request, place);
             return Taken::Yes;
         }
-        let whole = self.claim_scatter(key, spec, args.bytes().len(), Scatter::new(merge, spec.is_write()));
+        let whole = self.claim_scatter(id, spec, args.bytes().len(), Scatter::new(merge, spec.is_write()));
         for index in 0..cut.parts.len() {
-            let part = self.claim_part(key, spec, whole);
-            B::fill_part(&mut self.requests[part], args, &cut, index, merge);
+            let part = self.claim_part(id, spec, whole);
+            fan_out.fill_part(&mut self.requests[part], args, &cut, index, merge);
         }
         self.requests[whole].scatter_mut().part_of_key = cut.part_of_key;
         for (index, place) in cut.parts.into_iter().enumerate() {
@@ -288,17 +268,17 @@ impl<B: Backend> Frontend<B> {
 
     /// Allocates and fills the record of an unsplit request, and appends it to its client's reply order.
     #[inline]
-    pub fn prepare(&mut self, key: u32, spec: &CommandSpec, bytes: &[u8], large: Option<Bytes>) -> RequestKey {
-        let request = self.claim_whole(key, spec, bytes.len());
+    pub fn prepare(&mut self, id: ClientId, spec: &CommandSpec, bytes: &[u8], large: Option<Bytes>) -> RequestKey {
+        let request = self.claim_whole(id, spec, bytes.len());
         self.requests[request].fill(bytes, large);
         request
     }
 
     /// Allocates an empty record for a request of `cost_bytes` bytes, and appends it to its client's reply order.
     #[inline]
-    pub fn claim_whole(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
-        let request_key = self.claim(key, spec, cost_bytes);
-        let client = &mut self.clients[key as usize];
+    pub fn claim_whole(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
+        let request_key = self.claim(id, spec, cost_bytes);
+        let client = &mut self.clients[id];
         let request = &mut self.requests[request_key];
         request.delivery.muted = !client.session.starts_request();
         request.cost_bytes = cost_bytes;
@@ -308,11 +288,11 @@ impl<B: Backend> Frontend<B> {
 
     /// Allocates a record. `cost_bytes` is what it adds to its client's in-flight bytes.
     #[inline]
-    pub(in crate::frontend) fn claim(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
-        let client = &self.clients[key as usize];
+    pub(in crate::frontend) fn claim(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
+        let client = &self.clients[id];
         let came = client.waits_since.unwrap_or(self.now);
         let patience = self.settings.limits.patience(client.in_flight_bytes + cost_bytes);
-        let request_key = self.requests.claim(key, self.now, came + patience);
+        let request_key = self.requests.claim(id, self.now, came + patience);
         let request = &mut self.requests[request_key];
         request.write = spec.is_write();
         request.class = if request.write { CommandClass::Write } else { CommandClass::Read };
@@ -324,20 +304,43 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Allocates the parent record of a request that is split across shards.
-    pub fn claim_scatter(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize, scatter: Scatter) -> RequestKey {
-        let whole = self.claim_whole(key, spec, cost_bytes);
+    pub fn claim_scatter(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        cost_bytes: usize,
+        scatter: Scatter,
+    ) -> RequestKey {
+        let whole = self.claim_whole(id, spec, cost_bytes);
         let request = &mut self.requests[whole];
         (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(scatter)));
         whole
     }
 
     /// Allocates the record for one part of `whole`.
-    pub fn claim_part(&mut self, key: u32, spec: &CommandSpec, whole: RequestKey) -> RequestKey {
-        let part = self.claim(key, spec, 0);
+    pub fn claim_part(&mut self, id: ClientId, spec: &CommandSpec, whole: RequestKey) -> RequestKey {
+        let part = self.claim(id, spec, 0);
         let request = &mut self.requests[part];
         (request.answer, request.class) = (Answer::Part(whole), CommandClass::Multi);
         self.requests[whole].scatter_mut().add(part);
         part
+    }
+
+    /// Dispatches one part of `whole` to each place. `fill` gets a part's index, and writes its request.
+    pub fn scatter(
+        &mut self,
+        whole: RequestKey,
+        spec: &CommandSpec,
+        places: Vec<Place>,
+        mut fill: impl FnMut(usize, &mut Request<B>),
+    ) {
+        // Allocate all parts first, because one may be answered immediately.
+        let client = self.requests[whole].client;
+        let parts: Vec<RequestKey> = places.iter().map(|_| self.claim_part(client, spec, whole)).collect();
+        for (at, (part, place)) in parts.into_iter().zip(places).enumerate() {
+            fill(at, &mut self.requests[part]);
+            self.launch(part, place);
+        }
     }
 
     /// Dispatches a request to its shard.
@@ -349,27 +352,26 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Handles an unknown slot owner: the request waits for a limited time if the backend may still learn the owner, and otherwise fails.
-    pub fn refuse_without_owner(&mut self, key: u32) -> Taken {
-        let taken = self.wait_for_owner(key);
+    pub fn refuse_without_owner(&mut self, id: ClientId) -> Taken {
+        let taken = self.wait_for_owner(id);
         if taken == Taken::Yes {
-            self.error_here(key, errors::NO_OWNER);
+            self.error_here(id, errors::NO_OWNER);
         }
         taken
     }
 
     /// Postpones a request whose slot owner is unknown. Returns `Taken::Yes` once it should wait no longer.
-    pub fn wait_for_owner(&mut self, key: u32) -> Taken {
-        let since = *self.clients[key as usize].waits_since.get_or_insert(self.now);
-        if B::HEARS_OF_OWNERS && self.now.since(since) < self.settings.limits.request_deadline {
-            return self.postpone(key);
+    pub fn wait_for_owner(&mut self, id: ClientId) -> Taken {
+        let since = *self.clients[id].waits_since.get_or_insert(self.now);
+        if B::RETRIES && self.now.since(since) < self.settings.limits.request_deadline {
+            return self.clients.postpone(id);
         }
         Taken::Yes
     }
 
     /// Refuses a request whose keys span several shards.
-    pub fn refuse_cross_slot(&mut self, key: u32) -> Taken {
+    pub fn refuse_cross_slot(&mut self, id: ClientId) -> Taken {
         self.stats.cross_slot.add(1);
-        self.error_here(key, errors::CROSS_SLOT);
-        Taken::Yes
+        self.reject(id, errors::CROSS_SLOT)
     }
 }

@@ -20,13 +20,10 @@ use crate::topology::{Database, ShardName, Slot};
 /// The state of a request whose parts are in flight.
 #[derive(Debug)]
 pub struct Scatter {
-    /// How the replies are merged.
     pub merge: Merge,
-    /// Whether the request changes data.
     pub write: bool,
     /// The number of unanswered parts.
     pub missing: u32,
-    /// The parts.
     pub parts: Vec<RequestKey>,
     /// The part that each key went to, in the order of the keys (interleaved replies only).
     pub part_of_key: Vec<u16>,
@@ -157,9 +154,7 @@ impl Cut {
 /// The reply to one part.
 #[derive(Clone, Copy, Debug)]
 pub struct PartReply<'a> {
-    /// The shard that replied.
     pub shard: &'a ShardName,
-    /// Its bytes.
     pub bytes: &'a [u8],
 }
 
@@ -249,7 +244,7 @@ fn concatenate<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// Sums the task counts. The remaining fields, the age of the oldest task and the settings that all parts share, use the maximum.
+/// Merges maps of statistics, as [`Merge::Counts`] describes.
 fn counts<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Failed<'a>> {
     let lines = |part: &PartReply<'a>| part.bytes.split_inclusive(|byte| *byte == b'\n');
     let mut others: Vec<_> = parts.iter().map(lines).collect();
@@ -257,7 +252,7 @@ fn counts<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Failed<'
     for line in parts.first().into_iter().flat_map(lines) {
         let numbers = others.iter_mut().zip(parts).map(|(lines, part)| lines.next().ok_or(Failed::unexpected(*part)));
         let numbers: Vec<i64> = numbers.collect::<Result<Vec<_>, _>>()?.into_iter().filter_map(integer).collect();
-        is_summed &= line != b"oldest\r\n";
+        is_summed &= line != Merge::FIRST_MAXIMUM;
         match numbers.iter().copied().max() {
             Some(most) => ReplyWriter::new(out, false).integer(if is_summed { numbers.iter().sum() } else { most }),
             None => out.extend_from_slice(line),

@@ -20,11 +20,9 @@ const STRAYS: u32 = u32::MAX;
 /// A script or a function, with all that a call of it needs.
 #[derive(Debug)]
 pub struct Callee {
-    /// The SHA of the source.
     pub sha: Sha,
     /// The source of the script, or of the function's library.
     pub source: Arc<[u8]>,
-    /// Its flags.
     pub flags: ScriptFlags,
     /// The function's name; empty for a script.
     pub function: Vec<u8>,

@@ -6,13 +6,12 @@
 
 use std::sync::Arc;
 
-use super::super::Frontend;
-use super::super::backend::{Backend, Taken};
 use super::{Callee, NotSent, ScriptAnswer};
+use crate::frontend::capabilities::Capabilities;
 use crate::frontend::connection::subscriptions::TrackingMode;
 use crate::frontend::routing::cross_shard::Destination;
-use crate::frontend::routing::request::{Answer, Request, RequestKey, State};
-use crate::frontend::routing::route::Place;
+use crate::frontend::routing::request::{Answer, Request, RequestKey};
+use crate::frontend::{Backend, ClientId, Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
@@ -27,31 +26,36 @@ use crate::topology::slot::hash_tag;
 const CALL_AFTER_CHANGE: &str = "ERR FCALL cannot follow a change of functions in the same transaction";
 
 impl<B: Backend> Frontend<B> {
-    pub(super) fn take_call(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
+    pub(super) fn take_call(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<Taken, NotSent> {
         let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
         // Check for errors in the same order as Redis.
         let (key_count, callee) = if is_given {
-            (key_count(args, errors::NOT_AN_INTEGER)?, self.given_script(key, args.get(1))?)
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.given_script(id, args.get(1))?)
         } else if matches!(spec.id, CommandId::FCall | CommandId::FCall_Ro) {
-            if self.clients[key as usize].session.transaction().is_some_and(|it| it.scripts.changes_functions) {
-                return Ok(self.refuse_known(key, CALL_AFTER_CHANGE));
+            if self.clients[id].session.transaction().is_some_and(|it| it.scripts.changes_functions) {
+                return Ok(self.refuse_known(id, CALL_AFTER_CHANGE));
             }
-            let function = self.named_function(key, args.get(1))?;
+            let function = self.named_function(id, args.get(1))?;
             (key_count(args, "ERR Bad number of keys provided")?, function)
         } else {
             let sha = Sha::parse(args.get(1)).ok_or(NO_SCRIPT)?;
-            (key_count(args, errors::NOT_AN_INTEGER)?, self.named_script(key, sha)?)
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.named_script(id, sha)?)
         };
         let (flags, must_only_read) = (callee.flags, spec.flags.has(Flag::Read));
         if must_only_read && flags.has(ScriptFlags::DECLARED) && !flags.has(ScriptFlags::NO_WRITES) {
             return Err("ERR Can not execute a script with write flag using *_ro command.".into());
         }
         let read_only = must_only_read || flags.has(ScriptFlags::NO_WRITES);
-        let client = &self.clients[key as usize];
-        let (database, in_multi) = (self.next_selection(key).database, client.session.in_multi());
+        let client = &self.clients[id];
+        let (database, in_multi) = (self.next_selection(id).database, client.session.in_multi());
         let is_unplaced = key_count == 0 && !database.is_whole();
         // The retry of a read that is pipelined after writes would be refused if later writes had overtaken it.
-        let can_send_again = B::SENDS_AGAIN && !in_multi && (!read_only || client.is_answered());
+        let can_send_again = B::RETRIES && !in_multi && (!read_only || client.is_answered());
         let has_source = is_given || !can_send_again || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
         let head = CallHead {
@@ -61,7 +65,7 @@ impl<B: Backend> Frontend<B> {
             // In a transaction, it runs on the shard of the other requests.
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
-            is_traced: !in_multi && self.is_monitored(),
+            is_traced: !in_multi && self.server_state.is_monitored(),
             reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
                 && self.backend.offered_level() >= KEYS_READ_FROM,
             may_lock: self.backend.coordinates() == Some(true),
@@ -70,81 +74,86 @@ impl<B: Backend> Frontend<B> {
             rights: user.as_ref().map_or(&[], |user| &user.script_rights),
             source: has_source.then_some(&callee.source),
         };
-        let is_tagged = || args.from(3).take(key_count).all(|key| hash_tag(key).len() < key.len());
+        let is_tagged = || args.from(3).take(key_count).all(|name| hash_tag(name).len() < name.len());
         let is_parted = head.may_lock && !database.is_whole() && self.backend.forwards_calls();
         let goes_alone = head.may_move || is_parted && (in_multi || callee.may_stray(is_tagged)) || callee.strays();
         if !in_multi {
-            return Ok(self.send_call(key, spec, args, (&head, goes_alone), &callee));
+            return Ok(self.send_call(id, spec, args, (&head, goes_alone), &callee));
         }
-        self.clients[key as usize].session.transaction_mut().scripts.goes_alone |= goes_alone;
-        self.share_script(key, spec, &callee);
-        Ok(self.queue_call(key, spec, args, head))
+        self.clients[id].session.transaction_mut().scripts.goes_alone |= goes_alone;
+        self.share_script(id, spec, &callee);
+        Ok(self.queue_call(id, spec, args, head))
     }
 
-    fn named_script(&mut self, key: u32, sha: Sha) -> Result<Arc<Callee>, NotSent> {
+    fn named_script(&mut self, id: ClientId, sha: Sha) -> Result<Arc<Callee>, NotSent> {
         if let Some(script) = self.known_script(sha) {
-            return self.prefer_fresh(key, &[sha]).map(|()| script);
+            return self.prefer_fresh(id, &[sha]).map(|()| script);
         }
-        match self.require_lookup(key, &[sha]) {
+        match self.require_lookup(id, &[sha]) {
             Err(NotSent::Later) => Err(NotSent::Later),
             // A node that cannot ask the registry can still run the script if it is given the source.
-            Err(error) if B::SENDS_AGAIN => Err(error),
+            Err(error) if B::RETRIES => Err(error),
             _ => Err(NO_SCRIPT.into()),
         }
     }
 
-    fn named_function(&mut self, key: u32, name: &[u8]) -> Result<Arc<Callee>, NotSent> {
-        let functions = &self.registry.functions;
-        let function = functions.get(name).or_else(|| functions.get(&name.to_ascii_lowercase())).cloned();
-        if function.is_none() || self.is_registry_changed() {
-            self.require_lookup(key, &[])?;
+    fn named_function(&mut self, id: ClientId, name: &[u8]) -> Result<Arc<Callee>, NotSent> {
+        let function = self.registry.function(name);
+        if function.is_none() || self.registry.is_outdated(&self.server_state.scripts) {
+            self.require_lookup(id, &[])?;
         } else {
-            self.prefer_fresh(key, &[])?;
+            self.prefer_fresh(id, &[])?;
         }
         Ok(function.ok_or(NO_FUNCTION)?)
     }
 
-    fn queue_call(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>, mut head: CallHead<'_>) -> Taken {
+    fn queue_call(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        mut head: CallHead<'_>,
+    ) -> Taken {
         let is_long = head.source.is_some_and(|source| source.len() > SHORT_SOURCE_BYTES_MAX);
-        if self.clients[key as usize].session.transaction_mut().scripts.sources.contains(&head.sha) {
+        if self.clients[id].session.transaction_mut().scripts.sources.contains(&head.sha) {
             head.source = None;
         }
         let (mut call, mut spans) = (Vec::new(), Vec::new());
         head.write(args, &mut call);
         parse_array(&call, &mut spans).expect("a call is a request");
-        let taken = self.take_queued(key, spec, Args::new(&call, &spans));
+        let taken = self.take_queued(id, spec, Args::new(&call, &spans));
         if taken == Taken::Yes && is_long {
-            self.clients[key as usize].session.transaction_mut().scripts.sources.insert(head.sha);
+            self.clients[id].session.transaction_mut().scripts.sources.insert(head.sha);
         }
         taken
     }
 
     fn send_call(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
         (head, goes_alone): (&CallHead<'_>, bool),
         callee: &Arc<Callee>,
     ) -> Taken {
         if self.pause.holds(self.now, || !head.read_only) {
-            return self.postpone(key);
+            return self.clients.postpone(id);
         }
-        if goes_alone && self.must_drain(key) {
+        if goes_alone && self.clients.must_drain(id) {
             return Taken::Later;
         }
         let destination = match head.home {
             Some(slot) => {
-                self.place_of_slot(slot).map(Destination::Shard).ok_or_else(|| self.refuse_without_owner(key))
+                self.backend.place_of(slot).map(Destination::Shard).ok_or_else(|| self.refuse_without_owner(id))
             }
-            None => self.find_destination(key, spec, args),
+            None => self.find_destination(id, spec, args),
         };
         let destination = match destination {
             Ok(destination) => destination,
             Err(taken) => return taken,
         };
-        self.share_script(key, spec, callee);
-        let request_key = self.claim_whole(key, spec, args.bytes().len());
+        self.share_script(id, spec, callee);
+        let request_key = self.claim_whole(id, spec, args.bytes().len());
         self.set_write(request_key, !head.read_only);
         let request = &mut self.requests[request_key];
         let mut call = std::mem::take(&mut request.bytes);
@@ -158,19 +167,13 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    fn place_of_slot(&self, slot: Slot) -> Option<Place> {
-        Some(Place { shard: self.backend.owner(slot)?, slot: Some(slot), many: false })
-    }
-
     /// Forwards a call to the slot of the first key that it accessed, under a new request ID.
     pub(super) fn call_elsewhere(&mut self, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
-        let Some(place) = self.place_of_slot(slot) else {
+        let Some(place) = self.backend.place_of(slot) else {
             return self.answer_with(key, format!("-{}\r\n", errors::NO_OWNER).into());
         };
-        self.requests.change_id(key);
-        let request = &mut self.requests[key];
+        let request = self.requests.restart(key);
         request.rewrite_call(|head, args, out| CallHead { home: Some(slot), may_move: false, ..head }.write(args, out));
-        (request.state, request.backend) = (State::Waiting, B::Request::default());
         request.answer = Answer::Script(ScriptAnswer::Call(callee));
         self.stats.reroutes.add(1);
         self.launch(key, place);

@@ -2,11 +2,12 @@
 //!
 //! The proxy resolves the script or function (`cache`, `lookup`), and sends a [call](crate::protocol::script::CallHead) (`calls`). So a
 //! syntax error or an unknown SHA never reaches a log. `SCRIPT` and `FUNCTION` go to the registry's shard, as do the scripts of `EVAL`
-//! (`sharing`).
+//! (`sharing`). `registry` sends the lookups and offers.
 
 mod cache;
 mod calls;
 mod lookup;
+mod registry;
 mod sharing;
 
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use std::sync::Arc;
 pub use cache::{Callee, ScriptCache};
 pub(super) use calls::as_named;
 pub(super) use lookup::RegistryView;
+pub(super) use sharing::ShareQueue;
 
-use super::Frontend;
 use super::backend::{Backend, Taken};
 use super::routing::request::{Answer, RequestKey};
-use super::routing::route::Place;
 use super::stats::metrics::CommandClass;
+use super::{ClientId, Frontend};
+
 use crate::keyspace::SourceKind;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -61,49 +63,49 @@ impl<E: Into<ScriptError>> From<E> for NotSent {
 
 impl<B: Backend> Frontend<B> {
     /// Accepts a scripting command, inside or outside a transaction.
-    pub(super) fn take_of_scripts(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let id = self.clients[key as usize].id;
+    pub(super) fn take_scripting(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let serial = self.clients[id].serial;
         let result = match spec.name {
-            _ if !spec.keys.is_empty() => self.take_call(key, spec, args),
-            "script|exists" => self.take_exists(key, args),
+            _ if !spec.keys.is_empty() => self.take_call(id, spec, args),
+            "script|exists" => self.take_exists(id, args),
             // The flush must not overtake the offer of an earlier `EVAL`.
-            "script|flush" if self.must_drain(key) => Err(NotSent::Later),
-            "script|load" => self.take_load(key, spec, args),
-            _ => Ok(self.take_for_registry(key, spec, args)),
+            "script|flush" if self.clients.must_drain(id) => Err(NotSent::Later),
+            "script|load" => self.take_load(id, spec, args),
+            _ => Ok(self.take_for_registry(id, spec, args)),
         };
         let taken = result.unwrap_or_else(|not_sent| match not_sent {
             NotSent::Later => Taken::Later,
-            NotSent::Error(error) => self.reply_or_queue(key, |out| error.write(out)),
+            NotSent::Error(error) => self.reply_or_queue(id, |out| error.write(out)),
         });
         if taken == Taken::Yes {
-            self.end_lookup_wait(id);
+            self.registry.forget(serial);
         }
         taken
     }
 
     /// Replies now, or in a transaction queues the reply for `EXEC`.
-    fn reply_or_queue(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) -> Taken {
-        if self.clients[key as usize].session.in_multi() {
+    fn reply_or_queue(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) -> Taken {
+        if self.clients[id].session.in_multi() {
             let mut reply = Vec::new();
             write(&mut reply);
-            return self.queue_reply(key, &reply);
+            return self.queue_reply(id, &reply);
         }
         self.stats.answered_here.add(1);
-        self.complain_here(key, write);
+        self.reply_unless_muted(id, write);
         Taken::Yes
     }
 
     fn known_script(&mut self, sha: Sha) -> Option<Arc<Callee>> {
-        let script = self.registry.scripts.get(&self.server_state.scripts, sha)?;
+        let script = self.registry.script(&self.server_state.scripts, sha)?;
         script.note_used(self.wall().get());
         Some(script)
     }
 
     /// Returns the script with this source, compiling and caching it if necessary.
-    fn given_script(&mut self, key: u32, source: &[u8]) -> Result<Arc<Callee>, NotSent> {
-        if self.is_registry_changed() {
+    fn given_script(&mut self, id: ClientId, source: &[u8]) -> Result<Arc<Callee>, NotSent> {
+        if self.registry.is_outdated(&self.server_state.scripts) {
             // Its timestamp must be later than this process's own flush.
-            self.prefer_fresh(key, &[])?;
+            self.prefer_fresh(id, &[])?;
         }
         let (sha, date_ms) = (Sha::of(source), self.server_state.scripts.after_flushes(self.wall().get()));
         if let Some(script) = self.known_script(sha) {
@@ -118,58 +120,59 @@ impl<B: Backend> Frontend<B> {
         Ok(self.server_state.scripts.add(script))
     }
 
-    fn take_exists(&mut self, key: u32, args: Args<'_>) -> Result<Taken, NotSent> {
+    fn take_exists(&mut self, id: ClientId, args: Args<'_>) -> Result<Taken, NotSent> {
         let shas: Vec<Sha> = args.from(2).filter_map(Sha::parse).collect();
         if shas.iter().all(|sha| self.known_script(*sha).is_some()) {
-            self.prefer_fresh(key, &shas)?;
+            self.prefer_fresh(id, &shas)?;
         } else {
-            self.require_lookup(key, &shas)?;
+            self.require_lookup(id, &shas)?;
         }
-        let mut reply = Vec::new();
+        let (serial, mut reply) = (self.clients[id].serial, Vec::new());
         let mut writer = ReplyWriter::new(&mut reply, false);
         writer.array(args.len() - 2);
         for sha in args.from(2).map(Sha::parse) {
-            writer.boolean(sha.is_some_and(|sha| self.known_script(sha).is_some() || self.was_found(key, sha)));
+            writer.boolean(
+                sha.is_some_and(|sha| self.known_script(sha).is_some() || self.registry.was_found(serial, sha)),
+            );
         }
-        Ok(self.reply_or_queue(key, |out| out.append(&mut reply)))
+        Ok(self.reply_or_queue(id, |out| out.append(&mut reply)))
     }
 
     /// In a transaction the script is stored immediately, so that the transaction need not involve the registry's shard.
-    fn take_load(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
-        let script = self.given_script(key, args.get(2))?;
-        let answer = match self.clients[key as usize].session.in_multi() {
+    fn take_load(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
+        let script = self.given_script(id, args.get(2))?;
+        let answer = match self.clients[id].session.in_multi() {
             true => Some(ScriptAnswer::Queued),
             false => script.shared_ms().is_none().then_some(ScriptAnswer::Loaded(script.sha)),
         };
-        Ok(self.send_to_registry(key, spec, args, true, answer))
+        Ok(self.send_to_registry(id, spec, args, true, answer))
     }
 
-    fn take_for_registry(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn take_for_registry(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         let answer = match spec.name {
             "script|flush" => Some(ScriptAnswer::Flushed),
             _ => spec.is_write().then_some(ScriptAnswer::Changed),
         };
-        let session = &mut self.clients[key as usize].session;
+        let session = &mut self.clients[id].session;
         if session.in_multi() {
             session.transaction_mut().scripts.changes_functions |= spec.is_write();
             session.transaction_mut().scripts.changes_registry |= answer.is_some();
-            return self.take_queued(key, spec, args);
+            return self.take_queued(id, spec, args);
         }
-        self.send_to_registry(key, spec, args, answer.is_some(), answer)
+        self.send_to_registry(id, spec, args, answer.is_some(), answer)
     }
 
     /// Sends a command to the registry's shard. If the answer affects the client's next request, that request waits for it.
     fn send_to_registry(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
         write: bool,
         answer: Option<ScriptAnswer>,
     ) -> Taken {
-        let slot = registry_slot();
-        let Some(shard) = self.backend.owner(slot) else { return self.refuse_without_owner(key) };
-        let request = self.prepare(key, spec, args.bytes(), None);
+        let Some(place) = self.backend.place_of(registry_slot()) else { return self.refuse_without_owner(id) };
+        let request = self.prepare(id, spec, args.bytes(), None);
         self.set_write(request, write);
         if let Some(answer) = answer {
             if !matches!(answer, ScriptAnswer::Loaded(_)) {
@@ -177,7 +180,7 @@ impl<B: Backend> Frontend<B> {
             }
             self.requests[request].answer = Answer::Script(answer);
         }
-        self.launch(request, Place { shard, slot: Some(slot), many: false });
+        self.launch(request, place);
         Taken::Yes
     }
 
@@ -223,11 +226,11 @@ impl<B: Backend> Frontend<B> {
                 true
             }
             ScriptAnswer::Queued if is_error(answer) => {
-                self.clients[client as usize].session.break_transaction();
+                self.clients[client].session.break_transaction();
                 true
             }
             ScriptAnswer::Queued => {
-                self.clients[client as usize].session.transaction_mut().queue_reply(answer);
+                self.clients[client].session.transaction_mut().queue_reply(answer);
                 self.answer_with(key, b"+QUEUED\r\n".into());
                 false
             }

@@ -8,14 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::backend::Backend;
-use super::super::{Frontend, NOBODY};
-use super::{Callee, ScriptAnswer};
-use crate::frontend::routing::request::{Answer, RequestKey, State};
-use crate::frontend::routing::route::Place;
+use super::Callee;
 use crate::net::{Moment, RoundTrip};
-use crate::protocol::command::{CommandId, CommandSpec, lookup};
-use crate::protocol::script::{SHARING_FROM, ScriptOffer, Sha, ShareOutcome, registry_slot};
+use crate::protocol::script::{ScriptOffer, Sha, ShareOutcome};
 
 /// The longest that the reply to an `EVAL` waits for the registry, plus three times what an offer usually takes.
 const HOLD_MAX: Duration = Duration::from_millis(750);
@@ -75,7 +70,7 @@ impl ShareQueue {
     }
 
     /// The next request, if one is due.
-    fn next_request(&mut self, now: Moment) -> Option<Vec<u8>> {
+    pub(super) fn next_request(&mut self, now: Moment) -> Option<Vec<u8>> {
         if !self.in_flight.is_empty() || self.offers.is_empty() {
             return None;
         }
@@ -127,7 +122,7 @@ impl ShareQueue {
     }
 
     /// Returns the placeholders to release because the registry takes too long.
-    fn expire(&mut self, now: Moment) -> Vec<u64> {
+    pub(super) fn expire(&mut self, now: Moment) -> Vec<u64> {
         let is_overdue = |offer: &QueuedOffer| !offer.held.is_empty() && now.since(offer.held_since) >= self.hold_max();
         if self.offers.values().any(is_overdue) { self.stop_holding() } else { Vec::new() }
     }
@@ -142,91 +137,48 @@ impl ShareQueue {
         })
         .collect()
     }
-}
 
-impl<B: Backend> Frontend<B> {
-    /// Offers the script of a call that is about to be sent or queued, if that is due.
+    /// Queues an offer of a script that is being called, if one is due. `is_given` means that the call came with the source. If the reply
+    /// must wait for the registry, calls `placeholder` for the request ID to release later, and returns `true`.
     #[inline]
-    pub(super) fn share_script(&mut self, key: u32, spec: &CommandSpec, script: &Arc<Callee>) {
-        let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
-        if !is_given && !script.is_evictable() || self.backend.offered_level() < SHARING_FROM {
-            return;
-        }
-        let wall_ms = self.wall().get();
+    pub(super) fn offer(
+        &mut self,
+        script: &Arc<Callee>,
+        is_given: bool,
+        (now, wall_ms): (Moment, u64),
+        placeholder: impl FnOnce() -> u64,
+    ) -> bool {
         let age_ms = script.shared_ms().map_or(u64::MAX, |shared_ms| wall_ms.abs_diff(shared_ms));
         if !is_given && age_ms < TRUSTED_MS / 2 {
-            return;
+            return false;
         }
         // A script that is assumed to be in the registry may have been flushed through another proxy. Offer it too, but do not hold the
         // reply.
-        let (holds, hold_max) =
-            (age_ms >= TRUSTED_MS && !self.registry.shares.is_failing, self.registry.shares.hold_max());
-        let Some(offer) = self.registry.shares.entry(script, wall_ms).filter(|_| is_given) else { return };
+        let (holds, hold_max) = (age_ms >= TRUSTED_MS && !self.is_failing, self.hold_max());
+        let Some(offer) = self.entry(script, wall_ms).filter(|_| is_given) else { return false };
         // A flush before the reply is concurrent with the `EVAL`. So a held offer gets a future timestamp, which also covers clock skew.
         let date_ms = script.given_ms() + if holds { hold_max.as_millis() as u64 } else { 0 };
         offer.upload_date_ms = offer.upload_date_ms.max(Some(date_ms));
         if holds {
-            let placeholder = self.requests.claim(key, self.now, self.now);
-            self.requests[placeholder].state = State::Scattered;
-            self.requests[placeholder].command = spec.row();
-            self.clients[key as usize].enlist(&mut self.requests, placeholder);
             if offer.held.is_empty() {
-                offer.held_since = self.now;
+                offer.held_since = now;
             }
-            offer.held.push(self.requests.id(placeholder));
-            self.send_offers();
+            offer.held.push(placeholder());
         }
+        holds
     }
 
-    /// Whether a request has nothing left to do at any shard.
-    pub(in crate::frontend) fn is_done_or_placeholder(&self, key: RequestKey) -> bool {
-        let request = &self.requests[key];
-        let is_eval = matches!(request.command.id(), CommandId::Eval | CommandId::Eval_Ro);
-        request.state == State::Ready
-            || is_eval && request.state == State::Scattered && matches!(request.answer, Answer::Plain)
+    /// Like `take_reply`, and also measures the round trip.
+    pub(super) fn answered(&mut self, reply: &[u8], now: Moment, wall_ms: u64) -> Vec<u64> {
+        if !self.is_failing && ShareOutcome::all_in(reply).is_some() {
+            self.round_trip.note(now.since(self.sent_at));
+        }
+        self.take_reply(reply, wall_ms)
     }
 
-    fn send_offers(&mut self) {
-        let slot = registry_slot();
-        let Some(shard) = self.backend.owner(slot) else { return };
-        let Some(body) = self.registry.shares.next_request(self.now) else { return };
-        let key = self.claim(NOBODY, lookup(b"script").expect("SCRIPT is a command"), body.len());
-        self.set_write(key, true);
-        self.requests[key].answer = Answer::Script(ScriptAnswer::Offers);
-        self.requests[key].fill_with(body);
-        self.launch(key, Place { shard, slot: Some(slot), many: false });
-    }
-
-    pub(super) fn offers_answered(&mut self, reply: &[u8]) {
-        let wall_ms = self.wall().get();
-        let shares = &mut self.registry.shares;
-        if !shares.is_failing && ShareOutcome::all_in(reply).is_some() {
-            shares.round_trip.note(self.now.since(shares.sent_at));
-        }
-        let released = shares.take_reply(reply, wall_ms);
-        self.release_placeholders(released);
-        if !self.registry.shares.is_failing {
-            self.send_offers();
-        }
-    }
-
-    /// Releases overdue replies, and sends the offers for which no reply waits.
-    pub(in crate::frontend) fn tick_offers(&mut self) {
-        let released = self.registry.shares.expire(self.now);
-        self.release_placeholders(released);
-        // During shutdown, a new request would delay the exit.
-        if !self.process.is_ending.load(std::sync::atomic::Ordering::Relaxed) {
-            self.send_offers();
-        }
-    }
-
-    fn release_placeholders(&mut self, ids: Vec<u64>) {
-        for id in ids {
-            // Its client may be gone.
-            let Some(key) = self.requests.find(id) else { continue };
-            self.requests[key].delivery.muted = true;
-            self.pass_on(key, &[], None);
-        }
+    /// Whether the last offer failed or timed out.
+    pub(super) const fn is_failing(&self) -> bool {
+        self.is_failing
     }
 }
 

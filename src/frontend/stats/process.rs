@@ -97,7 +97,6 @@ impl Process {
         }
     }
 
-    /// The clock.
     pub const fn clock(&self) -> &Clock {
         &self.clock
     }

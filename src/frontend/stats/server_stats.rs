@@ -29,7 +29,6 @@ pub struct ConnectionInfo {
 pub struct ClientView {
     /// Its id.
     pub id: u64,
-    /// The name of its user.
     pub user: String,
     /// `ip:port` of the client.
     pub address: String,

@@ -6,12 +6,14 @@
 //!
 //! Invariants: a broken transaction (one whose `EXEC` will abort) holds no requests; a transaction is never sent after a failed `WATCH`.
 
+mod memory;
 mod multi;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
+pub use self::memory::TransactionMemory;
 use super::Session;
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve_with_foreign};
 use crate::protocol::errors;
@@ -175,7 +177,6 @@ impl Transaction {
         !self.watched.is_empty() || self.watch_failed
     }
 
-    /// Its memory usage.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }

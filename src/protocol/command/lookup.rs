@@ -42,6 +42,11 @@ pub fn all() -> impl ExactSizeIterator<Item = &'static CommandSpec> {
     COMMANDS.iter()
 }
 
+/// The command with this ID, unless it is a foreign one.
+pub fn by_id(id: CommandId) -> Option<&'static CommandSpec> {
+    COMMANDS.get(id.number())
+}
+
 /// All commands and subcommands, also those that only Redis servers know.
 pub fn all_with_foreign() -> impl Iterator<Item = &'static CommandSpec> {
     all().chain(FOREIGN).flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))

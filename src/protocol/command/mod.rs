@@ -16,7 +16,9 @@ pub use blocking::{ASK_AGAIN, blocking_timeout, timeout_position};
 pub use flags::{Category, Flag, KeyFlag};
 pub use id::{CommandId, CommandRow};
 pub use keys::{KeyPlace, KeyPositions, KeySpec};
-pub use lookup::{CommandError, all, all_with_foreign, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign};
+pub use lookup::{
+    CommandError, all, all_with_foreign, by_id, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign,
+};
 pub use slots::KeySlots;
 pub use stream_read::StreamRead;
 pub use task_take::TakeRequest;
@@ -59,8 +61,26 @@ pub enum Merge {
     AnyOne,
     /// The element-wise minimum of integer arrays (SCRIPT EXISTS).
     Least,
-    /// Queue statistics, combined into one map (TASK.INFO).
+    /// Queue statistics, combined into one map (TASK.INFO). Fields are summed up to [`Self::FIRST_MAXIMUM`].
     Counts,
+}
+
+impl Merge {
+    /// The line of [`Self::Counts`] from which fields use the maximum: the age of the oldest task, and the settings that all parts share.
+    pub const FIRST_MAXIMUM: &[u8] = b"oldest\r\n";
+}
+
+/// What a task queue command needs before it is routed. Such a command may access keys that it does not name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueHandling {
+    /// A request to a partitioned queue is rewritten into requests to its [parts](super::queue_parts).
+    Plain,
+    /// Like `Plain`, and its `TZ` option is validated.
+    ChecksTimeZone,
+    /// Like `Plain`. With queues on several shards, it tries one shard at a time.
+    TakesInTurn,
+    /// It is internal to the beanstalkd port, and refused on any other.
+    BeanstalkOnly,
 }
 
 /// One command, or one subcommand of a command.
@@ -78,6 +98,8 @@ pub struct CommandSpec {
     /// Where its keys are.
     pub keys: &'static [KeySpec],
     pub route: Route,
+    /// `None` unless it is a task queue command.
+    pub queue: Option<QueueHandling>,
     /// Its ACL categories.
     pub categories: flags::Categories,
     /// Hints for clients that route.
@@ -116,6 +138,11 @@ impl CommandSpec {
     /// Whether it is one of Pontoon's task queue or group commands.
     pub const fn is_of_queues(&self) -> bool {
         matches!(self.group, CommandGroup::Task | CommandGroup::Group)
+    }
+
+    /// Whether a wait that times out returns an empty array instead of null, because task workers iterate over the result.
+    pub fn times_out_empty(&self) -> bool {
+        self.queue == Some(QueueHandling::TakesInTurn)
     }
 
     /// Whether it sends a message.

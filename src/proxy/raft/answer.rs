@@ -8,9 +8,9 @@ use super::read_order::Logging;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::Frontend;
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
+use crate::frontend::{ClientId, Frontend};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::errors::{self, Cause};
@@ -29,16 +29,16 @@ impl Frontend<RaftShards> {
             return self.ask_again(key, node, request);
         }
         self.came_back(key);
-        if self.clients[self.requests[key].client as usize].session.listens() {
+        if self.clients[self.requests[key].client].session.listens() {
             self.track(key, node, head);
         }
         let request = &self.requests[key];
         if request.class == CommandClass::Blocking && request.backend.kind == PendingKind::Transaction {
             self.note_grant(key, body);
         }
-        self.give_back_name(key);
+        self.release_write_id(key);
         let request = &self.requests[key];
-        let (client_key, shard) = (request.client, request.shard);
+        let (client_id, shard) = (request.client, request.shard);
         let kind = request.backend.kind;
         let merged = match kind {
             PendingKind::Cover if self.note_covered(key, body).is_none() => Some(unexpected_reply()),
@@ -58,8 +58,8 @@ impl Frontend<RaftShards> {
         };
         self.backend.routing.merge_applied(shard, node, head.index);
         self.count_answer(key, outcome);
-        self.note_if_slow(key, body.len(), as_it_came);
-        let client = &mut self.clients[client_key as usize];
+        self.note_if_slow(key, body.len(), original_request);
+        let client = &mut self.clients[client_id];
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.remove(&mut self.requests, key);
@@ -76,7 +76,7 @@ impl Frontend<RaftShards> {
         }
         self.finish(key, body, large);
         if go_on {
-            self.reopen_queue(client_key, shard);
+            self.reopen_queue(client_id, shard);
         }
     }
 
@@ -101,9 +101,12 @@ impl Frontend<RaftShards> {
 
     /// Makes a client's next read of each shard `strong`. The client has written to shards whose log indexes it does not know, or has
     /// popped an element that reveals other clients' writes, and its reads must see those writes.
-    pub(super) fn doubt_floors(&mut self, client_key: u32) {
-        let client = &mut self.clients[client_key as usize].backend;
-        client.doubts_floors = !planted::is(Bug::FirstReadsWeak);
+    pub(super) fn doubt_floors(&mut self, client_id: ClientId) {
+        let client = &mut self.clients[client_id].backend;
+        client.doubts_floors = true;
+        if planted::is(Bug::FirstReadsWeak) {
+            client.doubts_floors = false;
+        }
         client.queues.iter_mut().for_each(|queue| queue.doubts_floor = client.doubts_floors);
     }
 
@@ -131,7 +134,7 @@ impl Frontend<RaftShards> {
 }
 
 /// Reconstructs a request as its client sent it.
-pub fn as_it_came(request: &Request) -> Cow<'_, [u8]> {
+pub fn original_request(request: &Request) -> Cow<'_, [u8]> {
     match request.backend.kind {
         PendingKind::Split(_) => {
             let mut joined = Vec::new();

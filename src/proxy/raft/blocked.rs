@@ -16,10 +16,11 @@ use super::dispatch::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
+use crate::frontend::capabilities::Supported;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
-use crate::frontend::{Frontend, NOBODY};
+use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
 use crate::keyspace::DETACHING_FROM;
 use crate::net::Moment;
 use crate::protocol::command::CommandId;
@@ -38,8 +39,8 @@ const GONE_PATIENCE: Duration = Duration::from_secs(120);
 /// Pending timeouts and cancellations of waits.
 #[derive(Debug, Default)]
 pub struct WaitEnds {
-    /// The timeouts, as (time, client key, client ID).
-    pub timeouts: BTreeSet<(Moment, u32, u64)>,
+    /// The timeouts, earliest first.
+    pub timeouts: BTreeSet<(Moment, ClientRef)>,
     /// Waits of closing clients whose cancel requests have not been queued yet.
     pub abandoned: Vec<Abandoned>,
 }
@@ -72,39 +73,39 @@ pub fn sender_of_abandoned(request: &Request, nobody: u64) -> u64 {
 
 impl Frontend<RaftShards> {
     /// Blocks a client on a request that has not been dispatched yet.
-    pub(super) fn wait_for(&mut self, key: u32, request_key: RequestKey, timeout: Option<Duration>) {
+    pub(super) fn wait_for(&mut self, client_id: ClientId, request_key: RequestKey, timeout: Option<Duration>) {
         self.block(request_key);
         let until = timeout.map(|timeout| self.now + timeout);
-        let id = self.next_name(key);
+        let id = self.next_write_id(client_id);
         let request = &mut self.requests[request_key];
         // Even `XREAD` waits through the log.
         (request.write, request.backend.kind) = (true, PendingKind::Block);
         request.backend.identity = Some(Identity { id, low: id.sequence, born: LogTime(0) });
         request.deadline = self.now + FOREVER;
-        let client = &mut self.clients[key as usize];
+        let client = &mut self.clients[client_id];
         client.backend.wait = Some(Box::new(Wait { request: request_key, cancel: None, ending: None, until }));
         if let Some(until) = until {
-            self.backend.wait_ends.timeouts.insert((until, key, client.id));
+            self.backend.wait_ends.timeouts.insert((until, client.reference(client_id)));
         }
     }
 
     /// The write ID for a client's next blocking command. Each client is its own session, so that a long wait does not stop shards from
     /// dropping the cached replies of other clients.
-    fn next_name(&mut self, key: u32) -> WriteId {
-        let client = &mut self.clients[key as usize];
+    fn next_write_id(&mut self, id: ClientId) -> WriteId {
+        let client = &mut self.clients[id];
         client.backend.sequence += 1;
-        let session = SessionId(self.settings.session.0.wrapping_add(client.id.into()));
+        let session = SessionId(self.settings.session.0.wrapping_add(client.serial.into()));
         WriteId { session, sequence: client.backend.sequence }
     }
 
     /// Handles the refusal of a blocking request, which is back in its queue. Returns whether the request must fail.
-    pub(super) fn take_refused_name(&mut self, request_key: RequestKey, reason: RefusalReason) -> bool {
+    pub(super) fn take_refused_wait(&mut self, request_key: RequestKey, reason: RefusalReason) -> bool {
         let request = &self.requests[request_key];
         if request.backend.kind != PendingKind::Block {
             return false;
         }
         // A proxy that has stalled first has to notice which of its clients closed meanwhile.
-        let client = &mut self.clients[request.client as usize].backend;
+        let client = &mut self.clients[request.client].backend;
         let at = client.queue_at(request.shard);
         client.queues[at].not_before = client.queues[at].not_before.max(self.now + REFUSAL_PAUSE_MIN);
         match reason {
@@ -113,22 +114,22 @@ impl Frontend<RaftShards> {
             RefusalReason::Forgotten | RefusalReason::Cancelled => {}
             _ => return false,
         }
-        let (key, low) = (request.client, request.backend.identity.map_or(0, |identity| identity.low));
-        let id = self.next_name(key);
+        let (client_id, low) = (request.client, request.backend.identity.map_or(0, |identity| identity.low));
+        let id = self.next_write_id(client_id);
         let request = &mut self.requests[request_key];
         request.backend.identity = Some(Identity { id, low: low.max(id.sequence), born: LogTime(0) });
         request.backend.hands = 0;
         let identity = request.backend.identity;
-        if let Some(cancel) = self.clients[key as usize].backend.wait.as_ref().and_then(|wait| wait.cancel)
+        if let Some(cancel) = self.clients[client_id].backend.wait.as_ref().and_then(|wait| wait.cancel)
             && self.requests[cancel].state != State::Handed
         {
             self.requests[cancel].backend.identity = identity;
         }
         // The cancel for its old write ID came back first, so cancel it again under the new one.
-        if let Some(wait) = self.clients[key as usize].backend.wait.as_ref().filter(|wait| wait.cancel.is_none())
+        if let Some(wait) = self.clients[client_id].backend.wait.as_ref().filter(|wait| wait.cancel.is_none())
             && let Some(how) = wait.ending
         {
-            self.cancel_wait(key, how);
+            self.cancel_wait(client_id, how);
         }
         false
     }
@@ -143,12 +144,12 @@ impl Frontend<RaftShards> {
 
     /// Cancels the waits that have timed out.
     pub(super) fn expire_waits(&mut self) {
-        while let Some((_, key, id)) =
+        while let Some((_, client)) =
             self.backend.wait_ends.timeouts.first().copied().filter(|(at, ..)| *at <= self.now)
         {
             self.backend.wait_ends.timeouts.pop_first();
-            if self.clients.get(key as usize).is_some_and(|client| client.id == id) {
-                self.cancel_wait(key, CancelHow::Timeout);
+            if self.clients.find(client).is_some() {
+                self.cancel_wait(client.id, CancelHow::Timeout);
             }
         }
     }
@@ -159,9 +160,9 @@ impl Frontend<RaftShards> {
     }
 
     /// Asks the shard to cancel a client's wait. The shard's reply to the blocking request then goes to the client.
-    pub(super) fn cancel_wait(&mut self, key: u32, how: CancelHow) {
-        let Some(wait) = self.clients[key as usize].backend.wait.as_deref().copied() else {
-            return self.cancel_wait_cross_shard(key, how);
+    pub(super) fn cancel_wait(&mut self, id: ClientId, how: CancelHow) {
+        let Some(wait) = self.clients[id].backend.wait.as_deref().copied() else {
+            return self.cancel_wait_cross_shard(id, how);
         };
         if wait.cancel.is_some() {
             return;
@@ -185,13 +186,13 @@ impl Frontend<RaftShards> {
         self.requests[wait.request].deadline = deadline;
         // A blocking request always has a key, and gets its write ID before dispatch.
         let (Some(slot), Some(identity)) = (slot, identity) else { return };
-        let cancel = self.claim_cancel(key, how, slot, identity);
+        let cancel = self.claim_cancel(id, how, slot, identity);
         self.requests[cancel].resp3 = self.requests[wait.request].resp3;
-        if let Some(wait) = self.clients[key as usize].backend.wait.as_mut() {
+        if let Some(wait) = self.clients[id].backend.wait.as_mut() {
             (wait.cancel, wait.ending) = (Some(cancel), Some(how));
         }
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
-        let client = &mut self.clients[key as usize].backend;
+        let client = &mut self.clients[id].backend;
         let at = client.queue_at(shard);
         if self.backend.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced {
             // The cancel is stuck behind the misplaced request, so recall that. The old owner would refuse it, unless it is unhealthy or
@@ -203,11 +204,11 @@ impl Frontend<RaftShards> {
         }
     }
 
-    fn claim_cancel(&mut self, key: u32, how: CancelHow, slot: Slot, identity: Identity) -> RequestKey {
-        self.clients[key as usize].backend.cancels += 1;
-        let request_key = self.requests.claim(key, self.now, self.now + self.settings.limits.request_deadline);
+    fn claim_cancel(&mut self, id: ClientId, how: CancelHow, slot: Slot, identity: Identity) -> RequestKey {
+        self.clients[id].backend.cancels += 1;
+        let request_key = self.requests.claim(id, self.now, self.now + self.settings.limits.request_deadline);
         let request = &mut self.requests[request_key];
-        request.answer = Answer::Backend;
+        request.answer = Answer::Backend(Supported);
         (request.write, request.selection) = (true, Selection::DEFAULT);
         request.backend.kind = PendingKind::Cancel { slot, how };
         request.backend.identity = Some(identity);
@@ -219,27 +220,27 @@ impl Frontend<RaftShards> {
     pub(super) fn finish_cancel(&mut self, cancel: RequestKey) {
         // Compare only the ID, because each request has its own first-sent time.
         let name = |identity: Option<Identity>| identity.map(|identity| identity.id);
-        let (key, asked) = (self.requests[cancel].client, name(self.requests[cancel].backend.identity));
+        let (id, asked) = (self.requests[cancel].client, name(self.requests[cancel].backend.identity));
         let how = match self.requests[cancel].backend.kind {
             PendingKind::Cancel { how, .. } => how,
             _ => CancelHow::Gone,
         };
         self.free_cancel(cancel);
-        let Some(wait) = self.clients[key as usize].backend.wait.as_mut().filter(|w| w.cancel == Some(cancel)) else {
+        let Some(wait) = self.clients[id].backend.wait.as_mut().filter(|w| w.cancel == Some(cancel)) else {
             return;
         };
         wait.cancel = None;
         if name(self.requests[wait.request].backend.identity) != asked {
-            self.cancel_wait(key, how);
+            self.cancel_wait(id, how);
         }
     }
 
     /// Drops a wait's timeout and unsent cancel request, once the blocking request is answered or its client closes.
-    pub(super) fn forget_wait(&mut self, key: u32) {
-        let client = &mut self.clients[key as usize];
+    pub(super) fn forget_wait(&mut self, id: ClientId) {
+        let client = &mut self.clients[id];
         let Some(wait) = client.backend.wait.take() else { return };
         if let Some(until) = wait.until {
-            self.backend.wait_ends.timeouts.remove(&(until, key, client.id));
+            self.backend.wait_ends.timeouts.remove(&(until, client.reference(id)));
         }
         if let Some(cancel) = wait.cancel.filter(|cancel| self.requests[*cancel].state != State::Handed) {
             self.leave_queue(cancel);
@@ -248,19 +249,19 @@ impl Frontend<RaftShards> {
     }
 
     fn free_cancel(&mut self, cancel: RequestKey) {
-        self.clients[self.requests[cancel].client as usize].backend.cancels -= 1;
+        self.clients[self.requests[cancel].client].backend.cancels -= 1;
         self.requests.free(cancel);
     }
 
     /// Drops a closing client's wait and cancel requests, and notifies the shard.
-    pub(super) fn abandon_wait(&mut self, key: u32) {
-        self.forget_wait(key);
-        if self.clients[key as usize].backend.cancels > 0 {
+    pub(super) fn abandon_wait(&mut self, id: ClientId) {
+        self.forget_wait(id);
+        if self.clients[id].backend.cancels > 0 {
             let is_cancel = |kind| matches!(kind, PendingKind::Cancel { .. });
-            let cancels = self.requests.select(|it| it.client == key && is_cancel(it.backend.kind));
+            let cancels = self.requests.select(|it| it.client == id && is_cancel(it.backend.kind));
             cancels.into_iter().for_each(|cancel| self.forget_request(cancel));
         }
-        let client = &mut self.clients[key as usize];
+        let client = &mut self.clients[id];
         let unread = client.backend.last_take.take().filter(|take| take.0 > client.output.sent_position());
         self.backend.wait_ends.abandoned.extend(unread.map(|take| take.1));
         let abandoned = std::mem::take(&mut self.backend.wait_ends.abandoned);
@@ -282,7 +283,7 @@ impl Frontend<RaftShards> {
         let reply = body.strip_prefix(b"*1\r\n").filter(|_| is_transaction).unwrap_or(body);
         let is_grant = reply.starts_with(b":") || reply.starts_with(b"*") && !is_nothing(reply);
         let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && is_grant);
-        let client = &mut self.clients[self.requests[key].client as usize];
+        let client = &mut self.clients[self.requests[key].client];
         client.backend.last_take = take.map(|take| Box::new((client.output.position() + reply.len() as u64, take)));
     }
 

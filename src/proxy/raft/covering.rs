@@ -21,7 +21,7 @@ use crate::frontend::connection::replies::Merged;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::routing::route::Place;
 use crate::frontend::routing::scatter::Scatter;
-use crate::frontend::{Frontend, Taken};
+use crate::frontend::{ClientId, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, Merge, lookup};
 use crate::protocol::errors;
@@ -68,23 +68,23 @@ impl Frontend<RaftShards> {
     /// Accepts a command over all keys.
     pub(super) fn take_covering(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
         merge: Merge,
     ) -> Taken {
         if !self.backend.routing.is_charted() {
-            return self.refuse_without_owner(key);
+            return self.refuse_without_owner(id);
         }
-        if spec.is_write() && self.must_drain(key) {
+        if spec.is_write() && self.clients.must_drain(id) {
             return Taken::Later;
         }
-        if self.has_misplaced_of(key, Slot::all()) {
-            return self.postpone(key);
+        if self.has_misplaced_of(id, Slot::all()) {
+            return self.clients.postpone(id);
         }
         let rng = if merge == Merge::AnyOne { self.backend.rng.next() } else { 0 };
         let scatter = Scatter { rng, ..Scatter::new(merge, spec.is_write()) };
-        let whole = self.claim_scatter(key, spec, args.bytes().len(), scatter);
+        let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
         let cover = Cover::new(spec, args.bytes(), self.requests[whole].deadline);
         self.requests[whole].backend.cover = Some(Box::new(cover));
         self.await_answer(whole);
@@ -142,10 +142,10 @@ impl Frontend<RaftShards> {
         parts: Vec<(ShardIndex, Option<Slot>, Vec<u8>)>,
         covers: bool,
     ) {
-        let client_key = self.requests[whole].client;
+        let client_id = self.requests[whole].client;
         let mut launched = Vec::with_capacity(parts.len());
         for (shard, slot, body) in parts {
-            let part = self.claim_part(client_key, spec, whole);
+            let part = self.claim_part(client_id, spec, whole);
             let request = &mut self.requests[part];
             (request.deadline, request.backend.probe, request.bytes) = (deadline, !covers, body);
             if covers {
@@ -175,7 +175,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Starts the next round, if needed, once all parts are answered. Returns whether more parts are outstanding.
-    pub(super) fn asks_on(&mut self, whole: RequestKey) -> bool {
+    pub(super) fn start_next_round(&mut self, whole: RequestKey) -> bool {
         let now = self.now;
         let Some(cover) = self.cover_of(whole) else { return false };
         let (left_count, probed, deadline) = (cover.left_count, cover.probes, cover.deadline);

@@ -13,12 +13,14 @@ use std::time::Duration;
 
 use super::RaftShards;
 use super::request::PendingKind;
-use crate::frontend::Frontend;
+use crate::frontend::capabilities::Supported;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::CommandClass;
+use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, resolve};
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::transaction;
@@ -26,7 +28,7 @@ use crate::protocol::internal::txn::{NOTHING_CAME, Taking, for_one_key, is_nothi
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::integer;
-use crate::protocol::resp::request::{Args, Span, parse_array, request_of};
+use crate::protocol::resp::request::{Args, Span, request_of};
 use crate::protocol::{deadlines, errors};
 
 /// After this many empty long polls the client looks again, because it is not notified when a group is destroyed.
@@ -79,9 +81,7 @@ struct Command {
 impl Command {
     fn of(bytes: &[u8]) -> Self {
         let mut spans = Vec::new();
-        parse_array(bytes, &mut spans).expect("it was taken as a request");
-        let args = Args::new(bytes, &spans);
-        let spec = resolve(args).expect("it was taken as a command");
+        let (spec, args) = command_of(bytes, &mut spans).expect("it was accepted as a command");
         let awaited = if taking(spec) == Some(Taking::Moving) { 1 } else { usize::MAX };
         let positions = spec.key_positions(args).take(awaited).collect();
         Self { bytes: bytes.into(), spans, spec, taking: taking(spec), positions }
@@ -114,98 +114,98 @@ impl Frontend<RaftShards> {
     pub(super) fn wait_cross_shard(&mut self, whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) {
         let request = &mut self.requests[whole];
         request.state = State::Scattered;
-        let (key, stage, parts, seen) = (request.client, WaitStage::Looking, Vec::new(), Vec::new());
-        let client = &mut self.clients[key as usize];
+        let (id, stage, parts, seen) = (request.client, WaitStage::Looking, Vec::new(), Vec::new());
+        let client = &mut self.clients[id];
         let wait = CrossShardWait { whole, until, ending, stage, parts, seen, has_listened: false, leases: 0 };
         client.backend.wait_cross_shard = Some(Box::new(wait));
-        self.backend.wait_ends.timeouts.extend(until.map(|until| (until, key, client.id)));
-        let command = self.command_of(key);
+        self.backend.wait_ends.timeouts.extend(until.map(|until| (until, client.reference(id))));
+        let command = self.command_of(id);
         // A busy task queue has tasks in every part, so looking at all of them first would be wasted work.
         let is_likely =
-            command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && self.has_leader(key, &command, 0);
-        if !(is_likely && self.take_from(key, &command, 0)) {
-            self.look(key);
+            command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && self.has_leader(id, &command, 0);
+        if !(is_likely && self.take_from(id, &command, 0)) {
+            self.look(id);
         }
     }
 
-    fn has_leader(&mut self, key: u32, command: &Command, number: usize) -> bool {
-        let whole = self.wait_of(key).whole;
+    fn has_leader(&mut self, id: ClientId, command: &Command, number: usize) -> bool {
+        let whole = self.wait_of(id).whole;
         let (slot, routing) =
             (self.requests[whole].selection.database.slot(command.key(number)), &self.backend.routing);
         routing.owner(slot).and_then(|shard| routing.leader_node(shard)).is_some()
     }
 
     /// Takes from one key. Returns `false` if the command has no single-key form.
-    fn take_from(&mut self, key: u32, command: &Command, number: usize) -> bool {
+    fn take_from(&mut self, id: ClientId, command: &Command, number: usize) -> bool {
         let Some(request) = for_one_key(command.spec, command.args(), command.positions[number]) else { return false };
-        self.wait_of(key).stage = WaitStage::Taking { is_of_one: true };
+        self.wait_of(id).stage = WaitStage::Taking { is_of_one: true };
         // Inside a transaction the command does not block.
         let mut body = Vec::new();
         transaction::put(&mut body, std::iter::empty(), &request);
-        self.launch_stage(key, command, number, PendingKind::Transaction, body);
+        self.launch_stage(id, command, number, PendingKind::Transaction, body);
         true
     }
 
-    fn wait_of(&mut self, key: u32) -> &mut CrossShardWait {
-        self.clients[key as usize].backend.wait_cross_shard.as_mut().expect("its client waits")
+    fn wait_of(&mut self, id: ClientId) -> &mut CrossShardWait {
+        self.clients[id].backend.wait_cross_shard.as_mut().expect("its client waits")
     }
 
-    fn command_of(&mut self, key: u32) -> Command {
-        let whole = self.wait_of(key).whole;
+    fn command_of(&mut self, id: ClientId) -> Command {
+        let whole = self.wait_of(id).whole;
         Command::of(self.requests[whole].body())
     }
 
-    fn look(&mut self, key: u32) {
-        let command = self.command_of(key);
-        let wait = self.wait_of(key);
+    fn look(&mut self, id: ClientId) {
+        let command = self.command_of(id);
+        let wait = self.wait_of(id);
         if let Some(how) = wait.ending.filter(|_| wait.has_listened) {
-            return self.end_unserved(key, how);
+            return self.end_unserved(id, how);
         }
         (wait.stage, wait.seen) = (WaitStage::Looking, vec![None; command.positions.len()]);
         // Task workers continue with the queues whose shards have a leader.
         let mut numbers = Vec::from_iter(0..command.positions.len());
-        numbers.retain(|number| !command.is_of_tasks() || self.has_leader(key, &command, *number));
+        numbers.retain(|number| !command.is_of_tasks() || self.has_leader(id, &command, *number));
         for number in if numbers.is_empty() { vec![0] } else { numbers } {
             let read = if command.is_of_streams() {
                 request_of(&[b"XREVRANGE", command.key(number), b"+", b"-", b"COUNT", b"1"])
             } else {
                 command.look_at(number)
             };
-            self.launch_stage(key, &command, number, PendingKind::Command, read);
+            self.launch_stage(id, &command, number, PendingKind::Command, read);
         }
     }
 
     /// Chooses the next stage once all keys have been looked at.
-    fn choose(&mut self, key: u32) {
-        let mut command = self.command_of(key);
+    fn choose(&mut self, id: ClientId) {
+        let mut command = self.command_of(id);
         if command.is_of_streams() {
-            command = self.fix_ids(key, &command);
+            command = self.fix_ids(id, &command);
         }
-        let wait = self.wait_of(key);
+        let wait = self.wait_of(id);
         let found = wait.seen.iter().position(Option::is_some);
         // Only a shard can validate the options of these commands.
         let has_options = command.spec.keys.iter().any(|keys| matches!(keys.place, KeyPlace::Counted { .. }));
         let has_listened = wait.has_listened;
-        if found.is_some_and(|number| command.taking == Some(Taking::First) && self.take_from(key, &command, number)) {
+        if found.is_some_and(|number| command.taking == Some(Taking::First) && self.take_from(id, &command, number)) {
             return;
         }
         if found.is_some() || command.is_of_streams() || has_options && !has_listened {
-            self.wait_of(key).stage = WaitStage::Taking { is_of_one: false };
+            self.wait_of(id).stage = WaitStage::Taking { is_of_one: false };
             self.launch_stage(
-                key,
+                id,
                 &command,
                 0,
                 PendingKind::CrossShard { is_transaction: false },
                 command.bytes.clone(),
             );
         } else {
-            self.listen(key);
+            self.listen(id);
         }
     }
 
     /// Replaces each `$` with its stream's last ID, so that entries added between two long polls are not missed.
-    fn fix_ids(&mut self, key: u32, command: &Command) -> Command {
-        let wait = self.wait_of(key);
+    fn fix_ids(&mut self, client_id: ClientId, command: &Command) -> Command {
+        let wait = self.wait_of(client_id);
         let mut words: Vec<&[u8]> = command.args().from(0).collect();
         for (position, seen) in command.positions.iter().zip(&wait.seen) {
             if let (Some(id @ &mut b"$"), Some(last)) = (words.get_mut(position + command.positions.len()), seen)
@@ -220,47 +220,47 @@ impl Frontend<RaftShards> {
         command
     }
 
-    fn listen(&mut self, key: u32) {
-        let command = self.command_of(key);
-        let wait = self.wait_of(key);
+    fn listen(&mut self, id: ClientId) {
+        let command = self.command_of(id);
+        let wait = self.wait_of(id);
         if let Some(how) = wait.ending {
-            return self.end_unserved(key, how);
+            return self.end_unserved(id, how);
         }
         (wait.stage, wait.has_listened, wait.leases) = (WaitStage::Listening, true, 0);
-        (0..command.positions.len()).for_each(|number| self.listen_to(key, &command, number));
+        (0..command.positions.len()).for_each(|number| self.listen_to(id, &command, number));
     }
 
-    fn listen_to(&mut self, key: u32, command: &Command, number: usize) {
+    fn listen_to(&mut self, id: ClientId, command: &Command, number: usize) {
         let read = if command.is_of_streams() {
-            let last = self.wait_of(key).seen[number].as_deref().unwrap_or(b"0");
+            let last = self.wait_of(id).seen[number].as_deref().unwrap_or(b"0");
             request_of(&[b"XREAD", b"COUNT", b"1", b"STREAMS", command.key(number), last])
         } else {
             command.look_at(number)
         };
-        self.launch_stage(key, command, number, PendingKind::Listen, read);
+        self.launch_stage(id, command, number, PendingKind::Listen, read);
     }
 
     /// Sends one request of a stage to the shard of a key.
-    fn launch_stage(&mut self, key: u32, command: &Command, number: usize, kind: PendingKind, body: Vec<u8>) {
-        let whole = self.wait_of(key).whole;
+    fn launch_stage(&mut self, id: ClientId, command: &Command, number: usize, kind: PendingKind, body: Vec<u8>) {
+        let whole = self.wait_of(id).whole;
         // A pop must outlast a failover, because an unknown outcome would lose the element.
         let is_take = !matches!(kind, PendingKind::Command | PendingKind::Listen);
         let is_pop = is_take && command.spec.is_write();
         let patience =
             if is_pop { deadlines::LONGEST - Duration::from_secs(5) } else { self.settings.limits.request_deadline };
-        let part = self.requests.claim(key, self.now, self.now + patience);
+        let part = self.requests.claim(id, self.now, self.now + patience);
         let whole = &self.requests[whole];
         let (selection, resp3, known) = (whole.selection, whole.resp3, whole.shard);
         let slot = selection.database.slot(command.key(number));
         let request = &mut self.requests[part];
         (request.shard, request.slot) = (self.backend.routing.owner(slot).unwrap_or(known), Some(slot));
         (request.answer, request.class, request.command) =
-            (Answer::Backend, CommandClass::Blocking, command.spec.row());
+            (Answer::Backend(Supported), CommandClass::Blocking, command.spec.row());
         (request.write, request.selection, request.resp3) = (is_take, selection, resp3 && is_take);
         request.level = if kind == PendingKind::Listen { ReadLevel::Any } else { ReadLevel::Strong };
         (request.backend.kind, request.backend.leader_only) = (kind, kind == PendingKind::Listen);
         request.fill_with(body);
-        self.wait_of(key).parts.push((part, number));
+        self.wait_of(id).parts.push((part, number));
         self.enter_queue(part);
     }
 
@@ -303,47 +303,50 @@ impl Frontend<RaftShards> {
     }
 
     /// Cancels a wait after a timeout or `CLIENT UNBLOCK`.
-    pub(super) fn cancel_wait_cross_shard(&mut self, key: u32, how: CancelHow) {
-        let Some(wait) = self.clients[key as usize].backend.wait_cross_shard.as_mut() else { return };
+    pub(super) fn cancel_wait_cross_shard(&mut self, id: ClientId, how: CancelHow) {
+        let Some(wait) = self.clients[id].backend.wait_cross_shard.as_mut() else { return };
         wait.ending = Some(how);
-        let is_taking = matches!(wait.stage, WaitStage::Taking { .. }) && !planted::is(Bug::PopTimedOutEarly);
+        let mut is_taking = matches!(wait.stage, WaitStage::Taking { .. });
+        if planted::is(Bug::PopTimedOutEarly) {
+            is_taking = false;
+        }
         if wait.has_listened && !is_taking {
-            self.end_unserved(key, how);
+            self.end_unserved(id, how);
         }
     }
 
-    fn end_unserved(&mut self, key: u32, how: CancelHow) {
-        let (whole, mut reply) = (self.wait_of(key).whole, Vec::new());
+    fn end_unserved(&mut self, id: ClientId, how: CancelHow) {
+        let (whole, mut reply) = (self.wait_of(id).whole, Vec::new());
         let mut writer = ReplyWriter::new(&mut reply, self.requests[whole].resp3);
         if how == CancelHow::Unblocked {
             writer.error(errors::UNBLOCKED)
         } else {
             writer.null_array()
         }
-        self.end_wait_cross_shard(key, &reply);
+        self.end_wait_cross_shard(id, &reply);
     }
 
-    pub(super) fn end_wait_cross_shard(&mut self, key: u32, reply: &[u8]) {
-        let whole = self.wait_of(key).whole;
-        self.forget_wait_cross_shard(key);
-        self.doubt_floors(key);
+    pub(super) fn end_wait_cross_shard(&mut self, id: ClientId, reply: &[u8]) {
+        let whole = self.wait_of(id).whole;
+        self.forget_wait_cross_shard(id);
+        self.doubt_floors(id);
         self.answer(whole, reply, None);
     }
 
     /// Drops a client's cross-shard wait, if it has one.
-    pub(super) fn forget_wait_cross_shard(&mut self, key: u32) {
-        let Some(until) = self.clients[key as usize].backend.wait_cross_shard.as_ref().map(|wait| wait.until) else {
+    pub(super) fn forget_wait_cross_shard(&mut self, id: ClientId) {
+        let Some(until) = self.clients[id].backend.wait_cross_shard.as_ref().map(|wait| wait.until) else {
             return;
         };
-        self.withdraw_stage(key);
-        let client = &mut self.clients[key as usize];
+        self.withdraw_stage(id);
+        let client = &mut self.clients[id];
         client.backend.wait_cross_shard = None;
-        until.into_iter().for_each(|until| _ = self.backend.wait_ends.timeouts.remove(&(until, key, client.id)));
+        until.into_iter().for_each(|until| _ = self.backend.wait_ends.timeouts.remove(&(until, client.reference(id))));
     }
 
-    fn withdraw_stage(&mut self, key: u32) {
+    fn withdraw_stage(&mut self, id: ClientId) {
         let mut shards = Vec::new();
-        for (part, _) in std::mem::take(&mut self.wait_of(key).parts) {
+        for (part, _) in std::mem::take(&mut self.wait_of(id).parts) {
             let request = &self.requests[part];
             if !shards.contains(&request.shard) {
                 shards.push(request.shard);
@@ -354,7 +357,7 @@ impl Frontend<RaftShards> {
             }
             self.forget_request(part);
         }
-        shards.into_iter().for_each(|shard| self.reopen_queue(key, shard));
+        shards.into_iter().for_each(|shard| self.reopen_queue(id, shard));
     }
 }
 

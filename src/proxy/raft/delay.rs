@@ -82,7 +82,7 @@ impl Frontend<RaftShards> {
 
     /// What a request waited for. Called when it is answered or fails.
     pub(super) fn cause_of_slowness(&self, request: &Request, reply_bytes: usize) -> WaitedFor {
-        let queues = &self.clients[request.client as usize].backend.queues;
+        let queues = &self.clients[request.client].backend.queues;
         let delay = queues.iter().find(|queue| queue.shard == request.shard).and_then(|queue| queue.delay.as_ref());
         let is_overdue = self.now >= request.deadline;
         match delay.and_then(|delay| delay.of(request.born, self.now)) {

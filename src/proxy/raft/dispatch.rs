@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::answer::{as_it_came, failure_text};
+use super::answer::{failure_text, original_request};
 use super::blocked::sender_of_abandoned;
 use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
@@ -13,7 +13,7 @@ use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{Frontend, NOBODY};
+use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -34,28 +34,28 @@ const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(32);
 
 impl Frontend<RaftShards> {
     /// Dispatches as many requests from a client's queue as possible.
-    pub(super) fn dispatch(&mut self, client_key: u32, at: usize) {
-        let client = &self.clients[client_key as usize];
+    pub(super) fn dispatch(&mut self, client_id: ClientId, at: usize) {
+        let client = &self.clients[client_id];
         if client.backend.settled_at == self.backend.routing.changes() && !client.backend.queues[at].has_misplaced {
-            return self.hand_over(client_key, at);
+            return self.hand_over(client_id, at);
         }
-        if let Some(at) = self.sort_out(client_key, at) {
-            self.hand_over(client_key, at);
+        if let Some(at) = self.sort_out(client_id, at) {
+            self.hand_over(client_id, at);
         }
     }
 
-    fn hand_over(&mut self, client_key: u32, at: usize) {
-        let mut client = &mut self.clients[client_key as usize];
+    fn hand_over(&mut self, client_id: ClientId, at: usize) {
+        let mut client = &mut self.clients[client_id];
         let mut queue = &mut client.backend.queues[at];
         while let Some(key) = queue.waiting().filter(|_| !queue.closed) {
             if client.backend.held > 0 && !self.requests[key].backend.holds {
                 return;
             }
             if client.window.is_overfull() {
-                if self.waits_for_window(client_key, at, key) {
+                if self.waits_for_window(client_id, at, key) {
                     return;
                 }
-                client = &mut self.clients[client_key as usize];
+                client = &mut self.clients[client_id];
                 queue = &mut client.backend.queues[at];
             }
             let mut request = &self.requests[key];
@@ -87,7 +87,7 @@ impl Frontend<RaftShards> {
                 }
                 if queue.handed == 0 && !queue.listed {
                     queue.listed = true;
-                    self.backend.listed.push((client_key, client.id, queue.shard));
+                    self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
                 }
                 return;
             };
@@ -105,14 +105,12 @@ impl Frontend<RaftShards> {
             }
             queue.hand(&mut self.requests, key, node, level);
             self.requests[key].backend.handed_at = self.backend.routing.changes();
-            client.waiting -= 1;
-            self.waiting -= 1;
-            self.waiting_bytes -= self.requests[key].cost_bytes;
+            self.backpressure.remove(&mut client.backlog, self.requests[key].cost_bytes);
             let log_time = self.backend.routing.shard(queue.shard).log_time;
             let id = self.requests.id(key);
             let request = &mut self.requests[key];
             let named = request.name(self.settings.session, &mut self.backend.names, log_time);
-            let sender = if client_key == NOBODY { sender_of_abandoned(request, client.id) } else { client.id };
+            let sender = if client_id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
             let head = head(id, sender, request, named, queue, &self.backend.routing, self.now);
             request.backend.refused = None;
             let link = &mut self.backend.links[node.at()];
@@ -128,19 +126,19 @@ impl Frontend<RaftShards> {
 
     /// Backpressure: whether the queue's next request must wait for its client's replies to drain. Its deadline is paused meanwhile.
     #[cold]
-    fn waits_for_window(&mut self, client_key: u32, at: usize, key: RequestKey) -> bool {
+    fn waits_for_window(&mut self, client_id: ClientId, at: usize, key: RequestKey) -> bool {
         let request = &self.requests[key];
         // Earlier requests may be waiting for one of these.
         let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
-        if is_exempt || !self.is_beyond_window(client_key, request.shard) {
+        if is_exempt || !self.is_beyond_window(client_id, request.shard) {
             return false;
         }
-        let client = &mut self.clients[client_key as usize];
+        let client = &mut self.clients[client_id];
         let queue = &mut client.backend.queues[at];
         if queue.handed == 0 {
             queue.pace.progress = self.now;
             if !std::mem::replace(&mut queue.listed, true) {
-                self.backend.listed.push((client_key, client.id, queue.shard));
+                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
             }
         }
         true
@@ -149,20 +147,20 @@ impl Frontend<RaftShards> {
     /// Tells the node that has this `Listen` request to drop all of that client's `Listen` requests. The response is ignored.
     pub(super) fn stop_listening_at(&mut self, listener: RequestKey) {
         let request = &self.requests[listener];
-        let (node, client) = (request.backend.node, &mut self.clients[request.client as usize]);
+        let (node, client) = (request.backend.node, &mut self.clients[request.client]);
         let at = client.backend.queue_at(request.shard);
-        let head = head(0, client.id, request, None, &client.backend.queues[at], &self.backend.routing, self.now);
+        let head = head(0, client.serial, request, None, &client.backend.queues[at], &self.backend.routing, self.now);
         self.backend.links[node.at()].put_request(&head, &[], None);
         self.mark_node(node);
     }
 
     /// Retries every queue that waits for a node or for a backoff to end.
-    pub(super) fn go_on_with_queues(&mut self) {
-        for (client_key, id, shard) in std::mem::take(&mut self.backend.listed) {
-            let Some(client) = self.clients.get_mut(client_key as usize).filter(|c| c.id == id) else { continue };
+    pub(super) fn retry_queues(&mut self) {
+        for (listed, shard) in std::mem::take(&mut self.backend.listed) {
+            let Some(client) = self.clients.find(listed) else { continue };
             let at = client.backend.queue_at(shard);
             client.backend.queues[at].listed = false;
-            self.dispatch(client_key, at);
+            self.dispatch(listed.id, at);
         }
     }
 
@@ -173,7 +171,7 @@ impl Frontend<RaftShards> {
         self.stats.retries(refusal.reason).add(1);
         let request = &mut self.requests[key];
         request.backend.refused = Some(refusal.reason);
-        let (client_key, shard, write) = (request.client, request.shard, request.write);
+        let (client_id, shard, write) = (request.client, request.shard, request.write);
         request.backend.maybe_taken |= write && refusal.reason == RefusalReason::Unknown;
         let mut goes_on = false;
         match refusal.reason {
@@ -195,7 +193,7 @@ impl Frontend<RaftShards> {
             }
             _ => {}
         }
-        let client = &mut self.clients[client_key as usize];
+        let client = &mut self.clients[client_id];
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.refuse(&mut self.requests, key);
@@ -218,7 +216,7 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let outcome = match refusal.reason {
             reason if request.backend.kind.is_blocking() => {
-                self.take_refused_name(key, reason).then_some(Outcome::Unknown)
+                self.take_refused_wait(key, reason).then_some(Outcome::Unknown)
             }
             reason if request.backend.maybe_taken && (is_late || reason == RefusalReason::Forgotten) => {
                 Some(Outcome::Unknown)
@@ -236,7 +234,7 @@ impl Frontend<RaftShards> {
         if let Some(outcome) = outcome {
             self.give_up(key, outcome);
         }
-        self.reopen_queue(client_key, shard);
+        self.reopen_queue(client_id, shard);
     }
 
     /// Whether a request that timed out on its node has had its deadline extended since.
@@ -260,10 +258,10 @@ impl Frontend<RaftShards> {
         }
         for id in deadly {
             let Some(key) = self.requests.find(id) else { continue };
-            let (client_key, shard) = (self.requests[key].client, self.requests[key].shard);
+            let (client_id, shard) = (self.requests[key].client, self.requests[key].shard);
             self.came_back(key);
             self.give_up(key, Outcome::TimedOut);
-            self.reopen_queue(client_key, shard);
+            self.reopen_queue(client_id, shard);
         }
     }
 
@@ -299,7 +297,7 @@ impl Frontend<RaftShards> {
     /// Recalls the dispatched requests that match `which`; `taken` tells which may have been executed. Those behind them in their queues
     /// are recalled too, or a later read could return older data than an earlier one (docs/internals/consistency.md: in order, R1).
     pub(super) fn recall_those(&mut self, which: impl Fn(&Request) -> bool, taken: impl Fn(&Request) -> bool) {
-        let mut queues: Vec<(u32, ShardIndex)> = Vec::new();
+        let mut queues: Vec<(ClientId, ShardIndex)> = Vec::new();
         let (mut recalled, mut known) = (Vec::new(), HashSet::new());
         for first in self.requests.select(|f| f.state == State::Handed && which(f)) {
             let mut next = Some(first);
@@ -320,27 +318,27 @@ impl Frontend<RaftShards> {
             self.came_back(key);
             self.requests.change_id(key);
             let request = &mut self.requests[key];
-            let (client_key, shard) = (request.client, request.shard);
+            let (client_id, shard) = (request.client, request.shard);
             request.backend.maybe_taken |= request.write && taken(request);
-            let client = &mut self.clients[client_key as usize];
+            let client = &mut self.clients[client_id];
             let at = client.backend.queue_at(shard);
             client.backend.queues[at].refuse(&mut self.requests, key);
             let request = &self.requests[key];
             let is_up = self.backend.routing.node(request.backend.node).up;
             let waited_for = if is_up { WaitedFor::Leader } else { WaitedFor::SilentNode };
             client.backend.queues[at].note_delay(waited_for, request.born, self.now);
-            queues.push((client_key, shard));
+            queues.push((client_id, shard));
         }
         queues.sort_unstable();
         queues.dedup();
-        queues.into_iter().for_each(|(client_key, shard)| self.reopen_queue(client_key, shard));
+        queues.into_iter().for_each(|(client_id, shard)| self.reopen_queue(client_id, shard));
     }
 
     /// Reopens a closed queue once all its dispatched requests have come back, and dispatches the unanswered ones again.
-    pub(super) fn reopen_queue(&mut self, client_key: u32, shard: ShardIndex) {
-        self.rename_forgotten(client_key, shard);
+    pub(super) fn reopen_queue(&mut self, client_id: ClientId, shard: ShardIndex) {
+        self.reassign_forgotten(client_id, shard);
         // One of the replies may have closed the client.
-        let Some(client) = self.clients.get_mut(client_key as usize) else { return };
+        let Some(client) = self.clients.get_mut(client_id) else { return };
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         if queue.handed == 0 {
@@ -355,18 +353,16 @@ impl Frontend<RaftShards> {
                 next = self.requests[key].backend.next_in_queue.some();
             }
             let refused = queue.reopen(&mut self.requests, client.backend.generation);
-            client.waiting += refused as u32;
-            self.waiting += refused;
-            self.waiting_bytes += bytes;
+            self.backpressure.add(&mut client.backlog, refused, bytes);
         }
-        self.dispatch(client_key, at);
+        self.dispatch(client_id, at);
     }
 
     /// Gives a new write ID to writes that were never executed, but whose ID the shard refused as too old. If a later write of the client
     /// may have been executed, a retry would reorder the two (docs/internals/consistency.md: in order, R1), so the write fails as not
     /// executed instead.
-    fn rename_forgotten(&mut self, client_key: u32, shard: ShardIndex) {
-        let Some(client) = self.clients.get_mut(client_key as usize) else { return };
+    fn reassign_forgotten(&mut self, client_id: ClientId, shard: ShardIndex) {
+        let Some(client) = self.clients.get_mut(client_id) else { return };
         let at = client.backend.queue_at(shard);
         let queue = &client.backend.queues[at];
         if !queue.closed || queue.handed > 0 {
@@ -382,7 +378,7 @@ impl Frontend<RaftShards> {
                 forgotten.push(key);
             }
         }
-        forgotten.into_iter().for_each(|key| self.give_back_name(key));
+        forgotten.into_iter().for_each(|key| self.release_write_id(key));
         let given_up: Vec<u64> = given_up.into_iter().map(|key| self.requests.id(key)).collect();
         for id in given_up {
             // Any reply may close the client.
@@ -398,17 +394,17 @@ impl Frontend<RaftShards> {
         let has_leader = self.backend.routing.leader_node(request.shard).is_some();
         let text = failure_text(outcome, request, has_leader, self.cause_of_failure(request));
         self.backend.shard_stats[request.shard.at()].failed.add(1);
-        self.note_if_slow(key, 0, as_it_came);
+        self.note_if_slow(key, 0, original_request);
         self.leave_queue(key);
         let mut reply = Vec::new();
         ReplyWriter::new(&mut reply, false).error(&text);
         self.count_answer(key, outcome);
-        self.give_back_name(key);
+        self.release_write_id(key);
         self.finish(key, &reply, None);
     }
 
     /// Releases the write ID of a write that will not be retried under it.
-    pub(super) fn give_back_name(&mut self, key: RequestKey) {
+    pub(super) fn release_write_id(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         let kind = request.backend.kind;
         let Some(identity) = request.backend.identity.take_if(|_| !kind.is_blocking()) else { return };
@@ -423,12 +419,10 @@ impl Frontend<RaftShards> {
     /// Removes a request from its queue, in any state.
     pub(super) fn leave_queue(&mut self, key: RequestKey) {
         let request = &self.requests[key];
-        let (client_key, shard, state, cost) = (request.client, request.shard, request.state, request.cost_bytes);
-        let client = &mut self.clients[client_key as usize];
+        let (client_id, shard, state, cost) = (request.client, request.shard, request.state, request.cost_bytes);
+        let client = &mut self.clients[client_id];
         if state == State::Waiting {
-            client.waiting -= 1;
-            self.waiting -= 1;
-            self.waiting_bytes -= cost;
+            self.backpressure.remove(&mut client.backlog, cost);
         }
         let at = client.backend.queue_at(shard);
         client.backend.queues[at].remove(&mut self.requests, key);
@@ -447,20 +441,22 @@ impl Frontend<RaftShards> {
             // A cancel request is freed together with its wait, and both expire at the same time.
             let Some(key) = self.requests.find(id).filter(|key| !self.is_coming(*key)) else { continue };
             let request = &self.requests[key];
-            let (client_key, shard) = (request.client, request.shard);
+            let (client_id, shard) = (request.client, request.shard);
             let handed = request.state == State::Handed;
             // A dispatched request that is still in the output buffer will be sent too.
-            let taken = handed
+            let mut taken = handed
                 || request.backend.maybe_taken
                 || request.backend.kind.is_blocking() && request.backend.hands > 0;
-            let taken = taken && !planted::is(Bug::UnknownCalledNotSent);
+            if planted::is(Bug::UnknownCalledNotSent) {
+                taken = false;
+            }
             let outcome = if taken && request.write { Outcome::Unknown } else { Outcome::TimedOut };
             if handed {
                 self.came_back(key);
             }
             let gone = self.given_up_wait(key);
             self.give_up(key, outcome);
-            self.reopen_queue(client_key, shard);
+            self.reopen_queue(client_id, shard);
             gone.into_iter().for_each(|gone| self.tell_gone(gone));
         }
     }

@@ -35,12 +35,14 @@ use bytes::Bytes;
 
 use crate::cluster_view::health::Health;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
+use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
+use crate::frontend::capabilities::{AnswerHook, CrossShard, FanOut, PubSub, Subscribers, Supported, Unsupported};
 use crate::frontend::connection::subscriptions::Redirected;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::scatter::Cut;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::{NodeStats, ReadStats, ShardStats, WorkerStats};
-use crate::frontend::{Backend, Frontend, ServerStats, Settings, Taken};
+use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
@@ -91,21 +93,84 @@ pub struct RaftShards {
     /// The last known leader node of each shard.
     leaders: Vec<Option<NodeIndex>>,
     dirty_nodes: Vec<NodeIndex>,
-    /// Queues that wait for a node or for a backoff to end, as (client key, client ID, shard).
-    listed: Vec<(u32, u64, ShardIndex)>,
+    /// Queues that wait for a node or for a backoff to end.
+    listed: Vec<(ClientRef, ShardIndex)>,
     wait_ends: blocked::WaitEnds,
-    orphan_questions: orphans::OrphanRequests,
+    orphan_requests: orphans::OrphanRequests,
     /// The request count at the last tick, and the time of the last activity.
     asked: (u64, Moment),
+}
+
+impl ShardMap for RaftShards {
+    #[inline]
+    fn owner(&self, slot: Slot) -> Option<ShardIndex> {
+        self.routing.owner(slot)
+    }
+
+    fn shards(&self) -> impl Iterator<Item = ShardIndex> {
+        self.routing.owners()
+    }
+
+    fn shard_name(&self, shard: ShardIndex) -> &ShardName {
+        &self.routing.shard(shard).name
+    }
+
+    #[inline]
+    fn spread(&self) -> Spread {
+        self.catalog.as_ref().map_or(Spread::DEFAULT, |(catalog, _)| catalog.spread)
+    }
+
+    fn has_databases(&self) -> Option<bool> {
+        self.offers(DATABASES_FROM)
+    }
+
+    fn offered_level(&self) -> Level {
+        self.offered
+    }
+
+    #[inline]
+    fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+        resolve_at(args, self.offered)
+    }
+}
+
+impl BackendStats for RaftShards {
+    /// If there is a memory limit, also reports the bytes that count against it.
+    fn complete(&self, stats: ServerStats) -> ServerStats {
+        let memory = self.memory();
+        ServerStats { memory, accounted_bytes: (memory.limit_bytes() > 0).then_some(memory.used_bytes), ..stats }
+    }
+
+    fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
+        self.known_roster(now)
+    }
+
+    fn replicas_acknowledging(&self) -> usize {
+        self.catalog.as_ref().map_or(0, |(catalog, _)| self.routing.replicas_acknowledging(catalog))
+    }
+
+    fn report(&self, stats: &WorkerStats) {
+        stats.names_open.set(self.names.span() as u64);
+        stats.revision.set(self.routing.revision().0);
+        stats.config_version.set(self.catalog.as_ref().map_or(0, |(catalog, _)| catalog.version));
+        stats.ready.set(u64::from(self.routing.is_ready()));
+        for (node, stats) in self.routing.nodes().iter().zip(&self.node_stats) {
+            stats.in_flight.set(u64::from(node.in_flight));
+        }
+    }
 }
 
 impl Backend for RaftShards {
     type Client = RaftClient;
     type Request = RaftRequest;
+    type FanOut = Supported;
+    type CrossShard = Supported;
+    type Subscribers = Supported;
+    type PubSub = Supported;
+    type ExternalServers = Unsupported;
+    type AnswerHook = Supported;
 
-    const HEARS_OF_OWNERS: bool = true;
-    const TELLS_CLIENTS_APART: bool = false;
-    const SENDS_AGAIN: bool = true;
+    const RETRIES: bool = true;
 
     fn new(settings: &Settings, now: Moment) -> Self {
         Self {
@@ -127,7 +192,7 @@ impl Backend for RaftShards {
             dirty_nodes: Vec::new(),
             listed: Vec::new(),
             wait_ends: blocked::WaitEnds::default(),
-            orphan_questions: orphans::OrphanRequests::new(),
+            orphan_requests: orphans::OrphanRequests::new(),
             asked: (0, now),
         }
     }
@@ -137,117 +202,158 @@ impl Backend for RaftShards {
     }
 
     #[inline]
-    fn owner(&self, slot: Slot) -> Option<ShardIndex> {
-        self.routing.owner(slot)
-    }
-
-    fn shards(&self) -> impl Iterator<Item = ShardIndex> {
-        self.routing.owners()
-    }
-
-    /// A shard counts even before it owns slots.
-    fn forwards_calls(&self) -> bool {
-        self.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
-    }
-
-    fn coordinates(&self) -> Option<bool> {
-        self.offers(ACROSS_FROM)
-    }
-
-    fn shard_name(&self, shard: ShardIndex) -> &ShardName {
-        &self.routing.shard(shard).name
-    }
-
-    fn can_count_keys(&self) -> bool {
-        self.routing.owners().next().is_some()
-    }
-
-    #[inline]
-    fn spread(&self) -> Spread {
-        self.catalog.as_ref().map_or(Spread::DEFAULT, |(catalog, _)| catalog.spread)
-    }
-
-    fn has_databases(&self) -> Option<bool> {
-        self.offers(DATABASES_FROM)
-    }
-
-    #[inline]
-    fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
-        resolve_at(args, self.offered)
-    }
-
-    #[inline]
     fn begin_intake(client: &mut RaftClient) {
         client.intake = read_order::Intake::Parsing;
     }
 
     #[inline]
-    fn end_intake(side: &mut RaftFrontend, client: u32) {
-        side.end_intake(client);
+    fn end_intake(frontend: &mut RaftFrontend, client: ClientId) {
+        frontend.end_intake(client);
     }
 
     /// A command that the cluster might support waits until the feature level is known.
     fn take_unresolved(
-        side: &mut RaftFrontend,
-        client: u32,
+        frontend: &mut RaftFrontend,
+        client: ClientId,
         args: Args<'_>,
         error: CommandError,
     ) -> Result<&'static CommandSpec, Taken> {
-        if !resolve(args).is_ok_and(|spec| side.backend.offers(spec.level).is_none()) {
-            return Err(side.refuse_unresolved(client, args, error));
+        if !resolve(args).is_ok_and(|spec| frontend.backend.offers(spec.level).is_none()) {
+            return Err(frontend.refuse_unresolved(client, args, error));
         }
-        Err(match side.wait_for_owner(client) {
+        Err(match frontend.wait_for_owner(client) {
             Taken::Later => Taken::Later,
-            Taken::Yes => side.refuse_known(client, errors::NO_OWNER),
+            Taken::Yes => frontend.refuse_known(client, errors::NO_OWNER),
         })
     }
 
-    fn take(side: &mut RaftFrontend, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    fn take(frontend: &mut RaftFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         match spec.route {
-            Route::EveryShard(merge) => side.take_covering(client, spec, args, merge),
-            Route::Cursor => side.take_cursor(client, spec, args),
-            _ => side.take_blocking(client, spec, args),
+            Route::EveryShard(merge) => frontend.take_covering(client, spec, args, merge),
+            Route::Cursor => frontend.take_cursor(client, spec, args),
+            _ => frontend.take_blocking(client, spec, args),
         }
     }
 
     fn take_connection(
-        side: &mut RaftFrontend,
-        client: u32,
+        frontend: &mut RaftFrontend,
+        client: ClientId,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Option<Taken> {
         match spec.id {
-            CommandId::Publish | CommandId::SPublish => Some(side.take_publish(client, spec, args)),
+            CommandId::Publish | CommandId::SPublish => Some(frontend.take_publish(client, spec, args)),
             // Wait until the feature level is known, because a client that is refused does not retry.
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
-                side.backend.offers(MESSAGES_FROM).is_none().then(|| side.refuse_without_owner(client))
+                frontend.backend.offers(MESSAGES_FROM).is_none().then(|| frontend.refuse_without_owner(client))
             }
-            CommandId::Sync if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
-            CommandId::Sync => side.take_sync(client, spec),
-            CommandId::Cluster => side.await_roster(client),
-            CommandId::Config | CommandId::Info => side.await_memory(client, spec, args),
+            CommandId::Sync if frontend.backend.offers(Level(1)).is_none() => {
+                Some(frontend.refuse_without_owner(client))
+            }
+            CommandId::Sync => frontend.take_sync(client, spec),
+            CommandId::Cluster => frontend.await_roster(client),
+            CommandId::Config | CommandId::Info => frontend.await_memory(client, spec, args),
             // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
-            CommandId::Function if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
-            _ => side.await_earlier_messages(client, spec),
+            CommandId::Function if frontend.backend.offers(Level(1)).is_none() => {
+                Some(frontend.refuse_without_owner(client))
+            }
+            _ => frontend.await_earlier_messages(client, spec),
         }
     }
 
-    /// If there is a memory limit, also reports the bytes that count against it.
-    fn complete(&self, stats: ServerStats) -> ServerStats {
-        let memory = self.memory();
-        ServerStats { memory, accounted_bytes: (memory.limit_bytes() > 0).then_some(memory.used_bytes), ..stats }
+    fn must_wait_for(frontend: &mut RaftFrontend, client: ClientId, slots: impl Iterator<Item = Slot>) -> bool {
+        frontend.has_misplaced_of(client, slots)
     }
 
-    fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
-        self.known_roster(now)
+    fn fill_transaction(request: &mut Request, transaction: Vec<u8>) {
+        request.backend.kind = PendingKind::Transaction;
+        request.fill_with(transaction);
     }
 
-    fn must_wait_for(side: &mut RaftFrontend, client: u32, slots: impl Iterator<Item = Slot>) -> bool {
-        side.has_misplaced_of(client, slots)
+    #[inline]
+    fn launch(frontend: &mut RaftFrontend, request: RequestKey, many: bool) {
+        frontend.requests[request].backend.many = many;
+        if frontend.clients[frontend.requests[request].client].session.listens() {
+            frontend.mark_tracked(request);
+        }
+        frontend.enter_queue(request);
     }
 
+    fn parts_answered(frontend: &mut RaftFrontend, whole: RequestKey) {
+        if !frontend.start_next_round(whole) {
+            frontend.finish_parts(whole);
+        }
+    }
+
+    fn end_wait(frontend: &mut RaftFrontend, client: ClientId, how: CancelHow) {
+        frontend.cancel_wait(client, how);
+    }
+
+    fn has_unsent_grant(frontend: &RaftFrontend, client: ClientId) -> bool {
+        let client = &frontend.clients[client];
+        client.backend.last_take.as_ref().is_some_and(|take| take.0 > client.output.sent_position())
+    }
+
+    fn waited_for(frontend: &RaftFrontend, request: &Request, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
+        (frontend.cause_of_slowness(request, reply_bytes), Some(frontend.backend.shard_name(request.shard).clone()))
+    }
+
+    fn withdraw(frontend: &mut RaftFrontend, request: RequestKey) {
+        frontend.forget_place(request);
+    }
+
+    fn client_leaves(frontend: &mut RaftFrontend, client: ClientId) {
+        frontend.forget_wait_cross_shard(client);
+        frontend.abandon_wait(client);
+        frontend.stop_listening(client);
+    }
+
+    fn settle(frontend: &mut RaftFrontend) {
+        if std::mem::take(&mut frontend.recheck) {
+            frontend.follow_leaders();
+            frontend.review_messages();
+            frontend.retry_queues();
+        }
+    }
+
+    /// Sends heartbeats, reconnects, and ends waits that have timed out.
+    fn tick(frontend: &mut RaftFrontend) {
+        let requests = frontend.stats.requests.get();
+        if frontend.requests.used() > 0 || requests != frontend.backend.asked.0 {
+            frontend.backend.asked = (requests, frontend.now);
+        }
+        let rests = frontend.is_idle();
+        frontend.backend.links.iter_mut().for_each(|link| link.health.rest(rests));
+        frontend.tick_nodes();
+        frontend.backend.offer_level();
+        frontend.expire_waits();
+        frontend.review_messages();
+        frontend.recheck |= !frontend.backend.listed.is_empty();
+    }
+
+    fn expire(frontend: &mut RaftFrontend) {
+        frontend.extend_deadlines();
+        frontend.expire_requests();
+        frontend.ask_orphans();
+        frontend.tell_trouble();
+        frontend.tell_load();
+    }
+
+    fn tick_rate(frontend: &RaftFrontend) -> TickRate {
+        let is_waiting = !frontend.backend.listed.is_empty()
+            || frontend.next_timeout().is_some_and(|left| left < SOON)
+            || frontend.backend.links.iter().any(|link| !link.health.is_up());
+        match is_waiting {
+            true => TickRate::Fast,
+            false if frontend.is_idle() => TickRate::Idle,
+            false => TickRate::Normal,
+        }
+    }
+}
+
+impl FanOut<RaftShards> for Supported {
     /// A write is split by slot, so that each slot's part has its own write ID (docs/internals/consistency.md: a number per slot, R10).
-    fn fill_part(request: &mut Request, args: Args<'_>, cut: &Cut, part: usize, merge: Merge) {
+    fn fill_part(self, request: &mut Request, args: Args<'_>, cut: &Cut, part: usize, merge: Merge) {
         let mut bytes = std::mem::take(&mut request.bytes);
         if request.write {
             let parts = cut.write_split(args, part, &mut bytes);
@@ -260,159 +366,84 @@ impl Backend for RaftShards {
         request.fill_with(bytes);
     }
 
-    fn fill_transaction(request: &mut Request, transaction: Vec<u8>) {
-        request.backend.kind = PendingKind::Transaction;
-        request.fill_with(transaction);
+    fn can_count_keys(self, backend: &RaftShards) -> bool {
+        backend.routing.owners().next().is_some()
     }
 
-    #[inline]
-    fn launch(side: &mut RaftFrontend, request: RequestKey, many: bool) {
-        side.requests[request].backend.many = many;
-        if side.clients[side.requests[request].client as usize].session.listens() {
-            side.mark_tracked(request);
-        }
-        side.enter_queue(request);
+    fn ask_all(self, frontend: &mut RaftFrontend, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+        frontend.count_keys(whole, spec, command);
+    }
+}
+
+impl CrossShard<RaftShards> for Supported {
+    fn is_available(self, backend: &RaftShards) -> Option<bool> {
+        backend.offers(ACROSS_FROM)
     }
 
-    fn launch_cross_shard(side: &mut RaftFrontend, request: RequestKey) {
-        side.requests[request].make_cross_shard();
-        Self::launch(side, request, false);
+    /// A shard counts even before it owns slots.
+    fn has_several_shards(self, backend: &RaftShards) -> bool {
+        backend.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
     }
 
-    fn ask_all(side: &mut RaftFrontend, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        side.count_keys(whole, spec, command);
+    fn launch(self, frontend: &mut RaftFrontend, request: RequestKey) {
+        frontend.requests[request].make_cross_shard();
+        RaftShards::launch(frontend, request, false);
+    }
+}
+
+impl Subscribers<RaftShards> for Supported {
+    fn is_subscriber(self, frontend: &RaftFrontend, client: ClientId) -> bool {
+        frontend.clients[client].session.is_subscriber()
     }
 
-    fn parts_answered(side: &mut RaftFrontend, whole: RequestKey) {
-        if !side.asks_on(whole) {
-            side.finish_parts(whole);
-        }
+    fn may_listen(self, frontend: &RaftFrontend, client: ClientId, rights: &Rights) -> bool {
+        frontend.has_rights_to_topics(client, rights)
+    }
+}
+
+impl PubSub<RaftShards> for Supported {
+    fn is_available(self, backend: &RaftShards) -> bool {
+        backend.offered >= MESSAGES_FROM
     }
 
-    fn answered(side: &mut RaftFrontend, request: RequestKey, body: &[u8], large: Option<Bytes>) {
-        match side.requests[request].backend.kind {
-            PendingKind::Cancel { .. } => side.finish_cancel(request),
-            _ => side.stage_answered(request, large.as_deref().unwrap_or(body)),
-        }
+    fn execute(
+        self,
+        frontend: &mut RaftFrontend,
+        client: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        frontend.carry_out_messages(client, spec, args, out);
     }
 
-    fn end_wait(side: &mut RaftFrontend, client: u32, how: CancelHow) {
-        side.cancel_wait(client, how);
+    fn has_blanks(self, backend: &RaftShards) -> bool {
+        backend.messages.has_blanks()
     }
 
-    fn has_unsent_grant(side: &RaftFrontend, client: u32) -> bool {
-        let client = &side.clients[client as usize];
-        client.backend.last_take.as_ref().is_some_and(|take| take.0 > client.output.sent_position())
+    fn hold_reply(self, frontend: &mut RaftFrontend, request: RequestKey, reply: Vec<u8>) {
+        frontend.hold_reply(request, reply);
     }
 
-    fn may_listen(side: &RaftFrontend, client: u32, rights: &Rights) -> bool {
-        side.has_rights_to_topics(client, rights)
+    fn track_keys_read(self, frontend: &mut RaftFrontend, request: RequestKey, keys: &[u8]) {
+        frontend.track_keys_read(request, keys);
     }
 
-    fn has_messages(&self) -> bool {
-        self.offered >= MESSAGES_FROM
+    fn take_redirected(self, frontend: &mut RaftFrontend, redirected: Redirected) {
+        frontend.take_redirected(redirected);
     }
+}
 
-    fn carry_out_messages(side: &mut RaftFrontend, client: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
-        side.carry_out_messages(client, spec, args, out);
-    }
-
-    fn has_blanks(&self) -> bool {
-        self.messages.has_blanks()
-    }
-
-    fn hold_reply(side: &mut RaftFrontend, request: RequestKey, reply: Vec<u8>) {
-        side.hold_reply(request, reply);
-    }
-
-    fn offered_level(&self) -> Level {
-        self.offered
-    }
-
-    fn track_keys_read(side: &mut RaftFrontend, request: RequestKey, keys: &[u8]) {
-        side.track_keys_read(request, keys);
-    }
-
-    fn take_redirected(side: &mut RaftFrontend, redirected: Redirected) {
-        side.take_redirected(redirected);
-    }
-
-    fn waited_for(side: &RaftFrontend, request: &Request, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
-        (side.cause_of_slowness(request, reply_bytes), Some(side.backend.shard_name(request.shard).clone()))
-    }
-
-    fn withdraw(side: &mut RaftFrontend, request: RequestKey) {
-        side.forget_place(request);
-    }
-
-    fn client_leaves(side: &mut RaftFrontend, client: u32) {
-        side.forget_wait_cross_shard(client);
-        side.abandon_wait(client);
-        side.stop_listening(client);
-    }
-
-    fn settle(side: &mut RaftFrontend) {
-        if std::mem::take(&mut side.recheck) {
-            side.follow_leaders();
-            side.review_messages();
-            side.go_on_with_queues();
-        }
-    }
-
-    /// Sends heartbeats, reconnects, and ends waits that have timed out.
-    fn tick(side: &mut RaftFrontend) {
-        let requests = side.stats.requests.get();
-        if side.requests.used() > 0 || requests != side.backend.asked.0 {
-            side.backend.asked = (requests, side.now);
-        }
-        let rests = Self::is_at_rest(side);
-        side.backend.links.iter_mut().for_each(|link| link.health.rest(rests));
-        side.tick_nodes();
-        side.backend.offer_level();
-        side.expire_waits();
-        side.review_messages();
-        side.recheck |= !side.backend.listed.is_empty();
-    }
-
-    fn expire(side: &mut RaftFrontend) {
-        side.extend_deadlines();
-        side.expire_requests();
-        side.ask_orphans();
-        side.tell_trouble();
-        side.tell_load();
-    }
-
-    fn say_farewell(side: &mut RaftFrontend) {
-        side.tell_end();
-    }
-
-    fn is_waiting(side: &RaftFrontend) -> bool {
-        !side.backend.listed.is_empty()
-            || side.next_timeout().is_some_and(|left| left < SOON)
-            || side.backend.links.iter().any(|link| !link.health.is_up())
-    }
-
-    fn is_at_rest(side: &RaftFrontend) -> bool {
-        side.requests.used() == 0 && side.now.since(side.backend.asked.1) >= AT_REST_AFTER
-    }
-
-    fn replicas_acknowledging(&self) -> usize {
-        self.catalog.as_ref().map_or(0, |(catalog, _)| self.routing.replicas_acknowledging(catalog))
-    }
-
-    fn report(&self, stats: &WorkerStats) {
-        stats.names_open.set(self.names.span() as u64);
-        stats.revision.set(self.routing.revision().0);
-        stats.config_version.set(self.catalog.as_ref().map_or(0, |(catalog, _)| catalog.version));
-        stats.ready.set(u64::from(self.routing.is_ready()));
-        for (node, stats) in self.routing.nodes().iter().zip(&self.node_stats) {
-            stats.in_flight.set(u64::from(node.in_flight));
+impl AnswerHook<RaftShards> for Supported {
+    fn answered(self, frontend: &mut RaftFrontend, request: RequestKey, body: &[u8], large: Option<Bytes>) {
+        match frontend.requests[request].backend.kind {
+            PendingKind::Cancel { .. } => frontend.finish_cancel(request),
+            _ => frontend.stage_answered(request, large.as_deref().unwrap_or(body)),
         }
     }
 }
 
 impl Frontend<RaftShards> {
-    /// The worker's routing table.
     pub const fn routing(&self) -> &RoutingTable {
         &self.backend.routing
     }
@@ -440,6 +471,10 @@ impl Frontend<RaftShards> {
             list.clear();
             self.backend.dirty_nodes = list;
         }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.requests.used() == 0 && self.now.since(self.backend.asked.1) >= AT_REST_AFTER
     }
 
     fn new_link(&mut self, node: NodeIndex) {

@@ -10,7 +10,7 @@ use super::request::PendingKind;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{Backend, Frontend};
+use crate::frontend::{Frontend, ShardMap};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_numbered};
@@ -30,7 +30,7 @@ pub type OrphanRequests = BTreeMap<u64, Moment>;
 impl Frontend<RaftShards> {
     /// Sends all task queue requests that wait for a leader to a replica.
     pub(super) fn ask_orphans(&mut self) {
-        self.backend.orphan_questions.retain(|_, again| *again > self.now);
+        self.backend.orphan_requests.retain(|_, again| *again > self.now);
         let routing = &self.backend.routing;
         if self.requests.used() == 0 || self.backend.shards().all(|shard| routing.leader_node(shard).is_some()) {
             return;
@@ -42,7 +42,7 @@ impl Frontend<RaftShards> {
     /// Sends one request to a replica, if it waits for a leader.
     fn ask_orphan(&mut self, key: RequestKey) {
         let id = self.requests.id(key);
-        let Some(node) = self.orphan_for(key).filter(|_| !self.backend.orphan_questions.contains_key(&id)) else {
+        let Some(node) = self.orphan_for(key).filter(|_| !self.backend.orphan_requests.contains_key(&id)) else {
             return;
         };
         let request = &self.requests[key];
@@ -50,7 +50,7 @@ impl Frontend<RaftShards> {
             OrphanRequest { database: request.selection.database, resp3: request.resp3, request: request.body() }
                 .encoded();
         self.backend.links[node.at()].outbox.put_with(|out| put_numbered(out, Kind::Orphan, id, &question));
-        self.backend.orphan_questions.insert(id, self.now + ASK_ANEW);
+        self.backend.orphan_requests.insert(id, self.now + ASK_ANEW);
         self.mark_node(node);
     }
 
@@ -74,7 +74,7 @@ impl Frontend<RaftShards> {
 
     fn waits_for_leader(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
-        match &self.clients[request.client as usize].backend.wait_cross_shard {
+        match &self.clients[request.client].backend.wait_cross_shard {
             Some(wait) => wait.may_be_answered(key),
             None => {
                 // A leader that has lost its quorum keeps its proposals until it learns their outcome.
@@ -89,12 +89,12 @@ impl Frontend<RaftShards> {
     /// Handles a replica's reply.
     pub(super) fn take_orphan_answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
         let (id, reply) = split_numbered(payload)?;
-        self.backend.orphan_questions.insert(id, self.now + ASK_AGAIN);
+        self.backend.orphan_requests.insert(id, self.now + ASK_AGAIN);
         let Some(key) = self.requests.find(id).filter(|key| !reply.is_empty() && self.waits_for_leader(*key)) else {
             return Ok(());
         };
         let (client, shard) = (self.requests[key].client, self.requests[key].shard);
-        if self.clients[client as usize].backend.wait_cross_shard.is_some() {
+        if self.clients[client].backend.wait_cross_shard.is_some() {
             self.end_wait_cross_shard(client, reply);
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl Frontend<RaftShards> {
         let gone = self.given_up_wait(key);
         self.leave_queue(key);
         self.count_answer(key, Outcome::Ok);
-        self.give_back_name(key);
+        self.release_write_id(key);
         self.finish(key, reply, None);
         self.reopen_queue(client, shard);
         gone.into_iter().for_each(|gone| self.tell_gone(gone));

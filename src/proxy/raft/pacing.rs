@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::{RaftShards, Request, Requests};
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::Frontend;
 use crate::frontend::limits::window::SlowStart;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::protocol::deadlines;
 
@@ -89,11 +89,11 @@ impl Frontend<RaftShards> {
     /// For a client whose window is overfull, whether its next request for a shard must wait. Replies are sent in order, so only the oldest
     /// requests are worth dispatching, and only while the client is reading.
     #[cold]
-    pub(super) fn is_beyond_window(&self, client_key: u32, shard: ShardIndex) -> bool {
-        let client = &self.clients[client_key as usize];
+    pub(super) fn is_beyond_window(&self, client_id: ClientId, shard: ShardIndex) -> bool {
+        let client = &self.clients[client_id];
         let oldest = std::iter::successors(client.first.some(), |key| self.requests[*key].next.some());
         let mut window = oldest.take(client.window.depth() as usize);
-        !self.has_output_room(client) || !window.any(|key| waits_for(&self.requests, key, shard))
+        !self.backpressure.has_output_room(client, self.now) || !window.any(|key| waits_for(&self.requests, key, shard))
     }
 
     /// Extends the deadlines of all queued requests.
@@ -108,7 +108,7 @@ impl Frontend<RaftShards> {
     /// Restarts a request's deadline from the last progress of its queue.
     pub(super) fn extend_deadline(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
-        let queues = &mut self.clients[request.client as usize].backend.queues;
+        let queues = &mut self.clients[request.client].backend.queues;
         let Ok(at) = queues.binary_search_by_key(&request.shard, |queue| queue.shard) else { return };
         let pace = &mut queues[at].pace;
         if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {

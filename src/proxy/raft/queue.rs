@@ -36,7 +36,6 @@ use crate::topology::{Level, LogIndex};
 /// One client's unanswered requests to one shard.
 #[derive(Debug)]
 pub struct RequestQueue {
-    /// The destination shard.
     pub shard: ShardIndex,
     /// The minimum read index: the highest log index of the shard whose effects the client has seen.
     pub floor: LogIndex,
@@ -76,7 +75,6 @@ pub struct RequestQueue {
 }
 
 impl RequestQueue {
-    /// An empty queue.
     pub fn new(shard: ShardIndex, generation: u32, confirmed_at: u64) -> Self {
         Self {
             shard,

@@ -6,10 +6,10 @@
 
 use super::request::PendingKind;
 use super::{RaftShards, Request, Requests};
-use crate::frontend::Frontend;
 use crate::frontend::routing::request::key_set::KeySet;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::scripts::ScriptAnswer;
+use crate::frontend::{ClientId, Frontend};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::resp::request::{Args, Span, parse_array};
@@ -58,17 +58,20 @@ impl SentReads {
         // The reads before the previous write were added when that was sent.
         let mut previous = requests[write].backend.previous_in_queue;
         while let Some(read) = previous.some().map(|key| &requests[key]).filter(|request| !request.write) {
-            if !(planted::is(Bug::ReadBeforeWriteUnlogged) && read.backend.read.logging == Logging::Yes) {
-                self.keys.add(read.parsed_body());
-            }
             previous = read.backend.previous_in_queue;
+            if planted::is(Bug::ReadBeforeWriteUnlogged) && read.backend.read.logging == Logging::Yes {
+                continue;
+            }
+            self.keys.add(read.parsed_body());
         }
         // The end of a wait has no command, and its blocking command has passed here.
         let write = &requests[write];
         // A plain read that is retried would show a newer state than a logged one behind it, whatever their keys are.
         self.is_blocking = !write.body().is_empty()
-            && (write.backend.read.logging == Logging::Yes || self.keys.overlaps(write.parsed_body()))
-            && !planted::is(Bug::WritePassesSentRead);
+            && (write.backend.read.logging == Logging::Yes || self.keys.overlaps(write.parsed_body()));
+        if planted::is(Bug::WritePassesSentRead) {
+            self.is_blocking = false;
+        }
         self.is_blocking
     }
 }
@@ -85,7 +88,10 @@ pub fn decide_logging(requests: &mut Requests, (first, last): (RequestKey, Reque
                 && (logged > 0 || written.overlaps(request.parsed_body()))
                 && can_be_logged(request, &mut spans);
             request.backend.read.logging = if is_logged { Logging::Yes } else { Logging::No };
-            request.write = is_logged && !planted::is(Bug::ReadBeforeWriteUnlogged);
+            request.write = is_logged;
+            if planted::is(Bug::ReadBeforeWriteUnlogged) {
+                request.write = false;
+            }
             logged += u64::from(is_logged);
         }
         if key == first {
@@ -120,20 +126,20 @@ fn can_be_logged(request: &Request, spans: &mut Vec<Span>) -> bool {
 impl Frontend<RaftShards> {
     /// All requests that a client has sent so far are parsed, or have to wait.
     #[inline]
-    pub(super) fn end_intake(&mut self, client_key: u32) {
-        let client = &mut self.clients[client_key as usize];
+    pub(super) fn end_intake(&mut self, client_id: ClientId) {
+        let client = &mut self.clients[client_id];
         if std::mem::replace(&mut client.backend.intake, Intake::Idle) == Intake::ReadWaits {
-            self.dispatch_all(client_key);
+            self.dispatch_all(client_id);
         }
     }
 
     #[inline(never)]
-    fn dispatch_all(&mut self, client_key: u32) {
+    fn dispatch_all(&mut self, client_id: ClientId) {
         // A queue that is added meanwhile moves later ones up: one may be dispatched twice, and none is left out.
         let mut at = 0;
-        while let Some(queue) = self.clients.get(client_key as usize).and_then(|it| it.backend.queues.get(at)) {
+        while let Some(queue) = self.clients.get(client_id).and_then(|it| it.backend.queues.get(at)) {
             if queue.waiting().is_some() {
-                self.dispatch(client_key, at);
+                self.dispatch(client_id, at);
             }
             at += 1;
         }
@@ -142,7 +148,7 @@ impl Frontend<RaftShards> {
     /// Makes a logged read a plain one again. It is not at a node, and is answered or was not executed.
     pub(super) fn unlog(&mut self, key: RequestKey) {
         if self.requests[key].backend.read.logging == Logging::Yes {
-            self.give_back_name(key);
+            self.release_write_id(key);
             let request = &mut self.requests[key];
             (request.write, request.backend.read.logging, request.backend.maybe_taken) = (false, Logging::No, false);
         }

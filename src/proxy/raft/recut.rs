@@ -9,11 +9,12 @@ use super::{RaftShards, Request};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::Frontend;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::{Cut, Scatter};
 use crate::frontend::stats::metrics::CommandClass;
-use crate::protocol::command::{Merge, Route, resolve};
+use crate::protocol::command::{Merge, Route};
 use crate::protocol::internal::split::{next_part, put_ordinal};
-use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
 /// One shard's share of a request.
@@ -66,8 +67,8 @@ impl Frontend<RaftShards> {
         queues: &mut Vec<ShardIndex>,
     ) {
         let request = &self.requests[key];
-        let (client_key, from, cost_bytes) = (request.client, request.shard, piece.body.len());
-        let part_key = self.requests.claim(client_key, request.born, request.deadline);
+        let (client_id, from, cost_bytes) = (request.client, request.shard, piece.body.len());
+        let part_key = self.requests.claim(client_id, request.born, request.deadline);
         let request = &self.requests[key];
         let (write, resp3, level, identity) = (request.write, request.resp3, request.level, request.backend.identity);
         let (hands, maybe_taken, refused) =
@@ -84,11 +85,9 @@ impl Frontend<RaftShards> {
             self.hold(part_key);
         }
         self.requests[whole].scatter_mut().add(part_key);
-        self.waiting += 1;
-        self.waiting_bytes += cost_bytes;
         let to = self.requests[part_key].shard;
-        let client = &mut self.clients[client_key as usize];
-        client.waiting += 1;
+        let client = &mut self.clients[client_id];
+        self.backpressure.add(&mut client.backlog, 1, cost_bytes);
         let at = client.backend.queue_at(to);
         if to == from {
             client.backend.queues[at].insert_before(&mut self.requests, part_key, key);
@@ -102,7 +101,7 @@ impl Frontend<RaftShards> {
     /// Reduces an existing part to this piece.
     fn shrink(&mut self, key: RequestKey, piece: Piece, merge: Merge, queues: &mut Vec<ShardIndex>) {
         let (shard, cost_bytes) = (piece.shard, piece.body.len());
-        self.waiting_bytes = self.waiting_bytes + cost_bytes - self.requests[key].cost_bytes;
+        self.backpressure.resize(self.requests[key].cost_bytes, cost_bytes);
         self.requests[key].cost_bytes = cost_bytes;
         fill(&mut self.requests[key], piece, merge);
         self.move_to(key, shard, queues);
@@ -115,9 +114,7 @@ impl Frontend<RaftShards> {
         if let PendingKind::Split(parts) = request.backend.kind {
             return Some((parts.merge, self.pieces_of_split(key), Vec::new()));
         }
-        parse_array(request.body(), &mut spans).ok()?;
-        let args = Args::new(request.body(), &spans);
-        let spec = resolve(args).ok()?;
+        let (spec, args) = command_of(request.body(), &mut spans)?;
         let Route::Split(merge) = spec.route else { return None };
         let cut = Cut::new(args, spec.key_step(), request.selection.database, |slot| self.backend.routing.owner(slot))?;
         let pieces = cut.parts.iter().enumerate().map(|(index, part)| {

@@ -53,7 +53,6 @@ pub enum PendingKind {
 /// The parts of a split command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitParts {
-    /// How their replies are merged.
     pub merge: Merge,
     /// The number of parts.
     pub count: u32,
@@ -93,9 +92,7 @@ pub struct ReadState {
 /// The Raft backend's state for one request.
 #[derive(Debug)]
 pub struct RaftRequest {
-    /// The next request in its queue.
     pub next_in_queue: RequestKey,
-    /// The previous request in its queue.
     pub previous_in_queue: RequestKey,
     /// Whether its keys span more than one slot.
     pub many: bool,
@@ -105,7 +102,6 @@ pub struct RaftRequest {
     pub handed_at: u64,
     /// The position of its frame in that node's output stream.
     pub position: u64,
-    /// The kind of request.
     pub kind: PendingKind,
     /// Whether it only serves to locate its slot, so that its reply is discarded.
     pub probe: bool,

@@ -18,11 +18,12 @@ use super::{RaftShards, Request};
 use crate::cluster_view::routing::{Heard, NodeIndex, ShardIndex, Standing};
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{Backend, Frontend};
+use crate::frontend::{ClientId, ClientRef, Frontend};
 use crate::net::Moment;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::Refusal;
+use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Slot, SlotLocation};
@@ -79,25 +80,25 @@ impl Frontend<RaftShards> {
     }
 
     /// Whether the client has misplaced requests for any of these slots.
-    pub(super) fn has_misplaced_of(&mut self, client_key: u32, mut slots: impl Iterator<Item = Slot>) -> bool {
-        if !self.may_be_misplaced(client_key) {
+    pub(super) fn has_misplaced_of(&mut self, client_id: ClientId, mut slots: impl Iterator<Item = Slot>) -> bool {
+        if !self.may_be_misplaced(client_id) {
             return false;
         }
-        self.look_through(client_key);
-        let misplaced = &self.clients[client_key as usize].backend.misplaced;
+        self.look_through(client_id);
+        let misplaced = &self.clients[client_id].backend.misplaced;
         slots.any(|slot| misplaced.binary_search_by_key(&slot, |(slot, _)| *slot).is_ok())
     }
 
     /// Whether the client may have misplaced requests.
-    pub(super) fn may_be_misplaced(&self, client_key: u32) -> bool {
-        let client = &self.clients[client_key as usize];
+    pub(super) fn may_be_misplaced(&self, client_id: ClientId) -> bool {
+        let client = &self.clients[client_id];
         client.backend.settled_at != self.backend.routing.changes() || !client.backend.misplaced.is_empty()
     }
 
     /// The queue for a single-slot request: the one that holds earlier requests for the slot, or else the owner's.
-    pub(super) fn queue_of_slot(&mut self, client_key: u32, slot: Slot) -> Option<ShardIndex> {
-        self.look_through(client_key);
-        let misplaced = &self.clients[client_key as usize].backend.misplaced;
+    pub(super) fn queue_of_slot(&mut self, client_id: ClientId, slot: Slot) -> Option<ShardIndex> {
+        self.look_through(client_id);
+        let misplaced = &self.clients[client_id].backend.misplaced;
         match misplaced.binary_search_by_key(&slot, |(slot, _)| *slot) {
             Ok(at) => Some(misplaced[at].1),
             Err(_) => self.backend.routing.owner(slot),
@@ -105,9 +106,9 @@ impl Frontend<RaftShards> {
     }
 
     /// Finds a client's misplaced requests, if the routing table has changed since the last search.
-    fn look_through(&mut self, client_key: u32) {
+    fn look_through(&mut self, client_id: ClientId) {
         let changes = self.backend.routing.changes();
-        let client = &mut self.clients[client_key as usize];
+        let client = &mut self.clients[client_id];
         if client.backend.settled_at == changes {
             return;
         }
@@ -141,13 +142,13 @@ impl Frontend<RaftShards> {
     }
 
     /// Reroutes a queue's misplaced requests, if it has nothing in flight. Returns the queue's index if it can dispatch now.
-    pub(super) fn sort_out(&mut self, client_key: u32, at: usize) -> Option<usize> {
-        self.look_through(client_key);
-        let client = &mut self.clients[client_key as usize];
+    pub(super) fn sort_out(&mut self, client_id: ClientId, at: usize) -> Option<usize> {
+        self.look_through(client_id);
+        let client = &mut self.clients[client_id];
         if client.backend.held > 0 {
             client.backend.queues[at].bring_forward(&mut self.requests);
         }
-        let (id, queue) = (client.id, &client.backend.queues[at]);
+        let (reference, queue) = (client.reference(client_id), &client.backend.queues[at]);
         if !queue.has_misplaced {
             return Some(at);
         }
@@ -155,19 +156,19 @@ impl Frontend<RaftShards> {
             return None;
         }
         let shard = queue.shard;
-        for shard in self.sort_queue(client_key, shard) {
-            let client = self.clients.get_mut(client_key as usize).filter(|c| c.id == id)?;
+        for shard in self.sort_queue(client_id, shard) {
+            let client = self.clients.find(reference)?;
             let at = client.backend.queue_at(shard);
-            self.dispatch(client_key, at);
+            self.dispatch(client_id, at);
         }
-        let client = self.clients.get_mut(client_key as usize).filter(|c| c.id == id)?;
+        let client = self.clients.find(reference)?;
         Some(client.backend.queue_at(shard))
     }
 
     /// Moves the misplaced requests out of a queue that has nothing in flight. Returns the queues that received any.
-    fn sort_queue(&mut self, client_key: u32, shard: ShardIndex) -> Vec<ShardIndex> {
-        self.hold_if_unsure(client_key, shard);
-        let client = &mut self.clients[client_key as usize];
+    fn sort_queue(&mut self, client_id: ClientId, shard: ShardIndex) -> Vec<ShardIndex> {
+        self.hold_if_unsure(client_id, shard);
+        let client = &mut self.clients[client_id];
         let is_held = client.backend.held > 0;
         client.backend.misplaced.retain(|(_, queue)| *queue != shard || is_held);
         let at = client.backend.queue_at(shard);
@@ -187,7 +188,7 @@ impl Frontend<RaftShards> {
                 }
                 Place::CrossShard(to) => {
                     self.unlog(key);
-                    self.give_back_name(key);
+                    self.release_write_id(key);
                     self.requests[key].make_cross_shard();
                     self.requests[key].attach_source();
                     self.move_to(key, to, &mut queues);
@@ -213,8 +214,8 @@ impl Frontend<RaftShards> {
     /// Serializes a queue if one of its requests now spans shards, or must first be checked for an earlier execution. The requests then run
     /// one at a time from the first, and nothing else of the client is dispatched, rerouted or accepted. Later requests may touch any of
     /// their slots, and those slots now have different owners.
-    fn hold_if_unsure(&mut self, client_key: u32, shard: ShardIndex) {
-        let client = &mut self.clients[client_key as usize];
+    fn hold_if_unsure(&mut self, client_id: ClientId, shard: ShardIndex) {
+        let client = &mut self.clients[client_id];
         let at = client.backend.queue_at(shard);
         let Some(first) = client.backend.queues[at].first().filter(|_| client.backend.held == 0) else { return };
         let (mut next, mut is_unsure) = (Some(first), false);
@@ -231,7 +232,7 @@ impl Frontend<RaftShards> {
     /// Makes all other requests of the client wait until this one is answered.
     pub(super) fn hold(&mut self, key: RequestKey) {
         self.requests[key].backend.holds = true;
-        let client = &mut self.clients[self.requests[key].client as usize];
+        let client = &mut self.clients[self.requests[key].client];
         client.backend.held += 1;
         client.awaited += 1;
         client.backend.settled_at = u64::MAX;
@@ -240,14 +241,14 @@ impl Frontend<RaftShards> {
     /// Ends the hold of a request that was answered or split.
     pub(super) fn release(&mut self, key: RequestKey) {
         self.requests[key].backend.holds = false;
-        let client_key = self.requests[key].client;
-        let client = &mut self.clients[client_key as usize];
+        let client_id = self.requests[key].client;
+        let client = &mut self.clients[client_id];
         client.backend.held -= 1;
         client.awaited -= 1;
         client.backend.settled_at = u64::MAX;
         for queue in client.backend.queues.iter_mut().filter(|queue| queue.waiting().is_some() && !queue.listed) {
             queue.listed = true;
-            self.backend.listed.push((client_key, client.id, queue.shard));
+            self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
         }
         self.recheck = true;
     }
@@ -267,7 +268,7 @@ impl Frontend<RaftShards> {
             Place::Pieces
         } else if request.write && request.backend.maybe_taken {
             Place::Record(first)
-        } else if self.backend.coordinates() == Some(true) && !matches!(request.answer, Answer::Watch(_)) {
+        } else if self.backend.offers(ACROSS_FROM) == Some(true) && !matches!(request.answer, Answer::Watch(_)) {
             Place::CrossShard(first)
         } else {
             Place::Parted
@@ -283,12 +284,12 @@ impl Frontend<RaftShards> {
     /// Moves a waiting request to the end of another queue.
     pub(super) fn move_to(&mut self, key: RequestKey, to: ShardIndex, queues: &mut Vec<ShardIndex>) {
         let request = &mut self.requests[key];
-        let (client_key, from) = (request.client, request.shard);
+        let (client_id, from) = (request.client, request.shard);
         if from == to {
             return;
         }
         (request.shard, request.backend.leader_only, request.backend.has_moved) = (to, false, true);
-        let client = &mut self.clients[client_key as usize];
+        let client = &mut self.clients[client_id];
         let at = client.backend.queue_at(from);
         client.backend.queues[at].remove(&mut self.requests, key);
         let at = client.backend.queue_at(to);
@@ -304,10 +305,10 @@ impl Frontend<RaftShards> {
 
     /// Converts a blocked client's wait into a cross-shard wait, because its keys now span several shards.
     fn go_on_waiting_across(&mut self, key: RequestKey) {
-        let (gone, client_key) = (self.given_up_wait(key), self.requests[key].client);
-        let wait = self.clients[client_key as usize].backend.wait.as_deref().copied();
+        let (gone, client_id) = (self.given_up_wait(key), self.requests[key].client);
+        let wait = self.clients[client_id].backend.wait.as_deref().copied();
         self.leave_queue(key);
-        self.forget_wait(client_key);
+        self.forget_wait(client_id);
         if self.requests[key].backend.holds {
             self.release(key);
         }
@@ -326,7 +327,7 @@ impl Frontend<RaftShards> {
         let stats = &self.backend.shard_stats[request.shard.at()];
         stats.latencies(request.class, Outcome::Error).record(self.now.since(request.born));
         self.leave_queue(key);
-        self.give_back_name(key);
+        self.release_write_id(key);
         let mut reply = Vec::new();
         let mut writer = ReplyWriter::new(&mut reply, false);
         if is_transaction {

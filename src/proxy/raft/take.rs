@@ -3,8 +3,7 @@
 use super::RaftShards;
 use crate::frontend::routing::cross_shard::Destination;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
-use crate::frontend::routing::route::Place;
-use crate::frontend::{Frontend, Taken};
+use crate::frontend::{ClientId, Frontend, ShardMap, Taken};
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
@@ -13,18 +12,15 @@ use crate::topology::Slot;
 
 impl Frontend<RaftShards> {
     /// Accepts a blocking command.
-    pub(super) fn take_blocking(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(super) fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let timeout = match blocking_timeout(spec, args) {
             Ok(timeout) => timeout,
-            Err(text) => {
-                self.error_here(key, text);
-                return Taken::Yes;
-            }
+            Err(text) => return self.reject(id, text),
         };
-        let place = match self.find_destination(key, spec, args) {
+        let place = match self.find_destination(id, spec, args) {
             Ok(Destination::Shard(place)) => place,
-            Ok(Destination::Coordinator(place)) => {
-                let request = self.prepare(key, spec, args.bytes(), None);
+            Ok(Destination::Coordinator(place, _)) => {
+                let request = self.prepare(id, spec, args.bytes(), None);
                 self.requests[request].shard = place.shard;
                 self.block(request);
                 self.wait_cross_shard(
@@ -36,35 +32,34 @@ impl Frontend<RaftShards> {
             }
             Err(taken) => return taken,
         };
-        let request = self.prepare(key, spec, args.bytes(), None);
+        let request = self.prepare(id, spec, args.bytes(), None);
         // Without keys the command can only fail, so there is nothing to wait for.
         if place.slot.is_some() {
-            self.wait_for(key, request, timeout);
+            self.wait_for(id, request, timeout);
         }
         self.launch(request, place);
         Taken::Yes
     }
 
     /// Accepts a scan. The cursor's upper bits are the slot at which it continues.
-    pub(super) fn take_cursor(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(super) fn take_cursor(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(slot) = cursor.and_then(Slot::of_cursor) else {
-            self.error_here(key, errors::INVALID_CURSOR);
-            return Taken::Yes;
+            return self.reject(id, errors::INVALID_CURSOR);
         };
-        let Some(shard) = self.backend.routing.owner(slot) else { return self.refuse_without_owner(key) };
-        let request = self.prepare(key, spec, args.bytes(), None);
-        self.launch(request, Place { shard, slot: Some(slot), many: false });
+        let Some(place) = self.backend.place_of(slot) else { return self.refuse_without_owner(id) };
+        let request = self.prepare(id, spec, args.bytes(), None);
+        self.launch(request, place);
         Taken::Yes
     }
 
     /// Appends a request to its queue, and dispatches it if possible.
     #[inline]
     pub(super) fn enter_queue(&mut self, request_key: RequestKey) {
-        let client_key = self.requests[request_key].client;
-        if self.may_be_misplaced(client_key)
+        let client_id = self.requests[request_key].client;
+        if self.may_be_misplaced(client_id)
             && let Some(slot) = self.requests[request_key].slot
-            && let Some(shard) = self.queue_of_slot(client_key, slot)
+            && let Some(shard) = self.queue_of_slot(client_id, slot)
         {
             self.requests[request_key].shard = shard;
         }
@@ -73,13 +68,11 @@ impl Frontend<RaftShards> {
             request.cost_bytes = request.body().len();
         }
         let (shard, cost_bytes) = (request.shard, request.cost_bytes);
-        self.waiting += 1;
-        self.waiting_bytes += cost_bytes;
-        let client = &mut self.clients[client_key as usize];
-        client.waiting += 1;
+        let client = &mut self.clients[client_id];
+        self.backpressure.add(&mut client.backlog, 1, cost_bytes);
         let at = client.backend.queue_at(shard);
         client.backend.queues[at].append(&mut self.requests, request_key);
-        self.dispatch(client_key, at);
+        self.dispatch(client_id, at);
     }
 
     /// Removes an abandoned request from its queue.
@@ -95,6 +88,6 @@ impl Frontend<RaftShards> {
             State::Scattered | State::Ready | State::Free => {}
         }
         // It will not be retried, whatever its outcome.
-        self.give_back_name(key);
+        self.release_write_id(key);
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::RedisShards;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::routing::request::RequestKey;
-use crate::frontend::{Frontend, Taken};
+use crate::frontend::{ClientId, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
@@ -44,10 +44,10 @@ impl RedisShards {
 
 impl Frontend<RedisShards> {
     /// Records whether a client's requests need special routing, so that other clients pay nothing for it.
-    pub(super) fn mark_aside(&mut self, key: u32) {
-        let has_database = self.clients[key as usize].backend.database.is_some();
-        let is_aside = has_database || self.only_listens(key);
-        self.clients[key as usize].backend.is_aside = is_aside;
+    pub(super) fn mark_aside(&mut self, id: ClientId) {
+        let has_database = self.clients[id].backend.database.is_some();
+        let is_aside = has_database || self.only_listens(id);
+        self.clients[id].backend.is_aside = is_aside;
         self.backend.had_asides |= is_aside;
     }
 
@@ -58,19 +58,19 @@ impl Frontend<RedisShards> {
         if self.only_listens(client) {
             return self.refuse_listener(key);
         }
-        let (database, request) = (self.clients[client as usize].backend.database, &mut self.requests[key]);
+        let (database, request) = (self.clients[client].backend.database, &mut self.requests[key]);
         request.shard = self.backend.of_database(database, request.shard);
         self.dispatch(key);
     }
 
     /// Accepts `SELECT`. Returns `None`, leaving it to the frontend, if it is invalid or selects database 0.
-    pub(super) fn take_select(&mut self, key: u32, args: Args<'_>) -> Option<Taken> {
-        if self.must_drain(key) {
+    pub(super) fn take_select(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+        if self.clients.must_drain(id) {
             return Some(Taken::Later);
         }
         let number = i32::try_from(parse_i64(args.get(1))?).ok().and_then(|number| u32::try_from(number).ok())?;
         if number == 0 {
-            self.leave_database(key);
+            self.leave_database(id);
             return None;
         }
         let known = self.backend.databases.iter().find(|(_, database)| database.number == number).map(|(at, _)| at);
@@ -81,26 +81,26 @@ impl Frontend<RedisShards> {
                 match self.is_selected(database) {
                     Some(selected) => selected.map(|()| database),
                     None => {
-                        let since = *self.clients[key as usize].waits_since.get_or_insert(self.now);
+                        let since = *self.clients[id].waits_since.get_or_insert(self.now);
                         if self.now.since(since) < self.settings.limits.request_deadline {
-                            return Some(self.postpone(key));
+                            return Some(self.clients.postpone(id));
                         }
                         Err(errors::not_sent("no server could be asked for this database"))
                     }
                 }
             }
         };
-        self.clients[key as usize].waits_since = None;
+        self.clients[id].waits_since = None;
         self.stats.answered_here.add(1);
         match selected {
             Ok(database) => {
-                self.leave_database(key);
-                self.clients[key as usize].backend.database = Some(database);
-                self.mark_aside(key);
+                self.leave_database(id);
+                self.clients[id].backend.database = Some(database);
+                self.mark_aside(id);
                 self.backend.databases[database].clients += 1;
-                self.complain_here(key, |out| ReplyWriter::new(out, false).ok());
+                self.reply_unless_muted(id, |out| ReplyWriter::new(out, false).ok());
             }
-            Err(text) => self.error_here(key, &text),
+            Err(text) => self.error_here(id, &text),
         }
         Some(Taken::Yes)
     }
@@ -158,7 +158,7 @@ impl Frontend<RedisShards> {
             database.refusal = Some(text);
             self.close_twins(at);
             // These include the clients that wait for this result.
-            self.resumable.append(&mut self.postponed);
+            self.clients.wake_postponed();
         }
     }
 
@@ -172,8 +172,8 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles a client that returns to database 0 or disconnects.
-    pub(super) fn leave_database(&mut self, key: u32) {
-        if let Some(database) = self.clients[key as usize].backend.database.take() {
+    pub(super) fn leave_database(&mut self, id: ClientId) {
+        if let Some(database) = self.clients[id].backend.database.take() {
             let database = &mut self.backend.databases[database];
             (database.clients, database.used) = (database.clients - 1, self.now);
         }

@@ -16,8 +16,8 @@ use super::RedisShards;
 use super::group::first_line;
 use super::link::Use;
 use super::subscriptions::SubscriptionKind;
-use crate::frontend::Frontend;
 use crate::frontend::connection::pushes::UNREAD_BYTES_MAX;
+use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply_scan::is_error;
@@ -161,7 +161,7 @@ impl Frontend<RedisShards> {
     /// Disconnects the subscribers of a group whose feed was down, because they may have missed messages.
     fn end_gaps(&mut self, shard: usize) {
         let topics = self.backend.subscriptions.topics.iter().filter(|(_, topic)| topic.is_of(shard));
-        let listeners: BTreeSet<u32> = topics.flat_map(|(_, topic)| &topic.clients).copied().collect();
+        let listeners: BTreeSet<ClientId> = topics.flat_map(|(_, topic)| &topic.clients).copied().collect();
         if !listeners.is_empty() {
             let (shard, clients) = (&self.backend.shards[shard].config.name, listeners.len());
             tracing::warn!(%shard, clients, "messages may have been missed: disconnecting subscribers so that they resubscribe");
@@ -195,16 +195,13 @@ impl Frontend<RedisShards> {
         self.stats.messages.add(clients.len() as u64);
         let mut slow = Vec::new();
         for client in &clients {
-            if self.push(*client, body, shared) > UNREAD_BYTES_MAX {
+            if self.clients.push(*client, body, shared, self.now) > UNREAD_BYTES_MAX {
                 slow.push(*client);
             }
         }
         self.backend.subscriptions.topics[topic as usize].clients = clients;
         for client in slow {
-            tracing::warn!(
-                client = self.clients[client as usize].id,
-                "client disconnected: it does not read its messages"
-            );
+            tracing::warn!(client = self.clients[client].serial, "client disconnected: it does not read its messages");
             self.stats.listeners_dismissed.add(1);
             self.close_client(client);
         }

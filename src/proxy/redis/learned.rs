@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::RedisShards;
 use super::layout::Layout;
 use super::link::AnswerTo;
-use crate::frontend::{Frontend, Taken};
+use crate::frontend::{ClientId, ClientRef, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Flag, KeyPlace, resolve_with_foreign};
 use crate::protocol::errors;
@@ -34,8 +34,8 @@ pub struct Learned {
     /// The outstanding lookups, by number.
     asked: Vec<(u32, Box<[u8]>)>,
     next: u32,
-    /// The clients that wait for a lookup, as (client key, client ID).
-    waiting: Vec<(u32, u64)>,
+    /// The clients that wait for a lookup.
+    waiting: Vec<ClientRef>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +76,7 @@ impl Frontend<RedisShards> {
     #[cold]
     pub(super) fn take_unknown(
         &mut self,
-        key: u32,
+        id: ClientId,
         args: Args<'_>,
         error: CommandError,
     ) -> Result<&'static CommandSpec, Taken> {
@@ -88,20 +88,19 @@ impl Frontend<RedisShards> {
         let refusal = match lesson {
             Lesson::Row(spec, keys) if keys == Keys::Known || self.backend.order.len() <= 1 => return Ok(spec),
             Lesson::Asked => {
-                let id = self.clients[key as usize].id;
-                self.backend.learned.waiting.push((key, id));
+                self.backend.learned.waiting.push(self.clients.reference(id));
                 return Err(Taken::Later);
             }
-            Lesson::Unasked => return Err(self.postpone(key)),
+            Lesson::Unasked => return Err(self.clients.postpone(id)),
             Lesson::Absent | Lesson::Container => {
-                return Err(self.refuse_unresolved(key, args, error));
+                return Err(self.refuse_unresolved(id, args, error));
             }
             Lesson::Unreachable => errors::not_sent("no server could be asked where the keys of this command are"),
             Lesson::Row(_, Keys::None) => errors::keyless_for_one_shard(&name()),
             Lesson::Row(..) => errors::keys_unknown(&name()),
             Lesson::Refused => errors::not_through_proxy(&name()),
         };
-        Err(self.refuse_known(key, &refusal))
+        Err(self.refuse_known(id, &refusal))
     }
 
     /// The row of an already accepted request, even if its cache entry has expired.
@@ -205,7 +204,7 @@ impl Frontend<RedisShards> {
             Err(()) => Lesson::Absent,
         };
         self.remember(&name, lesson);
-        self.resumable.append(&mut self.backend.learned.waiting);
+        self.clients.wake_all(self.backend.learned.waiting.drain(..));
     }
 
     /// Drops a lookup whose connection broke.
@@ -215,7 +214,7 @@ impl Frontend<RedisShards> {
         if self.backend.learned.names.get(&name).is_some_and(|entry| matches!(entry.lesson, Lesson::Asked)) {
             self.backend.learned.names.remove(&name);
         }
-        self.resumable.append(&mut self.backend.learned.waiting);
+        self.clients.wake_all(self.backend.learned.waiting.drain(..));
     }
 }
 

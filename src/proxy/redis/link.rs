@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use crate::frontend::ClientId;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::routing::request::RequestKey;
 use crate::net::Moment;
@@ -28,7 +29,7 @@ pub enum Use {
     /// Shared by the requests of all clients.
     Shared,
     /// Dedicated to one client, or idle if `None`.
-    Own(Option<u32>),
+    Own(Option<ClientId>),
     /// Subscriptions: it receives pub/sub messages, and carries no client requests.
     Feed,
     /// Polling a sentinel.
@@ -84,7 +85,6 @@ pub struct Link {
     pub usage: Use,
     /// Whether it speaks RESP3.
     pub resp3: bool,
-    /// The state of the connection.
     pub stage: Stage,
     /// Bytes to send.
     pub outbox: Outbox,

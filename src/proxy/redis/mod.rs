@@ -39,11 +39,13 @@ use bytes::Bytes;
 use slab::Slab;
 
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
+use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
+use crate::frontend::capabilities::{AnswerHook, ExternalServers, FanOut, Subscribers, Supported, Unsupported};
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::routing::scatter::Cut;
 use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::{Backend, Frontend, Settings, Taken};
+use crate::frontend::{Backend, ClientId, ClientRef, Frontend, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
@@ -84,8 +86,8 @@ pub struct RedisShards {
     learned: Learned,
     /// When the current version of the file was applied.
     followed: Moment,
-    /// RESP3 clients that need a server without RESP3 support, as (client key, client ID).
-    misled: Vec<(u32, u64)>,
+    /// RESP3 clients that need a server without RESP3 support.
+    unserved_resp3: Vec<ClientRef>,
     subscriptions: Subscriptions,
     databases: Slab<UsedDatabase>,
     /// Whether any client ever had `is_aside` set. Most proxies can skip that check.
@@ -97,40 +99,7 @@ pub struct RedisShards {
     dirty_links: Vec<NodeIndex>,
 }
 
-impl Backend for RedisShards {
-    type Client = RedisClient;
-    type Request = RedisRequest;
-
-    const HEARS_OF_OWNERS: bool = false;
-    const TELLS_CLIENTS_APART: bool = true;
-    const CHECKS_SCRIPTS: bool = false;
-
-    fn new(settings: &Settings, _: Moment) -> Self {
-        Self {
-            rng: Random::new(settings.seed),
-            owners: vec![NO_OWNER; SLOT_COUNT],
-            order: Vec::new(),
-            shards: Vec::new(),
-            servers: Vec::new(),
-            links: Slab::new(),
-            closed: Vec::new(),
-            learned: Learned::default(),
-            followed: Moment::default(),
-            misled: Vec::new(),
-            subscriptions: Subscriptions::default(),
-            databases: Slab::new(),
-            had_asides: false,
-            had_replica_reads: false,
-            next_sequence: 0,
-            no_output: Outbox::default(),
-            dirty_links: Vec::new(),
-        }
-    }
-
-    fn new_client(&self) -> RedisClient {
-        RedisClient::default()
-    }
-
+impl ShardMap for RedisShards {
     #[inline]
     fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         match self.owners[slot.index()] {
@@ -152,10 +121,6 @@ impl Backend for RedisShards {
         &self.shards[shard.at()].config.name
     }
 
-    fn can_count_keys(&self) -> bool {
-        self.is_ready()
-    }
-
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
         match resolve_with_foreign(args) {
@@ -163,142 +128,9 @@ impl Backend for RedisShards {
             resolved => resolved,
         }
     }
+}
 
-    /// A replica could get a write from its leader before it answers an earlier read.
-    #[inline]
-    fn could_overtake(side: &RedisFrontend, client: u32, spec: &CommandSpec) -> bool {
-        side.backend.had_replica_reads
-            && (spec.is_write() || spec.id == CommandId::Exec)
-            && side.requests.find(side.clients[client as usize].backend.last_replica_read).is_some()
-    }
-
-    fn take_unresolved(
-        side: &mut RedisFrontend,
-        client: u32,
-        args: Args<'_>,
-        error: CommandError,
-    ) -> Result<&'static CommandSpec, Taken> {
-        side.take_unknown(client, args, error)
-    }
-
-    fn take(side: &mut RedisFrontend, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        side.take_specially(client, spec, args)
-    }
-
-    fn take_connection(
-        side: &mut RedisFrontend,
-        client: u32,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-    ) -> Option<Taken> {
-        side.take_of_servers(client, spec, args)
-    }
-
-    #[inline]
-    /// Commands about functions, modules and databases.
-    fn is_of_servers(spec: &CommandSpec) -> bool {
-        matches!(spec.id, CommandId::Function | CommandId::Module | CommandId::Select | CommandId::SwapDb)
-    }
-
-    fn fill_part(request: &mut Request, args: Args<'_>, cut: &Cut, part: usize, _: Merge) {
-        let mut bytes = std::mem::take(&mut request.bytes);
-        cut.write_part(args, part, &mut bytes);
-        request.fill_with(bytes);
-    }
-
-    fn fill_transaction(request: &mut Request, transaction: Vec<u8>) {
-        take::fill_transaction(request, &transaction);
-    }
-
-    #[inline]
-    fn launch(side: &mut RedisFrontend, key: RequestKey, _many: bool) {
-        let request = &mut side.requests[key];
-        request.backend.sequence = side.backend.next_sequence;
-        side.backend.next_sequence += 1;
-        match request.answer {
-            Answer::Watch(_) | Answer::Block => (request.backend.own, request.level) = (true, ReadLevel::Strong),
-            Answer::Exec(_) => side.clients[request.client as usize].backend.watching = false,
-            _ => {}
-        }
-        let client = request.client;
-        let is_ordered = if request.write { side.backend.had_replica_reads } else { request.level == ReadLevel::Any };
-        if is_ordered {
-            side.keep_read_order(key);
-        }
-        if side.backend.had_asides && side.clients[client as usize].backend.is_aside {
-            return side.launch_aside(key);
-        }
-        side.dispatch(key);
-    }
-
-    fn ask_all(side: &mut RedisFrontend, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        side.ask_shards(whole, spec, command);
-        side.hurry_parts(whole);
-    }
-
-    /// Only scan replies are rewritten, to tag their cursor.
-    fn answered(side: &mut RedisFrontend, page: RequestKey, body: &[u8], _: Option<Bytes>) {
-        let group = side.backend.shards[side.requests[page].shard.at()].group;
-        let reply = side.retag(group, body);
-        side.answer_with(page, reply);
-    }
-
-    fn end_wait(side: &mut RedisFrontend, client: u32, how: CancelHow) {
-        side.end_own_wait(client, how);
-    }
-
-    fn session_changed(side: &mut RedisFrontend, client: u32) {
-        side.settle_own(client);
-        side.mark_aside(client);
-    }
-
-    fn is_subscriber(side: &RedisFrontend, client: u32) -> bool {
-        side.clients[client as usize].backend.listening.is_some()
-    }
-
-    fn may_listen(side: &RedisFrontend, client: u32, rights: &Rights) -> bool {
-        side.topics_of(client).all(|topic| rights.allows_channel(&topic.name, topic.kind == SubscriptionKind::Pattern))
-    }
-
-    fn withdraw(side: &mut RedisFrontend, request: RequestKey) {
-        side.forget_place(request);
-    }
-
-    fn client_leaves(side: &mut RedisFrontend, client: u32) {
-        side.leave_own(client);
-        side.stop_listening(client);
-        side.leave_database(client);
-    }
-
-    fn settle(side: &mut RedisFrontend) {
-        // The I/O shell closes them with the next batch of actions, before it reads from them again.
-        for key in std::mem::take(&mut side.backend.closed) {
-            side.backend.links.remove(key);
-        }
-        if std::mem::take(&mut side.recheck) {
-            (0..side.backend.shards.len()).for_each(|shard| side.review(shard));
-            side.stats.ready.set(u64::from(side.is_ready()));
-        }
-        side.close_misled();
-    }
-
-    /// Polls the servers and reconnects.
-    fn tick(side: &mut RedisFrontend) {
-        side.tick_servers();
-        side.tend_feeds();
-        side.forget_databases();
-        side.recheck |= side.waiting > 0;
-    }
-
-    fn expire(side: &mut RedisFrontend) {
-        side.recheck = true;
-        side.expire_requests();
-    }
-
-    fn is_waiting(side: &RedisFrontend) -> bool {
-        side.waiting > 0
-    }
-
+impl BackendStats for RedisShards {
     fn report(&self, _: &WorkerStats) {
         let requests = |link: &Link| link.due.iter().filter(|e| matches!(e.due, AnswerTo::Request(_))).count() as u64;
         // A server appears again for each database other than 0.
@@ -308,6 +140,193 @@ impl Backend for RedisShards {
             let open = lanes.filter(|link| link.stage == Stage::Open);
             server.stats.in_flight.add(open.map(requests).sum());
         }
+    }
+}
+
+impl Backend for RedisShards {
+    type Client = RedisClient;
+    type Request = RedisRequest;
+    type FanOut = Supported;
+    type CrossShard = Unsupported;
+    type Subscribers = Supported;
+    type PubSub = Unsupported;
+    type ExternalServers = Supported;
+    type AnswerHook = Supported;
+
+    fn new(settings: &Settings, _: Moment) -> Self {
+        Self {
+            rng: Random::new(settings.seed),
+            owners: vec![NO_OWNER; SLOT_COUNT],
+            order: Vec::new(),
+            shards: Vec::new(),
+            servers: Vec::new(),
+            links: Slab::new(),
+            closed: Vec::new(),
+            learned: Learned::default(),
+            followed: Moment::default(),
+            unserved_resp3: Vec::new(),
+            subscriptions: Subscriptions::default(),
+            databases: Slab::new(),
+            had_asides: false,
+            had_replica_reads: false,
+            next_sequence: 0,
+            no_output: Outbox::default(),
+            dirty_links: Vec::new(),
+        }
+    }
+
+    fn new_client(&self) -> RedisClient {
+        RedisClient::default()
+    }
+
+    fn take_unresolved(
+        frontend: &mut RedisFrontend,
+        client: ClientId,
+        args: Args<'_>,
+        error: CommandError,
+    ) -> Result<&'static CommandSpec, Taken> {
+        frontend.take_unknown(client, args, error)
+    }
+
+    fn take(frontend: &mut RedisFrontend, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        frontend.take_specially(client, spec, args)
+    }
+
+    fn take_connection(
+        frontend: &mut RedisFrontend,
+        client: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        frontend.take_for_servers(client, spec, args)
+    }
+
+    fn fill_transaction(request: &mut Request, transaction: Vec<u8>) {
+        take::fill_transaction(request, &transaction);
+    }
+
+    #[inline]
+    fn launch(frontend: &mut RedisFrontend, key: RequestKey, _many: bool) {
+        let request = &mut frontend.requests[key];
+        request.backend.sequence = frontend.backend.next_sequence;
+        frontend.backend.next_sequence += 1;
+        match request.answer {
+            Answer::Watch(_) | Answer::Block => (request.backend.own, request.level) = (true, ReadLevel::Strong),
+            Answer::Exec(_) => frontend.clients[request.client].backend.watching = false,
+            _ => {}
+        }
+        let client = request.client;
+        let is_ordered =
+            if request.write { frontend.backend.had_replica_reads } else { request.level == ReadLevel::Any };
+        if is_ordered {
+            frontend.keep_read_order(key);
+        }
+        if frontend.backend.had_asides && frontend.clients[client].backend.is_aside {
+            return frontend.launch_aside(key);
+        }
+        frontend.dispatch(key);
+    }
+
+    fn end_wait(frontend: &mut RedisFrontend, client: ClientId, how: CancelHow) {
+        frontend.end_own_wait(client, how);
+    }
+
+    fn withdraw(frontend: &mut RedisFrontend, request: RequestKey) {
+        frontend.forget_place(request);
+    }
+
+    fn client_leaves(frontend: &mut RedisFrontend, client: ClientId) {
+        frontend.leave_own(client);
+        frontend.stop_listening(client);
+        frontend.leave_database(client);
+    }
+
+    fn settle(frontend: &mut RedisFrontend) {
+        // The I/O shell closes them with the next batch of actions, before it reads from them again.
+        for key in std::mem::take(&mut frontend.backend.closed) {
+            frontend.backend.links.remove(key);
+        }
+        if std::mem::take(&mut frontend.recheck) {
+            (0..frontend.backend.shards.len()).for_each(|shard| frontend.review(shard));
+            frontend.stats.ready.set(u64::from(frontend.is_ready()));
+        }
+        frontend.close_resp3_clients();
+    }
+
+    /// Polls the servers and reconnects.
+    fn tick(frontend: &mut RedisFrontend) {
+        frontend.tick_servers();
+        frontend.tend_feeds();
+        frontend.forget_databases();
+        frontend.recheck |= frontend.backpressure.waiting().0 > 0;
+    }
+
+    fn expire(frontend: &mut RedisFrontend) {
+        frontend.recheck = true;
+        frontend.expire_requests();
+    }
+
+    fn tick_rate(frontend: &RedisFrontend) -> TickRate {
+        if frontend.backpressure.waiting().0 > 0 { TickRate::Fast } else { TickRate::Normal }
+    }
+}
+
+impl FanOut<RedisShards> for Supported {
+    fn fill_part(self, request: &mut Request, args: Args<'_>, cut: &Cut, part: usize, _: Merge) {
+        let mut bytes = std::mem::take(&mut request.bytes);
+        cut.write_part(args, part, &mut bytes);
+        request.fill_with(bytes);
+    }
+
+    fn can_count_keys(self, backend: &RedisShards) -> bool {
+        backend.is_ready()
+    }
+
+    fn ask_all(self, frontend: &mut RedisFrontend, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+        frontend.ask_shards(whole, spec, command);
+        frontend.hurry_parts(whole);
+    }
+}
+
+impl Subscribers<RedisShards> for Supported {
+    fn is_subscriber(self, frontend: &RedisFrontend, client: ClientId) -> bool {
+        frontend.clients[client].backend.listening.is_some()
+    }
+
+    fn may_listen(self, frontend: &RedisFrontend, client: ClientId, rights: &Rights) -> bool {
+        frontend
+            .topics_of(client)
+            .all(|topic| rights.allows_channel(&topic.name, topic.kind == SubscriptionKind::Pattern))
+    }
+}
+
+impl ExternalServers<RedisShards> for Supported {
+    /// Commands about functions, modules and databases.
+    #[inline]
+    fn executes(self, spec: &CommandSpec) -> bool {
+        matches!(spec.id, CommandId::Function | CommandId::Module | CommandId::Select | CommandId::SwapDb)
+    }
+
+    /// A replica could get a write from its leader before it answers an earlier read.
+    #[inline]
+    fn could_overtake(self, frontend: &RedisFrontend, client: ClientId, spec: &CommandSpec) -> bool {
+        frontend.backend.had_replica_reads
+            && (spec.is_write() || spec.id == CommandId::Exec)
+            && frontend.requests.find(frontend.clients[client].backend.last_replica_read).is_some()
+    }
+
+    fn session_changed(self, frontend: &mut RedisFrontend, client: ClientId) {
+        frontend.settle_own(client);
+        frontend.mark_aside(client);
+    }
+}
+
+impl AnswerHook<RedisShards> for Supported {
+    /// Only scan replies are rewritten, to tag their cursor.
+    fn answered(self, frontend: &mut RedisFrontend, page: RequestKey, body: &[u8], _: Option<Bytes>) {
+        let group = frontend.backend.shards[frontend.requests[page].shard.at()].group;
+        let reply = frontend.retag(group, body);
+        frontend.answer_with(page, reply);
     }
 }
 

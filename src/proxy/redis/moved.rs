@@ -8,7 +8,7 @@ use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::transaction::Misplaced;
-use crate::frontend::{Backend, Frontend};
+use crate::frontend::{Frontend, ShardMap};
 use crate::protocol::internal::transaction::next_request;
 use crate::protocol::resp::request::Args;
 use crate::proxy::raft::LinkError;
@@ -51,14 +51,14 @@ impl Frontend<RedisShards> {
         while let Some(request) = next_request(&mut rest, &mut spans) {
             let args = Args::new(request, &spans);
             let Some(spec) = self.known_spec(args) else { continue };
-            match self.place(spec, args, self.requests[key].selection) {
+            match self.backend.place(spec, args, self.requests[key].selection) {
                 Ok(Place { shard, slot: Some(_), .. }) if found.replace(shard).is_none_or(|other| other == shard) => {}
                 Ok(Place { slot: None, .. }) | Err(Misplaced::NoOwner) => {}
                 _ => return Err(Misplaced::SeveralShards),
             }
         }
         let same = Some(request.shard).filter(|shard| self.backend.shards[shard.at()].listed);
-        let database = self.clients[request.client as usize].backend.database;
+        let database = self.clients[request.client].backend.database;
         let placed = |shard| self.backend.of_database(database, shard);
         let any = || self.backend.shards().next().map(placed);
         Ok(found.map(placed).or(same).or_else(any).unwrap_or(request.shard))

@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::RedisShards;
 use super::link::{AnswerTo, Stage};
-use crate::frontend::Frontend;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
+use crate::frontend::{ClientId, Frontend};
 use crate::protocol::command::{CommandId, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
@@ -45,12 +45,12 @@ impl Frontend<RedisShards> {
                 writer.array(keys.len());
                 keys.iter().for_each(|_| writer.integer(0));
                 self.answer(key, &versions, None);
-                self.clients[client as usize].backend.watching = true;
+                self.clients[client].backend.watching = true;
                 self.end_moved_watch(client, &slots);
             }
             _ => self.answer(key, body, large),
         }
-        if !self.clients[client as usize].backend.watching {
+        if !self.clients[client].backend.watching {
             self.release_own(client);
         }
     }
@@ -77,16 +77,15 @@ impl Frontend<RedisShards> {
 
     /// After slots change groups, fails the watches on moved keys, because changes to them can no longer be detected.
     pub(super) fn review_watches(&mut self) {
-        let watching = self.clients.iter().filter(|(_, client)| client.backend.watching);
-        for key in watching.map(|(key, _)| key as u32).collect::<Vec<_>>() {
-            let slots = self.clients[key as usize].session.transaction().map(|it| it.slots().collect::<Vec<_>>());
-            self.end_moved_watch(key, &slots.unwrap_or_default());
+        for id in self.clients.select(|client| client.backend.watching) {
+            let slots = self.clients[id].session.transaction().map(|it| it.slots().collect::<Vec<_>>());
+            self.end_moved_watch(id, &slots.unwrap_or_default());
         }
     }
 
     /// Fails a client's watch if these slots do not all belong to the group of its dedicated connection.
-    fn end_moved_watch(&mut self, key: u32, slots: &[Slot]) {
-        let client = &mut self.clients[key as usize];
+    fn end_moved_watch(&mut self, id: ClientId, slots: &[Slot]) {
+        let client = &mut self.clients[id];
         let Some(own) = client.backend.own else { return };
         let group =
             self.backend.links.get(own).map(|link| &self.backend.shards[self.backend.servers[link.server].shard]);
@@ -100,23 +99,23 @@ impl Frontend<RedisShards> {
     }
 
     /// Releases a client's dedicated connection if it no longer watches anything.
-    pub(super) fn settle_own(&mut self, key: u32) {
-        let Some(client) = self.clients.get_mut(key as usize) else { return };
+    pub(super) fn settle_own(&mut self, id: ClientId) {
+        let Some(client) = self.clients.get_mut(id) else { return };
         if client.backend.watching && client.session.transaction().is_none() && client.awaited == 0 {
-            self.release_own(key);
+            self.release_own(id);
         }
     }
 
     /// Closes a departing client's dedicated connection, so that the server drops its watches and waits.
-    pub(super) fn leave_own(&mut self, key: u32) {
-        if let Some(own) = self.clients[key as usize].backend.own.take() {
+    pub(super) fn leave_own(&mut self, id: ClientId) {
+        if let Some(own) = self.clients[id].backend.own.take() {
             self.give_up_link(own, &LinkError::Moved);
         }
     }
 
     /// Ends the wait of a blocked client.
-    pub(super) fn end_own_wait(&mut self, key: u32, how: CancelHow) {
-        let client = &self.clients[key as usize];
+    pub(super) fn end_own_wait(&mut self, id: ClientId, how: CancelHow) {
+        let client = &self.clients[id];
         let (Some(awaited), own) = (client.blocked, client.backend.own) else { return };
         let request = &self.requests[awaited];
         match own.and_then(|own| self.backend.links.get(own)) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::group::Server;
 use super::link::AnswerTo;
 use super::{NO_LINK, RedisShards};
-use crate::frontend::{Behind, Frontend, Taken};
+use crate::frontend::{Behind, ClientId, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::errors;
 use crate::protocol::resp::request::{Args, write_array};
@@ -82,12 +82,12 @@ impl Frontend<RedisShards> {
     pub(super) fn learn_resp3(&mut self, key: usize, resp3: Resp3) {
         self.backend.servers[self.backend.links[key].server].resp3 = resp3;
         // These include the clients that wait for this result.
-        self.resumable.append(&mut self.postponed);
+        self.clients.wake_postponed();
     }
 
     /// Accepts `HELLO`. Returns `None`, leaving it to the frontend, if the servers support what it asks for.
-    pub(super) fn take_hello(&mut self, key: u32, args: Args<'_>) -> Option<Taken> {
-        let client = &self.clients[key as usize];
+    pub(super) fn take_hello(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+        let client = &self.clients[id];
         if args.len() == 1 || args.get(1) != b"3" || client.session.resp3() {
             return None;
         }
@@ -96,16 +96,15 @@ impl Frontend<RedisShards> {
             Some(Ok(())) => None,
             Some(Err(text)) => Some(text),
             None if self.now.since(waits_since) < self.settings.limits.request_deadline => {
-                self.clients[key as usize].waits_since = Some(waits_since);
-                return Some(self.postpone(key));
+                self.clients[id].waits_since = Some(waits_since);
+                return Some(self.clients.postpone(id));
             }
             None => Some(errors::not_sent("no server could be asked whether it speaks RESP3")),
         };
-        self.clients[key as usize].waits_since = None;
+        self.clients[id].waits_since = None;
         refusal.map(|text| {
             self.stats.answered_here.add(1);
-            self.error_here(key, &text);
-            Taken::Yes
+            self.reject(id, &text)
         })
     }
 
@@ -140,11 +139,14 @@ impl Frontend<RedisShards> {
     }
 
     /// Disconnects the RESP3 clients that need a server without RESP3 support.
-    pub(super) fn close_misled(&mut self) {
-        for (key, id) in std::mem::take(&mut self.backend.misled) {
-            if self.clients.get(key as usize).is_some_and(|client| client.id == id) {
-                tracing::warn!(client = id, "client disconnected: it uses RESP3, which a new leader does not support");
-                self.close_client(key);
+    pub(super) fn close_resp3_clients(&mut self) {
+        for client in std::mem::take(&mut self.backend.unserved_resp3) {
+            if self.clients.find(client).is_some() {
+                tracing::warn!(
+                    client = client.serial,
+                    "client disconnected: it uses RESP3, which a new leader does not support"
+                );
+                self.close_client(client.id);
             }
         }
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::RedisShards;
 use super::link::{AnswerTo, Expected};
-use crate::frontend::Frontend;
 use crate::frontend::routing::request::key_set::KeySet;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::stats::metrics::Outcome;
+use crate::frontend::{ClientId, Frontend};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::request_body::RequestBody;
@@ -20,7 +20,7 @@ impl Frontend<RedisShards> {
         let request = &self.requests[key];
         self.backend.had_replica_reads = true;
         let id = self.requests.id(if let Answer::Part(whole) = request.answer { whole } else { key });
-        let client = &mut self.clients[request.client as usize].backend;
+        let client = &mut self.clients[request.client].backend;
         if request.write {
             client.last_write = id;
         } else if self.requests.find(client.last_write).is_some() {
@@ -33,7 +33,7 @@ impl Frontend<RedisShards> {
     /// Handles a connection that broke after `sent` bytes with the replies in `due` outstanding. Fails the requests whose retry would
     /// follow a later write of their client that may have been executed.
     pub(super) fn give_up_overtaken<'a>(&mut self, due: impl DoubleEndedIterator<Item = &'a Expected>, sent: u64) {
-        let mut written: BTreeMap<u32, KeySet> = BTreeMap::new();
+        let mut written: BTreeMap<ClientId, KeySet> = BTreeMap::new();
         for expected in due.rev() {
             let AnswerTo::Request(id) = expected.due else { continue };
             let Some(key) = self.requests.find(id) else { continue };
@@ -41,7 +41,7 @@ impl Frontend<RedisShards> {
             let (client, body) = (request.client, RequestBody::Command(request.body()));
             if request.write && expected.end <= sent {
                 written.entry(client).or_default().add(body);
-                if self.clients[client as usize].backend.refused > 0 {
+                if self.clients[client].backend.refused > 0 {
                     self.forsake_refused(client, request.shard.at(), request.backend.sequence);
                 }
             } else if !request.write && written.get_mut(&client).is_some_and(|keys| keys.overlaps(body)) {

@@ -75,7 +75,7 @@ impl Frontend<RedisShards> {
                     input.drain(..taken);
                     match self.backend.links.get_mut(key) {
                         Some(link) if !input.is_empty() => link.input = input,
-                        _ => self.pool_buffer(input),
+                        _ => self.clients.recycle(input),
                     }
                 }
                 Err(reason) => self.give_up_link(key, &reason),
@@ -104,7 +104,7 @@ impl Frontend<RedisShards> {
         if rest.is_empty() {
             return;
         }
-        let mut buffer = self.pooled_buffer();
+        let mut buffer = self.clients.take_buffer();
         if let Some(link) = self.backend.links.get_mut(key) {
             // Reserve the announced size, but only in proportion to the bytes actually received.
             let wanted = link.scan.bytes_min().min(rest.len().saturating_mul(16)).max(rest.len());
@@ -326,7 +326,7 @@ impl Frontend<RedisShards> {
     /// Handles a server's reply to a request.
     #[inline]
     fn take_answer(&mut self, key: RequestKey, link: usize, body: &[u8], large: Option<Bytes>) {
-        if self.clients[self.requests[key].client as usize].backend.refused > 0 && self.is_stale(key) {
+        if self.clients[self.requests[key].client].backend.refused > 0 && self.is_stale(key) {
             return self.park_refused(key);
         }
         let outcome = if is_error(body) { Outcome::Error } else { Outcome::Ok };
@@ -336,7 +336,7 @@ impl Frontend<RedisShards> {
         if !request.write {
             self.count_read(shard, self.backend.links[link].server);
         }
-        if self.clients[client as usize].backend.refused > 0 {
+        if self.clients[client].backend.refused > 0 {
             self.forsake_refused(client, shard, sequence);
         }
         self.finish(key, body, large);
@@ -364,6 +364,6 @@ impl Frontend<RedisShards> {
 }
 
 /// Whether the client for which a connection was opened no longer needs it.
-fn is_unwanted(link: &Link, side: &RedisFrontend) -> bool {
-    matches!(link.usage, Use::Own(Some(client)) if side.clients.get(client as usize).is_none_or(|it| it.backend.own.is_none()))
+fn is_unwanted(link: &Link, frontend: &RedisFrontend) -> bool {
+    matches!(link.usage, Use::Own(Some(client)) if frontend.clients.get(client).is_none_or(|it| it.backend.own.is_none()))
 }

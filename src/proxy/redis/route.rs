@@ -9,9 +9,9 @@ use super::link::{AnswerTo, Expected, Link, Stage, Use};
 use super::request::{OWN, QUEUES};
 use super::{NO_LINK, RedisShards};
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::Frontend;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
+use crate::frontend::{ClientId, Frontend};
 use crate::protocol::deadlines;
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
@@ -101,14 +101,12 @@ impl Frontend<RedisShards> {
         request.state = State::Waiting;
         let (shard, resp3, client, cost) = (request.shard.at(), request.resp3, request.client, request.body().len());
         self.backend.shards[shard].parked[request.queue()].push(key);
-        self.clients[client as usize].waiting += 1;
-        self.waiting += 1;
-        self.waiting_bytes += cost;
+        self.backpressure.add(&mut self.clients[client].backlog, 1, cost);
         if let Some(leader) = self.backend.shards[shard].leader {
             // A request that only waits for buffer space is retried on the next tick.
             self.want_lane(leader, resp3);
             if resp3 && !self.backend.servers[leader].speaks_resp3() {
-                self.backend.misled.push((client, self.clients[client as usize].id));
+                self.backend.unserved_resp3.push(self.clients.reference(client));
             }
         }
     }
@@ -117,11 +115,9 @@ impl Frontend<RedisShards> {
     pub(super) fn unpark(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         let (client, cost) = (request.client, request.body().len());
-        let client = &mut self.clients[client as usize];
-        client.waiting -= 1;
+        let client = &mut self.clients[client];
         client.backend.refused -= u32::from(std::mem::take(&mut request.backend.refused));
-        self.waiting -= 1;
-        self.waiting_bytes -= cost;
+        self.backpressure.remove(&mut client.backlog, cost);
     }
 
     /// Removes a parked request from its queue.
@@ -202,7 +198,7 @@ impl Frontend<RedisShards> {
         let client = self.requests[key].client;
         self.park(key);
         self.requests[key].backend.refused = true;
-        self.clients[client as usize].backend.refused += 1;
+        self.clients[client].backend.refused += 1;
     }
 
     /// Whether this read overtook an earlier, refused write of its client. If so, it is retried behind that write.
@@ -217,7 +213,7 @@ impl Frontend<RedisShards> {
     }
 
     /// Fails a client's refused requests that came before an executed one, because a retry would execute them out of order.
-    pub(super) fn forsake_refused(&mut self, client: u32, shard: usize, sequence: u64) {
+    pub(super) fn forsake_refused(&mut self, client: ClientId, shard: usize, sequence: u64) {
         let parked = self.backend.shards[shard].parked.iter().flatten().copied();
         let overtaken = parked.filter(|key| {
             let request = &self.requests[*key];
@@ -269,7 +265,7 @@ impl Frontend<RedisShards> {
                 self.withdraw_anywhere(key);
             }
             self.give_up(key, outcome);
-            if own && let Some(link) = self.clients.get(client as usize).and_then(|client| client.backend.own) {
+            if own && let Some(link) = self.clients.get(client).and_then(|client| client.backend.own) {
                 self.give_up_link(link, &LinkError::Silent);
             }
         }
@@ -309,7 +305,7 @@ impl Frontend<RedisShards> {
     /// Removes a waiting request from its shard's queue, or from the pending list of its dedicated connection.
     pub(super) fn withdraw_anywhere(&mut self, key: RequestKey) {
         let request = &self.requests[key];
-        let own = self.clients[request.client as usize].backend.own.filter(|_| request.backend.own);
+        let own = self.clients[request.client].backend.own.filter(|_| request.backend.own);
         match own.and_then(|own| self.backend.links.get_mut(own)) {
             Some(link) if link.pending.contains(&key) => link.pending.retain(|other| *other != key),
             _ => self.withdraw(key),
@@ -327,14 +323,14 @@ impl Frontend<RedisShards> {
         if matches!(request.answer, Answer::Exec(_)) {
             return self.dispatch_guarded(key, leader);
         }
-        let own = self.clients[client as usize].backend.own.filter(|own| {
+        let own = self.clients[client].backend.own.filter(|own| {
             self.backend.links.get(*own).is_some_and(|link| link.server == leader && link.stage != Stage::Closed)
         });
         let own = match own {
             Some(own) => own,
             None => {
                 // Keys that were watched on another connection are no longer guarded.
-                if let Some(other) = self.clients[client as usize].backend.own {
+                if let Some(other) = self.clients[client].backend.own {
                     self.give_up_link(other, &LinkError::Moved);
                 }
                 let idle = self.backend.servers[leader].idle[usize::from(resp3)].pop();
@@ -343,7 +339,7 @@ impl Frontend<RedisShards> {
                 }
                 let own = idle.unwrap_or_else(|| self.open_link(leader, Use::Own(Some(client)), resp3));
                 self.backend.links[own].usage = Use::Own(Some(client));
-                self.clients[client as usize].backend.own = Some(own);
+                self.clients[client].backend.own = Some(own);
                 own
             }
         };
@@ -356,7 +352,7 @@ impl Frontend<RedisShards> {
 
     /// Sends a transaction on the connection that watches its keys. Fails it if that connection does not go to the current leader.
     fn dispatch_guarded(&mut self, key: RequestKey, leader: usize) {
-        let own = self.clients[self.requests[key].client as usize].backend.own;
+        let own = self.clients[self.requests[key].client].backend.own;
         match own.and_then(|own| self.backend.links.get(own)) {
             Some(link) if link.server == leader && link.stage == Stage::Open => self.hand(own.unwrap_or(NO_LINK), key),
             _ => {
@@ -370,8 +366,8 @@ impl Frontend<RedisShards> {
     }
 
     /// Returns a client's dedicated connection to the idle pool, or closes it.
-    pub(super) fn release_own(&mut self, client: u32) {
-        let client = &mut self.clients[client as usize];
+    pub(super) fn release_own(&mut self, client: ClientId) {
+        let client = &mut self.clients[client];
         let Some(own) = client.backend.own.take() else { return };
         let watched = std::mem::take(&mut client.backend.watching);
         let Some(link) = self.backend.links.get_mut(own) else { return };
@@ -389,8 +385,8 @@ impl Frontend<RedisShards> {
     }
 
     /// Handles the loss of a dedicated connection: the client's watched keys are no longer guarded.
-    fn lose_own(&mut self, key: u32, link: usize) {
-        let Some(client) = self.clients.get_mut(key as usize).filter(|client| client.backend.own == Some(link)) else {
+    fn lose_own(&mut self, id: ClientId, link: usize) {
+        let Some(client) = self.clients.get_mut(id).filter(|client| client.backend.own == Some(link)) else {
             return;
         };
         client.backend.own = None;

@@ -17,7 +17,7 @@ use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota};
 use crate::frontend::connection::subscriptions::write_change;
 use crate::frontend::routing::request::{RequestKey, State};
-use crate::frontend::{Backend, Frontend, Taken};
+use crate::frontend::{ClientId, Frontend, ShardMap, Taken};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::next_request;
@@ -39,14 +39,13 @@ pub enum SubscriptionKind {
 /// A channel or pattern with current or pending subscribers.
 #[derive(Debug)]
 pub struct Topic {
-    /// Its kind.
     pub kind: SubscriptionKind,
     /// A channel or a pattern.
     pub name: Arc<[u8]>,
     /// The group that has it, or `None` for all groups.
     pub shard: Option<usize>,
-    /// The subscribers, by client key.
-    pub clients: BTreeSet<u32>,
+    /// The subscribers.
+    pub clients: BTreeSet<ClientId>,
     /// The number of unanswered subscribe requests.
     wanted: u32,
     /// The error from a server that refused it.
@@ -123,30 +122,30 @@ impl Subscriptions {
         self.names[kind as usize].get(name).copied()
     }
 
-    fn set_listener(&mut self, place: u32, key: u32, listens: bool) {
+    fn set_listener(&mut self, place: u32, id: ClientId, listens: bool) {
         let topic = &mut self.topics[place as usize];
-        let is_change = if listens { topic.clients.insert(key) } else { topic.clients.remove(&key) };
+        let is_change = if listens { topic.clients.insert(id) } else { topic.clients.remove(&id) };
         if is_change {
             let (is_pattern, is_shared) =
                 (topic.kind == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
-            self.quota.count(key, Subscription { name: &topic.name, is_pattern, is_shared }, listens);
+            self.quota.count(id, Subscription { name: &topic.name, is_pattern, is_shared }, listens);
         }
     }
 
-    fn admit(&self, key: u32, kind: SubscriptionKind, args: Args<'_>) -> Result<(), String> {
+    fn admit(&self, id: ClientId, kind: SubscriptionKind, args: Args<'_>) -> Result<(), String> {
         let new = args.from(1).filter_map(|name| {
             let clients = self.find(kind, name).map(|place| &self.topics[place as usize].clients);
             let (is_pattern, is_shared) = (kind == SubscriptionKind::Pattern, clients.is_some());
-            clients.is_none_or(|all| !all.contains(&key)).then_some(Subscription { name, is_pattern, is_shared })
+            clients.is_none_or(|all| !all.contains(&id)).then_some(Subscription { name, is_pattern, is_shared })
         });
-        self.quota.admit(key, new)
+        self.quota.admit(id, new)
     }
 }
 
 impl Frontend<RedisShards> {
     /// Accepts `SUBSCRIBE` and related commands. Earlier requests are answered first, so that no message precedes the confirmation.
-    pub(super) fn take_subscription(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if self.must_drain(key) {
+    pub(super) fn take_subscription(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        if self.clients.must_drain(id) {
             return Taken::Later;
         }
         let kind = match spec.name.as_bytes()[0] {
@@ -155,43 +154,42 @@ impl Frontend<RedisShards> {
             _ => SubscriptionKind::Channel,
         };
         if spec.name == kind.words()[0] {
-            return self.subscribe(key, kind, spec, args);
+            return self.subscribe(id, kind, spec, args);
         }
-        if let Some(later) = self.await_earlier_messages(key) {
+        if let Some(later) = self.await_earlier_messages(id) {
             return later;
         }
-        self.unsubscribe(key, kind, args);
+        self.unsubscribe(id, kind, args);
         Taken::Yes
     }
 
     /// Delays an unsubscribe until the messages that the client published have arrived. They come on the feeds, which replies can
     /// overtake. Returns `None` if the request can run now.
-    pub(super) fn await_earlier_messages(&mut self, key: u32) -> Option<Taken> {
-        let client = &self.clients[key as usize];
+    pub(super) fn await_earlier_messages(&mut self, id: ClientId) -> Option<Taken> {
+        let client = &self.clients[id];
         let barrier = client.backend.listening.as_ref().filter(|_| client.session.resp3())?.barrier;
-        if self.must_drain(key) {
+        if self.clients.must_drain(id) {
             return Some(Taken::Later);
         }
         let number = barrier.unwrap_or_else(|| self.ping_feeds());
         let is_passed = self.have_feeds_answered(number);
-        self.clients[key as usize].backend.listening.as_mut()?.barrier = (!is_passed).then_some(number);
-        (!is_passed).then(|| self.postpone(key))
+        self.clients[id].backend.listening.as_mut()?.barrier = (!is_passed).then_some(number);
+        (!is_passed).then(|| self.clients.postpone(id))
     }
 
-    fn subscribe(&mut self, key: u32, kind: SubscriptionKind, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let Some(any) = self.backend.shards().next() else { return self.refuse_without_owner(key) };
+    fn subscribe(&mut self, id: ClientId, kind: SubscriptionKind, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let Some(any) = self.backend.shards().next() else { return self.refuse_without_owner(id) };
         let mut owners = args.from(1).map(|name| self.backend.owner(Slot::of_key(name)).unwrap_or(any));
         let (first, is_sharded) = (owners.next().unwrap_or(any), kind == SubscriptionKind::Sharded);
         if is_sharded && owners.any(|owner| owner != first) {
-            return self.refuse_cross_slot(key);
+            return self.refuse_cross_slot(id);
         }
-        if let Err(error) = self.backend.subscriptions.admit(key, kind, args) {
-            self.error_here(key, &error);
-            return Taken::Yes;
+        if let Err(error) = self.backend.subscriptions.admit(id, kind, args) {
+            return self.reject(id, &error);
         }
         let shard = is_sharded.then(|| first.at());
         let topics = args.from(1).map(|name| self.want_topic(kind, name, shard)).collect();
-        let request = self.claim_whole(key, spec, args.bytes().len());
+        let request = self.claim_whole(id, spec, args.bytes().len());
         (self.requests[request].state, self.requests[request].shard) = (State::Scattered, first);
         // Later commands may behave differently once the client is a subscriber.
         self.await_answer(request);
@@ -246,12 +244,12 @@ impl Frontend<RedisShards> {
         let subscriptions = &mut self.backend.subscriptions;
         let refusal = waiting.topics.iter().find_map(|topic| subscriptions.topics[*topic as usize].refusal.clone());
         if let Some(request) = self.requests.find(waiting.request) {
-            let key = self.requests[request].client;
-            let client = &mut self.clients[key as usize];
+            let id = self.requests[request].client;
+            let client = &mut self.clients[id];
             let (mut reply, mut listening) = (Vec::new(), client.backend.listening.take().unwrap_or_default());
             let mut writer = ReplyWriter::new(&mut reply, client.session.resp3());
             for place in waiting.topics.iter().filter(|_| refusal.is_none()) {
-                subscriptions.set_listener(*place, key, true);
+                subscriptions.set_listener(*place, id, true);
                 let topic = &subscriptions.topics[*place as usize];
                 let mine = listening.of(topic.kind);
                 mine.insert(*place);
@@ -261,7 +259,7 @@ impl Frontend<RedisShards> {
                 writer.error(text);
             }
             client.backend.listening = Some(listening).filter(|listening| !listening.is_empty());
-            self.mark_aside(key);
+            self.mark_aside(id);
             self.answer_with(request, reply);
         }
         self.release_topics(&waiting.topics);
@@ -286,8 +284,8 @@ impl Frontend<RedisShards> {
     }
 
     /// Unsubscribes from the named topics, or from all of this kind, and writes a confirmation for each.
-    fn unsubscribe(&mut self, key: u32, kind: SubscriptionKind, args: Args<'_>) {
-        let client = &mut self.clients[key as usize];
+    fn unsubscribe(&mut self, id: ClientId, kind: SubscriptionKind, args: Args<'_>) {
+        let client = &mut self.clients[id];
         let (resp3, topics) = (client.session.resp3(), &self.backend.subscriptions.topics);
         let mut listening = client.backend.listening.take().unwrap_or_default();
         let all = listening.of(kind).iter().map(|place| &topics[*place as usize]).filter(|topic| topic.kind == kind);
@@ -304,22 +302,22 @@ impl Frontend<RedisShards> {
         for name in names {
             let place = self.backend.subscriptions.find(kind, &name).filter(|place| listening.of(kind).remove(place));
             if let Some(place) = place {
-                self.backend.subscriptions.set_listener(place, key, false);
+                self.backend.subscriptions.set_listener(place, id, false);
                 self.forget_if_unheard(place);
             }
             write_change(&mut writer, kind.words()[1], Some(&name), listening.of(kind).len());
         }
-        self.clients[key as usize].backend.listening = Some(listening).filter(|listening| !listening.is_empty());
-        self.mark_aside(key);
+        self.clients[id].backend.listening = Some(listening).filter(|listening| !listening.is_empty());
+        self.mark_aside(id);
         self.stats.answered_here.add(1);
-        self.complain_here(key, |out| out.extend_from_slice(&reply));
+        self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
     }
 
     /// A client's current and pending subscriptions.
-    pub(super) fn topics_of(&self, key: u32) -> impl Iterator<Item = &Topic> {
-        let (subscriptions, listening) = (&self.backend.subscriptions, &self.clients[key as usize].backend.listening);
+    pub(super) fn topics_of(&self, id: ClientId) -> impl Iterator<Item = &Topic> {
+        let (subscriptions, listening) = (&self.backend.subscriptions, &self.clients[id].backend.listening);
         let is_own = move |waiting: &&Waiting| {
-            self.requests.find(waiting.request).is_some_and(|request| self.requests[request].client == key)
+            self.requests.find(waiting.request).is_some_and(|request| self.requests[request].client == id)
         };
         let asked = subscriptions.waiting.values().flatten().filter(is_own).flat_map(|waiting| &waiting.topics);
         let heard = listening.iter().flat_map(|listening| listening.shared.iter().chain(&listening.sharded));
@@ -327,10 +325,10 @@ impl Frontend<RedisShards> {
     }
 
     /// Ends all of a client's subscriptions.
-    pub(super) fn stop_listening(&mut self, key: u32) {
-        let Some(listening) = self.clients[key as usize].backend.listening.take() else { return };
+    pub(super) fn stop_listening(&mut self, id: ClientId) {
+        let Some(listening) = self.clients[id].backend.listening.take() else { return };
         for place in listening.shared.into_iter().chain(listening.sharded) {
-            self.backend.subscriptions.set_listener(place, key, false);
+            self.backend.subscriptions.set_listener(place, id, false);
             self.forget_if_unheard(place);
         }
     }
@@ -362,14 +360,14 @@ impl Frontend<RedisShards> {
         let waiting = subscriptions.waiting.values().flatten();
         let waiting = waiting.filter(|waiting| waiting.topics.iter().any(|topic| moved.contains(topic)));
         let waiting = waiting.filter_map(|waiting| self.requests.find(waiting.request));
-        let mut clients: BTreeSet<u32> = waiting.map(|request| self.requests[request].client).collect();
+        let mut clients: BTreeSet<ClientId> = waiting.map(|request| self.requests[request].client).collect();
         clients.extend(moved.iter().flat_map(|topic| &subscriptions.topics[*topic as usize].clients));
         clients.into_iter().for_each(|client| self.close_client(client));
     }
 
     /// Whether a client is a RESP2 subscriber, which may send only pub/sub commands.
-    pub(super) fn only_listens(&self, key: u32) -> bool {
-        let client = &self.clients[key as usize];
+    pub(super) fn only_listens(&self, id: ClientId) -> bool {
+        let client = &self.clients[id];
         client.backend.listening.is_some() && !client.session.resp3()
     }
 
@@ -383,12 +381,12 @@ impl Frontend<RedisShards> {
     }
 
     /// Answers `PING` from a RESP2 subscriber.
-    pub(super) fn ping_listener(&mut self, key: u32, args: Args<'_>) -> Option<Taken> {
-        if !self.only_listens(key) || args.len() > 2 {
+    pub(super) fn ping_listener(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+        if !self.only_listens(id) || args.len() > 2 {
             return None;
         }
         self.stats.answered_here.add(1);
-        self.complain_here(key, |out| {
+        self.reply_unless_muted(id, |out| {
             let mut reply = ReplyWriter::new(out, false);
             reply.array(2);
             reply.bulk(b"pong");

@@ -4,10 +4,11 @@
 use super::link::AnswerTo;
 use super::{RedisShards, Request};
 use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::capabilities::Supported;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::routing::route::Place;
 use crate::frontend::routing::scatter::Scatter;
-use crate::frontend::{Frontend, Taken};
+use crate::frontend::{ClientId, Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
@@ -27,79 +28,85 @@ const ROLE: &[u8] = b"*1\r\n$4\r\nROLE\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 impl Frontend<RedisShards> {
-    pub(super) fn take_specially(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    pub(super) fn take_specially(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         match spec.route {
             Route::EveryShard(merge) => {
                 if spec.name == "script|load" {
                     self.load_at_replicas(args.bytes());
                 }
-                self.take_every_shard(key, spec, args, merge)
+                self.take_every_shard(id, spec, args, merge)
             }
-            Route::Cursor => self.take_cursor(key, spec, args),
-            _ => self.take_blocking(key, spec, args),
+            Route::Cursor => self.take_cursor(id, spec, args),
+            _ => self.take_blocking(id, spec, args),
         }
     }
 
     /// Accepts a connection command that this backend handles specially.
-    pub(super) fn take_of_servers(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
+    pub(super) fn take_for_servers(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
         let refusal = match spec.id {
-            CommandId::Quit => return self.await_earlier_messages(key),
-            id if self.only_listens(key) && !matches!(id, CommandId::Ping | CommandId::Reset | CommandId::Foreign) => {
+            CommandId::Quit => return self.await_earlier_messages(id),
+            _ if self.only_listens(id)
+                && !matches!(spec.id, CommandId::Ping | CommandId::Reset | CommandId::Foreign) =>
+            {
                 errors::only_listens(spec.name)
             }
             // The servers have functions and modules of their own.
-            CommandId::Function => return Some(self.take_every_shard(key, spec, args, Merge::AllOk)),
-            CommandId::Module => return Some(self.take_one_shard(key, spec, args, None)),
+            CommandId::Function => return Some(self.take_every_shard(id, spec, args, Merge::AllOk)),
+            CommandId::Module => return Some(self.take_one_shard(id, spec, args, None)),
             // Later requests will use other connections, and must not overtake earlier ones.
-            CommandId::Hello | CommandId::Reset if self.must_drain(key) => return Some(Taken::Later),
-            CommandId::Hello => return self.take_hello(key, args),
-            CommandId::Select => return self.take_select(key, args),
-            CommandId::SwapDb => return Some(self.take_every_shard(key, spec, args, Merge::AllOk)),
+            CommandId::Hello | CommandId::Reset if self.clients.must_drain(id) => return Some(Taken::Later),
+            CommandId::Hello => return self.take_hello(id, args),
+            CommandId::Select => return self.take_select(id, args),
+            CommandId::SwapDb => return Some(self.take_every_shard(id, spec, args, Merge::AllOk)),
             CommandId::Reset => {
-                if let Some(later) = self.await_earlier_messages(key) {
+                if let Some(later) = self.await_earlier_messages(id) {
                     return Some(later);
                 }
-                self.leave_database(key);
-                self.stop_listening(key);
+                self.leave_database(id);
+                self.stop_listening(id);
                 return None;
             }
-            CommandId::Ping => return self.ping_listener(key, args),
+            CommandId::Ping => return self.ping_listener(id, args),
             CommandId::Wait => WAIT_REFUSED.to_owned(),
             // The proxy can answer `ACL WHOAMI`, but has nothing else to report unless it has its own users.
             CommandId::Acl if spec.own_name() != "whoami" && !self.has_users() => errors::not_through_proxy("acl"),
             CommandId::Save => SAVE_REFUSED.to_owned(),
-            CommandId::Foreign => return Some(self.take_subscription(key, spec, args)),
+            CommandId::Foreign => return Some(self.take_subscription(id, spec, args)),
             _ => return None,
         };
         self.stats.answered_here.add(1);
-        self.error_here(key, &refusal);
-        Some(Taken::Yes)
+        Some(self.reject(id, &refusal))
     }
 
-    fn take_blocking(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
-        let place = match self.find_place(key, spec, args) {
+    fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        let place = match self.find_place(id, spec, args) {
             Ok(place) => place,
             Err(taken) => return taken,
         };
-        if self.must_drain(key) {
+        if self.clients.must_drain(id) {
             return Taken::Later;
         }
-        let request = self.prepare(key, spec, args.bytes(), None);
+        let request = self.prepare(id, spec, args.bytes(), None);
         self.block(request);
         self.launch(request, place);
         Taken::Yes
     }
 
-    fn take_every_shard(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>, merge: Merge) -> Taken {
+    fn take_every_shard(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, merge: Merge) -> Taken {
         match self.backend.order[..] {
-            [] => self.error_here(key, errors::NO_OWNER),
+            [] => self.error_here(id, errors::NO_OWNER),
             [shard] => {
-                let request = self.prepare(key, spec, args.bytes(), None);
+                let request = self.prepare(id, spec, args.bytes(), None);
                 self.launch(request, place_of(shard));
             }
             _ => {
                 let scatter = Scatter { rng: self.backend.rng.next(), ..Scatter::new(merge, spec.is_write()) };
-                let whole = self.claim_scatter(key, spec, args.bytes().len(), scatter);
+                let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
                 self.ask_shards(whole, spec, args.bytes());
             }
         }
@@ -119,35 +126,29 @@ impl Frontend<RedisShards> {
 
     /// Sends a command to every shard that has slots, as the parts of `whole`.
     pub(super) fn ask_shards(&mut self, whole: RequestKey, spec: &CommandSpec, command: &[u8]) {
-        let (client, shards) = (self.requests[whole].client, self.backend.order.clone());
-        let parts: Vec<RequestKey> = shards.iter().map(|_| self.claim_part(client, spec, whole)).collect();
-        for (part, shard) in parts.into_iter().zip(shards) {
-            self.requests[part].fill(command, None);
-            self.launch(part, place_of(shard));
-        }
+        let places = self.backend.order.iter().copied().map(place_of).collect();
+        self.scatter(whole, spec, places, |_, part| part.fill(command, None));
     }
 
     /// Accepts a scan. The cursor's upper bits select the shard, and the rest is valid only on that shard's leader.
-    fn take_cursor(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    fn take_cursor(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(cursor) = cursor else {
-            self.error_here(key, errors::INVALID_CURSOR);
-            return Taken::Yes;
+            return self.reject(id, errors::INVALID_CURSOR);
         };
         let (order, place) = (&self.backend.order, (cursor >> CURSOR_BITS) as usize);
         let shard = if cursor == 0 { order.first().copied() } else { place.checked_sub(1) };
         let Some(shard) = shard.filter(|shard| order.contains(shard)) else {
             let text = if order.is_empty() { errors::NO_OWNER } else { errors::INVALID_CURSOR };
-            self.error_here(key, text);
-            return Taken::Yes;
+            return self.reject(id, text);
         };
         let servers_own = (cursor & ((1 << CURSOR_BITS) - 1)).to_string();
         let mut command = Vec::new();
         let words: Vec<&[u8]> = [args.name(), servers_own.as_bytes()].into_iter().chain(args.from(2)).collect();
         write_array(&mut command, words.into_iter());
-        let request = self.prepare(key, spec, &command, None);
+        let request = self.prepare(id, spec, &command, None);
         let it = &mut self.requests[request];
-        (it.answer, it.level) = (Answer::Backend, ReadLevel::Strong);
+        (it.answer, it.level) = (Answer::Backend(Supported), ReadLevel::Strong);
         self.launch(request, place_of(shard));
         Taken::Yes
     }

@@ -4,7 +4,7 @@
 //! Invariant: with several groups, a request is forwarded only if one group has all the keys that can be derived from it.
 
 use super::RedisShards;
-use crate::frontend::Backend;
+use crate::frontend::ShardMap;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, KeyPlace, KeySpec};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;

@@ -7,10 +7,11 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use super::clients::{ClientSocket, READS_PER_TURN_MAX, refusal};
-use super::flush::{Sender, is_blocked, with_slices};
+use super::clients::{ClientSocket, READS_PER_TURN_MAX};
+use super::flush::{Sender, is_blocked};
 use super::inflow::Inflowing;
 use super::{Socket, Worker};
+use crate::frontend::{ClientId, ClientRef};
 use crate::net::Moment;
 use crate::net::readiness::send;
 use crate::net::tls::{FIRST_BYTE, FIRST_READ_BYTES, HANDSHAKE_MAX, REFUSAL, TlsSession};
@@ -35,13 +36,13 @@ pub enum Transport {
     Tls(Box<TlsSession>),
 }
 
-/// The pending handshakes of a worker's clients, by client key and ID.
+/// The pending handshakes of a worker's clients.
 #[derive(Default)]
 pub struct Handshakes {
     /// The handshakes that can make progress.
-    queue: VecDeque<(u32, u64)>,
+    queue: VecDeque<ClientRef>,
     /// Their deadlines, in order.
-    deadlines: VecDeque<(Moment, u32, u64)>,
+    deadlines: VecDeque<(Moment, ClientRef)>,
 }
 
 impl Drop for ClientSocket {
@@ -54,46 +55,46 @@ impl Drop for ClientSocket {
 
 impl<B: BackendLinks> Worker<B> {
     /// Sets a new client's handshake deadline, unless plaintext is allowed. A plaintext client may stay silent indefinitely.
-    pub(super) fn expect_handshake(&mut self, key: u32, id: u64) {
+    pub(super) fn expect_handshake(&mut self, client: ClientRef) {
         if self.shared.process.keyring.load().access.clients != ClientPolicy::Any {
-            self.tls.handshakes.deadlines.push_back((self.now + HANDSHAKE_MAX, key, id));
+            self.tls.handshakes.deadlines.push_back((self.now + HANDSHAKE_MAX, client));
         }
     }
 
     #[inline(never)]
-    pub(super) fn read_tls_client(&mut self, key: u32) {
+    pub(super) fn read_tls_client(&mut self, id: ClientId) {
         for _ in 0..READS_PER_TURN_MAX {
-            let Some(socket) = &mut self.clients[key as usize] else { return };
-            if !socket.inflow.is_readable() || !self.engine.wants_input(key) {
-                return self.read_client(key);
+            let Some(socket) = &mut self.clients[id.index()] else { return };
+            if !socket.inflow.is_readable() || !self.engine.wants_input(id) {
+                return self.read_client(id);
             }
             let found = match &mut socket.transport {
-                Transport::Plain => return self.read_client(key),
+                Transport::Plain => return self.read_client(id),
                 Transport::Unknown => {
                     socket.inflow.read_to(&socket.stream, None, &mut self.scratch[..FIRST_READ_BYTES])
                 }
-                Transport::Handshake(..) => return self.queue_handshake(key),
+                Transport::Handshake(..) => return self.queue_handshake(id),
                 Transport::Tls(session) => socket.inflow.read_tls(&socket.stream, session, &mut self.scratch),
             };
             match found {
                 Inflowing::Bytes(count) | Inflowing::More(count) => {
-                    if matches!(socket.transport, Transport::Unknown) && !self.admit_plain(key, count) {
+                    if matches!(socket.transport, Transport::Unknown) && !self.admit_plain(id, count) {
                         return;
                     }
                     self.client_reads += 1;
-                    self.engine.client_data(key, &self.scratch[..count]);
+                    self.engine.client_data(id, &self.scratch[..count]);
                 }
                 Inflowing::Nothing => {}
-                Inflowing::End => return self.engine.client_ended(key),
-                Inflowing::Broken(_) => return self.client_broke(key),
+                Inflowing::End => return self.engine.client_ended(id),
+                Inflowing::Broken(_) => return self.client_broke(id),
             }
         }
-        self.again.push(Socket::Client(key));
+        self.again.push(Socket::Client(id));
     }
 
     /// Inspects a client's first bytes. Returns whether they are plaintext requests. If not, starts a handshake or rejects the client.
-    fn admit_plain(&mut self, key: u32, count: usize) -> bool {
-        let Some(socket) = &mut self.clients[key as usize] else { return false };
+    fn admit_plain(&mut self, id: ClientId, count: usize) -> bool {
+        let Some(socket) = &mut self.clients[id.index()] else { return false };
         let credentials = self.shared.process.keyring.load();
         socket.policy = credentials.access.clients;
         if self.scratch[0] == FIRST_BYTE {
@@ -101,12 +102,15 @@ impl<B: BackendLinks> Worker<B> {
                 Ok(session) => {
                     (socket.transport, socket.policy) =
                         (Transport::Handshake(session, false), socket.policy.max(ClientPolicy::Tls));
-                    self.tls.handshakes.deadlines.push_back((self.now + HANDSHAKE_MAX, key, socket.id));
-                    self.queue_handshake(key);
+                    self.tls
+                        .handshakes
+                        .deadlines
+                        .push_back((self.now + HANDSHAKE_MAX, ClientRef { id, serial: socket.serial }));
+                    self.queue_handshake(id);
                 }
                 Err(error) => {
                     let _ = send(&socket.stream, &REFUSAL);
-                    self.fail_handshake(key, &error);
+                    self.fail_handshake(id, &error);
                 }
             }
         } else if socket.policy == ClientPolicy::Any {
@@ -116,21 +120,21 @@ impl<B: BackendLinks> Worker<B> {
             }
             return true;
         } else {
-            let reply = refusal(errors::TLS_REQUIRED, self.engine.clients[key as usize].session.protocol());
+            let reply = self.engine.clients[id].codec.protocol().refusal(errors::TLS_REQUIRED);
             self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
             // The send buffer is empty, so this succeeds unless the connection is broken.
             let _ = send(&socket.stream, &reply);
-            self.turn_away(key);
+            self.turn_away(id);
         }
         false
     }
 
-    fn queue_handshake(&mut self, key: u32) {
-        if let Some(ClientSocket { id, transport: Transport::Handshake(_, is_queued @ false), .. }) =
-            &mut self.clients[key as usize]
+    fn queue_handshake(&mut self, id: ClientId) {
+        if let Some(ClientSocket { serial, transport: Transport::Handshake(_, is_queued @ false), .. }) =
+            &mut self.clients[id.index()]
         {
             *is_queued = true;
-            self.tls.handshakes.queue.push_back((key, *id));
+            self.tls.handshakes.queue.push_back(ClientRef { id, serial: *serial });
             self.again.push(Socket::Handshakes);
         }
     }
@@ -138,8 +142,10 @@ impl<B: BackendLinks> Worker<B> {
     /// Advances the next queued handshakes.
     pub(super) fn continue_handshakes(&mut self) {
         for _ in 0..HANDSHAKES_PER_TURN_MAX {
-            let Some((key, id)) = self.tls.handshakes.queue.pop_front() else { return };
-            let Some(socket) = self.clients[key as usize].as_mut().filter(|socket| socket.id == id) else { continue };
+            let Some(ClientRef { id, serial }) = self.tls.handshakes.queue.pop_front() else { return };
+            let Some(socket) = self.clients[id.index()].as_mut().filter(|socket| socket.serial == serial) else {
+                continue;
+            };
             let Transport::Handshake(mut session, _) = std::mem::replace(&mut socket.transport, Transport::Unknown)
             else {
                 unreachable!("only handshakes are queued, each once");
@@ -153,9 +159,9 @@ impl<B: BackendLinks> Worker<B> {
                     self.shared.process.keyring.handshake_done();
                     // Its first requests may have come with the end of the handshake.
                     socket.inflow.look_again();
-                    self.read_tls_client(key);
+                    self.read_tls_client(id);
                 }
-                Err(error) => self.fail_handshake(key, &error),
+                Err(error) => self.fail_handshake(id, &error),
             }
         }
         self.again.push(Socket::Handshakes);
@@ -163,11 +169,13 @@ impl<B: BackendLinks> Worker<B> {
 
     /// Closes the clients whose handshake has timed out.
     pub(super) fn end_late_handshakes(&mut self) {
-        while let Some(&(_, key, id)) = self.tls.handshakes.deadlines.front().filter(|(at, ..)| *at <= self.now) {
+        while let Some(&(_, ClientRef { id, serial })) =
+            self.tls.handshakes.deadlines.front().filter(|(at, ..)| *at <= self.now)
+        {
             self.tls.handshakes.deadlines.pop_front();
-            let socket = self.clients[key as usize].as_ref().filter(|socket| socket.id == id);
+            let socket = self.clients[id.index()].as_ref().filter(|socket| socket.serial == serial);
             if socket.is_some_and(|socket| matches!(socket.transport, Transport::Unknown | Transport::Handshake(..))) {
-                self.fail_handshake(key, &ErrorKind::TimedOut.into());
+                self.fail_handshake(id, &ErrorKind::TimedOut.into());
             }
         }
     }
@@ -184,38 +192,38 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    fn fail_handshake(&mut self, key: u32, error: &io::Error) {
-        let peer = self.clients[key as usize].as_ref().and_then(|socket| socket.stream.peer_addr().ok());
+    fn fail_handshake(&mut self, id: ClientId, error: &io::Error) {
+        let peer = self.clients[id.index()].as_ref().and_then(|socket| socket.stream.peer_addr().ok());
         self.shared.process.keyring.handshake_failed(peer, error);
-        self.turn_away(key);
+        self.turn_away(id);
     }
 
     /// Closes the clients that were admitted under a weaker policy than this.
     pub(super) fn close_clients_below(&mut self, policy: ClientPolicy) {
-        for key in 0..self.clients.len() {
+        for index in 0..self.clients.len() {
             let is_below =
                 |socket: &ClientSocket| !matches!(socket.transport, Transport::Unknown) && socket.policy < policy;
-            if self.clients[key].as_ref().is_some_and(is_below) {
-                self.client_broke(key as u32);
+            if self.clients[index].as_ref().is_some_and(is_below) {
+                self.client_broke(ClientId(index as u32));
             }
         }
     }
 
     #[inline(never)]
-    pub(super) fn flush_tls_client(&mut self, key: u32) -> io::Result<()> {
+    pub(super) fn flush_tls_client(&mut self, id: ClientId) -> io::Result<()> {
         let Some(ClientSocket { transport: Transport::Tls(session), stream, blocked, .. }) =
-            &mut self.clients[key as usize]
+            &mut self.clients[id.index()]
         else {
             // A handshake may have been waiting for the socket to become writable.
-            self.queue_handshake(key);
-            self.engine.client_sent(key, 0);
+            self.queue_handshake(id);
+            self.engine.client_sent(id, 0);
             return Ok(());
         };
-        while let Some(output) = self.engine.client_output(key).filter(|_| !*blocked) {
+        while let Some(output) = self.engine.client_output(id).filter(|_| !*blocked) {
             let waiting = output.waiting_bytes();
-            match with_slices(output, |slices| session.write(Sender(stream), slices)) {
+            match output.with_slices(|slices| session.write(Sender(stream), slices)) {
                 Ok(sent) => {
-                    self.engine.client_sent(key, sent);
+                    self.engine.client_sent(id, sent);
                     if sent == waiting {
                         break;
                     }

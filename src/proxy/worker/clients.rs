@@ -9,12 +9,10 @@ use std::time::Duration;
 use super::client_tls::Transport;
 use super::inflow::{Inflow, Inflowing};
 use super::{Port, Socket, Worker};
-use crate::frontend::Session;
+use crate::frontend::{ClientId, ClientRef, Session};
 use crate::net::descriptors;
 use crate::net::readiness::Ready;
-use crate::protocol::memcached::translate_error;
-use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::{beanstalk, errors};
+use crate::protocol::errors;
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
 
@@ -29,8 +27,8 @@ pub(super) const READS_PER_TURN_MAX: u32 = 4;
 
 /// A client's socket.
 pub struct ClientSocket {
-    /// The client ID, which this worker never reuses.
-    pub(super) id: u64,
+    /// The client's serial number.
+    pub(super) serial: u64,
     pub(super) stream: TcpStream,
     pub(super) from: IpAddr,
     pub(super) inflow: Inflow,
@@ -104,40 +102,37 @@ impl<B: BackendLinks> Worker<B> {
         let clients_max = self.shared.server_state.parameters.clients_max();
         if self.engine.client_count() >= connections_max || self.shared.process.clients() >= clients_max {
             self.stats.connections_rejected.add(1);
-            let reply = refusal(errors::TOO_MANY_CLIENTS, port);
+            let reply = port.refusal(errors::TOO_MANY_CLIENTS);
             // The send buffer is empty, so this succeeds unless the connection is broken.
             let _ = crate::net::readiness::send(&stream, &reply);
             return self.linger(stream);
         }
-        let id = self.next_client;
+        let serial = self.next_client;
         self.next_client += self.peers.len() as u64;
         let local = stream.local_addr().ok();
-        let session = match port {
-            Port::Redis => Session::new(id, self.reads, self.now),
-            Port::Memcached | Port::Beanstalk => Session::speaking(port, id, self.now),
-        };
-        let key = self.engine.client_opened(session, Some(address), local);
-        if self.clients.len() <= key as usize {
-            self.clients.resize_with(key as usize + 1, || None);
+        let session = Session::new(serial, port.read_level(self.reads), self.now);
+        let id = self.engine.client_opened_with(port, session, Some(address), local);
+        if self.clients.len() <= id.index() {
+            self.clients.resize_with(id.index() + 1, || None);
         }
-        // The previous client with this key may not have been closed yet.
-        if let Some(before) = self.clients[key as usize].take() {
+        // The previous client with this ID may not have been closed yet.
+        if let Some(before) = self.clients[id.index()].take() {
             self.close_socket(before);
         }
         // Registering also reports any input that has already arrived.
-        if let Err(error) = self.readiness.watch(&stream, Socket::Client(key).token()) {
+        if let Err(error) = self.readiness.watch(&stream, Socket::Client(id).token()) {
             tracing::error!(%error, "cannot register a connection for polling");
-            return self.engine.client_broke(key);
+            return self.engine.client_broke(id);
         }
         let (inflow, transport, policy) = (Inflow::default(), Transport::Unknown, ClientPolicy::Any);
-        self.clients[key as usize] =
-            Some(ClientSocket { id, stream, from: address.ip(), inflow, transport, policy, blocked: false });
-        self.expect_handshake(key, id);
+        self.clients[id.index()] =
+            Some(ClientSocket { serial, stream, from: address.ip(), inflow, transport, policy, blocked: false });
+        self.expect_handshake(ClientRef { id, serial });
     }
 
-    /// Closes the socket of a client that the engine has dropped, unless its key has been reused.
-    pub(super) fn close_client(&mut self, key: u32, id: u64) {
-        if let Some(socket) = self.clients[key as usize].take_if(|socket| socket.id == id) {
+    /// Closes the socket of a client that the engine has dropped, unless its ID has been reused.
+    pub(super) fn close_client(&mut self, ClientRef { id, serial }: ClientRef) {
+        if let Some(socket) = self.clients[id.index()].take_if(|socket| socket.serial == serial) {
             self.close_socket(socket);
         }
     }
@@ -157,9 +152,9 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     /// Closes a client that was sent an error directly, outside the reply order.
-    pub(super) fn turn_away(&mut self, key: u32) {
-        self.engine.client_broke(key);
-        if let Some(socket) = self.clients[key as usize].take() {
+    pub(super) fn turn_away(&mut self, id: ClientId) {
+        self.engine.client_broke(id);
+        if let Some(socket) = self.clients[id.index()].take() {
             self.close_socket(socket);
         }
     }
@@ -181,69 +176,58 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     #[inline]
-    pub(super) fn client_ready(&mut self, key: u32, ready: Ready) {
-        // A stale event for a closed socket may reach the next one with the same key. The read then finds nothing.
-        let Some(socket) = self.clients.get_mut(key as usize).and_then(Option::as_mut) else { return };
+    pub(super) fn client_ready(&mut self, id: ClientId, ready: Ready) {
+        // A stale event for a closed socket may reach the next one with the same ID. The read then finds nothing.
+        let Some(socket) = self.clients.get_mut(id.index()).and_then(Option::as_mut) else { return };
         if ready.writable && socket.blocked {
             socket.blocked = false;
-            self.unblocked.clients.push(key);
+            self.unblocked.clients.push(id);
         }
         if ready.readable {
             socket.inflow.told(ready);
-            self.read_client(key);
+            self.read_client(id);
         }
     }
 
     #[inline]
-    pub(super) fn read_client(&mut self, key: u32) {
+    pub(super) fn read_client(&mut self, id: ClientId) {
         for _ in 0..READS_PER_TURN_MAX {
-            let Some(socket) = self.clients.get_mut(key as usize).and_then(Option::as_mut) else { return };
+            let Some(socket) = self.clients.get_mut(id.index()).and_then(Option::as_mut) else { return };
             if !socket.inflow.is_readable() {
                 return;
             }
-            if !self.engine.wants_input(key) {
+            if !self.engine.wants_input(id) {
                 // A blocked client that has closed must not be served, however much input it left behind.
-                if socket.inflow.has_ended() && self.engine.is_blocked(key) {
-                    self.engine.client_ended(key);
+                if socket.inflow.has_ended() && self.engine.is_blocked(id) {
+                    self.engine.client_ended(id);
                 }
                 return;
             }
             if !matches!(socket.transport, Transport::Plain) {
-                return self.read_tls_client(key);
+                return self.read_tls_client(id);
             }
-            match socket.inflow.read_to(&socket.stream, self.engine.client_room(key), &mut self.scratch) {
+            match socket.inflow.read_to(&socket.stream, self.engine.client_room(id), &mut self.scratch) {
                 Inflowing::Bytes(count) => {
                     self.client_reads += 1;
-                    self.engine.client_data(key, &self.scratch[..count]);
+                    self.engine.client_data(id, &self.scratch[..count]);
                 }
                 Inflowing::More(count) => {
                     self.client_reads += 1;
-                    self.engine.client_read_on(key, count);
+                    self.engine.client_read_on(id, count);
                 }
                 Inflowing::Nothing => return,
-                Inflowing::End => return self.engine.client_ended(key),
-                Inflowing::Broken(_) => return self.client_broke(key),
+                Inflowing::End => return self.engine.client_ended(id),
+                Inflowing::Broken(_) => return self.client_broke(id),
             }
         }
-        if self.clients[key as usize].as_ref().is_some_and(|socket| socket.inflow.is_readable()) {
-            self.again.push(Socket::Client(key));
+        if self.clients[id.index()].as_ref().is_some_and(|socket| socket.inflow.is_readable()) {
+            self.again.push(Socket::Client(id));
         }
     }
 
     /// Handles a socket error.
-    pub(super) fn client_broke(&mut self, key: u32) {
-        self.engine.client_broke(key);
-        self.clients[key as usize] = None;
+    pub(super) fn client_broke(&mut self, id: ClientId) {
+        self.engine.client_broke(id);
+        self.clients[id.index()] = None;
     }
-}
-
-/// The error reply for a rejected connection, in its port's protocol.
-pub(super) fn refusal(error: &str, port: Port) -> Vec<u8> {
-    let mut reply = Vec::new();
-    match port {
-        Port::Redis => ReplyWriter::new(&mut reply, false).error(error),
-        Port::Memcached => translate_error(error, &mut reply),
-        Port::Beanstalk => beanstalk::reply::line(&mut reply, beanstalk::reply::error_word(error.as_bytes())),
-    }
-    reply
 }

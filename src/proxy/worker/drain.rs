@@ -64,7 +64,7 @@ impl<B: BackendLinks> Worker<B> {
             // Clients in the accept backlog already consider themselves connected.
             Port::ALL.into_iter().for_each(|port| self.accept(port));
             self.listeners = Default::default();
-            B::say_farewell(&mut self.engine);
+            B::announce_shutdown(&mut self.engine);
             self.drain = Some(Drain { began: self.now, lingering: VecDeque::new() });
         }
     }
@@ -76,17 +76,17 @@ impl<B: BackendLinks> Worker<B> {
 
     /// Closes the clients that are between requests. Runs before replies are flushed.
     #[cold]
-    pub(super) fn let_clients_go(&mut self) {
+    pub(super) fn close_clients_gracefully(&mut self) {
         let Some(drain) = &mut self.drain else { return };
         drain.close_finished(self.now, &mut self.scratch);
         if self.now.since(drain.began) >= GOOD_MOMENT_MAX {
             return self.engine.drain();
         }
-        for key in self.engine.clients_between_requests() {
-            if let Some(socket) = self.clients.get(key as usize).and_then(Option::as_ref) {
+        for id in self.engine.clients_between_requests() {
+            if let Some(socket) = self.clients.get(id.index()).and_then(Option::as_ref) {
                 descriptors::send_rest_with_end(&socket.stream);
             }
-            self.engine.let_go(key);
+            self.engine.close_gracefully(id);
         }
     }
 }

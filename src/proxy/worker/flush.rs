@@ -9,7 +9,8 @@ use std::net::TcpStream;
 use super::Worker;
 use super::client_tls::Transport;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
+use crate::frontend::ClientId;
+use crate::frontend::connection::outbox::Outbox;
 use crate::net::readiness::send;
 use crate::protocol::prose::os_reason;
 use crate::proxy::links::BackendLinks;
@@ -18,7 +19,7 @@ use crate::proxy::raft::LinkError;
 /// Sockets whose send buffers were full and are writable again.
 #[derive(Debug, Default)]
 pub struct Unblocked {
-    pub(super) clients: Vec<u32>,
+    pub(super) clients: Vec<ClientId>,
     pub(super) nodes: Vec<NodeIndex>,
 }
 
@@ -56,31 +57,31 @@ impl<B: BackendLinks> Worker<B> {
 
     pub(super) fn flush_clients(&mut self) {
         if self.drain.is_some() {
-            self.let_clients_go();
+            self.close_clients_gracefully();
         }
-        let mut keys = self.engine.dirty_clients();
-        keys.append(&mut self.unblocked.clients);
-        for key in &keys {
-            if self.flush_client(*key).is_err() {
-                self.client_broke(*key);
+        let mut ids = self.engine.dirty_clients();
+        ids.append(&mut self.unblocked.clients);
+        for id in &ids {
+            if self.flush_client(*id).is_err() {
+                self.client_broke(*id);
             }
         }
-        self.engine.reuse_dirty_clients(keys);
+        self.engine.reuse_dirty_clients(ids);
     }
 
     #[inline]
-    fn flush_client(&mut self, key: u32) -> std::io::Result<()> {
-        let Some(socket) = self.clients.get_mut(key as usize).and_then(Option::as_mut) else { return Ok(()) };
+    fn flush_client(&mut self, id: ClientId) -> std::io::Result<()> {
+        let Some(socket) = self.clients.get_mut(id.index()).and_then(Option::as_mut) else { return Ok(()) };
         if !matches!(socket.transport, Transport::Plain) {
-            return self.flush_tls_client(key);
+            return self.flush_tls_client(id);
         }
         let mut sent_any = false;
         while !socket.blocked {
-            let Some(output) = self.engine.client_output(key) else { return Ok(()) };
+            let Some(output) = self.engine.client_output(id) else { return Ok(()) };
             if output.is_empty() {
                 // The client may only be waiting for this call to be closed.
                 if !sent_any {
-                    self.engine.client_sent(key, 0);
+                    self.engine.client_sent(id, 0);
                 }
                 break;
             }
@@ -88,7 +89,7 @@ impl<B: BackendLinks> Worker<B> {
             (socket.blocked, sent_any) = (is_full, true);
             // A write of zero bytes is no evidence that the client is reading.
             if sent > 0 {
-                self.engine.client_sent(key, sent);
+                self.engine.client_sent(id, sent);
             }
         }
         Ok(())
@@ -112,16 +113,6 @@ impl Write for Sender<'_> {
     }
 }
 
-/// Calls `write` with the next slices to send.
-pub fn with_slices<T>(outbox: &Outbox, write: impl FnOnce(&[IoSlice<'_>]) -> T) -> T {
-    if let Some(bytes) = outbox.contiguous() {
-        return write(&[IoSlice::new(bytes)]);
-    }
-    let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-    let count = outbox.slices(&mut slices);
-    write(&slices[..count])
-}
-
 /// Converts `WouldBlock` to `Ok(true)` and success to `Ok(false)`, and passes other errors on.
 pub fn is_blocked(outcome: std::io::Result<()>) -> std::io::Result<bool> {
     match outcome {
@@ -137,10 +128,7 @@ fn write_once(stream: &mut TcpStream, outbox: &Outbox) -> std::io::Result<(usize
         let (length, result) = match outbox.contiguous() {
             Some(bytes) => (bytes.len(), send(stream, bytes)),
             None => {
-                let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-                let count = outbox.slices(&mut slices);
-                let slices = &slices[..count];
-                (slices.iter().map(|slice| slice.len()).sum(), stream.write_vectored(slices))
+                outbox.with_slices(|slices| (slices.iter().map(|it| it.len()).sum(), stream.write_vectored(slices)))
             }
         };
         match result {

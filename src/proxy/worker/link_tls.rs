@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use super::client_tls::Handshakes;
-use super::flush::{Sender, is_blocked, with_slices};
+use super::flush::{Sender, is_blocked};
 use super::{Mail, Worker};
 use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
@@ -82,7 +82,7 @@ impl<B: BackendLinks> Worker<B> {
             if link.blocked || output.is_empty() {
                 return Ok(());
             }
-            let sealed = with_slices(output, |slices| session.seal(slices))?;
+            let sealed = output.with_slices(|slices| session.seal(slices))?;
             B::sent(&mut self.engine, node, sealed);
         }
     }

@@ -125,7 +125,7 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     /// Probes whether a node is at an address, on a separate thread. If the probe fails, the engine requests it again.
-    pub(super) fn sound_out(&self, node: NodeIndex, target: Target, cluster: Option<ClusterId>) {
+    pub(super) fn probe_address(&self, node: NodeIndex, target: Target, cluster: Option<ClusterId>) {
         let home = self.peers[self.number].clone();
         let keyring = self.shared.process.keyring.clone();
         let ask = move || {

@@ -3,8 +3,8 @@
 use std::sync::{Arc, mpsc};
 
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::ClientView;
 use crate::frontend::connection::subscriptions::Redirected;
+use crate::frontend::{ClientRef, ClientView};
 use crate::net::Moment;
 use crate::net::readiness::Bell;
 use crate::protocol::internal::identity::CancelHow;
@@ -15,21 +15,21 @@ use crate::proxy::links::Upstreams;
 pub enum Mail {
     /// The initial or updated upstream configuration.
     Upstreams(Upstreams),
-    /// Send your connection list to the worker with this number, for its client (key and ID).
-    ListViews(usize, u32, u64),
-    /// Another worker's connection list, for a client (key and ID).
-    Views(u32, u64, Vec<ClientView>),
+    /// Send your connection list to the worker with this number, for its client .
+    ListViews(usize, ClientRef),
+    /// Another worker's connection list, for a client .
+    Views(ClientRef, Vec<ClientView>),
     /// The result of a DNS lookup.
     Resolved(String, std::io::Result<Vec<std::net::SocketAddr>>),
     /// This node answers at this address.
     Answers(NodeIndex, String),
     /// This node accepts a newer secret than the link from this attempt uses.
     Renew(NodeIndex, u64),
-    /// Close the clients with these IDs.
+    /// Close the clients with these serial numbers.
     Kill(Vec<u64>),
     /// Pause all requests, or only writes, until this time.
     Pause(Moment, bool),
-    /// Unblock the client with this ID.
+    /// Unblock the client with this serial number.
     Unblock(u64, CancelHow),
     /// Deliver this redirected invalidation to a client.
     Redirected(Redirected),

@@ -28,7 +28,9 @@ use super::links::BackendLinks;
 use super::raft::LinkError;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::{Action, ClientProtocol as Port, ClientView, Frontend, Settings, Shared};
+use crate::frontend::{
+    Action, ClientId, ClientProtocol as Port, ClientRef, ClientView, Frontend, Settings, Shared, TickRate,
+};
 use crate::net::lingering::LingeringSockets;
 use crate::net::readiness::{Readiness, Ready};
 use crate::net::{Clock, Moment};
@@ -54,7 +56,6 @@ const TICK_AT_REST: Duration = Duration::from_millis(250);
 pub struct WorkerOptions {
     /// Its number, from 0.
     pub number: usize,
-    /// The settings for its engine.
     pub settings: Settings,
     /// Its non-blocking listener, one of several on the same port.
     pub listener: TcpListener,
@@ -62,13 +63,11 @@ pub struct WorkerOptions {
     pub memcached_listener: Option<TcpListener>,
     /// Its listener for beanstalkd clients, if enabled.
     pub beanstalk_listener: Option<TcpListener>,
-    /// The clock.
     pub clock: Clock,
     /// What it shares with the rest of its process.
     pub shared: Shared,
     /// Where the newest catalog is published.
     pub catalog: Arc<ArcSwapOption<Catalog>>,
-    /// Its incoming messages.
     pub mail: Inbox,
     /// The senders for all workers, including this one, by worker number.
     pub peers: Vec<Postbox>,
@@ -79,7 +78,7 @@ pub struct WorkerOptions {
 /// Identifies a socket in readiness events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Socket {
-    Client(u32),
+    Client(ClientId),
     Link(NodeIndex),
     Listener(Port),
     Bell,
@@ -94,7 +93,7 @@ impl Socket {
 
     const fn token(self) -> u64 {
         match self {
-            Self::Client(key) => key as u64,
+            Self::Client(ClientId(id)) => id as u64,
             Self::Link(NodeIndex(node)) => 1 << Self::KIND_SHIFT | node as u64,
             Self::Listener(port) => 2 << Self::KIND_SHIFT | port as u64,
             Self::Bell | Self::Handshakes => 3 << Self::KIND_SHIFT,
@@ -105,7 +104,7 @@ impl Socket {
     const fn of(token: u64) -> Self {
         let place = token as u32;
         match token >> Self::KIND_SHIFT {
-            0 => Self::Client(place),
+            0 => Self::Client(ClientId(place)),
             1 => Self::Link(NodeIndex(place)),
             2 => Self::Listener(Port::ALL[place as usize]),
             4 => Self::Lingering(place),
@@ -150,7 +149,7 @@ struct Worker<B: BackendLinks> {
     reads: ReadLevel,
     number: usize,
     peers: Vec<Postbox>,
-    /// Clients that wait for the other workers' connection lists, as (client ID, missing responses, connections so far).
+    /// Clients that wait for the other workers' connection lists, as (serial number, missing responses, connections so far).
     collections: Vec<(u64, usize, Vec<ClientView>)>,
     /// Set once a graceful shutdown has begun.
     drain: Option<drain::Drain>,
@@ -245,10 +244,10 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     fn next_tick(&self) -> Moment {
-        let pause = match self.engine.is_waiting() {
-            true => TICK_SOON,
-            false if self.engine.is_at_rest() && self.drain.is_none() => TICK_AT_REST,
-            false => TICK,
+        let pause = match self.engine.tick_rate() {
+            TickRate::Fast => TICK_SOON,
+            TickRate::Idle if self.drain.is_none() => TICK_AT_REST,
+            TickRate::Idle | TickRate::Normal => TICK,
         };
         self.ticked + pause
     }
@@ -292,18 +291,15 @@ impl<B: BackendLinks> Worker<B> {
     #[inline]
     fn became_ready(&mut self, ready: Ready) {
         match Socket::of(ready.token) {
-            Socket::Client(key) => self.client_ready(key, ready),
+            Socket::Client(id) => self.client_ready(id, ready),
             Socket::Link(node) => self.link_ready(node, ready),
-            Socket::Listener(port) => self.accept(port),
-            Socket::Bell => self.read_mail(),
-            Socket::Lingering(number) => self.read_lingering(number),
-            Socket::Handshakes => self.continue_handshakes(),
+            other => self.read(other),
         }
     }
 
     fn read(&mut self, socket: Socket) {
         match socket {
-            Socket::Client(key) => self.read_client(key),
+            Socket::Client(id) => self.read_client(id),
             Socket::Link(node) => self.read_link(node),
             Socket::Listener(port) => self.accept(port),
             Socket::Bell => self.read_mail(),
@@ -325,22 +321,22 @@ impl<B: BackendLinks> Worker<B> {
             match action {
                 Action::Connect(node, addr) => self.connect(node, addr, 0),
                 Action::ConnectInTurn(node, addr, turn) => self.connect(node, addr, turn),
-                Action::SoundOut(node, target, cluster) => self.sound_out(node, *target, cluster),
+                Action::Probe(node, target, cluster) => self.probe_address(node, *target, cluster),
                 Action::Disconnect(node) => self.disconnect(node),
-                Action::CloseClient(key, id) => self.close_client(key, id),
-                Action::ResumeClient(key) => self.again.push(Socket::Client(key)),
+                Action::CloseClient(client) => self.close_client(client),
+                Action::ResumeClient(id) => self.again.push(Socket::Client(id)),
                 Action::CatalogLearned(catalog) => self.publish(&catalog),
-                Action::CollectViews(key, id) => self.ask_for_views(key, id),
-                // Client IDs are interleaved across the workers, starting at 1.
+                Action::CollectViews(client) => self.ask_for_views(client),
+                // Serial numbers are interleaved across the workers, starting at 1.
                 Action::Redirect(it) => match (it.to as usize - 1) % self.peers.len() {
-                    own if own == self.number => B::take_redirected(&mut self.engine, it),
+                    own if own == self.number => self.engine.deliver_redirected(it),
                     other => _ = self.peers[other].send(Mail::Redirected(it)),
                 },
                 Action::ShowMonitors(lines) => {
                     let lines = bytes::Bytes::from(lines);
                     self.tell_all(|| Mail::ShowMonitors(lines.clone()));
                 }
-                Action::Export(key, id, wish) => self.export((key, id), wish),
+                Action::Export(client, wish) => self.export(client, wish),
                 Action::Kill(ids) => self.tell_all(|| Mail::Kill(ids.clone())),
                 Action::Unblock(id, how) => self.tell_all(|| Mail::Unblock(id, how)),
                 Action::Pause(until, writes_only) => self.tell_all(|| Mail::Pause(until, writes_only)),
@@ -353,11 +349,11 @@ impl<B: BackendLinks> Worker<B> {
         while let Ok(letter) = self.mail.letters.try_recv() {
             match letter {
                 Mail::Upstreams(upstreams) => B::follow(&mut self.engine, upstreams),
-                Mail::ListViews(to, key, id) => {
+                Mail::ListViews(to, client) => {
                     // A worker that has stopped has no waiting client.
-                    self.peers[to].send(Mail::Views(key, id, self.engine.views()));
+                    self.peers[to].send(Mail::Views(client, self.engine.views()));
                 }
-                Mail::Views(key, id, views) => self.collect(key, id, views),
+                Mail::Views(client, views) => self.collect(client, views),
                 Mail::Resolved(name, found) => self.looked_up(&name, found),
                 Mail::Answers(node, addr) => B::found_at(&mut self.engine, node, &addr),
                 Mail::Renew(node, attempt) if self.links[node.at()].attempt == attempt => {
@@ -367,10 +363,10 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Kill(ids) => self.engine.kill(&ids),
                 Mail::Pause(until, writes_only) => self.engine.pause(until, writes_only),
                 Mail::Unblock(id, how) => self.engine.unblock(id, how),
-                Mail::Redirected(it) => B::take_redirected(&mut self.engine, it),
+                Mail::Redirected(it) => self.engine.deliver_redirected(it),
                 Mail::ShowMonitors(lines) => self.engine.show_monitors(&lines),
                 Mail::Sync(route, news) => {
-                    if !self.engine.take_sync_news(route.client.0, route.client.1, news) {
+                    if !self.engine.take_sync_news(route.client, news) {
                         route.room.close();
                     }
                 }
@@ -388,24 +384,24 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    fn ask_for_views(&mut self, key: u32, id: u64) {
+    fn ask_for_views(&mut self, client: ClientRef) {
         // A resumed client may ask twice, and the responses to the two requests would be mixed up.
-        if self.collections.iter().any(|(client, ..)| *client == id) {
+        if self.collections.iter().any(|(serial, ..)| *serial == client.serial) {
             return;
         }
         let others = self.peers.iter().enumerate().filter(|(number, _)| *number != self.number);
-        let asked = others.filter(|(_, peer)| peer.send(Mail::ListViews(self.number, key, id))).count();
-        self.collections.push((id, asked + 1, Vec::new()));
-        self.collect(key, id, Vec::new());
+        let asked = others.filter(|(_, peer)| peer.send(Mail::ListViews(self.number, client))).count();
+        self.collections.push((client.serial, asked + 1, Vec::new()));
+        self.collect(client, Vec::new());
     }
 
-    fn collect(&mut self, key: u32, id: u64, views: Vec<ClientView>) {
-        let Some(at) = self.collections.iter().position(|(client, ..)| *client == id) else { return };
+    fn collect(&mut self, client: ClientRef, views: Vec<ClientView>) {
+        let Some(at) = self.collections.iter().position(|(serial, ..)| *serial == client.serial) else { return };
         self.collections[at].1 -= 1;
         self.collections[at].2.extend(views);
         if self.collections[at].1 == 0 {
             let (_, _, views) = self.collections.swap_remove(at);
-            self.engine.take_views(key, id, views);
+            self.engine.take_views(client, views);
         }
     }
 

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::{Mail, Postbox, Worker};
 use crate::admin_client::export::{ExportError, Exporter, FrozenCluster};
 use crate::admin_client::operator::{Operator, Target};
+use crate::frontend::ClientRef;
 use crate::frontend::connection::sync::{SyncNews, SyncWish};
 use crate::net::Entropy;
 use crate::protocol::internal::export::{ExportCounts, ExportDialect};
@@ -28,10 +29,10 @@ const CUT_PATIENCE: Duration = Duration::from_secs(10);
 /// How long a client may go without reading. Nodes retain their snapshots for longer.
 const UNREAD_MAX: Duration = Duration::from_secs(30);
 
-/// The route of an export to a client (key and ID). The worker closes `room` when the client disconnects.
+/// The route of an export to a client. The worker closes `room` when the client disconnects.
 #[derive(Clone, Debug)]
 pub struct SyncRoute {
-    pub(super) client: (u32, u64),
+    pub(super) client: ClientRef,
     pub(super) room: Arc<Semaphore>,
     home: Postbox,
 }
@@ -49,7 +50,7 @@ impl AsRef<[u8]> for HeldPiece {
 }
 
 impl<B: BackendLinks> Worker<B> {
-    pub(super) fn export(&mut self, client: (u32, u64), wish: SyncWish) {
+    pub(super) fn export(&mut self, client: ClientRef, wish: SyncWish) {
         let home = self.peers[self.number].clone();
         let route = SyncRoute { client, room: Arc::new(Semaphore::new(PIECES_MAX)), home };
         let Some(catalog) = self.catalog.load_full() else { return route.refuse("no cluster is known yet") };
@@ -95,11 +96,11 @@ impl SyncRoute {
         frozen.end().await;
         match sent {
             Ok(ExportCounts { keys, without_field_expiries: 0, without_flags: 0, queues_left_out: 0, .. }) => {
-                tracing::info!(client = self.client.1, keys, "an RDB file was sent");
+                tracing::info!(client = self.client.serial, keys, "an RDB file was sent");
             }
-            Ok(counts) => tracing::warn!(client = self.client.1, ?counts, "sent an RDB file that omits some data"),
+            Ok(counts) => tracing::warn!(client = self.client.serial, ?counts, "sent an RDB file that omits some data"),
             Err(error) => {
-                tracing::warn!(client = self.client.1, "RDB file transfer did not complete: {error}");
+                tracing::warn!(client = self.client.serial, "RDB file transfer did not complete: {error}");
                 return SyncNews::Broken;
             }
         }

@@ -12,8 +12,8 @@ use crate::proxy::links::Upstreams;
 
 const NODE: NodeIndex = NodeIndex(0);
 const OTHER: NodeIndex = NodeIndex(1);
-/// The first client: the place before it is nobody's.
-const CLIENT: usize = 1;
+/// The first client. `NOBODY` has the ID before it.
+const CLIENT: ClientId = ClientId(1);
 /// Nobody can be connected to there: the kernel refuses at once.
 const NOWHERE: &str = "255.255.255.255:1";
 
@@ -167,13 +167,13 @@ fn a_client_that_reads_nothing_makes_no_progress() {
     // As if it were told again and again that there is room, until there is none.
     let is_full = (0..1_000).any(|_| {
         let before = worker.engine.clients[CLIENT].progress;
-        worker.clients[CLIENT].as_mut().unwrap().blocked = false;
-        worker.unblocked.clients.push(CLIENT as u32);
+        worker.clients[CLIENT.index()].as_mut().unwrap().blocked = false;
+        worker.unblocked.clients.push(CLIENT);
         worker.turn().unwrap();
         worker.engine.clients[CLIENT].progress == before
     });
     assert!(is_full, "a write that found no room was told as one that sent something");
-    assert!(worker.clients[CLIENT].as_ref().unwrap().blocked);
+    assert!(worker.clients[CLIENT.index()].as_ref().unwrap().blocked);
     let (sent, left) = (worker.stats.bytes_out.get() as usize, worker.engine.clients[CLIENT].output.waiting_bytes());
     assert!(left > 0 && sent + left == 16 << 20);
     let reader = std::thread::spawn(move || client.read_exact(&mut vec![0; 16 << 20]));
@@ -186,8 +186,8 @@ fn what_is_told_of_a_socket_that_had_this_place_before_costs_no_reads_for_ever()
     let (mut worker, address) = worker();
     let mut client = TcpStream::connect(address).unwrap();
     turn_until(&mut worker, |worker| !worker.clients.is_empty());
-    worker.client_ready(CLIENT as u32, Ready { token: 0, readable: true, writable: false, ended: true });
+    worker.client_ready(CLIENT, Ready { token: 0, readable: true, writable: false, ended: true });
     client.write_all(b"x").unwrap();
     turn_until(&mut worker, |worker| heard(worker) == b"x");
-    assert!(!worker.clients[CLIENT].as_ref().unwrap().inflow.is_readable());
+    assert!(!worker.clients[CLIENT.index()].as_ref().unwrap().inflow.is_readable());
 }

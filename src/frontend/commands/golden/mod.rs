@@ -64,11 +64,11 @@ impl Client {
 
     /// The reply to one inline request, and what the caller is to do.
     fn says(&mut self, line: &str) -> (String, ConnectionAction) {
-        let (mut spans, mut side, mut out) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut spans, mut frontend, mut out) = (Vec::new(), Vec::new(), Vec::new());
         let line = format!("{line}\n");
-        let parsed = RequestParser::default().parse(line.as_bytes(), &Limits::default(), &mut spans, &mut side);
+        let parsed = RequestParser::default().parse(line.as_bytes(), &Limits::default(), &mut spans, &mut frontend);
         assert!(matches!(parsed, Ok(Parsed::Request { .. })), "{line}");
-        let args = Args::new(&side, &spans);
+        let args = Args::new(&frontend, &spans);
         let connection_info = ConnectionInfo {
             address: "10.0.0.1:4711".into(),
             local_address: "10.0.0.2:6379".into(),

@@ -15,11 +15,11 @@ use bytes::Bytes;
 pub use connection::BeanstalkClient;
 pub use port::BeanstalkPort;
 
-use crate::frontend::backend::{Backend, Taken};
+use super::codec::Codec;
 use crate::frontend::connection::outbox::KEPT_BYTES_MAX;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::route::command_of;
-use crate::frontend::{Frontend, NOBODY};
+use crate::frontend::{Backend, ClientId, Frontend, NOBODY, Taken};
 use crate::protocol::beanstalk::reply::{self, EXPECTED_CRLF, INTERNAL_ERROR, JOB_TOO_BIG, TubeReport, error_word};
 use crate::protocol::beanstalk::{JobDemand, JobVerb};
 use crate::protocol::command::CommandId;
@@ -32,103 +32,109 @@ const PUT: CommandId = CommandId::named("bs.put");
 impl<B: Backend> Frontend<B> {
     /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
-    pub(in crate::frontend) fn take_of_beanstalk(
+    pub(in crate::frontend) fn take_beanstalk(
         &mut self,
-        key: u32,
+        id: ClientId,
         input: &[u8],
-        side: &mut Vec<u8>,
+        scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
         let job_bytes_max = self.process.beanstalk.job_bytes_max;
-        let parsed = match self.beanstalk(key).0.parser.parse(input, job_bytes_max) {
+        let parsed = match self.beanstalk(id).0.parser.parse(input, job_bytes_max) {
             Ok(parsed) => parsed,
             Err(bytes_min) => {
-                self.clients[key as usize].input_wanted = bytes_min;
+                self.clients[id].input_wanted = bytes_min;
                 return Some(0);
             }
         };
         match parsed.demand {
             Some(Ok(demand)) => {
-                if self.take_demand(key, demand, side, spans) == Taken::Later {
+                if self.take_demand(id, demand, scratch, spans) == Taken::Later {
                     return None;
                 }
-                let (client, port) = self.beanstalk(key);
+                let (client, port) = self.beanstalk(id);
                 client.count(demand.verb, port);
             }
             Some(Err(error)) => {
                 self.stats.beanstalk_bad_requests.add(1);
                 if matches!(error, JOB_TOO_BIG | EXPECTED_CRLF) {
-                    let (client, port) = self.beanstalk(key);
+                    let (client, port) = self.beanstalk(id);
                     client.count(JobVerb::Put, port);
                 }
-                self.put_here(key, |out| reply::line(out, error));
+                self.put_here(id, |out| reply::line(out, error));
             }
             None => {}
         }
         self.stats.beanstalk_requests.add(parsed.demand.is_some().into());
-        self.beanstalk(key).0.parser = parsed.next;
+        self.beanstalk(id).0.parser = parsed.next;
         Some(parsed.bytes)
     }
 
-    fn beanstalk(&mut self, key: u32) -> (&mut BeanstalkClient, &BeanstalkPort) {
-        let client = self.clients[key as usize].parsers.beanstalk.as_mut();
-        (client.expect("it is made when such a client comes"), &self.process.beanstalk)
+    fn beanstalk(&mut self, id: ClientId) -> (&mut BeanstalkClient, &BeanstalkPort) {
+        let client = self.clients[id].codec.beanstalk();
+        (client.expect("it is a beanstalkd client"), &self.process.beanstalk)
     }
 
-    fn take_demand(&mut self, key: u32, demand: JobDemand<'_>, side: &mut Vec<u8>, spans: &mut Vec<Span>) -> Taken {
-        side.clear();
-        let (now, (client, port)) = (self.now, self.beanstalk(key));
-        client.write_command(demand, port, now, side);
-        if side.is_empty() {
-            return self.take_demand_here(key, demand, side, spans);
+    fn take_demand(
+        &mut self,
+        id: ClientId,
+        demand: JobDemand<'_>,
+        scratch: &mut Vec<u8>,
+        spans: &mut Vec<Span>,
+    ) -> Taken {
+        scratch.clear();
+        let (now, (client, port)) = (self.now, self.beanstalk(id));
+        client.write_command(demand, port, now, scratch);
+        if scratch.is_empty() {
+            return self.take_demand_here(id, demand, scratch, spans);
         }
         // A large command is shared, not copied again, and its buffer is not kept.
-        let large = (side.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(side)));
-        let bytes = large.as_deref().unwrap_or(side);
+        let large = (scratch.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(scratch)));
+        let bytes = large.as_deref().unwrap_or(scratch);
         parse_array(bytes, spans).expect("it was written as a request");
-        let taken = self.take_request(key, Args::new(bytes, spans), large.clone());
-        let client = &mut self.clients[key as usize];
+        let taken = self.take_request(id, Args::new(bytes, spans), large.clone());
+        let client = &mut self.clients[id];
         client.draining |= taken == Taken::Yes && demand.verb != JobVerb::Put;
-        let (is_waiting, (client, port)) = (client.blocked.is_some(), self.beanstalk(key));
+        let (is_waiting, (client, port)) = (client.blocked.is_some(), self.beanstalk(id));
         client.set_waiting(is_waiting, port);
         taken
     }
 
     fn take_demand_here(
         &mut self,
-        key: u32,
+        id: ClientId,
         demand: JobDemand<'_>,
-        side: &mut Vec<u8>,
+        scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Taken {
         if demand.verb == JobVerb::Quit {
-            self.end_client(key);
+            self.clients.close_after_replies(id);
             return Taken::Yes;
         }
         // Check an unauthenticated client as if it listed the tubes, so that it cannot open one.
-        if self.lacks_login(key) {
+        if self.lacks_login(id) {
             let space = &self.process.beanstalk.space[..];
-            write_array(side, [b"BS.TUBES", space, space].into_iter());
-            let (spec, args) = command_of(side, spans).expect("it is a command");
-            if let Some(taken) = self.intercept(key, spec, args) {
+            write_array(scratch, [b"BS.TUBES", space, space].into_iter());
+            let (spec, args) = command_of(scratch, spans).expect("it is a command");
+            if let Some(taken) = self.intercept(id, spec, args) {
                 return taken;
             }
         }
-        let (client, port) = self.beanstalk(key);
-        side.clear();
-        client.answer_here(demand, port, side);
-        self.put_here(key, |out| out.extend_from_slice(side));
+        let (client, port) = self.beanstalk(id);
+        scratch.clear();
+        client.answer_here(demand, port, scratch);
+        self.put_here(id, |out| out.extend_from_slice(scratch));
         Taken::Yes
     }
 
     /// Translates an answer for a beanstalkd client, records its latency, and delivers it.
     #[inline(never)]
     pub(in crate::frontend) fn deliver_to_beanstalk(&mut self, key: RequestKey, took: Option<Duration>, answer: &[u8]) {
-        let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
+        let (command, mut text) = (self.requests[key].command, self.clients.take_buffer());
         self.stats.command_stats.answered(command, took, answer);
         let (process, port) = (&self.process, &self.process.beanstalk);
-        let client = self.clients[self.requests[key].client as usize].parsers.beanstalk.as_mut();
-        let client = client.expect("it is made when such a client comes");
+        let client = self.clients[self.requests[key].client].codec.beanstalk();
+        let client = client.expect("it is a beanstalkd client");
         if command.id() != PUT {
             client.set_waiting(false, port);
         }
@@ -151,8 +157,8 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Releases the reserved jobs of a disconnecting beanstalkd client. If that fails, they become ready when their time to run expires.
-    pub(in crate::frontend) fn give_jobs_back(&mut self, key: u32) {
-        let Some(mut client) = self.clients[key as usize].parsers.beanstalk.take() else { return };
+    pub(in crate::frontend) fn release_jobs(&mut self, id: ClientId) {
+        let Codec::Beanstalk(mut client) = std::mem::take(&mut self.clients[id].codec) else { return };
         client.close(&self.process.beanstalk);
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for job in client.held.all() {
@@ -160,8 +166,8 @@ impl<B: Backend> Frontend<B> {
             let token = DecimalText::of(job.token);
             write_array(&mut bytes, [&b"BS.RETURN"[..], &job.key, &job.id, token.as_bytes()].into_iter());
             let (spec, args) = command_of(&bytes, &mut spans).expect("it is a command");
-            if let Ok(place) = self.place(spec, args, self.selection(NOBODY)) {
-                self.clients[NOBODY as usize].session.skip_next_reply(true);
+            if let Ok(place) = self.backend.place(spec, args, self.selection(NOBODY)) {
+                self.clients[NOBODY].session.skip_next_reply(true);
                 let request = self.prepare(NOBODY, spec, &bytes, None);
                 self.launch(request, place);
             }
@@ -173,7 +179,7 @@ impl<B: Backend> Frontend<B> {
         if self.process.beanstalk.space.is_empty() {
             return;
         }
-        let clients = self.clients.iter_mut().filter_map(|(_, client)| client.parsers.beanstalk.as_mut());
+        let clients = self.clients.iter_mut().filter_map(|client| client.codec.beanstalk());
         let ended: u64 = clients.map(|client| client.held.expire(self.now)).sum();
         self.stats.beanstalk_timeouts.add(ended);
         self.process.beanstalk.timeouts.add(ended.cast_signed());

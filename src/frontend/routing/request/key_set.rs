@@ -7,7 +7,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, KeyPlace, Route, lookup, resolve};
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, Route, lookup, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::resp::request::{Span, name_and_second_argument};
 
@@ -72,7 +72,7 @@ fn only_key(body: RequestBody<'_>) -> Option<&[u8]> {
 }
 
 fn names_its_keys(spec: &CommandSpec) -> bool {
-    spec.route != Route::Script && spec.group != CommandGroup::Task && !matches!(spec.id, SORT | SORT_RO)
+    spec.route != Route::Script && spec.queue.is_none() && !matches!(spec.id, SORT | SORT_RO)
 }
 
 /// An identity hasher for values that are already hashes.

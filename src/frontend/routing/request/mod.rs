@@ -10,10 +10,10 @@ use bytes::Bytes;
 
 use super::scatter::Scatter;
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::backend::Backend;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::transaction::ReplyPlan;
+use crate::frontend::{Backend, ClientId, NOBODY};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandRow};
@@ -72,7 +72,7 @@ pub enum State {
 
 /// How the answer is handled.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Answer<B: Backend> {
     /// It is sent to the client unchanged.
     Plain,
     /// It is a part of the request in this record.
@@ -87,8 +87,8 @@ pub enum Answer {
     Script(crate::frontend::scripts::ScriptAnswer),
     /// Its client is blocked until it comes.
     Block,
-    /// The backend processes it first: [`Backend::answered`].
-    Backend,
+    /// The backend processes it first.
+    Backend(B::AnswerHook),
 }
 
 /// How a client is answered.
@@ -104,31 +104,24 @@ pub struct Delivery {
 #[derive(Debug)]
 pub struct Request<B: Backend> {
     serial: u32,
-    /// Its life cycle stage.
     pub state: State,
     /// How the answer is handled.
-    pub answer: Answer,
-    /// The client's key.
-    pub client: u32,
+    pub answer: Answer<B>,
+    pub client: ClientId,
     /// The next request in the client's reply order.
     pub next: RequestKey,
-    /// The shard that it is for.
     pub shard: ShardIndex,
     /// The slot of its first key, where it has keys.
     pub slot: Option<Slot>,
-    /// Whether it changes data.
     pub write: bool,
-    /// Whether the client speaks RESP3.
     pub resp3: bool,
     /// The client's database.
     pub selection: Selection,
-    /// The read level.
     pub level: ReadLevel,
     /// How its client is answered.
     pub delivery: Delivery,
     /// For metrics.
     pub class: CommandClass,
-    /// The command.
     pub command: CommandRow,
     /// When it arrived.
     pub born: Moment,
@@ -140,7 +133,6 @@ pub struct Request<B: Backend> {
     pub bytes: Vec<u8>,
     /// Replaces `bytes` for a large request or reply.
     pub large: Option<Bytes>,
-    /// Per-request backend state.
     pub backend: B::Request,
 }
 
@@ -151,7 +143,7 @@ impl<B: Backend> Request<B> {
             serial: 1,
             state: State::Free,
             answer: Answer::Plain,
-            client: 0,
+            client: NOBODY,
             next: RequestKey::NONE,
             shard: ShardIndex(0),
             slot: None,
@@ -247,7 +239,7 @@ impl<B: Backend> Default for Requests<B> {
 impl<B: Backend> Requests<B> {
     /// Allocates a record for a new request.
     #[inline]
-    pub fn claim(&mut self, client: u32, born: Moment, deadline: Moment) -> RequestKey {
+    pub fn claim(&mut self, client: ClientId, born: Moment, deadline: Moment) -> RequestKey {
         let key = match self.free.pop() {
             Some(key) => key,
             None => {
@@ -318,13 +310,23 @@ impl<B: Backend> Requests<B> {
         self[key].serial = self[key].serial.wrapping_add(1);
     }
 
+    /// Prepares an answered request to be dispatched again, under a new ID.
+    pub fn restart(&mut self, key: RequestKey) -> &mut Request<B> {
+        self.change_id(key);
+        let request = &mut self[key];
+        (request.state, request.backend) = (State::Waiting, B::Request::default());
+        request
+    }
+
     /// The record with this ID, if the ID is still valid.
     #[inline]
     pub fn find(&self, id: u64) -> Option<RequestKey> {
         let key = id as u32;
         let request = self.records.get(key as usize)?;
-        let is_named = u64::from(request.serial) == id >> 32 || planted::is(Bug::RepliesSwapped);
-        (request.state != State::Free && is_named).then_some(RequestKey(key))
+        if planted::is(Bug::RepliesSwapped) && request.state != State::Free {
+            return Some(RequestKey(key));
+        }
+        (request.state != State::Free && u64::from(request.serial) == id >> 32).then_some(RequestKey(key))
     }
 
     /// How many are in use.

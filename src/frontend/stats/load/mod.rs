@@ -6,6 +6,7 @@
 //!
 //! Invariant: the size of a report is bounded, however many shards, users and keys there are.
 
+pub(in crate::frontend) mod holds;
 pub mod hot_keys;
 pub mod sampling;
 pub mod slow;

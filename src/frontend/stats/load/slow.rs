@@ -4,16 +4,14 @@
 //! threshold separately. Holds are excluded from histograms, so that a rate-limited user cannot make a shard look slow.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::frontend::commands::local::{is_secret, text};
+use super::holds::Hold;
+use crate::frontend::commands::local::text;
 use crate::frontend::routing::request::{Answer, Request, RequestKey};
 use crate::frontend::scripts::{ScriptAnswer, as_named};
 use crate::frontend::stats::metrics::CommandClass;
-use crate::frontend::{Backend, Frontend, SlowRequest};
-use crate::net::Moment;
-use crate::protocol::command::CommandSpec;
+use crate::frontend::{Backend, ClientId, Frontend, SlowRequest};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::ShardName;
 
@@ -21,8 +19,6 @@ use crate::topology::ShardName;
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 /// A request or reply of at least this size is assumed to be slow because of its size.
 const LARGE_BYTES_MIN: usize = 256 * 1024;
-/// Shorter holds are normal, and are not logged whatever the threshold.
-const HOLD_MIN: Duration = Duration::from_millis(10);
 
 /// What a slow request waited for, as far as its proxy can tell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,63 +92,30 @@ impl WaitedFor {
     }
 }
 
-/// The requests that wait to be accepted, at most one per client.
-#[derive(Debug, Default)]
-pub struct Holds {
-    /// Keyed by client key.
-    held: BTreeMap<u32, Hold>,
-    /// The hold whose request is being retried now.
-    released: Option<Hold>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Hold {
-    since: Moment,
-    waits_for: WaitedFor,
-}
-
-impl Holds {
-    /// Removes a disconnected client.
-    pub fn forget(&mut self, key: u32) {
-        self.held.remove(&key);
-    }
-}
-
 impl<B: Backend> Frontend<B> {
     /// Records that a client's next request cannot be accepted yet.
     #[cold]
-    pub(in crate::frontend) fn note_hold(&mut self, key: u32) {
-        let client = &self.clients[key as usize];
+    pub(in crate::frontend) fn note_hold(&mut self, id: ClientId) {
+        let client = &self.clients[id];
         let waits_for = match () {
-            () if self.guard.holds(key, client.id) => WaitedFor::Rate,
+            () if self.guard.throttles(client.reference(id)) => WaitedFor::Rate,
             () if client.draining => WaitedFor::EarlierRequests,
             () if self.pause.holds(self.now, || true) => WaitedFor::Pause,
             () if client.waits_since.is_some() => WaitedFor::News,
             () if !client.is_answered() => WaitedFor::EarlierRequests,
             () => WaitedFor::Proxy,
         };
-        self.sampler.holds.held.insert(key, Hold { since: self.now, waits_for });
+        self.holds.insert(id, Hold { since: self.now, waits_for });
     }
 
     /// Resumes a client's input by calling `take`, which returns the bytes consumed. The first request may be one that was held.
-    pub(in crate::frontend) fn take_held(&mut self, key: u32, take: impl FnOnce(&mut Self) -> usize) -> usize {
-        let Some(hold) = self.sampler.holds.held.remove(&key) else { return take(self) };
-        if self.slow_from.is_some_and(|slow| self.now.since(hold.since) >= slow.max(HOLD_MIN)) {
-            (self.sampler.holds.released, self.sampler.look_at) = (Some(hold), 0);
-        }
+    pub(in crate::frontend) fn take_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
+        let Some(hold) = self.holds.begin_retry(id, self.now, self.slow_from, &mut self.sampler) else {
+            return take(self);
+        };
         let taken = take(self);
-        self.sampler.holds.released = None;
-        if taken == 0 {
-            self.sampler.holds.held.entry(key).or_insert(hold).since = hold.since;
-        }
+        self.holds.end_retry(id, hold, taken > 0);
         taken
-    }
-
-    /// Adds the request that was just accepted to the slow log, if it was held for a long time.
-    pub(super) fn note_if_held(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
-        if let Some(hold) = self.sampler.holds.released.take().filter(|_| !is_secret(spec, args)) {
-            self.keep_slow(key, args, self.now.since(hold.since), (hold.waits_for, None));
-        }
     }
 
     /// Adds an answered request to the slow log if it was slow. Its record must still hold the request, which `bytes` extracts.
@@ -203,12 +166,12 @@ impl<B: Backend> Frontend<B> {
     /// Puts a request of a client into the slow log.
     pub(in crate::frontend) fn keep_slow(
         &self,
-        key: u32,
+        id: ClientId,
         args: Args<'_>,
         took: Duration,
         (waited_for, shard): (WaitedFor, Option<ShardName>),
     ) {
-        let client = &self.clients[key as usize];
+        let client = &self.clients[id];
         let request = SlowRequest {
             args,
             microseconds: took.as_micros() as u64,

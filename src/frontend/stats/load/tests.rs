@@ -6,7 +6,7 @@ use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::scripted::{Scripted, parts};
 use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::{Frontend, ServerStats, Session};
+use crate::frontend::{ClientId, Frontend, ServerStats, Session};
 use crate::keyspace::Random;
 use crate::net::Clock;
 use crate::protocol::internal::frame::ReadLevel;
@@ -34,18 +34,18 @@ impl Metered {
         it
     }
 
-    fn connect(&mut self) -> u32 {
+    fn connect(&mut self) -> ClientId {
         let id = self.side.stats.connections_taken.get() + 1;
         self.side.client_opened(Session::new(id, ReadLevel::Session, self.side.now), None, None)
     }
 
     /// Sends requests that `;` divides.
-    fn send(&mut self, client: u32, requests: &str) {
+    fn send(&mut self, client: ClientId, requests: &str) {
         self.side.client_data(client, format!("{}\r\n", requests.replace(';', "\r\n")).as_bytes());
     }
 
     /// Answers all that has reached a shard; returns what a client reads.
-    fn answer(&mut self, client: u32, reply: &str) -> String {
+    fn answer(&mut self, client: ClientId, reply: &str) -> String {
         for request in std::mem::take(&mut self.side.backend.launched) {
             self.side.note_if_slow(request, reply.len(), |request| request.body().into());
             self.side.answer(request, format!("{reply}\r\n").as_bytes(), None);
@@ -55,7 +55,7 @@ impl Metered {
         String::from_utf8(bytes).unwrap()
     }
 
-    fn ask(&mut self, client: u32, requests: &str) -> String {
+    fn ask(&mut self, client: ClientId, requests: &str) -> String {
         self.send(client, requests);
         self.answer(client, "+OK")
     }

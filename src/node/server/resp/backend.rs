@@ -11,11 +11,13 @@ use bytes::Bytes;
 use super::send_queue::{Follows, SendQueue};
 use super::waits::{OwnWaits, named};
 use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
+use crate::frontend::capabilities::Unsupported;
 use crate::frontend::routing::request::{Request, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::WorkerStats;
-use crate::frontend::{Backend, Frontend, ServerStats, Settings, Taken};
+use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Settings, Taken};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::Engine;
@@ -49,9 +51,9 @@ pub struct OwnReplicas {
     catalog: Option<Arc<Catalog>>,
     level: Level,
     /// Clients with requests that may be ready to send.
-    due: Vec<u32>,
-    /// Clients (key and ID) that are waiting for the node's statistics to be collected.
-    curious: Vec<(u32, u64)>,
+    due: Vec<ClientId>,
+    /// Clients that are waiting for the node's statistics to be collected.
+    awaiting_facts: Vec<ClientRef>,
     facts: Option<NodeFacts>,
     pub(super) waits: OwnWaits,
 }
@@ -63,9 +65,7 @@ pub struct NodeFacts {
     pub uptime: Duration,
     /// Connections of all kinds.
     pub connections: u64,
-    /// Bytes of the data.
     pub data_bytes: u64,
-    /// Its memory.
     pub memory: MemoryReport,
     /// Keys of all replicas.
     pub keys: DatabaseKeys,
@@ -86,29 +86,7 @@ pub struct OwnRequest {
     is_held: bool,
 }
 
-impl Backend for OwnReplicas {
-    type Client = SendQueue;
-    type Request = OwnRequest;
-
-    const HEARS_OF_OWNERS: bool = false;
-    const TELLS_CLIENTS_APART: bool = false;
-    const CUTS_REQUESTS: bool = false;
-
-    fn new(_: &Settings, _: Moment) -> Self {
-        Self {
-            catalog: None,
-            level: Level::FIRST,
-            due: Vec::new(),
-            curious: Vec::new(),
-            facts: None,
-            waits: OwnWaits::default(),
-        }
-    }
-
-    fn new_client(&self) -> SendQueue {
-        SendQueue::default()
-    }
-
+impl ShardMap for OwnReplicas {
     fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         let catalog = self.catalog.as_ref()?;
         let owner = catalog.range_of(slot).owner;
@@ -133,45 +111,12 @@ impl Backend for OwnReplicas {
         Some(self.level >= DATABASES_FROM)
     }
 
-    fn can_count_keys(&self) -> bool {
-        false
-    }
-
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
         resolve_at(args, self.level)
     }
+}
 
-    fn take(side: &mut Clients, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let place = match spec.route {
-            Route::Cursor => side.backend.place_of_cursor(args),
-            Route::EveryShard(_) => side.backend.only_shard(),
-            _ if spec.group == CommandGroup::Stream => return side.take_stream_read(client, spec, args),
-            _ => Err(errors::BLOCKING_NEEDS_A_PROXY),
-        };
-        match place {
-            Ok(place) => {
-                let request = side.prepare(client, spec, args.bytes(), None);
-                side.launch(request, place);
-            }
-            Err(error) => side.error_here(client, error),
-        }
-        Taken::Yes
-    }
-
-    /// A node-wide command runs after all earlier requests are answered. Statistics are collected only on demand, for `INFO` and the like.
-    fn take_connection(side: &mut Clients, client: u32, spec: &'static CommandSpec, _: Args<'_>) -> Option<Taken> {
-        let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
-            || spec.name == "config|resetstat";
-        if (tells || spec.id == CommandId::Config) && side.must_drain(client) {
-            return Some(Taken::Later);
-        }
-        if !tells || side.backend.facts.is_some() {
-            return None;
-        }
-        side.backend.curious.push((client, side.clients[client as usize].id));
-        Some(Taken::Later)
-    }
-
+impl BackendStats for OwnReplicas {
     fn complete(&self, stats: ServerStats) -> ServerStats {
         let Some(facts) = &self.facts else {
             let config = self.catalog.as_ref().map(|catalog| catalog.memory.config).unwrap_or_default();
@@ -192,61 +137,123 @@ impl Backend for OwnReplicas {
         self.facts.as_ref().map_or(0, |facts| facts.replicas_acknowledging)
     }
 
+    fn report(&self, stats: &WorkerStats) {
+        stats.revision.set(self.catalog.as_ref().map_or(0, |catalog| catalog.revision.0));
+    }
+}
+
+impl Backend for OwnReplicas {
+    type Client = SendQueue;
+    type Request = OwnRequest;
+    type FanOut = Unsupported;
+    type CrossShard = Unsupported;
+    type Subscribers = Unsupported;
+    type PubSub = Unsupported;
+    type ExternalServers = Unsupported;
+    type AnswerHook = Unsupported;
+
+    fn new(_: &Settings, _: Moment) -> Self {
+        Self {
+            catalog: None,
+            level: Level::FIRST,
+            due: Vec::new(),
+            awaiting_facts: Vec::new(),
+            facts: None,
+            waits: OwnWaits::default(),
+        }
+    }
+
+    fn new_client(&self) -> SendQueue {
+        SendQueue::default()
+    }
+
+    fn take(frontend: &mut Clients, client: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let place = match spec.route {
+            Route::Cursor => frontend.backend.place_of_cursor(args),
+            Route::EveryShard(_) => frontend.backend.only_shard(),
+            _ if spec.group == CommandGroup::Stream => return frontend.take_stream_read(client, spec, args),
+            _ => Err(errors::BLOCKING_NEEDS_A_PROXY),
+        };
+        match place {
+            Ok(place) => {
+                let request = frontend.prepare(client, spec, args.bytes(), None);
+                frontend.launch(request, place);
+            }
+            Err(error) => frontend.error_here(client, error),
+        }
+        Taken::Yes
+    }
+
+    /// A node-wide command runs after all earlier requests are answered. Statistics are collected only on demand, for `INFO` and the like.
+    fn take_connection(
+        frontend: &mut Clients,
+        client: ClientId,
+        spec: &'static CommandSpec,
+        _: Args<'_>,
+    ) -> Option<Taken> {
+        let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
+            || spec.name == "config|resetstat";
+        if (tells || spec.id == CommandId::Config) && frontend.clients.must_drain(client) {
+            return Some(Taken::Later);
+        }
+        if !tells || frontend.backend.facts.is_some() {
+            return None;
+        }
+        frontend.backend.awaiting_facts.push(frontend.clients.reference(client));
+        Some(Taken::Later)
+    }
+
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
         request.fill_with(transaction);
         request.backend.transaction = true;
     }
 
-    fn launch(side: &mut Clients, key: RequestKey, _many: bool) {
-        let request = &mut side.requests[key];
-        let catalog = side.backend.catalog.as_ref().expect("its shard is known");
+    fn launch(frontend: &mut Clients, key: RequestKey, _many: bool) {
+        let request = &mut frontend.requests[key];
+        let catalog = frontend.backend.catalog.as_ref().expect("its shard is known");
         request.backend.shard = catalog.shards[request.shard.at()].id;
         let (client, write) = (request.client, request.write);
-        if side.clients[client as usize].backend.enter(key, write) {
-            side.backend.due.push(client);
+        if frontend.clients[client].backend.enter(key, write) {
+            frontend.backend.due.push(client);
         }
     }
 
-    fn end_wait(side: &mut Clients, client: u32, how: CancelHow) {
-        side.clients[client as usize].blocked.into_iter().for_each(|key| side.end_wait_now(key, how));
+    fn end_wait(frontend: &mut Clients, client: ClientId, how: CancelHow) {
+        frontend.clients[client].blocked.into_iter().for_each(|key| frontend.end_wait_now(key, how));
     }
 
-    fn waited_for(side: &Clients, request: &Request<Self>, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
-        let shard = side.backend.catalog.as_ref().and_then(|catalog| catalog.shard(request.backend.shard));
+    fn waited_for(frontend: &Clients, request: &Request<Self>, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
+        let shard = frontend.backend.catalog.as_ref().and_then(|catalog| catalog.shard(request.backend.shard));
         (WaitedFor::by_kind(request, reply_bytes), shard.map(|shard| shard.name.clone()))
     }
 
     /// A late reply is ignored.
-    fn withdraw(side: &mut Clients, key: RequestKey) {
-        side.abandon_wait(key);
+    fn withdraw(frontend: &mut Clients, key: RequestKey) {
+        frontend.abandon_wait(key);
     }
 
-    fn client_leaves(_: &mut Clients, _: u32) {}
+    fn client_leaves(_: &mut Clients, _: ClientId) {}
 
-    fn output_sent(side: &mut Clients, client: u32) {
-        if side.clients[client as usize].backend.resume() {
-            side.backend.due.push(client);
-            side.recheck = true;
+    fn output_sent(frontend: &mut Clients, client: ClientId) {
+        if frontend.clients[client].backend.resume() {
+            frontend.backend.due.push(client);
+            frontend.recheck = true;
         }
     }
 
-    fn settle(side: &mut Clients) {
-        side.recheck = false;
+    fn settle(frontend: &mut Clients) {
+        frontend.recheck = false;
     }
 
-    fn tick(side: &mut Clients) {
-        side.find_due_waits();
+    fn tick(frontend: &mut Clients) {
+        frontend.find_due_waits();
     }
 
     /// Nothing to do, because replicas enforce the deadlines.
     fn expire(_: &mut Clients) {}
 
-    fn is_waiting(_: &Clients) -> bool {
-        false
-    }
-
-    fn report(&self, stats: &WorkerStats) {
-        stats.revision.set(self.catalog.as_ref().map_or(0, |catalog| catalog.revision.0));
+    fn tick_rate(_: &Clients) -> TickRate {
+        TickRate::Normal
     }
 }
 
@@ -254,8 +261,7 @@ impl OwnReplicas {
     fn place_of_cursor(&self, args: Args<'_>) -> Result<Place, &'static str> {
         let cursor = parse_i64(args.get(1)).unwrap_or(0);
         let slot = Slot::of_cursor(cursor as u64).ok_or(errors::INVALID_CURSOR)?;
-        let shard = self.owner(slot).ok_or(errors::NO_OWNER)?;
-        Ok(Place { shard, slot: Some(slot), many: false })
+        self.place_of(slot).ok_or(errors::NO_OWNER)
     }
 
     fn only_shard(&self) -> Result<Place, &'static str> {
@@ -271,7 +277,6 @@ impl OwnReplicas {
 /// A request that is ready for a replica.
 #[derive(Debug)]
 pub struct Sent {
-    /// Its header.
     pub head: RequestHead,
     /// Where its answer goes.
     pub ticket: Ticket,
@@ -298,9 +303,9 @@ impl Clients {
         // A client whose writes are now answered may need the statistics next.
         self.settle();
         let backend = &mut self.backend;
-        if !backend.curious.is_empty() {
+        if !backend.awaiting_facts.is_empty() {
             backend.facts = Some(count());
-            self.resumable.append(&mut backend.curious);
+            self.clients.wake_all(backend.awaiting_facts.drain(..));
             self.settle();
             self.backend.facts = None;
         }
@@ -319,23 +324,23 @@ impl Clients {
         Some(self.addressed(key, NO_REQUEST, RequestKind::Write(cancel), 0))
     }
 
-    fn next_of(&mut self, client_key: u32) -> Option<Sent> {
+    fn next_of(&mut self, client_id: ClientId) -> Option<Sent> {
         // The client may have gone.
-        let client = self.clients.get(client_key as usize)?;
+        let client = self.clients.get(client_id)?;
         let is_unbounded = self.requests[client.backend.front()?].has_unbounded_reply();
-        let has_output_room = self.has_output_room(client);
-        let client = &mut self.clients[client_key as usize];
+        let has_output_room = self.backpressure.has_output_room(client, self.now);
+        let client = &mut self.clients[client_id];
         if client.backend.pauses(is_unbounded, &client.window, has_output_room) {
             return None;
         }
-        let ((key, follows), client_id) = (client.backend.next()?, client.id);
+        let ((key, follows), serial) = (client.backend.next()?, client.serial);
         if is_unbounded {
             client.backend.count_unbounded(true);
         }
-        Some(self.send(key, follows, client_id))
+        Some(self.send(key, follows, serial))
     }
 
-    fn send(&mut self, key: RequestKey, follows: Follows, client_id: u64) -> Sent {
+    fn send(&mut self, key: RequestKey, follows: Follows, serial: u64) -> Sent {
         let id = self.requests.id(key);
         let request = &mut self.requests[key];
         request.state = State::Handed;
@@ -348,12 +353,12 @@ impl Clients {
             (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
         };
         let large = request.large.clone();
-        let addressed = self.addressed(key, id, kind, client_id);
+        let addressed = self.addressed(key, id, kind, serial);
         Sent { bytes: self.requests.lend(key), large, ..addressed }
     }
 
     /// A request without a body, addressed to the shard of the request `key`.
-    fn addressed(&self, key: RequestKey, id: u64, kind: RequestKind, client_id: u64) -> Sent {
+    fn addressed(&self, key: RequestKey, id: u64, kind: RequestKind, serial: u64) -> Sent {
         let request = &self.requests[key];
         let shard = request.backend.shard;
         let head = RequestHead {
@@ -367,11 +372,11 @@ impl Clients {
             slot: request.slot,
             epoch: Epoch(0),
             remaining_ms: deadlines::with_bytes(deadlines::SHORT, request.body().len()).as_millis() as u32,
-            floor: self.clients[request.client as usize].backend.floor(shard),
+            floor: self.clients[request.client].backend.floor(shard),
             kind,
         };
         let ticket =
-            Ticket { connection: NO_CONNECTION, connection_generation: 0, id, client: client_id, generation: 0, shard };
+            Ticket { connection: NO_CONNECTION, connection_generation: 0, id, client: serial, generation: 0, shard };
         Sent { head, ticket, bytes: Vec::new(), large: None }
     }
 
@@ -384,7 +389,7 @@ impl Clients {
     pub fn replied(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
         let Some(key) = self.find(ticket) else { return };
         let client = self.requests[key].client;
-        self.clients[client as usize].backend.saw(ticket.shard, index);
+        self.clients[client].backend.saw(ticket.shard, index);
         self.finish(key, reply);
     }
 
@@ -422,7 +427,7 @@ impl Clients {
         self.forget_ending(key);
         let request = &self.requests[key];
         let (client, follows) = (request.client, request.backend.follows);
-        let queue = &mut self.clients[client as usize].backend;
+        let queue = &mut self.clients[client].backend;
         if request.has_unbounded_reply() {
             queue.count_unbounded(false);
         }

@@ -1,7 +1,7 @@
 //! The sockets of plain RESP clients. One task per socket reads, and the node's turn writes the replies.
 
 use std::cell::RefCell;
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use tokio::task::spawn_local;
 
 use super::{Clients, NodeFacts, answer_requests, new_clients};
 use crate::frontend::access::AccessControl;
-use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
+use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::stats::load::LoadMeter;
-use crate::frontend::{Action, Session};
+use crate::frontend::{Action, ClientId, ClientRef, Session};
 use crate::net::tls::Stream;
 use crate::net::{Entropy, Moment};
 use crate::node::engine::Engine;
@@ -24,7 +24,7 @@ use crate::topology::{SessionId, ShardId};
 /// Maximum bytes per read, which are processed before the next client is served. Large requests are read in bigger chunks.
 const READ_BYTES: usize = 16 * 1024;
 
-/// The sockets, indexed by client key.
+/// The sockets, indexed by client ID.
 #[derive(Default)]
 pub struct Sockets {
     list: Vec<Option<Socket>>,
@@ -36,8 +36,8 @@ pub struct Sockets {
 }
 
 struct Socket {
-    /// The client's id.
-    id: u64,
+    /// The client's serial number.
+    serial: u64,
     stream: Rc<Stream>,
     /// Wakes the task that reads it.
     go_on: Rc<Notify>,
@@ -51,22 +51,26 @@ impl Sockets {
         self.load.as_ref()
     }
 
-    fn get(&mut self, key: u32) -> Option<&mut Socket> {
-        self.list.get_mut(key as usize)?.as_mut()
+    fn get(&mut self, id: ClientId) -> Option<&mut Socket> {
+        self.list.get_mut(id.index())?.as_mut()
     }
 
-    fn put(&mut self, key: u32, socket: Socket) {
-        if self.list.len() <= key as usize {
-            self.list.resize_with(key as usize + 1, || None);
+    fn put(&mut self, id: ClientId, socket: Socket) {
+        if self.list.len() <= id.index() {
+            self.list.resize_with(id.index() + 1, || None);
         }
-        // The previous socket with this key may not have been closed yet.
-        if let Some(before) = self.list[key as usize].replace(socket) {
+        // The previous socket with this ID may not have been closed yet.
+        if let Some(before) = self.list[id.index()].replace(socket) {
             before.end();
         }
     }
 
-    fn close(&mut self, key: u32, id: u64) {
-        let place = self.list.get_mut(key as usize).and_then(|place| place.take_if(|socket| socket.id == id));
+    fn find(&mut self, client: ClientRef) -> Option<&mut Socket> {
+        self.get(client.id).filter(|socket| socket.serial == client.serial)
+    }
+
+    fn close(&mut self, ClientRef { id, serial }: ClientRef) {
+        let place = self.list.get_mut(id.index()).and_then(|place| place.take_if(|socket| socket.serial == serial));
         if let Some(socket) = place {
             socket.end();
         }
@@ -84,9 +88,9 @@ impl Socket {
 /// Serves one client until it disconnects or is closed.
 pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
     let go_on = Rc::new(Notify::new());
-    let (key, id) = open(&mut shared.borrow_mut(), &stream, &go_on);
+    let client = open(&mut shared.borrow_mut(), &stream, &go_on);
     loop {
-        let is_read = wants_input(&mut shared.borrow_mut(), key, id);
+        let is_read = wants_input(&mut shared.borrow_mut(), client);
         match is_read {
             None => break,
             Some(false) => {
@@ -100,7 +104,7 @@ pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
                 _ = stream.readable() => {}
             },
         }
-        read(&mut shared.borrow_mut(), &stream, key, id);
+        read(&mut shared.borrow_mut(), &stream, client);
         // A ready socket never suspends the task, so yield to keep a fast sender from starving the others.
         tokio::task::yield_now().await;
     }
@@ -108,7 +112,7 @@ pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
     handshake::linger(&stream).await;
 }
 
-fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) {
+fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRef {
     let (server_state, clock) = (&node.server_state, &node.clock);
     let clients = node.connections.clients.get_or_insert_with(|| {
         let access = AccessControl::awaiting(&node.file.borrow().users, false);
@@ -120,31 +124,31 @@ fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) 
         Box::new(LoadMeter::new(name, run_id, Arc::clone(&clients.process), Arc::clone(server_state)))
     });
     node.sockets.opened += 1;
-    let id = node.sockets.opened;
-    let session = Session::new(id, ReadLevel::default(), clock.now());
-    let key = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
+    let serial = node.sockets.opened;
+    let session = Session::new(serial, ReadLevel::default(), clock.now());
+    let id = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
     let (stream, go_on) = (Rc::clone(stream), Rc::clone(go_on));
-    node.sockets.put(key, Socket { id, stream, go_on, waits: false });
-    (key, id)
+    node.sockets.put(id, Socket { serial, stream, go_on, waits: false });
+    ClientRef { id, serial }
 }
 
 /// Whether to read from a client. `None` if it is gone.
-fn wants_input(node: &mut Node, key: u32, id: u64) -> Option<bool> {
-    node.sockets.get(key).filter(|socket| socket.id == id)?;
-    node.connections.clients.as_ref().map(|clients| clients.wants_input(key))
+fn wants_input(node: &mut Node, client: ClientRef) -> Option<bool> {
+    node.sockets.find(client)?;
+    node.connections.clients.as_ref().map(|clients| clients.wants_input(client.id))
 }
 
 /// Reads input and executes the requests.
-fn read(node: &mut Node, stream: &Stream, key: u32, id: u64) {
+fn read(node: &mut Node, stream: &Stream, client: ClientRef) {
     let Some(clients) = &mut node.connections.clients else { return };
     clients.keep_up(&node.engine, node.clock.now());
-    match read_to(stream, clients, key) {
-        Ok(0) => clients.client_ended(key),
+    match read_to(stream, clients, client.id) {
+        Ok(0) => clients.client_ended(client.id),
         Ok(_) => {}
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
         Err(_) => {
-            clients.client_broke(key);
-            node.sockets.close(key, id);
+            clients.client_broke(client.id);
+            node.sockets.close(client);
         }
     }
     work(node);
@@ -152,21 +156,21 @@ fn read(node: &mut Node, stream: &Stream, key: u32, id: u64) {
 }
 
 /// Reads once, either into the client's buffer for a large request, or into a scratch buffer that is parsed immediately.
-fn read_to(stream: &Stream, clients: &mut Clients, key: u32) -> io::Result<usize> {
+fn read_to(stream: &Stream, clients: &mut Clients, id: ClientId) -> io::Result<usize> {
     thread_local! {
         static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
     }
-    if let Some(kept) = clients.client_room(key) {
+    if let Some(kept) = clients.client_room(id) {
         let count = stream.try_read_buf(kept)?;
         if count > 0 {
-            clients.client_read_on(key, count);
+            clients.client_read_on(id, count);
         }
         return Ok(count);
     }
     SCRATCH.with_borrow_mut(|scratch| {
         let count = stream.try_read(scratch)?;
         if count > 0 {
-            clients.client_data(key, &scratch[..count]);
+            clients.client_data(id, &scratch[..count]);
         }
         Ok(count)
     })
@@ -196,8 +200,8 @@ pub fn work(node: &mut Node) {
 
 fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
     match action {
-        Action::CloseClient(key, id) => sockets.close(key, id),
-        Action::ResumeClient(key) => sockets.get(key).iter().for_each(|socket| socket.go_on.notify_one()),
+        Action::CloseClient(client) => sockets.close(client),
+        Action::ResumeClient(id) => sockets.get(id).iter().for_each(|socket| socket.go_on.notify_one()),
         Action::ShowMonitors(lines) => clients.show_monitors(&lines.into()),
         Action::Kill(ids) => clients.kill(&ids),
         Action::Pause(until, writes_only) => clients.pause(until, writes_only),
@@ -205,7 +209,7 @@ fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
         // Only backends with connections emit the first seven, and only one of several workers emits the last.
         Action::Connect(..)
         | Action::ConnectInTurn(..)
-        | Action::SoundOut(..)
+        | Action::Probe(..)
         | Action::Disconnect(_)
         | Action::Redirect(_)
         | Action::CatalogLearned(_)
@@ -243,25 +247,26 @@ pub fn tick(node: &mut Node) {
 /// Writes to the clients that have replies.
 pub fn flush(node: &mut Node, shared: &SharedNode) {
     let Some(clients) = &mut node.connections.clients else { return };
-    let keys = clients.dirty_clients();
-    keys.iter().for_each(|key| flush_one(clients, &mut node.sockets, *key, shared));
-    clients.reuse_dirty_clients(keys);
+    let ids = clients.dirty_clients();
+    ids.iter().for_each(|id| flush_one(clients, &mut node.sockets, *id, shared));
+    clients.reuse_dirty_clients(ids);
     if clients.is_unsettled() {
         node.wake.notify_one();
     }
 }
 
-fn flush_one(clients: &mut Clients, sockets: &mut Sockets, key: u32, shared: &SharedNode) {
-    let Some(socket) = sockets.get(key).filter(|socket| !socket.waits) else { return };
+fn flush_one(clients: &mut Clients, sockets: &mut Sockets, id: ClientId, shared: &SharedNode) {
+    let Some(socket) = sockets.get(id).filter(|socket| !socket.waits) else { return };
+    let client = ClientRef { id, serial: socket.serial };
     // The client may only be waiting for this flush in order to be closed.
     let mut sent = 0;
-    while let Some(output) = clients.client_output(key) {
+    while let Some(output) = clients.client_output(id) {
         if output.is_empty() && sent > 0 {
             return;
         }
         match write_once(&socket.stream, output) {
             Ok(count) => {
-                clients.client_sent(key, count);
+                clients.client_sent(id, count);
                 if count == 0 {
                     return;
                 }
@@ -270,25 +275,24 @@ fn flush_one(clients: &mut Clients, sockets: &mut Sockets, key: u32, shared: &Sh
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 socket.waits = true;
-                return drop(spawn_local(flush_later(Rc::clone(shared), Rc::clone(&socket.stream), key, socket.id)));
+                return drop(spawn_local(flush_later(Rc::clone(shared), Rc::clone(&socket.stream), client)));
             }
             Err(_) => {
-                let id = socket.id;
-                clients.client_broke(key);
-                return sockets.close(key, id);
+                clients.client_broke(id);
+                return sockets.close(client);
             }
         }
     }
 }
 
-async fn flush_later(shared: SharedNode, stream: Rc<Stream>, key: u32, id: u64) {
+async fn flush_later(shared: SharedNode, stream: Rc<Stream>, client: ClientRef) {
     let _ = stream.writable().await;
     let node = &mut *shared.borrow_mut();
     let Some(clients) = &mut node.connections.clients else { return };
-    if let Some(socket) = node.sockets.get(key).filter(|socket| socket.id == id) {
+    if let Some(socket) = node.sockets.find(client) {
         socket.waits = false;
         clients.at(node.clock.now());
-        flush_one(clients, &mut node.sockets, key, &shared);
+        flush_one(clients, &mut node.sockets, client.id, &shared);
         node.wake.notify_one();
     }
 }
@@ -297,11 +301,7 @@ fn write_once(stream: &Stream, output: &Outbox) -> io::Result<usize> {
     match output.contiguous() {
         Some([]) => Ok(0),
         Some(bytes) => stream.try_write(bytes),
-        None => {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let count = output.slices(&mut slices);
-            stream.try_write_vectored(&slices[..count])
-        }
+        None => output.with_slices(|slices| stream.try_write_vectored(slices)),
     }
 }
 
@@ -312,25 +312,25 @@ mod tests {
 
     use super::*;
 
-    async fn socket(id: u64) -> (std::net::TcpStream, Socket) {
+    async fn socket(serial: u64) -> (std::net::TcpStream, Socket) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let client = std::net::TcpStream::connect(listener.local_addr().expect("it listens")).expect("it accepts");
         let (stream, _) = listener.accept().await.expect("somebody connected");
-        (client, Socket { id, stream: Rc::new(stream.into()), go_on: Rc::new(Notify::new()), waits: false })
+        (client, Socket { serial, stream: Rc::new(stream.into()), go_on: Rc::new(Notify::new()), waits: false })
     }
 
     #[tokio::test]
-    async fn who_had_a_place_before_is_closed_when_another_comes_there() {
-        let (mut sockets, place) = (Sockets::default(), 1);
+    async fn the_previous_socket_is_closed_when_its_id_is_reused() {
+        let (mut sockets, id) = (Sockets::default(), ClientId(1));
         let ((mut client, first), (_other, second)) = (socket(1).await, socket(2).await);
-        // As the task that reads it does.
+        // The reading task holds these references too.
         let (stream, go_on) = (Rc::clone(&first.stream), Rc::clone(&first.go_on));
-        sockets.put(place, first);
-        sockets.put(place, second);
+        sockets.put(id, first);
+        sockets.put(id, second);
         tokio::time::timeout(Duration::from_secs(20), go_on.notified()).await.expect("its task is woken");
         assert_eq!(client.read(&mut [0]).expect("it was closed in order"), 0);
         drop(stream);
-        sockets.close(place, 1);
-        assert!(sockets.get(place).is_some_and(|socket| socket.id == 2), "that was about the one before");
+        sockets.close(ClientRef { id, serial: 1 });
+        assert!(sockets.get(id).is_some_and(|socket| socket.serial == 2), "the close was for the previous client");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::backend::{NodeFacts, Sent};
 use super::new_clients;
-use crate::frontend::Session;
+use crate::frontend::{ClientId, Session};
 use crate::net::{Clock, Moment};
 use crate::node::answers::Answers;
 use crate::node::engine::{Engine, EngineOptions};
@@ -19,7 +19,7 @@ use crate::topology::{Catalog, ClusterId, LogIndex, NodeName, ReplicaId, Session
 struct Port {
     engine: Engine,
     connections: Connections<()>,
-    client: u32,
+    client: ClientId,
 }
 
 impl Port {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::backend::Clients;
-use crate::frontend::Taken;
 use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::{ClientId, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::internal::identity::{CancelHow, Identity};
@@ -31,7 +31,7 @@ pub struct OwnWaits {
 }
 
 impl Clients {
-    pub(super) fn take_stream_read(&mut self, client: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(super) fn take_stream_read(&mut self, client: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let timeout = blocking_timeout(spec, args).map_err(|error| self.error_here(client, error));
         let Ok(timeout) = timeout else { return Taken::Yes };
         let place = match self.find_place(client, spec, args) {
@@ -43,7 +43,7 @@ impl Clients {
         let waits = &mut self.backend.waits;
         waits.sequence += 1;
         // Each client is a session of its own, as at a proxy.
-        let session = SessionId(self.settings.session.0.wrapping_add(self.clients[client as usize].id.into()));
+        let session = SessionId(self.settings.session.0.wrapping_add(self.clients[client].serial.into()));
         let request = &mut self.requests[key];
         (request.write, request.backend.wait) = (true, Some(WriteId { session, sequence: waits.sequence }));
         waits.endings.extend(timeout.map(|timeout| (self.requests.id(key), (self.now + timeout, CancelHow::Timeout))));

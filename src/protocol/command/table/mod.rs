@@ -31,7 +31,7 @@ use super::flags::Category::{
 use super::flags::Flag::*;
 use super::flags::KeyFlag::*;
 use super::flags::{Categories, Category, Flag, Flags, KeyFlag, KeyFlags};
-use super::{CommandGroup, CommandId, CommandRow, CommandSpec, KeyPlace, KeySpec, Merge, Route};
+use super::{CommandGroup, CommandId, CommandRow, CommandSpec, KeyPlace, KeySpec, Merge, QueueHandling, Route};
 use crate::topology::Level;
 
 const TABLES: &[&[CommandSpec]] = &[
@@ -68,6 +68,7 @@ const fn command(name: &'static str, arity: i8) -> CommandSpec {
         flags: Flags::of(&[]),
         keys: &[],
         route: Route::Connection,
+        queue: None,
         categories: Categories::of(&[Slow]),
         tips: &[],
         group: CommandGroup::Generic,
@@ -104,6 +105,11 @@ impl CommandSpec {
 
     const fn every_shard(mut self, merge: Merge) -> Self {
         self.route = Route::EveryShard(merge);
+        self
+    }
+
+    const fn queue(mut self, handling: QueueHandling) -> Self {
+        self.queue = Some(handling);
         self
     }
 

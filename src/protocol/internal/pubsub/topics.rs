@@ -54,13 +54,19 @@ wire_enum! {
 }
 
 /// Topics and their subscribers, with a `T` for each subscription.
-#[derive(Debug, Default)]
-pub struct Topics<T> {
-    by_name: [BTreeMap<Arc<[u8]>, Listeners<T>>; KINDS],
-    by_listener: [BTreeMap<u32, BTreeSet<Arc<[u8]>>>; KINDS],
+#[derive(Debug)]
+pub struct Topics<T, L = u32> {
+    by_name: [BTreeMap<Arc<[u8]>, Listeners<T, L>>; KINDS],
+    by_listener: [BTreeMap<L, BTreeSet<Arc<[u8]>>>; KINDS],
 }
 
-type Listeners<T> = BTreeMap<u32, T>;
+impl<T, L> Default for Topics<T, L> {
+    fn default() -> Self {
+        Self { by_name: Default::default(), by_listener: Default::default() }
+    }
+}
+
+type Listeners<T, L> = BTreeMap<L, T>;
 
 impl TopicKind {
     pub const ALL: [Self; KINDS] =
@@ -69,16 +75,16 @@ impl TopicKind {
     pub const SUBSCRIBED: [Self; 3] = [Self::Channel, Self::Pattern, Self::Sharded];
 }
 
-impl<T> Topics<T> {
+impl<T, L: Copy + Ord> Topics<T, L> {
     /// Adds a subscription, or replaces its value.
-    pub fn insert(&mut self, kind: TopicKind, name: &[u8], listener: u32, value: T) {
+    pub fn insert(&mut self, kind: TopicKind, name: &[u8], listener: L, value: T) {
         let topic = self.by_name[kind as usize].entry(name.into());
         self.by_listener[kind as usize].entry(listener).or_default().insert(Arc::clone(topic.key()));
         topic.or_default().insert(listener, value);
     }
 
     /// Removes a subscription.
-    pub fn remove(&mut self, kind: TopicKind, name: &[u8], listener: u32) {
+    pub fn remove(&mut self, kind: TopicKind, name: &[u8], listener: L) {
         let (by_name, by_listener) = (&mut self.by_name[kind as usize], &mut self.by_listener[kind as usize]);
         if by_name.get_mut(name).is_some_and(|all| all.remove(&listener).is_some() && all.is_empty()) {
             by_name.remove(name);
@@ -89,17 +95,17 @@ impl<T> Topics<T> {
     }
 
     /// The subscribers of a topic, if it has any.
-    pub fn listeners(&self, kind: TopicKind, name: &[u8]) -> Option<&Listeners<T>> {
+    pub fn listeners(&self, kind: TopicKind, name: &[u8]) -> Option<&Listeners<T, L>> {
         self.by_name[kind as usize].get(name)
     }
 
     /// Whether `listener` subscribes to the topic.
-    pub fn has(&self, kind: TopicKind, name: &[u8], listener: u32) -> bool {
+    pub fn has(&self, kind: TopicKind, name: &[u8], listener: L) -> bool {
         self.listeners(kind, name).is_some_and(|all| all.contains_key(&listener))
     }
 
     /// All topics of a kind.
-    pub fn all(&self, kind: TopicKind) -> impl ExactSizeIterator<Item = (&[u8], &Listeners<T>)> {
+    pub fn all(&self, kind: TopicKind) -> impl ExactSizeIterator<Item = (&[u8], &Listeners<T, L>)> {
         self.by_name[kind as usize].iter().map(|(name, listeners)| (&**name, listeners))
     }
 
@@ -109,17 +115,17 @@ impl<T> Topics<T> {
     }
 
     /// The number of topics of this kind that `listener` subscribes to.
-    pub fn count_of(&self, kind: TopicKind, listener: u32) -> usize {
+    pub fn count_of(&self, kind: TopicKind, listener: L) -> usize {
         self.by_listener[kind as usize].get(&listener).map_or(0, BTreeSet::len)
     }
 
     /// The topics of this kind that `listener` subscribes to.
-    pub fn names_of(&self, kind: TopicKind, listener: u32) -> Vec<Arc<[u8]>> {
+    pub fn names_of(&self, kind: TopicKind, listener: L) -> Vec<Arc<[u8]>> {
         self.by_listener[kind as usize].get(&listener).into_iter().flatten().cloned().collect()
     }
 
     /// Whether `listener` subscribes to a topic whose name begins with `start`.
-    pub fn has_name_starting(&self, kind: TopicKind, start: &[u8], listener: u32) -> bool {
+    pub fn has_name_starting(&self, kind: TopicKind, start: &[u8], listener: L) -> bool {
         let names = self.by_listener[kind as usize].get(&listener);
         let next = names.and_then(|names| names.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)).next());
         next.is_some_and(|name| name.starts_with(start))
@@ -130,7 +136,7 @@ impl<T> Topics<T> {
         &'a self,
         is_sharded: bool,
         channel: &'a [u8],
-    ) -> impl Iterator<Item = (Option<&'a [u8]>, &'a Listeners<T>)> {
+    ) -> impl Iterator<Item = (Option<&'a [u8]>, &'a Listeners<T, L>)> {
         let exact = self.listeners(if is_sharded { TopicKind::Sharded } else { TopicKind::Channel }, channel);
         let patterns = self.all(TopicKind::Pattern).take_while(move |_| !is_sharded);
         let fitting = patterns.filter(|(pattern, _)| glob::matches(pattern, channel));

@@ -1,7 +1,7 @@
 //! Node addresses: the one that the cluster has accepted, with the one in the proxy's local file as a fallback.
 //!
 //! Invariants: the two are tried alternately until the right node answers, which is identified by its data directory. A working connection
-//! is kept until a separate probe ([`Action::SoundOut`]) has reached the node at its new address.
+//! is kept until a separate probe ([`Action::Probe`]) has reached the node at its new address.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -96,7 +96,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Probes a node's accepted address if it is connected at another one.
-    pub(super) fn sound_out(&mut self, node: NodeIndex) {
+    pub(super) fn probe_address(&mut self, node: NodeIndex) {
         let (route, link) = (self.backend.routing.node(node), &mut self.backend.links[node.at()]);
         let is_asked = link.place.sounded.is_some_and(|since| self.now.since(since) < SOUND_AGAIN);
         if link.stage != Stage::Open || link.leaving || is_asked || link.place.addr == route.addr {
@@ -105,7 +105,7 @@ impl Frontend<RaftShards> {
         link.place.sounded = Some(self.now);
         let (name, addr) = (route.name.clone(), route.addr.clone());
         let target = Target { incarnation: self.incarnation(node), ..Target::at(name, addr) };
-        self.actions.push(Action::SoundOut(node, Box::new(target), self.backend.routing.cluster()));
+        self.actions.push(Action::Probe(node, Box::new(target), self.backend.routing.cluster()));
     }
 
     /// Reconnects to a node once its in-flight requests are answered.

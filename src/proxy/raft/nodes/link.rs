@@ -32,7 +32,6 @@ pub enum Stage {
 /// One node connection.
 #[derive(Debug)]
 pub struct Link {
-    /// The state of the connection.
     pub stage: Stage,
     /// The failure detector for the node.
     pub health: Health,
@@ -62,7 +61,6 @@ pub struct Link {
     pub memory: (u64, MemoryReport),
     /// The proxies that are connected to the node.
     pub roster: super::roster::ToldRoster,
-    /// Its pub/sub state.
     pub hub: HubLink,
     /// Whether a refused handshake was logged since the last success.
     pub complained: bool,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::link::Stage;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::{Frontend, MemoryRequest, Taken};
+use crate::frontend::{ClientId, Frontend, MemoryRequest, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
@@ -54,57 +54,57 @@ impl Frontend<RaftShards> {
     /// Makes a connection command wait for the nodes if it concerns memory. Returns `None` if it can be answered now.
     pub(in crate::proxy::raft) fn await_memory(
         &mut self,
-        key: u32,
+        id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> Option<Taken> {
-        let question = self.clients[key as usize].backend.memory_question.take();
+        let question = self.clients[id].backend.memory_question.take();
         let request = MemoryRequest::of(spec, args, &self.server_state.parameters)?;
         if self.backend.level().is_first() {
-            return (spec.id == CommandId::Config && self.awaits_catalog(key)).then(|| self.postpone(key));
+            return (spec.id == CommandId::Config && self.awaits_catalog(id)).then(|| self.clients.postpone(id));
         }
         let Some(question) = question.map(|question| *question) else {
-            if self.must_drain(key) {
+            if self.clients.must_drain(id) {
                 return Some(Taken::Later);
             }
-            return Some(self.ask_for_memory(key, None, self.now + self.settings.limits.request_deadline));
+            return Some(self.ask_for_memory(id, None, self.now + self.settings.limits.request_deadline));
         };
         let lacks_answers = self.backend.answers(question.number).any(|answer| answer.is_none());
         if lacks_answers && self.now.since(question.asked) < PATIENCE + self.backend.round_trip() {
-            return Some(self.wait_for_answers(key, question));
+            return Some(self.wait_for_answers(id, question));
         }
-        if request.sets() { self.change_memory(key, request, question) } else { None }
+        if request.sets() { self.change_memory(id, request, question) } else { None }
     }
 
     /// Whether a client should wait briefly for a catalog that may have a higher feature level, such as just after the proxy starts.
-    fn awaits_catalog(&mut self, key: u32) -> bool {
+    fn awaits_catalog(&mut self, id: ClientId) -> bool {
         let revision = self.backend.routing.revision();
         let is_behind = self.backend.catalog.is_none() || self.backend.links.iter().any(|link| link.has > revision);
         is_behind
-            && self.now.since(*self.clients[key as usize].waits_since.get_or_insert(self.now))
+            && self.now.since(*self.clients[id].waits_since.get_or_insert(self.now))
                 < PATIENCE + self.backend.round_trip() * 2
     }
 
     /// Runs the next step of a configuration change. Returns `None` when it is complete.
-    fn change_memory(&mut self, key: u32, request: MemoryRequest, question: MemoryPoll) -> Option<Taken> {
+    fn change_memory(&mut self, id: ClientId, request: MemoryRequest, question: MemoryPoll) -> Option<Taken> {
         let present = self.backend.memory();
         let Some(config) = wanted(request, &present) else {
-            return Some(self.refuse_known(key, &errors::above_own_limit(present.own_limit_bytes)));
+            return Some(self.refuse_known(id, &errors::above_own_limit(present.own_limit_bytes)));
         };
         let answers = || self.backend.answers(question.number).flatten();
         if present.config == config && answers().next().is_some() && answers().all(|report| report.config == config) {
             return None;
         }
         if self.now >= question.deadline {
-            return Some(self.refuse_known(key, errors::CONFIG_TIMEOUT));
+            return Some(self.refuse_known(id, errors::CONFIG_TIMEOUT));
         }
         if self.now.since(question.asked) < ASK_AGAIN {
-            return Some(self.wait_for_answers(key, question));
+            return Some(self.wait_for_answers(id, question));
         }
-        Some(self.ask_for_memory(key, Some(MemoryChange { config, base: present.changed }), question.deadline))
+        Some(self.ask_for_memory(id, Some(MemoryChange { config, base: present.changed }), question.deadline))
     }
 
-    fn ask_for_memory(&mut self, key: u32, change: Option<MemoryChange>, deadline: Moment) -> Taken {
+    fn ask_for_memory(&mut self, id: ClientId, change: Option<MemoryChange>, deadline: Moment) -> Taken {
         // Polls from the same turn are sent together, so they can share a number.
         let number = self.now.since(Moment::default()).as_nanos() as u64 + 1;
         let json = serde_json::to_vec(&change).expect("a change is plain data");
@@ -115,12 +115,12 @@ impl Frontend<RaftShards> {
                 self.mark_node(node);
             }
         }
-        self.wait_for_answers(key, MemoryPoll { number, asked: self.now, deadline })
+        self.wait_for_answers(id, MemoryPoll { number, asked: self.now, deadline })
     }
 
-    fn wait_for_answers(&mut self, key: u32, question: MemoryPoll) -> Taken {
-        self.clients[key as usize].backend.memory_question = Some(Box::new(question));
-        self.postpone(key)
+    fn wait_for_answers(&mut self, id: ClientId, question: MemoryPoll) -> Taken {
+        self.clients[id].backend.memory_question = Some(Box::new(question));
+        self.clients.postpone(id)
     }
 
     /// Handles a node's memory report.
@@ -129,7 +129,7 @@ impl Frontend<RaftShards> {
         let report = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
         self.backend.links[node.at()].memory = (number, report);
         if self.backend.answers(number).all(|answer| answer.is_some()) {
-            self.resumable.append(&mut self.postponed);
+            self.clients.wake_postponed();
         }
         Ok(())
     }

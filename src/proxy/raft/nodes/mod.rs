@@ -117,7 +117,7 @@ impl Frontend<RaftShards> {
         self.follow(changes);
         self.follow_users(catalog.version, || catalog.users());
         self.recheck = true;
-        self.resumable.append(&mut self.postponed);
+        self.clients.wake_postponed();
         self.actions.push(Action::CatalogLearned(catalog.clone()));
     }
 
@@ -151,7 +151,9 @@ impl Frontend<RaftShards> {
             match change {
                 NodeChange::Added(node) if node.at() == self.backend.links.len() => self.new_link(node),
                 NodeChange::Added(node) => self.leave(node),
-                NodeChange::Moved(node) if self.backend.links[node.at()].stage == Stage::Open => self.sound_out(node),
+                NodeChange::Moved(node) if self.backend.links[node.at()].stage == Stage::Open => {
+                    self.probe_address(node)
+                }
                 NodeChange::Moved(node) | NodeChange::Removed(node) => self.part_with(node),
             }
         }
@@ -411,7 +413,7 @@ impl Frontend<RaftShards> {
         if !self.backend.routing.node(node).listed && !self.backend.links[node.at()].leaving {
             return;
         }
-        self.sound_out(node);
+        self.probe_address(node);
         let due = self.backend.links[node.at()].health.due(self.now);
         match due {
             Due::Nothing => {}

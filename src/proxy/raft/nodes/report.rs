@@ -126,7 +126,7 @@ impl Frontend<RaftShards> {
     }
 
     /// Tells all nodes that this proxy is shutting down on request.
-    pub(in crate::proxy::raft) fn tell_end(&mut self) {
+    pub(in crate::proxy) fn tell_end(&mut self) {
         self.backend.told.is_ending = true;
         self.introduce_to_all();
     }

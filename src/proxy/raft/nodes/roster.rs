@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::link::Stage;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::{Frontend, Taken};
+use crate::frontend::{ClientId, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::internal::roster::RosterEntry;
@@ -55,9 +55,9 @@ impl RaftShards {
 
 impl Frontend<RaftShards> {
     /// Makes a `CLUSTER` command wait for the roster. Returns `None` if it can be answered now.
-    pub(in crate::proxy::raft) fn await_roster(&mut self, key: u32) -> Option<Taken> {
+    pub(in crate::proxy::raft) fn await_roster(&mut self, id: ClientId) -> Option<Taken> {
         // Wait until the feature level is known, because a client that is refused does not retry.
-        let Some(is_offered) = self.backend.offers(ROSTER_FROM) else { return Some(self.refuse_without_owner(key)) };
+        let Some(is_offered) = self.backend.offers(ROSTER_FROM) else { return Some(self.refuse_without_owner(id)) };
         let shares = is_offered && self.server_state.cluster.shared_endpoint().is_some();
         if !shares || self.backend.roster_within(FRESH, self.now).is_some() {
             return None;
@@ -71,15 +71,15 @@ impl Frontend<RaftShards> {
                 self.mark_node(node);
             }
         }
-        let since = *self.clients[key as usize].waits_since.get_or_insert(now);
-        (now.since(since) < PATIENCE + self.backend.round_trip()).then(|| self.postpone(key))
+        let since = *self.clients[id].waits_since.get_or_insert(now);
+        (now.since(since) < PATIENCE + self.backend.round_trip()).then(|| self.clients.postpone(id))
     }
 
     /// Handles a node's roster.
     pub(super) fn take_roster(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         let roster = serde_json::from_slice(payload).map_err(|_| FrameError::Malformed("roster"))?;
         self.backend.links[node.at()].roster.told = Some((self.now, roster));
-        self.resumable.append(&mut self.postponed);
+        self.clients.wake_postponed();
         Ok(())
     }
 }

@@ -7,10 +7,9 @@ use std::collections::VecDeque;
 
 use slab::Slab;
 
-use crate::frontend::Frontend;
 use crate::frontend::routing::request::{RequestKey, State};
-use crate::protocol::command::resolve;
-use crate::protocol::resp::request::{Args, parse_array};
+use crate::frontend::routing::route::command_of;
+use crate::frontend::{ClientRef, Frontend};
 use crate::proxy::raft::RaftShards;
 use crate::topology::Slot;
 
@@ -32,8 +31,8 @@ pub enum Recipient {
     Request(u64),
     /// A held reply, and the index of the blank.
     Blank(usize, usize),
-    /// The client with this key and ID, whose next request [waits](super::barriers).
-    Barrier(u32, u64),
+    /// A client whose next request [waits](super::barriers).
+    Barrier(ClientRef),
 }
 
 #[derive(Debug)]
@@ -91,9 +90,9 @@ impl Frontend<RaftShards> {
             Recipient::Request(id) => {
                 return self.requests.find(id).into_iter().for_each(|it| self.answer(it, bytes, None));
             }
-            Recipient::Barrier(key, id) => {
-                self.backend.messages.barriers.pass(key, id);
-                return self.resumable.push((key, id));
+            Recipient::Barrier(client) => {
+                self.backend.messages.barriers.pass(client);
+                return self.clients.wake(client);
             }
             Recipient::Blank(held, number) => (held, number),
         };
@@ -131,17 +130,16 @@ impl Frontend<RaftShards> {
 
     /// Runs a deferred subscription change. Returns `None` if the client has disconnected.
     fn change_for(&mut self, request: u64, command: &[u8]) -> Option<Vec<u8>> {
-        let (key, mut spans, mut lines) = (self.requests[self.requests.find(request)?].client, Vec::new(), Vec::new());
-        parse_array(command, &mut spans).ok()?;
-        let args = Args::new(command, &spans);
-        self.change_subscriptions(key, resolve(args).ok()?, args, &mut lines);
+        let (id, mut spans, mut lines) = (self.requests[self.requests.find(request)?].client, Vec::new(), Vec::new());
+        let (spec, args) = command_of(command, &mut spans)?;
+        self.change_subscriptions(id, spec, args, &mut lines);
         Some(lines)
     }
 
     fn finish_reply(&mut self, held: usize) {
         let HeldReply { request, bytes, blanks, .. } = self.backend.messages.blanks.held.remove(held);
         let Some(request) = self.requests.find(request) else { return };
-        let (mut reply, mut from) = (self.pooled_buffer(), 0);
+        let (mut reply, mut from) = (self.clients.take_buffer(), 0);
         for (offset, filling) in blanks {
             reply.extend_from_slice(&bytes[std::mem::replace(&mut from, offset)..offset]);
             reply.extend_from_slice(&filling);

@@ -60,8 +60,11 @@ pub struct Feeds {
 impl Feeds {
     /// Deduplicates relayed messages. This works because all relays forward a lane's messages in order.
     fn is_new(&mut self, lane: (SessionId, u8), sequence: u64, now: Moment) -> bool {
+        if planted::is(Bug::RepeatsDelivered) {
+            self.publishers.remove(&lane);
+        }
         match self.publishers.get(&lane) {
-            Some((last, _)) if *last >= sequence && !planted::is(Bug::RepeatsDelivered) => return false,
+            Some((last, _)) if *last >= sequence => return false,
             Some(_) => {}
             None => self.publishers.retain(|_, (_, heard)| now.since(*heard) < PUBLISHER_KEPT),
         }
@@ -213,9 +216,12 @@ impl Frontend<RaftShards> {
             link.stage == Stage::Open || is_listed && link.hub.number == 0 && link.health.failures() == 0
         };
         let links = self.backend.links.iter().zip(self.backend.routing.nodes());
-        let slowest = links.filter(|(link, node)| counts(link, node.listed)).map(|(link, _)| link.hub.synced).min();
+        let mut slowest = links.filter(|(link, node)| counts(link, node.listed)).map(|(link, _)| link.hub.synced).min();
+        if planted::is(Bug::SubscribedUnheard) {
+            slowest = None;
+        }
         while let Some(&(number, recipient)) = self.backend.messages.feeds.syncing.front()
-            && (slowest.is_none_or(|synced| synced >= number) || planted::is(Bug::SubscribedUnheard))
+            && slowest.is_none_or(|synced| synced >= number)
         {
             self.backend.messages.feeds.syncing.pop_front();
             self.fill(recipient, &[]);

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::blanks::Recipient;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::State;
-use crate::frontend::{Frontend, Taken};
+use crate::frontend::{ClientId, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
@@ -58,21 +58,20 @@ fn lane_of(slot: Option<Slot>) -> usize {
 impl Frontend<RaftShards> {
     /// Accepts `PUBLISH` or `SPUBLISH`. It is sent once the client's earlier requests are answered, so that subscribers see their writes.
     /// It may also directly follow a message in the same lane.
-    pub(in crate::proxy::raft) fn take_publish(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+    pub(in crate::proxy::raft) fn take_publish(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
         if let Err(error) = check_channel(args.get(1)) {
-            self.error_here(key, &error);
-            return Taken::Yes;
+            return self.reject(id, &error);
         }
         let slot = slot_of(spec, args);
-        let last = self.clients[key as usize].last.some().map(|last| &self.requests[last]);
+        let last = self.clients[id].last.some().map(|last| &self.requests[last]);
         let follows = last.is_some_and(|it| {
             it.state == State::Scattered && it.command.id() == spec.id && lane_of(it.slot) == lane_of(slot)
         });
-        if !follows && self.must_drain(key) {
+        if !follows && self.clients.must_drain(id) {
             return Taken::Later;
         }
         self.join_hubs();
-        let request = self.claim_whole(key, spec, args.bytes().len());
+        let request = self.claim_whole(id, spec, args.bytes().len());
         (self.requests[request].state, self.requests[request].slot) = (State::Scattered, slot);
         self.relay(slot, args.bytes().to_vec(), Recipient::Request(self.requests.id(request)));
         Taken::Yes

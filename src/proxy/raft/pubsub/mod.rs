@@ -14,8 +14,8 @@ use self::blanks::{Blanks, Errand};
 pub use self::feeds::HubLink;
 use super::RaftShards;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::Frontend;
 use crate::frontend::connection::subscription_quota::SubscriptionQuota;
+use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::frame::FrameError;
@@ -27,7 +27,7 @@ use crate::protocol::resp::request::Args;
 #[derive(Debug, Default)]
 pub struct Messages {
     /// The subscriptions, each with its start time.
-    topics: Topics<Moment>,
+    topics: Topics<Moment, ClientId>,
     feeds: feeds::Feeds,
     lanes: [lanes::PublishLane; LANES],
     blanks: Blanks,
@@ -54,7 +54,7 @@ impl Messages {
 
 impl Frontend<RaftShards> {
     /// Runs the pub/sub part of a connection command. `out` is the reply so far.
-    pub(super) fn carry_out_messages(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+    pub(super) fn carry_out_messages(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
         self.join_hubs();
         self.follow_parameters();
         if spec.publishes()
@@ -66,13 +66,13 @@ impl Frontend<RaftShards> {
             Errand::Relay(lanes::slot_of(spec, args), args.bytes().to_vec())
         } else {
             match spec.id {
-                CommandId::Reset => self.stop_listening(key),
-                CommandId::Client => self.follow_tracking(key),
-                _ if self.must_defer_change(key, spec, out) => {
+                CommandId::Reset => self.stop_listening(id),
+                CommandId::Client => self.follow_tracking(id),
+                _ if self.must_defer_change(id, spec, out) => {
                     self.backend.messages.blanks.leave(out.len(), Errand::Sync);
                     self.backend.messages.blanks.leave(out.len(), Errand::Change(args.bytes().to_vec()));
                 }
-                _ => self.change_subscriptions(key, spec, args, out),
+                _ => self.change_subscriptions(id, spec, args, out),
             }
             Errand::Sync
         };
@@ -80,10 +80,10 @@ impl Frontend<RaftShards> {
     }
 
     /// Whether a subscription change in a transaction must wait for the messages of the commands before it.
-    fn must_defer_change(&self, key: u32, spec: &CommandSpec, reply: &[u8]) -> bool {
+    fn must_defer_change(&self, id: ClientId, spec: &CommandSpec, reply: &[u8]) -> bool {
         // Only inside `EXEC` is the reply non-empty before the command runs.
         let may_lose_messages =
-            !reply.is_empty() && barriers::UNSUBSCRIBES.contains(&spec.id) && self.can_hear_itself(key);
+            !reply.is_empty() && barriers::UNSUBSCRIBES.contains(&spec.id) && self.can_hear_itself(id);
         may_lose_messages || self.backend.messages.blanks.have_pending_effects()
     }
 
@@ -122,7 +122,7 @@ impl Frontend<RaftShards> {
         messages.event_letters = parameters.value("notify-keyspace-events");
         messages.tracked.keys_max = parameters.value("tracking-table-max-keys").parse().ok().filter(|most| *most > 0);
         let of_patterns = messages.topics.all(TopicKind::Pattern).flat_map(|(_, clients)| clients.keys().copied());
-        of_patterns.collect::<Vec<_>>().into_iter().for_each(|key| self.review_events(key));
+        of_patterns.collect::<Vec<_>>().into_iter().for_each(|id| self.review_events(id));
     }
 
     /// Updates the counters for `INFO` and the metrics.

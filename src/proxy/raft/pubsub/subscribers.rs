@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 use super::barriers::UNSUBSCRIBES;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::Frontend;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
 use crate::frontend::connection::subscription_quota::Subscription;
 use crate::frontend::connection::subscriptions::write_change;
+use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::command::CommandSpec;
@@ -41,65 +41,65 @@ struct Delivery<'a> {
 
 impl Frontend<RaftShards> {
     /// Adds or removes the subscriptions that a request names, or removes all of its kind. Writes a confirmation for each.
-    pub(super) fn change_subscriptions(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+    pub(super) fn change_subscriptions(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
         let kind = match spec.name {
             "subscribe" | "unsubscribe" => TopicKind::Channel,
             "psubscribe" | "punsubscribe" => TopicKind::Pattern,
             _ => TopicKind::Sharded,
         };
         let (listens, messages) = (!UNSUBSCRIBES.contains(&spec.id), &self.backend.messages);
-        let new = args.from(1).filter(|name| listens && !messages.topics.has(kind, name, key)).map(|name| {
+        let new = args.from(1).filter(|name| listens && !messages.topics.has(kind, name, id)).map(|name| {
             let is_shared = messages.topics.listeners(kind, name).is_some();
             Subscription { name, is_pattern: kind == TopicKind::Pattern, is_shared }
         });
-        if let Err(error) = messages.quota.admit(key, new) {
+        if let Err(error) = messages.quota.admit(id, new) {
             return ReplyWriter::new(out, false).error(&error);
         }
-        let all = if args.len() == 1 { self.backend.messages.topics.names_of(kind, key) } else { Vec::new() };
+        let all = if args.len() == 1 { self.backend.messages.topics.names_of(kind, id) } else { Vec::new() };
         let nothing = (args.len() == 1 && all.is_empty()).then_some(None);
-        let mut reply = ReplyWriter::new(out, self.clients[key as usize].session.resp3());
+        let mut reply = ReplyWriter::new(out, self.clients[id].session.resp3());
         for name in args.from(1).chain(all.iter().map(Arc::as_ref)).map(Some).chain(nothing) {
-            name.into_iter().for_each(|name| self.set_topic(key, kind, name, listens));
+            name.into_iter().for_each(|name| self.set_topic(id, kind, name, listens));
             let counts @ [channels, patterns, sharded] =
-                TopicKind::SUBSCRIBED.map(|kind| self.backend.messages.topics.count_of(kind, key));
+                TopicKind::SUBSCRIBED.map(|kind| self.backend.messages.topics.count_of(kind, id));
             write_change(
                 &mut reply,
                 spec.name,
                 name,
                 if kind == TopicKind::Sharded { sharded } else { channels + patterns },
             );
-            self.clients[key as usize].session.listen(|listening| listening.counts = counts);
+            self.clients[id].session.listen(|listening| listening.counts = counts);
         }
-        self.review_events(key);
+        self.review_events(id);
     }
 
     /// Subscribes a client to a topic or unsubscribes it, and tells all nodes if that is a change.
-    pub(super) fn set_topic(&mut self, key: u32, kind: TopicKind, name: &[u8], listens: bool) {
+    pub(super) fn set_topic(&mut self, id: ClientId, kind: TopicKind, name: &[u8], listens: bool) {
         let topics = &mut self.backend.messages.topics;
-        match (topics.has(kind, name, key), listens) {
-            (false, true) => topics.insert(kind, name, key, self.now),
-            (true, false) => topics.remove(kind, name, key),
+        match (topics.has(kind, name, id), listens) {
+            (false, true) => topics.insert(kind, name, id, self.now),
+            (true, false) => topics.remove(kind, name, id),
             _ => return,
         }
         let clients = topics.listeners(kind, name).map_or(0, |clients| clients.len() as u32);
         if TopicKind::SUBSCRIBED.contains(&kind) {
             let (is_pattern, is_shared) = (kind == TopicKind::Pattern, clients > u32::from(listens));
-            self.backend.messages.quota.count(key, Subscription { name, is_pattern, is_shared }, listens);
+            self.backend.messages.quota.count(id, Subscription { name, is_pattern, is_shared }, listens);
         }
         self.tell_hubs(ToHub::Topic { kind, name, clients });
         self.count_listeners();
     }
 
-    pub(super) fn end_topics(&mut self, key: u32, kind: TopicKind) {
-        self.backend.messages.topics.names_of(kind, key).iter().for_each(|name| self.set_topic(key, kind, name, false));
+    pub(super) fn end_topics(&mut self, id: ClientId, kind: TopicKind) {
+        self.backend.messages.topics.names_of(kind, id).iter().for_each(|name| self.set_topic(id, kind, name, false));
     }
 
     /// Makes nodes record keyspace events while this client may need them.
-    pub(super) fn review_events(&mut self, key: u32) {
+    pub(super) fn review_events(&mut self, id: ClientId) {
         let topics = &self.backend.messages.topics;
-        let wants = topics.has_name_starting(TopicKind::Channel, EVENTS_START, key)
-            || topics.has_name_starting(TopicKind::Pattern, self.event_filter().1, key);
-        self.set_topic(key, TopicKind::Events, b"", wants);
+        let wants = topics.has_name_starting(TopicKind::Channel, EVENTS_START, id)
+            || topics.has_name_starting(TopicKind::Pattern, self.event_filter().1, id);
+        self.set_topic(id, TopicKind::Events, b"", wants);
     }
 
     /// The event classes to deliver, and the prefix that patterns need to receive them.
@@ -111,25 +111,25 @@ impl Frontend<RaftShards> {
     }
 
     /// Ends all of a client's subscriptions and tracking.
-    pub(in crate::proxy::raft) fn stop_listening(&mut self, key: u32) {
-        if self.clients[key as usize].session.listens() {
-            self.backend.messages.barriers.remove(key);
-            self.clients[key as usize].session.listen(|listening| *listening = Default::default());
-            TopicKind::ALL.into_iter().for_each(|kind| self.end_topics(key, kind));
-            self.follow_tracking(key);
+    pub(in crate::proxy::raft) fn stop_listening(&mut self, id: ClientId) {
+        if self.clients[id].session.listens() {
+            self.backend.messages.barriers.remove(id);
+            self.clients[id].session.listen(|listening| *listening = Default::default());
+            TopicKind::ALL.into_iter().for_each(|kind| self.end_topics(id, kind));
+            self.follow_tracking(id);
         }
     }
 
-    pub(in crate::proxy::raft) fn has_rights_to_topics(&self, key: u32, rights: &Rights) -> bool {
+    pub(in crate::proxy::raft) fn has_rights_to_topics(&self, id: ClientId, rights: &Rights) -> bool {
         TopicKind::SUBSCRIBED.into_iter().all(|kind| {
-            let names = self.backend.messages.topics.names_of(kind, key);
+            let names = self.backend.messages.topics.names_of(kind, id);
             names.iter().all(|name| rights.allows_channel(name, kind == TopicKind::Pattern))
         })
     }
 
     /// Delivers the messages and events of a batch.
     pub(super) fn deliver_messages(&mut self, node: NodeIndex, batch: &[u8], age: Duration) {
-        let (mut scratch, published) = (self.pooled_buffer(), self.latest_moment_of(age));
+        let (mut scratch, published) = (self.clients.take_buffer(), self.latest_moment_of(age));
         for notice in notices(batch) {
             match notice {
                 Notice::Message { is_sharded, channel, body } => {
@@ -153,12 +153,12 @@ impl Frontend<RaftShards> {
                 _ => {}
             }
         }
-        self.pool_buffer(scratch);
+        self.clients.recycle(scratch);
     }
 
     fn deliver_message(&mut self, Delivery { is_sharded, channel, body, published, patterns_start }: Delivery<'_>) {
         let topics = std::mem::take(&mut self.backend.messages.topics);
-        let mut bytes = self.pooled_buffer();
+        let mut bytes = self.clients.take_buffer();
         for (pattern, clients) in topics.matching(is_sharded, channel) {
             let word: &[u8] = match pattern {
                 Some(pattern) if !pattern.starts_with(patterns_start) => continue,
@@ -171,12 +171,12 @@ impl Frontend<RaftShards> {
             writer.array(3 + usize::from(pattern.is_some()));
             [word].into_iter().chain(pattern).chain([channel, body]).for_each(|part| writer.bulk(part));
             let shared = (bytes.len() > COPY_BYTES_MAX).then(|| Bytes::from(std::mem::take(&mut bytes)));
-            for (key, _) in clients.iter().filter(|(_, since)| **since <= published) {
-                self.push_in_order(*key, shared.as_deref().unwrap_or(&bytes), shared.as_ref());
+            for (id, _) in clients.iter().filter(|(_, since)| **since <= published) {
+                self.push_in_order(*id, shared.as_deref().unwrap_or(&bytes), shared.as_ref());
                 self.stats.messages.add(1);
             }
         }
-        self.pool_buffer(bytes);
+        self.clients.recycle(bytes);
         self.backend.messages.topics = topics;
     }
 
@@ -190,17 +190,17 @@ impl Frontend<RaftShards> {
         };
         let all =
             kinds.iter().flat_map(|kind| self.backend.messages.topics.all(*kind)).flat_map(|(_, clients)| clients);
-        let keys: BTreeSet<u32> =
-            all.filter(|(_, since)| **since <= self.latest_moment_of(age)).map(|(key, _)| *key).collect();
-        if keys.is_empty() {
+        let ids: BTreeSet<ClientId> =
+            all.filter(|(_, since)| **since <= self.latest_moment_of(age)).map(|(id, _)| *id).collect();
+        if ids.is_empty() {
             return;
         }
         let node = &self.backend.routing.node(node).name;
-        tracing::warn!(%node, ?lost, clients = keys.len(), "subscribers missed more messages than nodes retain");
+        tracing::warn!(%node, ?lost, clients = ids.len(), "subscribers missed more messages than nodes retain");
         self.stats.message_gaps.add(1);
         match lost {
             NoticeKind::Changes => self.invalidate_all(),
-            _ => keys.into_iter().for_each(|key| self.dismiss_listener(key)),
+            _ => ids.into_iter().for_each(|id| self.clients.dismiss(id, &self.stats)),
         }
     }
 }

@@ -14,7 +14,7 @@ use super::feeds::BatchSource;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::subscriptions::{Invalidation, Redirected, TrackingMode};
 use crate::frontend::routing::request::{Answer, RequestKey};
-use crate::frontend::{Action, Frontend};
+use crate::frontend::{Action, ClientId, ClientRef, Frontend};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
@@ -49,17 +49,17 @@ type ReadPosition = ((NodeIndex, ShardId), u64);
 /// The keys that clients of a worker have read.
 #[derive(Debug, Default)]
 pub struct TrackedKeys {
-    /// The (client key, client ID) of each reader, sorted. A disconnected reader stays until its client key is reused.
-    readers: HashMap<Box<[u8]>, Vec<(u32, u64)>>,
+    /// Each key's readers, sorted. A disconnected reader stays until its ID is reused.
+    readers: HashMap<Box<[u8]>, Vec<ClientRef>>,
     items: usize,
     recent: Vec<RecentChange>,
     flushed: Option<Moment>,
-    /// The last answered write of a `NOLOOP` client, and that client's ID.
+    /// The last answered write of a `NOLOOP` client, and that client's serial number.
     own_write: Option<(WriteId, u64)>,
     /// The ID of the last tracked request that was answered.
     last_reply: Option<(u64, ReadPosition)>,
-    /// The client keys of redirect targets, by client ID.
-    redirected: HashMap<u64, u32>,
+    /// The redirect targets, by serial number.
+    redirected: HashMap<u64, ClientId>,
     /// The script whose reply comes next, if it has read no key.
     pub read_nothing: Option<u64>,
     /// `tracking-table-max-keys`.
@@ -72,12 +72,12 @@ impl TrackedKeys {
         (self.readers.len(), self.items)
     }
 
-    fn add(&mut self, key: &[u8], reader: (u32, u64)) {
+    fn add(&mut self, key: &[u8], reader: ClientRef) {
         let readers = match self.readers.get_mut(key) {
             Some(readers) => readers,
             None => self.readers.entry(key.into()).or_insert(Vec::with_capacity(1)),
         };
-        match readers.binary_search_by_key(&reader.0, |(place, _)| *place) {
+        match readers.binary_search_by_key(&reader.id, |it| it.id) {
             Ok(at) => readers[at] = reader,
             Err(at) => {
                 readers.insert(at, reader);
@@ -86,7 +86,7 @@ impl TrackedKeys {
         }
     }
 
-    fn take(&mut self, key: &[u8]) -> Vec<(u32, u64)> {
+    fn take(&mut self, key: &[u8]) -> Vec<ClientRef> {
         let readers = self.readers.remove(key).unwrap_or_default();
         self.items -= readers.len();
         readers
@@ -106,25 +106,28 @@ impl TrackedKeys {
 
     /// Whether a change may already have arrived that a read did not see. The read started at `born` and was answered at `position`.
     fn is_overtaken(&self, key: &[u8], born: Moment, position: Option<ReadPosition>) -> bool {
+        if planted::is(Bug::InvalidationBeforeValue) {
+            return false;
+        }
         let hash = xxh3_64(key);
         let last = self.recent.get(hash as usize % RECENT_CHANGES).copied().unwrap_or_default();
         let is_unseen = last.hash == hash
             && position.is_none_or(|(origin, index)| last.origin != Some(origin) || last.index > index);
         let latest = self.flushed.max(last.displaced).max(last.came.filter(|_| is_unseen));
-        latest >= Some(born) && !planted::is(Bug::InvalidationBeforeValue)
+        latest >= Some(born)
     }
 }
 
 impl Frontend<RaftShards> {
     /// Updates a client's topics to match its tracking options.
-    pub(super) fn follow_tracking(&mut self, key: u32) {
-        let tracking = self.clients[key as usize].session.tracking();
+    pub(super) fn follow_tracking(&mut self, id: ClientId) {
+        let tracking = self.clients[id].session.tracking();
         let tracks_reads = tracking.is_some_and(|it| it.mode != TrackingMode::Broadcast);
         match tracking.map(|it| it.prefixes.clone()) {
-            Some(prefixes) => prefixes.iter().for_each(|prefix| self.set_topic(key, TopicKind::Prefix, prefix, true)),
-            None => self.end_topics(key, TopicKind::Prefix),
+            Some(prefixes) => prefixes.iter().for_each(|prefix| self.set_topic(id, TopicKind::Prefix, prefix, true)),
+            None => self.end_topics(id, TopicKind::Prefix),
         }
-        self.set_topic(key, TopicKind::Reads, b"", tracks_reads);
+        self.set_topic(id, TopicKind::Reads, b"", tracks_reads);
         if self.backend.messages.topics.listener_count(TopicKind::Reads) == 0 {
             self.backend.messages.tracked.clear();
             self.count_listeners();
@@ -138,7 +141,7 @@ impl Frontend<RaftShards> {
         // A queued `CLIENT CACHING` runs after the reads that it applies to. Tracking too many keys is harmless.
         let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
         let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
-        if self.clients[request.client as usize].session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
+        if self.clients[request.client].session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
             (request.backend.is_tracked, request.backend.leader_only, request.level) = (true, true, ReadLevel::Strong);
         }
     }
@@ -147,16 +150,16 @@ impl Frontend<RaftShards> {
     #[cold]
     pub(in crate::proxy::raft) fn track(&mut self, key: RequestKey, node: NodeIndex, head: ReplyHead) {
         let request = &self.requests[key];
-        let (client, tracked) = (&self.clients[request.client as usize], &mut self.backend.messages.tracked);
+        let (client, tracked) = (&self.clients[request.client], &mut self.backend.messages.tracked);
         let Some(tracking) = client.session.tracking() else { return };
         if let Some(identity) = request.backend.identity.filter(|_| tracking.no_loop) {
-            tracked.own_write = Some((identity.id, client.id));
+            tracked.own_write = Some((identity.id, client.serial));
         }
         let has_read = tracked.read_nothing.take() != Some(head.id) || request.is_transaction();
         if !request.backend.is_tracked || !has_read {
             return;
         }
-        let (reader, origin) = ((request.client, client.id), (node, self.backend.routing.shard(request.shard).id));
+        let (reader, origin) = (client.reference(request.client), (node, self.backend.routing.shard(request.shard).id));
         // A retried write may get a cached reply from an earlier index.
         let index = if request.backend.hands > 1 { 0 } else { head.index.0 };
         tracked.last_reply = Some((head.id, (origin, index)));
@@ -172,7 +175,7 @@ impl Frontend<RaftShards> {
             false
         });
         if !overtaken.is_empty() {
-            self.tell_tracker(reader.0, Invalidation::Keys(overtaken));
+            self.tell_tracker(reader.id, Invalidation::Keys(overtaken));
         }
         self.count_listeners();
     }
@@ -181,22 +184,22 @@ impl Frontend<RaftShards> {
     #[cold]
     pub(in crate::proxy::raft) fn track_keys_read(&mut self, key: RequestKey, list: &[u8]) {
         let request = &self.requests[key];
-        let (place, client) = (request.client, &self.clients[request.client as usize]);
+        let (id, client) = (request.client, &self.clients[request.client]);
         if !request.backend.is_tracked || client.session.tracking().is_none() {
             return;
         }
-        let Some(keys) = listed_keys(list) else { return self.tell_tracker(place, Invalidation::All) };
-        let (id, tracked) = (self.requests.id(key), &mut self.backend.messages.tracked);
-        let position = tracked.last_reply.filter(|(answered, _)| *answered == id).map(|(_, position)| position);
+        let Some(keys) = listed_keys(list) else { return self.tell_tracker(id, Invalidation::All) };
+        let (request_id, tracked) = (self.requests.id(key), &mut self.backend.messages.tracked);
+        let position = tracked.last_reply.filter(|(answered, _)| *answered == request_id).map(|(_, position)| position);
         let mut overtaken = Vec::new();
         for key in keys {
             match tracked.is_overtaken(key, request.born, position) {
                 true => overtaken.push(key.into()),
-                false => tracked.add(key, (place, client.id)),
+                false => tracked.add(key, client.reference(id)),
             }
         }
         if !overtaken.is_empty() {
-            self.tell_tracker(place, Invalidation::Keys(overtaken));
+            self.tell_tracker(id, Invalidation::Keys(overtaken));
         }
         self.count_listeners();
     }
@@ -229,13 +232,13 @@ impl Frontend<RaftShards> {
     /// Invalidates a key for all readers except client `spared`. That one keeps tracking it, as it may have read it in the same
     /// transaction.
     fn tell_readers(&mut self, key: &[u8], spared: Option<u64>) {
-        for (place, id) in self.backend.messages.tracked.take(key) {
-            if spared == Some(id) {
-                self.backend.messages.tracked.add(key, (place, id));
-            } else if self.backend.messages.topics.has(TopicKind::Reads, b"", place)
-                && self.clients[place as usize].id == id
+        for reader in self.backend.messages.tracked.take(key) {
+            if spared == Some(reader.serial) {
+                self.backend.messages.tracked.add(key, reader);
+            } else if self.backend.messages.topics.has(TopicKind::Reads, b"", reader.id)
+                && self.clients.find(reader).is_some()
             {
-                self.tell_tracker(place, Invalidation::Keys(vec![key.into()]));
+                self.tell_tracker(reader.id, Invalidation::Keys(vec![key.into()]));
             }
             self.count_listeners();
         }
@@ -246,12 +249,12 @@ impl Frontend<RaftShards> {
         let topics = std::mem::take(&mut self.backend.messages.topics);
         for (prefix, clients) in topics.all(TopicKind::Prefix) {
             let fitting: Vec<_> = changes.iter().filter(|(key, _)| key.starts_with(prefix)).collect();
-            for place in clients.keys().take_while(|_| !fitting.is_empty()) {
-                let id = Some(self.clients[*place as usize].id);
+            for id in clients.keys().take_while(|_| !fitting.is_empty()) {
+                let serial = Some(self.clients[*id].serial);
                 let keys: BTreeSet<&[u8]> =
-                    fitting.iter().filter(|(_, spared)| *spared != id).map(|(key, _)| *key).collect();
+                    fitting.iter().filter(|(_, spared)| *spared != serial).map(|(key, _)| *key).collect();
                 if !keys.is_empty() {
-                    self.tell_tracker(*place, Invalidation::Keys(keys.into_iter().map(Box::from).collect()));
+                    self.tell_tracker(*id, Invalidation::Keys(keys.into_iter().map(Box::from).collect()));
                 }
             }
         }
@@ -263,8 +266,8 @@ impl Frontend<RaftShards> {
         messages.tracked.clear();
         messages.tracked.flushed = Some(self.now);
         let all = messages.topics.all(TopicKind::Reads).chain(messages.topics.all(TopicKind::Prefix));
-        let places: BTreeSet<u32> = all.flat_map(|(_, clients)| clients.keys().copied()).collect();
-        places.into_iter().for_each(|place| self.tell_tracker(place, Invalidation::All));
+        let ids: BTreeSet<ClientId> = all.flat_map(|(_, clients)| clients.keys().copied()).collect();
+        ids.into_iter().for_each(|id| self.tell_tracker(id, Invalidation::All));
         self.count_listeners();
     }
 
@@ -276,27 +279,23 @@ impl Frontend<RaftShards> {
         keys.iter().for_each(|key| self.tell_readers(key, None));
     }
 
-    fn tell_tracker(&mut self, place: u32, news: Invalidation) {
-        let client = &self.clients[place as usize];
+    fn tell_tracker(&mut self, id: ClientId, news: Invalidation) {
+        let client = &self.clients[id];
         self.stats.invalidations.add(1);
         match client.session.tracking().and_then(|tracking| tracking.redirect) {
-            Some(to) => self.actions.push(Action::Redirect(Redirected { to, from: client.id, news })),
-            None if client.session.resp3() => self.push_invalidation(place, &news),
+            Some(to) => self.actions.push(Action::Redirect(Redirected { to, from: client.serial, news })),
+            None if client.session.resp3() => self.push_invalidation(id, &news),
             None => {}
         }
     }
 
     /// Handles a redirected invalidation whose target client belongs to this worker.
     pub(in crate::proxy::raft) fn take_redirected(&mut self, Redirected { to, from, news }: Redirected) {
-        let is_it = |place: &u32| self.clients.get(*place as usize).is_some_and(|it| it.id == to && !it.closing);
-        let places = &mut self.backend.messages.tracked.redirected;
-        let found = places.get(&to).copied().filter(is_it).or_else(|| {
-            places.retain(|id, place| self.clients.get(*place as usize).is_some_and(|client| client.id == *id));
-            self.clients
-                .iter()
-                .map(|(place, _)| place as u32)
-                .find(is_it)
-                .inspect(|place| _ = places.insert(to, *place))
+        let is_it = |id: &ClientId| self.clients.get(*id).is_some_and(|it| it.serial == to && !it.closing);
+        let ids = &mut self.backend.messages.tracked.redirected;
+        let found = ids.get(&to).copied().filter(is_it).or_else(|| {
+            ids.retain(|serial, id| self.clients.get(*id).is_some_and(|client| client.serial == *serial));
+            self.clients.iter().map(|(id, _)| id).find(is_it).inspect(|id| _ = ids.insert(to, *id))
         });
         match (found, news) {
             (None, Invalidation::Undeliverable) => {}
@@ -307,24 +306,24 @@ impl Frontend<RaftShards> {
                     news: Invalidation::Undeliverable,
                 }));
             }
-            (Some(place), news @ Invalidation::Undeliverable) => {
-                let session = &mut self.clients[place as usize].session;
+            (Some(id), news @ Invalidation::Undeliverable) => {
+                let session = &mut self.clients[id].session;
                 let Some(tracking) = session.tracking_mut().filter(|it| it.redirect == Some(from)) else { return };
                 tracking.is_broken = true;
-                self.push_invalidation(place, &news);
+                self.push_invalidation(id, &news);
             }
-            (Some(place), news) => self.push_invalidation(place, &news),
+            (Some(id), news) => self.push_invalidation(id, &news),
         }
     }
 
-    fn push_invalidation(&mut self, place: u32, news: &Invalidation) {
-        let mut bytes = self.pooled_buffer();
-        let session = &self.clients[place as usize].session;
+    fn push_invalidation(&mut self, id: ClientId, news: &Invalidation) {
+        let mut bytes = self.clients.take_buffer();
+        let session = &self.clients[id].session;
         let words: &[&[u8]] = match (news, session.resp3()) {
             (Invalidation::Undeliverable, true) => &[b"tracking-redir-broken"],
             (_, true) => &[b"invalidate"],
             (Invalidation::Keys(_) | Invalidation::All, _) if session.only_listens() => &[b"message", CHANNEL],
-            _ => return self.pool_buffer(bytes),
+            _ => return self.clients.recycle(bytes),
         };
         let mut writer = ReplyWriter::new(&mut bytes, session.resp3());
         writer.array(words.len() + 1);
@@ -337,7 +336,7 @@ impl Frontend<RaftShards> {
             Invalidation::All => writer.null(),
             Invalidation::Undeliverable => writer.integer(session.redirect()),
         }
-        self.push_in_order(place, &bytes, None);
-        self.pool_buffer(bytes);
+        self.push_in_order(id, &bytes, None);
+        self.clients.recycle(bytes);
     }
 }

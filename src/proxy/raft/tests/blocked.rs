@@ -20,7 +20,7 @@ impl World {
     }
 
     /// A client that waits at node 0, as that node got it.
-    fn blocked(&mut self, timeout: &str) -> (u32, Got) {
+    fn blocked(&mut self, timeout: &str) -> (ClientId, Got) {
         let (client, key) = (self.client(), key_of(0, 1));
         self.send(client, &["BLPOP", &key, timeout]);
         let got = self.take(0);

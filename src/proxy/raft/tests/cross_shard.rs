@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::internal::txn::{ACROSS_FROM, LOOK_AGAIN};
 
 /// A client, and a key of each shard.
-fn world() -> (World, u32, [String; 2]) {
+fn world() -> (World, ClientId, [String; 2]) {
     let mut w = World::new();
     w.change_catalog(|catalog| catalog.level = ACROSS_FROM);
     w.tick(1);

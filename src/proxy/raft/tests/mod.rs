@@ -28,7 +28,7 @@ use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
-use crate::frontend::{Action, ServerState, ServerStats, Session, Settings, Shared};
+use crate::frontend::{Action, ClientId, ServerState, ServerStats, Session, Settings, Shared};
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::control::Welcome;
 use crate::protocol::internal::frame::{
@@ -116,9 +116,9 @@ struct World {
     engine: RaftFrontend,
     now: Moment,
     nodes: Vec<FakeNode>,
-    outputs: BTreeMap<u32, Vec<u8>>,
-    closed: Vec<u32>,
-    resumed: Vec<u32>,
+    outputs: BTreeMap<ClientId, Vec<u8>>,
+    closed: Vec<ClientId>,
+    resumed: Vec<ClientId>,
     catalog: Arc<Catalog>,
     leaders: [(usize, u64); 2],
     next_client: u64,
@@ -211,14 +211,14 @@ impl World {
         match order {
             Action::Connect(node, _) if self.nodes[node.at()].connected => self.engine.node_connected(node),
             Action::Connect(..) | Action::ConnectInTurn(..) => {}
-            Action::SoundOut(node, target, _) => {
+            Action::Probe(node, target, _) => {
                 if self.answers_elsewhere {
                     self.engine.node_answers(node, &target.addr);
                 }
                 self.sounded.push(target.addr);
             }
             Action::Disconnect(node) => self.nodes[node.at()].input.clear(),
-            Action::CloseClient(client, _) => self.closed.push(client),
+            Action::CloseClient(client) => self.closed.push(client.id),
             Action::ResumeClient(client) => self.resumed.push(client),
             Action::CollectViews(..) => panic!("there is one worker"),
             Action::Kill(ids) => self.engine.kill(&ids),
@@ -326,7 +326,7 @@ impl World {
         self.turn();
     }
 
-    fn client(&mut self) -> u32 {
+    fn client(&mut self) -> ClientId {
         let id = self.next_client;
         self.next_client += 1;
         let key = self.engine.client_opened(Session::new(id, ReadLevel::Session, self.now), None, None);
@@ -334,7 +334,7 @@ impl World {
         key
     }
 
-    fn level(&mut self, client: u32, level: ReadLevel) {
+    fn level(&mut self, client: ClientId, level: ReadLevel) {
         self.send(client, &["CLIENT", "READS", level.name()]);
         let output = self.outputs.get_mut(&client).unwrap();
         if output.ends_with(b"+OK\r\n") {
@@ -343,25 +343,25 @@ impl World {
     }
 
     /// From now on the client's reads go to the leaders.
-    fn read_at_leaders(&mut self, client: u32) {
+    fn read_at_leaders(&mut self, client: ClientId) {
         self.lone_leaders = true;
         (0..3).for_each(|node| self.push_status(node));
         self.level(client, ReadLevel::Strong);
     }
 
-    fn send(&mut self, client: u32, words: &[&str]) {
+    fn send(&mut self, client: ClientId, words: &[&str]) {
         let mut bytes = Vec::new();
         crate::protocol::resp::request::write_array(&mut bytes, words.iter().map(|w| w.as_bytes()));
         self.send_raw(client, &bytes);
     }
 
-    fn send_raw(&mut self, client: u32, bytes: &[u8]) {
+    fn send_raw(&mut self, client: ClientId, bytes: &[u8]) {
         self.engine.at(self.now);
         self.engine.client_data(client, bytes);
         self.turn();
     }
 
-    fn send_to_client(&mut self, client: u32) {
+    fn send_to_client(&mut self, client: ClientId) {
         let Some(output) = self.engine.client_output(client) else { return };
         let bytes = take(output, self.write_bytes_max);
         if bytes.is_empty() && !output.is_empty() {
@@ -371,7 +371,7 @@ impl World {
         self.outputs.entry(client).or_default().extend(bytes);
     }
 
-    fn read(&mut self, client: u32) -> String {
+    fn read(&mut self, client: ClientId) -> String {
         String::from_utf8(std::mem::take(self.outputs.get_mut(&client).unwrap())).unwrap()
     }
 
@@ -423,7 +423,7 @@ impl World {
 
     fn nothing_left(&self) {
         assert_eq!(self.engine.requests.used(), 0);
-        assert_eq!((self.engine.waiting, self.engine.waiting_bytes), (0, 0));
+        assert_eq!(self.engine.backpressure.waiting(), (0, 0));
         assert!(self.engine.backend.routing.nodes().iter().all(|n| n.in_flight == 0));
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 
 impl World {
     /// A client sends these requests in one piece.
-    fn pipeline(&mut self, client: u32, lines: &[String]) {
+    fn pipeline(&mut self, client: ClientId, lines: &[String]) {
         self.send_raw(client, (lines.join("\r\n") + "\r\n").as_bytes());
     }
 
@@ -16,7 +16,7 @@ impl World {
 }
 
 /// A client that reads at the leaders, and two keys of the shard that node 0 leads.
-fn world() -> (World, u32, [String; 2]) {
+fn world() -> (World, ClientId, [String; 2]) {
     let mut w = World::new();
     let client = w.client();
     w.read_at_leaders(client);

@@ -403,7 +403,7 @@ fn waiting_requests_are_bounded_and_a_full_room_stops_only_those_who_wait() {
     let request = format!("*3\r\n$3\r\nSET\r\n${}\r\n{a}\r\n$1\r\n1\r\n", a.len());
     w.send_raw(c, request.repeat(20).as_bytes());
     assert!(!w.engine.wants_input(c));
-    assert_eq!(w.engine.waiting, 5);
+    assert_eq!(w.engine.backpressure.waiting().0, 5);
     w.send(d, &["SET", &key_of(1, 1), "1"]);
     let got = w.take(1);
     w.reply(1, &got, 11, "+OK\r\n");

@@ -14,7 +14,7 @@ impl Dice {
 }
 
 /// What a client waits for: the text that names client and request.
-type Expected = BTreeMap<u32, Vec<String>>;
+type Expected = BTreeMap<ClientId, Vec<String>>;
 
 fn story(seed: u64, clients: usize, steps: usize) {
     let mut dice = Dice(seed);
@@ -30,7 +30,7 @@ fn story(seed: u64, clients: usize, steps: usize) {
                 w.send(client, &["CLIENT", "READS", level.name()]);
                 expected.entry(client).or_default().push("OK".to_owned());
                 sent += 1;
-                let unique = format!("c{client}r{sent}");
+                let unique = format!("c{}r{sent}", client.0);
                 let (a, b) = (key_of(0, dice.below(5)), key_of(1, dice.below(5)));
                 match dice.below(4) {
                     0 => w.send(client, &["SET", &a, &unique]),

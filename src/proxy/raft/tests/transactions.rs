@@ -29,7 +29,7 @@ fn packet(lines: &[&str]) -> Vec<u8> {
 }
 
 impl World {
-    fn says(&mut self, client: u32, lines: &[&str]) -> String {
+    fn says(&mut self, client: ClientId, lines: &[&str]) -> String {
         self.send_raw(client, &packet(lines));
         self.read(client)
     }
@@ -131,7 +131,7 @@ fn keys_of_another_shard_break_the_transaction() {
     let got = w.take(node);
     w.reply(node, &got, 11, "*1\r\n:7\r\n");
     assert_eq!(w.says(c, &["MULTI", &get_far, "EXEC"]), format!("+OK\r\n+OK\r\n{cross}{abort}"));
-    assert_eq!(w.engine.transaction_bytes, 0);
+    assert_eq!(w.engine.transactions.bytes(), 0);
     w.nothing_left();
 }
 
@@ -216,9 +216,9 @@ fn reset_discard_and_a_broken_connection_leave_nothing_behind() {
         let got = w.take(node);
         w.reply(node, &got, 11, "*1\r\n:7\r\n");
         w.says(c, &["MULTI", &set]);
-        assert!(w.engine.transaction_bytes > 0);
+        assert!(w.engine.transactions.bytes() > 0);
         w.says(c, end);
-        assert_eq!(w.engine.transaction_bytes, 0);
+        assert_eq!(w.engine.transactions.bytes(), 0);
         assert!(w.says(c, &["EXEC"]).starts_with("-ERR EXEC without MULTI"));
         w.says(c, &["MULTI", &set, "EXEC"]);
         let got = w.take(0);
@@ -231,7 +231,7 @@ fn reset_discard_and_a_broken_connection_leave_nothing_behind() {
     let c = w.client();
     w.says(c, &[&watch, "MULTI", &set]);
     w.engine.client_broke(c);
-    assert_eq!(w.engine.transaction_bytes, 0);
+    assert_eq!(w.engine.transactions.bytes(), 0);
     w.nothing_left();
 }
 

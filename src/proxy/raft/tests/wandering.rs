@@ -376,7 +376,7 @@ impl Cluster {
     }
 }
 
-fn send(w: &mut World, client: u32, asked: &Asked) {
+fn send(w: &mut World, client: ClientId, asked: &Asked) {
     let mut line: Vec<&str> = Vec::new();
     match asked {
         Asked::Append(key, token) => line.extend(["APPEND", key, token]),
@@ -412,14 +412,14 @@ fn story(seed: u64, clients: usize, steps: usize) {
     let keys: Vec<_> = (0..12).map(|n| key_of(n % 2, n)).collect();
     let mut cluster = Cluster::new(&w, &keys, seed.is_multiple_of(2));
     let sockets: Vec<_> = (0..clients).map(|_| w.client()).collect();
-    let mut asked: BTreeMap<u32, Vec<Asked>> = BTreeMap::new();
+    let mut asked: BTreeMap<ClientId, Vec<Asked>> = BTreeMap::new();
     let (mut tokens, calm) = (0, seed.is_multiple_of(3));
     for _ in 0..steps {
         match dice.below(40) {
             0..=13 => {
                 let client = dice.pick(&sockets);
                 tokens += 1;
-                let request = ask(&mut dice, &keys, format!("c{client}t{tokens}"));
+                let request = ask(&mut dice, &keys, format!("c{}t{tokens}", client.0));
                 send(&mut w, client, &request);
                 asked.entry(client).or_default().push(request);
             }

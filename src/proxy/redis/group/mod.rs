@@ -56,9 +56,7 @@ pub struct Shard {
     pub group: usize,
     /// Its servers, including those that only sentinels report.
     pub servers: Vec<usize>,
-    /// Its sentinels.
     pub sentinels: Vec<usize>,
-    /// The current leader.
     pub leader: Option<usize>,
     /// The most recent leader, kept while there is none.
     pub last_leader: Option<usize>,
@@ -72,7 +70,6 @@ pub struct Shard {
     pub doubted: Moment,
     /// The last logged result of leader discovery.
     pub told: Choice,
-    /// Its metrics.
     pub stats: Arc<ShardStats>,
     /// Read counters, by the server that answered.
     pub reads: Vec<(usize, Arc<ReadStats>)>,
@@ -83,15 +80,12 @@ pub struct Shard {
 pub struct Server {
     /// `host:port`.
     pub addr: String,
-    /// Its shard.
     pub shard: usize,
-    /// Whether it is a sentinel.
     pub sentinel: bool,
     /// Whether it is in use.
     pub listed: bool,
     /// Its shared connections, by protocol version. The RESP2 one is the primary connection.
     pub lanes: [usize; 2],
-    /// Whether it supports RESP3.
     pub resp3: Resp3,
     /// Its cached `INFO`.
     pub facts: Facts,
@@ -119,7 +113,6 @@ pub struct Server {
     pub unfit_until: Moment,
     /// The last logged reason why it cannot be used.
     pub trouble: Option<String>,
-    /// Its metrics.
     pub stats: Arc<NodeStats>,
 }
 
@@ -158,7 +151,7 @@ impl Frontend<RedisShards> {
         self.follow_users(config.version, || Some(config.users.clone()));
         self.reroute_parked();
         self.recheck = true;
-        self.resumable.append(&mut self.postponed);
+        self.clients.wake_postponed();
     }
 
     /// Closes a group that is no longer used.

@@ -21,7 +21,7 @@ impl World {
 #[test]
 fn all_clients_listen_on_one_connection_to_each_group() {
     let mut world = World::new();
-    let clients: Vec<u32> = (0..50).map(|_| world.client()).collect();
+    let clients: Vec<ClientId> = (0..50).map(|_| world.client()).collect();
     for client in &clients {
         assert_eq!(world.asks(*client, "SUBSCRIBE c d"), "*3 $9 subscribe $1 c :1 *3 $9 subscribe $1 d :2");
     }

@@ -26,7 +26,7 @@ use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
-use crate::frontend::{Action, ServerState, ServerStats, Session, Settings, Shared};
+use crate::frontend::{Action, ClientId, ServerState, ServerStats, Session, Settings, Shared};
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::request::{Limits, Span, parse_first, write_array};
@@ -119,8 +119,8 @@ struct World {
     now: Moment,
     servers: BTreeMap<String, Server>,
     sockets: BTreeMap<u32, Socket>,
-    outputs: BTreeMap<u32, Vec<u8>>,
-    closed: Vec<u32>,
+    outputs: BTreeMap<ClientId, Vec<u8>>,
+    closed: Vec<ClientId>,
     next_client: u64,
     /// How many bytes one read brings.
     read_bytes_max: usize,
@@ -244,7 +244,7 @@ impl World {
                 }
             }
             Action::Disconnect(node) => drop(self.sockets.remove(&node.0)),
-            Action::CloseClient(key, _) => self.closed.push(key),
+            Action::CloseClient(client) => self.closed.push(client.id),
             _ => {}
         }
     }
@@ -338,18 +338,18 @@ impl World {
         (heir.replica, heir.replicas, heir.values, heir.others) = (false, 1, values, others);
     }
 
-    fn client(&mut self) -> u32 {
+    fn client(&mut self) -> ClientId {
         self.client_at(ReadLevel::Session)
     }
 
-    fn client_at(&mut self, level: ReadLevel) -> u32 {
+    fn client_at(&mut self, level: ReadLevel) -> ClientId {
         let session = Session::new(self.next_client, level, self.now);
         self.next_client += 1;
         self.engine.client_opened(session, None, None)
     }
 
     /// A client sends requests, one a line, as one piece.
-    fn send(&mut self, client: u32, lines: &str) {
+    fn send(&mut self, client: ClientId, lines: &str) {
         let mut bytes = Vec::new();
         for line in lines.lines() {
             write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
@@ -360,7 +360,7 @@ impl World {
     }
 
     /// What a client has read since it was last looked.
-    fn heard(&mut self, client: u32) -> String {
+    fn heard(&mut self, client: ClientId) -> String {
         String::from_utf8(self.outputs.remove(&client).unwrap_or_default())
             .unwrap()
             .replace("\r\n", " ")
@@ -368,7 +368,7 @@ impl World {
             .to_owned()
     }
 
-    fn asks(&mut self, client: u32, lines: &str) -> String {
+    fn asks(&mut self, client: ClientId, lines: &str) -> String {
         self.send(client, lines);
         self.heard(client)
     }

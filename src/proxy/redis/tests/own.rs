@@ -84,7 +84,7 @@ fn a_wait_without_a_leader_can_be_ended() {
     world.engine.unblock(1, CancelHow::Timeout);
     world.turn();
     assert_eq!(world.heard(client), "*-1");
-    assert_eq!(world.engine.waiting, 0);
+    assert_eq!(world.engine.backpressure.waiting().0, 0);
 }
 
 #[test]

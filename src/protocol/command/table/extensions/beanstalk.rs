@@ -22,7 +22,8 @@ const fn row(
     keys: &'static [KeySpec],
     summary: &'static str,
 ) -> CommandSpec {
-    let spec = command(name, arity).flags(flags).keys(keys).one_shard().level(Level(1));
+    let spec =
+        command(name, arity).flags(flags).keys(keys).one_shard().queue(QueueHandling::BeanstalkOnly).level(Level(1));
     spec.docs(CommandGroup::Task, "7.2.0", "O(log(N)) for each tube", summary)
 }
 

@@ -16,7 +16,7 @@ const fn row(
     keys: &'static [KeySpec],
     summary: &'static str,
 ) -> CommandSpec {
-    let spec = command(name, arity).flags(flags).keys(keys).one_shard().level(Level(1));
+    let spec = command(name, arity).flags(flags).keys(keys).one_shard().queue(QueueHandling::Plain).level(Level(1));
     spec.docs(CommandGroup::Task, "7.2.0", "O(log(N)) for each task", summary)
 }
 
@@ -28,11 +28,12 @@ pub(in crate::protocol::command::table) const TASKS: &[CommandSpec] = &[
     row("task.get", -3, &[Read, Fast], READS, "Returns the data of tasks."),
     row("task.info", -2, &[Read], READS, "Describes a queue, or one of its tasks."),
     row("task.list", -4, &[Read], READS, "Lists the tasks in one state."),
-    row("task.put", -3, &[Write, DenyOom, Fast], INSERTS, "Puts a task into a queue."),
+    row("task.put", -3, &[Write, DenyOom, Fast], INSERTS, "Puts a task into a queue.").queue(QueueHandling::ChecksTimeZone),
     row("task.ready", 2, &[Read, Fast], READS, "Says how many tasks can be taken now, at least."),
     row("task.release", -4, &[Write, Fast], UPDATES, "Gives a task back, perhaps with a new time and new data."),
     row("task.retry", -3, &[Write], UPDATES, "Makes tasks that have failed ready again."),
     row("task.set", -2, &[Write, Fast], UPDATES, "Changes the settings of a queue."),
-    row("task.take", -2, &[Write, Blocking, MovableKeys], TAKES, "Takes tasks for a lease, waiting for one if need be.").categories(&[Blocks]),
+    row("task.take", -2, &[Write, Blocking, MovableKeys], TAKES, "Takes tasks for a lease, waiting for one if need be.").categories(&[Blocks])
+        .queue(QueueHandling::TakesInTurn),
     row("task.touch", -5, &[Write, Fast], UPDATES, "Prolongs the leases of tasks."),
 ];

@@ -1,0 +1,239 @@
+//! One worker's authentication, ACL and rate limit checks. They run before each request, and when the users change.
+
+use std::sync::Arc;
+
+use super::audit::{Incident, tell_incident};
+use super::{Seat, User, UsersSource};
+use crate::cluster_view::AUDIT;
+use crate::frontend::capabilities::{Capabilities, Capability, Subscribers};
+use crate::frontend::commands::local::connection_info;
+use crate::frontend::connection::client::Client;
+use crate::frontend::{Backend, ClientId, Frontend, Taken};
+use crate::protocol::access::{Denial, denial_in_script};
+use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route};
+use crate::protocol::errors;
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::topology::config::{DEFAULT_USER, UserList};
+
+/// An unauthenticated client with more unread output than this is no longer read.
+const UNREAD_BYTES_MAX: usize = 16 * 1024;
+impl<B: Backend> Frontend<B> {
+    /// Whether the file names users.
+    pub fn has_users(&self) -> bool {
+        self.guard.users().source == UsersSource::Listed
+    }
+
+    /// Whether a client has to log in before it may do anything.
+    #[inline]
+    pub(in crate::frontend) fn lacks_login(&self, id: ClientId) -> bool {
+        self.clients[id].session.seat().is_none() && self.guard.users().needs_login
+    }
+
+    /// Checks a request. Returns `None` if it may proceed, and otherwise whether it was refused or postponed.
+    #[inline(never)]
+    pub(in crate::frontend) fn intercept(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        let client = &mut self.clients[id];
+        let Some(seat) = client.session.seat_mut() else { return self.intercept_anonymous(id, spec, args) };
+        if let Some(turn) = seat.waits_until(self.now) {
+            self.guard.throttle(client.reference(id), turn);
+            return Some(Taken::Later);
+        }
+        match seat.user.rights.check(spec, args) {
+            Ok(()) if B::HAS_EXTERNAL_SERVERS && escapes_rules(&seat.user, spec) => {
+                Some(self.deny(id, spec, args, None))
+            }
+            Ok(()) => None,
+            Err(denial) => Some(self.deny(id, spec, args, Some(denial))),
+        }
+    }
+
+    /// Keeps the rate limit reservation of a postponed request, so that it counts only once although it is checked again.
+    #[cold]
+    pub(in crate::frontend) fn keep_turn(&mut self, id: ClientId) {
+        if let Some(seat) = self.clients[id].session.seat_mut() {
+            seat.turn.get_or_insert(self.now);
+        }
+    }
+
+    #[cold]
+    fn intercept_anonymous(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
+        let (users, client) = (self.guard.users(), &mut self.clients[id]);
+        if let UsersSource::Awaited { expected } = users.source {
+            return (spec.id != CommandId::Quit && (expected || depends_on_users(spec, args)))
+                .then(|| self.await_users(id, spec));
+        }
+        if self.guard.throttles(client.reference(id)) {
+            return Some(Taken::Later);
+        }
+        if spec.flags.has(Flag::NoAuth) {
+            return None;
+        }
+        let Some(user) = users.admit(DEFAULT_USER.as_bytes(), None) else {
+            return Some(self.refuse(id, spec, errors::NO_AUTH));
+        };
+        let Some(seat) = Seat::take(user, None, None) else {
+            return Some(self.refuse(id, spec, errors::TOO_MANY_CLIENTS));
+        };
+        client.session.set_seat(Some(seat));
+        self.process.access.without_login.note(client.address.map(|address| address.ip()), self.now);
+        self.intercept(id, spec, args)
+    }
+
+    /// Waits for the user list as a request waits for a leader, because `WRONGPASS` would make the client give up.
+    fn await_users(&mut self, id: ClientId, spec: &'static CommandSpec) -> Taken {
+        if self.wait_for_owner(id) == Taken::Later {
+            return Taken::Later;
+        }
+        if spec.id == CommandId::Watch {
+            self.clients[id].session.transaction_mut().watch_failed();
+        }
+        let error = if spec.route == Route::Connection { errors::USERS_UNKNOWN } else { errors::NO_OWNER };
+        let taken = self.refuse(id, spec, error);
+        // Requests pipelined after the failed `SELECT` must not run in the wrong database.
+        if spec.id == CommandId::Select {
+            self.clients.close_after_replies(id);
+        }
+        taken
+    }
+
+    /// Refuses and records a request. A `denial` of `None` means a script that would bypass the ACL rules.
+    #[cold]
+    fn deny(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, denial: Option<Denial>) -> Taken {
+        let session = &mut self.clients[id].session;
+        session.note(spec, self.now);
+        let user = &session.seat().expect("only a user is denied").user;
+        user.count_denial();
+        let error =
+            denial.map_or_else(|| errors::UNCHECKED_SCRIPT.to_owned(), |denial| user.rights.error(denial, spec));
+        let (reason, object) = denial.unwrap_or(Denial::Command).object(spec, args);
+        let context = if session.in_multi() { "multi" } else { "toplevel" };
+        let incident = Incident::new(reason, context, object, user.config.name.as_bytes());
+        self.record(id, incident);
+        self.refuse(id, spec, &error)
+    }
+
+    fn refuse(&mut self, id: ClientId, spec: &CommandSpec, error: &str) -> Taken {
+        self.stats.command_stats.refused(spec.row());
+        if spec.id != CommandId::Exec {
+            return self.refuse_known(id, error);
+        }
+        self.clients[id].session.drop_transaction();
+        self.refuse_known(id, &errors::exec_abort(error))
+    }
+
+    /// Records a script's error reply if it is an ACL denial.
+    #[cold]
+    pub(in crate::frontend) fn script_failed(&self, id: ClientId, reply: &[u8]) {
+        if let (Some(seat), Some((reason, object))) = (self.clients[id].session.seat(), denial_in_script(reply)) {
+            seat.user.count_denial();
+            self.record(id, Incident::new(reason, "lua", object, seat.user.config.name.as_bytes()));
+        }
+    }
+
+    /// Records a failed login, and throttles the client if failures are too frequent.
+    pub(in crate::frontend) fn login_failed(&mut self, id: ClientId, incident: Incident) {
+        self.record(id, incident);
+        let client = &self.clients[id];
+        if client.session.seat().is_none() {
+            self.guard.count_failed_login(client.reference(id), self.now);
+        }
+    }
+
+    fn record(&self, id: ClientId, incident: Incident) {
+        let client = &self.clients[id];
+        let view = client.session.view(&connection_info(client), self.now);
+        let entries_max = self.server_state.parameters.value("acllog-max-len").parse().unwrap_or(usize::MAX);
+        if let Some(entry) = self.process.access.log.push(incident, &view.line, self.wall(), entries_max) {
+            tell_incident(&entry, self.guard.users(), &view.address);
+        }
+    }
+
+    /// Writes an admin command to the audit log, without its arguments, which may be secrets.
+    pub(in crate::frontend) fn audit_command(&self, id: ClientId, spec: &CommandSpec) {
+        if spec.flags.has(Flag::Admin) && self.has_users() {
+            let client = &self.clients[id];
+            let (user, address) = (client.session.user_name(), connection_info(client).address);
+            tracing::info!(target: AUDIT, user, client = address, command = spec.name, "admin command");
+        }
+    }
+
+    /// Switches to the users of this file version. `read` returns them, or `None` if they cannot be parsed.
+    pub fn follow_users(&mut self, version: u64, read: impl FnOnce() -> Option<UserList>) {
+        if !self.guard.adopt(version, &self.process.access, read, &mut self.clients) {
+            return;
+        }
+        let ousted: Vec<ClientId> = self.clients.select(|_| true).into_iter().filter(|id| !self.reseat(*id)).collect();
+        if !ousted.is_empty() {
+            tracing::info!(target: AUDIT, version, connections = ousted.len(), "connections closed because the user configuration no longer allows them");
+        }
+        ousted.into_iter().for_each(|id| self.client_ended(id));
+    }
+
+    /// Revalidates a client against the new users. Returns whether it may stay connected.
+    fn reseat(&mut self, id: ClientId) -> bool {
+        let has_users = self.has_users();
+        let session = &mut self.clients[id].session;
+        let Some(held) = session.seat() else {
+            // Commands that it queued before the users were known were never checked.
+            if has_users {
+                session.break_transaction();
+            }
+            return true;
+        };
+        let Some(user) = self.guard.users().admit(held.user.config.name.as_bytes(), held.password.as_ref()).cloned()
+        else {
+            return false;
+        };
+        if Arc::ptr_eq(&user, &held.user) {
+            return true;
+        }
+        let is_same = user.script_rights == held.user.script_rights
+            && user.config.unchecked_scripts == held.user.config.unchecked_scripts;
+        session.set_seat(Seat::take(&user, held.password, Some(held)));
+        if is_same {
+            return true;
+        }
+        session.break_transaction();
+        self.account_transaction(id);
+        self.may_stay(id, &user)
+    }
+
+    /// Whether the user's rights still allow the client's blocking command, tracked prefixes and subscriptions.
+    fn may_stay(&self, id: ClientId, user: &User) -> bool {
+        let may_wait = self.clients[id].blocked.is_none_or(|request| {
+            let (body, mut spans) = (self.requests[request].body(), Vec::new());
+            parse_array(body, &mut spans).is_ok() && {
+                let args = Args::new(body, &spans);
+                self.backend.resolve(args).is_ok_and(|spec| user.rights.check(spec, args).is_ok())
+            }
+        });
+        let tracking = self.clients[id].session.tracking();
+        let may_track = tracking.iter().flat_map(|it| &it.prefixes).all(|prefix| user.rights.allows_prefix(prefix));
+        may_wait && may_track && B::Subscribers::SUPPORT.is_none_or(|it| it.may_listen(self, id, &user.rights))
+    }
+}
+
+/// Whether an unauthenticated client must read its replies before more requests are accepted. It is rechecked when it does.
+#[cold]
+pub fn must_read_first<B: Backend>(client: &Client<B>) -> bool {
+    client.output.waiting_bytes() > UNREAD_BYTES_MAX
+}
+
+/// Whether a request must wait for the accepted users even if the process's own file, which may be stale, has none.
+fn depends_on_users(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let logs_in =
+        spec.id == CommandId::Auth || spec.id == CommandId::Hello && (2..args.len()).any(|at| args.is(at, "auth"));
+    logs_in || spec.route != Route::Connection || spec.is_write() || spec.flags.has(Flag::Admin)
+}
+
+/// Whether a request runs a script that could exceed its user's rights, on a backend that does not check the script's commands.
+#[inline]
+fn escapes_rules(user: &User, spec: &CommandSpec) -> bool {
+    let runs_script = spec.categories.has(Category::Scripting) && !spec.keys.is_empty();
+    runs_script && !user.config.unchecked_scripts && !user.rights.is_unrestricted()
+}
