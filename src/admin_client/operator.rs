@@ -37,29 +37,14 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// The most redirects to follow when looking for the catalog's leader.
 const REDIRECTS_MAX: usize = 4;
 
-/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorError {
     /// The connection failed or broke. It is unknown whether the node received the request.
     #[error("node `{node}` at {addr}: {reason}")]
-    Unreachable {
-        /// The node.
-        node: NodeName,
-        /// Its address.
-        addr: String,
-        /// What went wrong.
-        reason: String,
-    },
+    Unreachable { node: NodeName, addr: String, reason: String },
     /// The node was reached, but it refused, or its response could not be understood.
     #[error("node `{node}` at {addr} refused: {reason}")]
-    Refused {
-        /// The node.
-        node: NodeName,
-        /// Its address.
-        addr: String,
-        /// Its reason.
-        reason: String,
-    },
+    Refused { node: NodeName, addr: String, reason: String },
     /// None of the nodes leads the catalog, or the one that does was not reached.
     #[error("no leader of the catalog was found: {0}")]
     NoLeader(String),
@@ -74,10 +59,8 @@ impl OperatorError {
     }
 }
 
-/// A node and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its name.
     pub node: NodeName,
     /// Its `host:port`, from the catalog if available.
     pub addr: String,
@@ -219,9 +202,6 @@ impl Operator {
     }
 
     /// Opens a connection for several requests to one node.
-    ///
-    /// # Errors
-    /// As [`ask`](Self::ask).
     pub async fn connect(&self, target: &Target) -> Result<OperatorConnection, OperatorError> {
         let accepted = self.connect_at(Target { elsewhere: None, ..target.clone() });
         let Some(addr) = &target.elsewhere else { return accepted.await };
@@ -320,9 +300,6 @@ impl Operator {
     }
 
     /// Proposes a file to the catalog.
-    ///
-    /// # Errors
-    /// As [`ask_leader`](Self::ask_leader).
     pub async fn propose(&self, targets: &[Target], text: &str, origin: &str) -> Result<CatalogOutcome, OperatorError> {
         let request = ControlRequest::Propose { text: text.to_owned(), origin: origin.to_owned() };
         match self.ask_leader(targets, &request).await? {
@@ -332,9 +309,6 @@ impl Operator {
     }
 
     /// Asks the catalog's leader what would delay the acceptance of a file.
-    ///
-    /// # Errors
-    /// As [`ask_leader`](Self::ask_leader).
     pub async fn foresee(&self, targets: &[Target], text: &str) -> Result<Vec<Hindrance>, OperatorError> {
         match self.ask_leader(targets, &ControlRequest::Foresee { text: text.to_owned() }).await? {
             ControlReply::Foreseen(hindrances) => Ok(hindrances),
@@ -381,7 +355,6 @@ impl OperatorConnection {
         Ok(Self { channel, welcome, next_id: 1 })
     }
 
-    /// The node.
     pub const fn target(&self) -> &Target {
         &self.channel.target
     }
@@ -392,17 +365,11 @@ impl OperatorConnection {
     }
 
     /// Sends one request and waits for the response.
-    ///
-    /// # Errors
-    /// As [`Operator::ask`].
     pub async fn ask(&mut self, request: &ControlRequest) -> Result<ControlReply, OperatorError> {
         self.ask_for_bytes(request).await.map(|(reply, _)| reply)
     }
 
     /// Like `ask`, and also returns the response's binary payload.
-    ///
-    /// # Errors
-    /// As [`Operator::ask`].
     pub async fn ask_for_bytes(&mut self, request: &ControlRequest) -> Result<(ControlReply, Vec<u8>), OperatorError> {
         let id = self.next_id;
         self.next_id += 1;
@@ -422,9 +389,6 @@ impl OperatorConnection {
     }
 
     /// Sends one message and waits for the next of its kind.
-    ///
-    /// # Errors
-    /// As [`Operator::ask`].
     pub async fn exchange(&mut self, kind: Kind, payload: &[u8]) -> Result<Vec<u8>, OperatorError> {
         let mut out = Vec::new();
         put_message(&mut out, kind, |out| out.extend_from_slice(payload));
@@ -506,7 +470,6 @@ impl Received {
         }
     }
 
-    /// The next whole message.
     fn next(&mut self) -> Result<Option<(Kind, Vec<u8>)>, FrameError> {
         while let Some(frame) = split_frame(&self.buffer)? {
             let consumed = frame.consumed;

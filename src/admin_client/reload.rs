@@ -84,9 +84,6 @@ pub struct Reload<C> {
 impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
     /// Starts watching. `config` is the file as read at startup, and `name` is a label for the nodes' logs. A file that was modified just
     /// before may be incomplete, so it is proposed only once the watcher has confirmed that it is complete.
-    ///
-    /// # Errors
-    /// When the watcher cannot be started.
     pub fn start(path: &Path, config: ShardsConfig, name: &str, catalog: C) -> std::io::Result<Self> {
         let may_be_half = is_fresh(path);
         let trouble = FileTrouble::default();
@@ -104,7 +101,6 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
         })
     }
 
-    /// Proposes with the process's secret.
     pub fn with_keyring(mut self, keyring: Keyring) -> Self {
         self.operator.keyring = keyring;
         self

@@ -11,10 +11,8 @@ use super::{BackupError, Store};
 use crate::keyspace::RestoredSlot;
 use crate::topology::ClusterId;
 
-/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupCheck {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The restorable time ranges, in order, with a gap between each two.
     pub spans: Vec<TimeSpan>,
@@ -24,10 +22,6 @@ pub struct BackupCheck {
     pub damaged: BTreeMap<String, String>,
 }
 
-/// Checks a backup.
-///
-/// # Errors
-/// The store cannot be read, or has no readable manifest.
 pub fn check(store: &Store) -> Result<BackupCheck, BackupError> {
     loop {
         let manifest = Manifest::read(store)?;

@@ -59,9 +59,7 @@ impl ReadCluster {
     }
 
     /// The responding nodes with a readable replica of the shard. Followers come first, to keep load off the leader.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Fails if there is none.
     pub async fn replicas(&self, shard: ShardId) -> Result<Vec<Target>, String> {
         let catalog = self.catalog();
         let records = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());

@@ -81,9 +81,7 @@ pub struct LogEnds {
 /// A restorable time range, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct TimeSpan {
-    /// The earliest restorable time.
     pub from_ms: u64,
-    /// The latest restorable time.
     pub until_ms: u64,
 }
 
@@ -106,9 +104,6 @@ impl FullCopy {
 
 impl Manifest {
     /// Reads the manifest of an existing backup.
-    ///
-    /// # Errors
-    /// The manifest is missing or unreadable.
     pub fn read(store: &Store) -> Result<Self, BackupError> {
         Self::find(store)?.ok_or_else(|| BackupError::Refused("there is no backup".to_owned()))
     }

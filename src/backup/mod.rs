@@ -37,7 +37,6 @@ pub use recorder::{BackupOptions, Recorded, record};
 pub use replay::{RestoredCluster, restore};
 pub use store::Store;
 
-/// Why a backup cannot be made or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The store or the cluster is unavailable. Retry later.
@@ -45,12 +44,7 @@ pub enum BackupError {
     Unavailable(String),
     /// An object is missing or corrupt, so whatever depends on it cannot be restored.
     #[error("{object}: {what}")]
-    Damaged {
-        /// Its name.
-        object: String,
-        /// What is wrong with it.
-        what: String,
-    },
+    Damaged { object: String, what: String },
     /// The operation is not possible as requested.
     #[error("{0}")]
     Refused(String),

@@ -6,7 +6,6 @@ use super::checkpoints::Checkpoint;
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::{LogIndex, ShardId};
 
-/// The header of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentHead {
     /// All its entries were read before this time.
@@ -18,7 +17,6 @@ pub struct SegmentHead {
 wire_struct! {
     /// Consecutive entries of one log.
     pub struct EntryRun<'a> {
-        /// The shard whose log they belong to.
         pub shard: ShardId,
         /// The index before the first entry.
         pub after: LogIndex,

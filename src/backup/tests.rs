@@ -155,7 +155,7 @@ impl World {
         Checkpoint { complete_ms: self.now_ms, noted_ms: self.now_ms, positions, next_shard: C.next() }
     }
 
-    /// A full copy. `meanwhile` happens between the states of B and of A.
+    /// Takes a full copy. `meanwhile` runs between the snapshots of B and A.
     fn copy(&mut self, meanwhile: impl FnOnce(&mut Self)) -> Result<(), BackupError> {
         let first_segment = self.manifest.next_segment;
         let take = |world: &Self, id| {

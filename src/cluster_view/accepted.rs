@@ -38,15 +38,11 @@ impl AcceptedFile {
         Self(path.into())
     }
 
-    /// An explicit path.
     pub const fn at(path: PathBuf) -> Self {
         Self(path)
     }
 
     /// Loads the configuration to apply: the operator's file, or else the saved copy together with the reason for rejecting that file.
-    ///
-    /// # Errors
-    /// As [`judge`](Self::judge).
     pub fn load(&self, config: &Path) -> Result<(ShardsFile, Option<String>), ConfigError> {
         self.judge(load_known(config))
     }

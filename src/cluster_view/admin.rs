@@ -15,12 +15,10 @@ use crate::net::http::{self, HttpAnswer, HttpLimits};
 pub struct LostLines(Arc<AtomicU64>);
 
 impl LostLines {
-    /// Counts dropped lines.
     pub fn add(&self, lines: u64) {
         self.0.fetch_add(lines, Ordering::Relaxed);
     }
 
-    /// The total so far.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -94,7 +92,7 @@ mod tests {
         address
     }
 
-    /// As `nc` does it.
+    /// Sends a request the way `nc` does.
     async fn ask(address: SocketAddr, line: &str) -> String {
         let mut asking = TcpStream::connect(address).await.unwrap();
         asking.write_all(format!("{line}\r\n\r\n").as_bytes()).await.unwrap();

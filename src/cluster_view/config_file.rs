@@ -18,18 +18,12 @@ pub fn is_fresh(path: &Path) -> bool {
     written.is_ok_and(|time| time.elapsed().unwrap_or_default() < REST)
 }
 
-/// Reads and validates the file of a cluster.
-///
-/// # Errors
-/// The file is invalid or unreadable, or describes Redis shards.
+/// Reads and validates the file of a cluster. Fails if the file describes Redis shards.
 pub fn load(path: &Path) -> Result<ShardsConfig, ConfigError> {
     judge(path, read_small(path), ShardsFile::parse)?.cluster(&path.display().to_string())
 }
 
 /// Reads and validates a proposed edit of either kind of file. It may come from a pipe, in which case this blocks.
-///
-/// # Errors
-/// The file is invalid or unreadable.
 pub fn load_edit(path: &Path) -> Result<ShardsFile, ConfigError> {
     let name = path.display().to_string();
     let file = ShardsFile::parse(&read_whole(path)?, &name)?;
@@ -38,9 +32,6 @@ pub fn load_edit(path: &Path) -> Result<ShardsFile, ConfigError> {
 }
 
 /// Like `load_edit`, but requires a cluster's file.
-///
-/// # Errors
-/// As [`load`].
 pub fn load_cluster_edit(path: &Path) -> Result<ShardsConfig, ConfigError> {
     load_edit(path)?.cluster(&path.display().to_string())
 }
@@ -55,9 +46,6 @@ pub fn check_edit(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
 }
 
 /// Reads the text of a file or a pipe. Blocks on a pipe.
-///
-/// # Errors
-/// The file is unreadable.
 pub fn read_whole(path: &Path) -> Result<String, ConfigError> {
     judge(path, read_small_blocking(path), |text, _| Ok(text.to_owned()))
 }
@@ -68,9 +56,6 @@ pub fn all_may_read(path: &Path) -> Option<bool> {
 }
 
 /// Restricts a file to its owner and group. Returns whether others had any permissions.
-///
-/// # Errors
-/// The file's permissions cannot be read or changed.
 pub fn hide(path: &Path) -> std::io::Result<bool> {
     let mode = std::fs::metadata(path)?.permissions().mode();
     if mode & 0o007 != 0 {
@@ -88,9 +73,6 @@ pub fn warn_if_exposed(file: &ShardsFile, path: &Path) {
 
 /// Reads the parts of either kind of file that this release understands, and logs unknown keys. A file written for a later release still
 /// provides the cluster's addresses.
-///
-/// # Errors
-/// As [`load_edit`].
 pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
     let file = judge(path, read_small(path), ShardsFile::parse_known)?;
     // No catalog will validate this file.
@@ -104,9 +86,6 @@ pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
 }
 
 /// Like `load_known`, but requires a cluster's file.
-///
-/// # Errors
-/// As [`load`].
 pub fn load_cluster(path: &Path) -> Result<ShardsConfig, ConfigError> {
     load_known(path)?.cluster(&path.display().to_string())
 }

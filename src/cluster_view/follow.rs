@@ -17,7 +17,6 @@ use crate::topology::{RedisConfig, ShardsFile};
 /// The applied configuration and its reload status, for reporting.
 #[derive(Clone, Debug)]
 pub struct Followed {
-    /// The applied configuration.
     pub config: Arc<RedisConfig>,
     /// What the last edit re-mapped, if it did.
     pub remapped: Option<String>,
@@ -39,9 +38,6 @@ pub struct Follow<F> {
 impl<F: Fn(&Followed)> Follow<F> {
     /// Starts watching. `config` is the configuration at startup, which may differ from the file. `report` is called once now, and after
     /// every change.
-    ///
-    /// # Errors
-    /// When the watcher cannot be started.
     pub fn start(
         path: &Path,
         config: Arc<RedisConfig>,

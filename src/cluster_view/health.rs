@@ -8,10 +8,8 @@ use std::time::Duration;
 
 use crate::net::{Moment, RoundTrip};
 
-/// The intervals and timeouts of failure detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealthTimes {
-    /// The heartbeat interval.
     pub heartbeat: Duration,
     /// The heartbeat interval while there are no requests. Changes are reported immediately in any case.
     pub heartbeat_at_rest: Duration,
@@ -21,7 +19,6 @@ pub struct HealthTimes {
     pub connect_max: Duration,
     /// The backoff after the first failed connect. Each further failure doubles it.
     pub backoff_min: Duration,
-    /// The maximum backoff.
     pub backoff_max: Duration,
 }
 
@@ -52,9 +49,7 @@ pub enum Phase {
 /// What is due for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Nothing yet.
     Nothing,
-    /// Open a connection.
     Connect,
     /// Send a heartbeat with this sequence number.
     Heartbeat(u64),
@@ -96,7 +91,6 @@ impl Health {
         }
     }
 
-    /// The connection state.
     pub const fn phase(&self) -> Phase {
         self.phase
     }

@@ -45,7 +45,6 @@ impl LastStatus {
         true
     }
 
-    /// All replicas.
     pub fn replicas(&self) -> impl Iterator<Item = &ReplicaStatus> {
         self.replicas.values()
     }

@@ -16,7 +16,6 @@ pub struct Leaders {
     pub situation: Situation,
     /// The node of each candidate.
     pub nodes: Vec<NodeName>,
-    /// The ID of each shard.
     pub shards: Vec<ShardId>,
     /// The report of each shard's leader, if known.
     pub reports: Vec<Option<LeaderReport>>,

@@ -28,7 +28,6 @@ pub const POLL: Duration = Duration::from_secs(1);
 /// The capacity of the event channel. The watcher blocks when it is full.
 const EVENTS_MAX: usize = 16;
 
-/// What happened to the file.
 #[derive(Clone, Debug)]
 pub enum WatchEvent {
     /// It has new, valid contents. The catalog decides whether they are a newer version.
@@ -49,9 +48,6 @@ pub struct ConfigWatcher {
 
 impl ConfigWatcher {
     /// Watches `path`. `known` is the text that the caller has already read, which is not reported.
-    ///
-    /// # Errors
-    /// When no thread can be started.
     pub fn start(path: &Path, known: Option<&str>) -> std::io::Result<Self> {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let judge = Judge::new(&path.display().to_string(), known);
@@ -73,7 +69,6 @@ impl ConfigWatcher {
 /// The decision after one read of the file.
 #[derive(Debug)]
 pub enum Judgement {
-    /// Nothing new.
     Nothing,
     /// New contents that must prove stable: read again after [`QUIET`].
     LookAgain,

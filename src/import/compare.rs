@@ -33,7 +33,6 @@ const RECHECKS: usize = 2;
 const SUSPECTS_MAX: usize = 100_000;
 const NAMED_MAX: usize = 20;
 
-/// The result of a comparison.
 #[derive(Debug, Default, Serialize)]
 pub struct ImportComparison {
     /// Whether all keys were compared, and the cluster was scanned for extra keys.

@@ -305,7 +305,6 @@ impl ImportJob {
         }
     }
 
-    /// Asks all threads to stop.
     pub fn stop(&self) {
         self.is_stopping.store(true, Relaxed);
     }

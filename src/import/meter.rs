@@ -86,7 +86,6 @@ impl ImportMeter {
         change(lock(&self.parts).entry(part).or_default());
     }
 
-    /// Records that a source has entered a phase.
     pub fn enter(&self, part: usize, phase: ImportPhase) {
         self.update(part, |progress| (progress.phase, progress.done, progress.total) = (phase, 0, 0));
     }

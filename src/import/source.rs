@@ -5,7 +5,6 @@
 
 use anyhow::Result;
 
-/// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceKey {
     pub database: u32,
@@ -25,7 +24,6 @@ pub enum Reread {
     Unchanged,
     /// The key no longer exists.
     Absent,
-    /// The key as it is now.
     Found(SourceKey),
 }
 

@@ -42,7 +42,6 @@ impl Sub<Duration> for Moment {
     }
 }
 
-/// A source of time.
 pub trait TimeSource: Send + Sync {
     /// The monotonic clock.
     fn now(&self) -> Moment;
@@ -50,18 +49,15 @@ pub trait TimeSource: Send + Sync {
     fn wall(&self) -> LogTime;
 }
 
-/// A handle to a source of time.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn TimeSource>);
 
 impl Clock {
-    /// The operating system's clocks.
     #[allow(clippy::disallowed_methods, reason = "this is the seam")]
     pub fn system() -> Self {
         Self(Arc::new(System { start: Instant::now() }))
     }
 
-    /// A clock with a custom time source.
     pub fn of(source: Arc<dyn TimeSource>) -> Self {
         Self(source)
     }

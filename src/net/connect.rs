@@ -12,10 +12,7 @@ use tokio::time::timeout;
 /// the one-second connect timeout.
 pub const HEAD_START: Duration = Duration::from_millis(100);
 
-/// Connects to the first of these addresses that accepts.
-///
-/// # Errors
-/// No address accepts. The error is that of the last attempt.
+/// Connects to the first of these addresses that accepts. If none accepts, returns the error of the last attempt.
 pub async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
     if let [only] = addrs {
         return TcpStream::connect(only).await;

@@ -47,9 +47,6 @@ pub fn is_among_last(stream: &impl AsRawFd, most: u64) -> bool {
 
 /// Configures TCP keepalive so that the connection fails within this time if its peer dies silently: either keepalive probes or sent data
 /// go unacknowledged.
-///
-/// # Errors
-/// The connection is gone.
 pub fn notice_death(stream: &impl AsFd, within: Duration) -> std::io::Result<()> {
     let interval = within / 20;
     let questions = TcpKeepalive::new().with_time(within / 2).with_interval(interval);
@@ -62,9 +59,6 @@ pub fn notice_death(stream: &impl AsFd, within: Duration) -> std::io::Result<()>
 
 /// Makes a connection fail if sent data stays unacknowledged for this long (`TCP_USER_TIMEOUT`). Outside Linux the system's default
 /// applies, which is minutes.
-///
-/// # Errors
-/// The connection is gone.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "the limit cannot be set"))]
 pub fn limit_silence(stream: &impl AsFd, at_most: Duration) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]

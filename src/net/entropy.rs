@@ -14,7 +14,6 @@ enum State {
 }
 
 impl Entropy {
-    /// The operating system's randomness.
     pub fn system() -> Self {
         Self(Arc::new(Mutex::new(State::System)))
     }
@@ -24,7 +23,6 @@ impl Entropy {
         Self(Arc::new(Mutex::new(State::Seeded(Random::new(seed)))))
     }
 
-    /// 64 random bits.
     #[allow(clippy::disallowed_methods, reason = "this is the seam")]
     pub fn next(&self) -> u64 {
         match &mut *self.0.lock().expect("no panic while holding the lock") {
@@ -43,7 +41,6 @@ impl Entropy {
         words.concat()[..bits.div_ceil(4)].to_owned()
     }
 
-    /// 128 random bits.
     pub fn next_u128(&self) -> u128 {
         u128::from(self.next()) << 64 | u128::from(self.next())
     }

@@ -24,7 +24,6 @@ pub enum Writer {
     Done,
 }
 
-/// The events of one file.
 pub struct FileEvents {
     path: PathBuf,
     /// None if the system provides no events.
@@ -47,7 +46,6 @@ struct Seen {
 }
 
 impl FileEvents {
-    /// Starts watching.
     pub fn new(path: &Path) -> Self {
         let seen = Arc::<(Mutex<Seen>, Condvar)>::default();
         let shared = Arc::clone(&seen);

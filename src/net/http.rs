@@ -21,13 +21,11 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// How long to pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The content type of plain text.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
 /// A response with a complete body.
 pub type HttpAnswer = Response<Full<Bytes>>;
 
-/// A server's resource limits.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpLimits {
     /// The maximum number of open connections. A new one evicts the oldest, which is probably idle, since requests are answered at once.
@@ -36,7 +34,6 @@ pub struct HttpLimits {
     pub exchange_max: Duration,
 }
 
-/// Builds a response with this content type.
 pub fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> HttpAnswer {
     let mut answer = Response::new(Full::new(body.into()));
     *answer.status_mut() = status;

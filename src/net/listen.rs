@@ -5,13 +5,9 @@ use std::net::{SocketAddr, TcpListener};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// The listen backlog.
 const BACKLOG: i32 = 4096;
 
 /// Opens `count` listeners on one address. Port 0 picks a free port. Also returns the bound address.
-///
-/// # Errors
-/// The address cannot be bound.
 pub fn listen(address: SocketAddr, count: usize) -> io::Result<(SocketAddr, Vec<TcpListener>)> {
     // `SO_REUSEPORT` would also share the port with another process. Binding without it first detects that.
     let first = bind(address, false)?;

@@ -26,23 +26,18 @@ pub use system::{Bell, Readiness, send};
 /// The maximum number of events per poll.
 const EVENTS_MAX: usize = 1024;
 
-/// A readiness event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
     /// The token that the socket was registered with.
     pub token: u64,
     /// There may be data or end of file to read.
     pub readable: bool,
-    /// The socket has become writable.
     pub writable: bool,
     /// The peer has stopped sending, or the connection broke, so reading will reach the end.
     pub ended: bool,
 }
 
 /// Reads the available bytes from a socket.
-///
-/// # Errors
-/// Those of `recv(2)`.
 #[inline]
 pub fn receive(socket: &impl AsRawFd, buffer: &mut [u8]) -> io::Result<usize> {
     // SAFETY: the pointer and length come from the same slice.
@@ -50,9 +45,6 @@ pub fn receive(socket: &impl AsRawFd, buffer: &mut [u8]) -> io::Result<usize> {
 }
 
 /// Like [`receive`], but appends up to `at_most` bytes to a buffer's spare capacity.
-///
-/// # Errors
-/// Those of `recv(2)`.
 pub fn receive_behind(socket: &impl AsRawFd, buffer: &mut Vec<u8>, at_most: usize) -> io::Result<usize> {
     let (held, room) = (buffer.len(), buffer.spare_capacity_mut());
     // SAFETY: the length is within the spare capacity, and the call has initialized as many bytes as it returns.

@@ -28,11 +28,9 @@ pub struct Endpoint {
     pub login: Vec<Vec<u8>>,
     /// `None` for a plaintext connection.
     pub tls: Option<Arc<ClientConfig>>,
-    /// The limits of each connection.
     pub limits: Limits,
 }
 
-/// Timeouts and size limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The timeout for connecting to one address.
@@ -213,7 +211,7 @@ impl RespConnection {
         })
     }
 
-    /// The next reply. An error reply is a [`ErrorReply`].
+    /// The next reply. An error reply becomes an [`ErrorReply`].
     pub fn success(&mut self) -> Result<RespValue> {
         self.reply()?.or_error()
     }
@@ -231,7 +229,6 @@ impl RespConnection {
         Ok(())
     }
 
-    /// Sets the read timeout.
     pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.input.get_ref().socket.set_read_timeout(Some(timeout))
     }

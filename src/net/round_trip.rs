@@ -17,7 +17,6 @@ pub struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// Adds a sample.
     pub fn note(&mut self, took: Duration) {
         self.samples.rotate_right(1);
         self.samples[0] = Some(took);

@@ -15,7 +15,6 @@ pub struct BalanceView {
     pub weigh: Weigh,
     /// The leader distribution before and after the transfers.
     pub islands: Vec<Island>,
-    /// The transfers.
     pub transfers: Vec<TransferView>,
     /// The shards whose leaders cannot be moved, with the reasons.
     pub held: Vec<HeldView>,
@@ -28,10 +27,8 @@ pub struct HeldView {
     reason: String,
 }
 
-/// A leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TransferView {
-    /// The shard.
     pub shard: String,
     /// The current leader.
     pub from: String,
@@ -52,9 +49,7 @@ pub struct TransferView {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferOutcome {
-    /// It has not begun.
     Planned,
-    /// It took effect.
     Done,
     /// It failed for this reason.
     Failed(String),
@@ -72,7 +67,6 @@ impl TransferView {
         Self { shard, from, from_host, to, to_host, outcome: TransferOutcome::Planned, took_ms: None }
     }
 
-    /// A human-readable line.
     pub fn text(&self) -> String {
         let Self { shard, from, from_host, to, to_host, outcome, took_ms } = self;
         let place = |name: &str, host: &str| if name == host { name.to_owned() } else { format!("{name} on {host}") };
@@ -100,7 +94,6 @@ impl BalanceView {
         }
     }
 
-    /// The human-readable plan.
     pub fn text(&self) -> String {
         let mut lines = islands(&self.islands);
         for held in &self.held {
@@ -131,7 +124,6 @@ pub struct HostLeaders {
 }
 
 impl HostLeaders {
-    /// Computes the distribution from the nodes' reports.
     pub fn of(catalog: &Catalog, gathered: &Gathered) -> Self {
         let reports = gathered.reports().map(|report| (report.node.clone(), report.leaders.clone()));
         let leaders = Leaders::of(catalog, &reports.collect());

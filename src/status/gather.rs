@@ -23,9 +23,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The report of one node, or why there is none.
 #[derive(Clone, Debug)]
 pub struct NodeAnswer {
-    /// The node.
     pub target: Target,
-    /// Its report.
     pub report: Result<NodeReport, String>,
 }
 
@@ -39,12 +37,10 @@ pub struct Gathered {
 }
 
 impl Gathered {
-    /// Whether no node answered.
     pub fn is_silent(&self) -> bool {
         self.answers.iter().all(|answer| answer.report.is_err())
     }
 
-    /// The nodes and their addresses.
     pub fn targets(&self) -> Vec<Target> {
         self.answers.iter().map(|answer| answer.target.clone()).collect()
     }
@@ -59,7 +55,6 @@ impl Gathered {
         self.target(self.leader(shard)?.0)
     }
 
-    /// The reports of the nodes that answered.
     pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
         self.answers.iter().flat_map(|answer| &answer.report)
     }
@@ -153,7 +148,6 @@ pub type Insights = BTreeMap<NodeName, Insight>;
 /// The parameters of one poll of the cluster.
 #[derive(Clone, Copy)]
 pub struct ClusterQuery<'a> {
-    /// The client that sends the requests.
     pub operator: &'a Operator,
     /// The catalog from an earlier poll. It is fetched again only if it has changed, and is kept while no node responds.
     pub known: Option<&'a Catalog>,
@@ -161,7 +155,6 @@ pub struct ClusterQuery<'a> {
     pub events: Option<usize>,
 }
 
-/// Asks all nodes for their reports.
 pub async fn gather(operator: &Operator, config: &ShardsConfig) -> Gathered {
     ClusterQuery { operator, known: None, events: None }.gather(config).await.0
 }
@@ -271,10 +264,7 @@ fn newest(one: Option<Catalog>, other: Option<Catalog>) -> Option<Catalog> {
     }
 }
 
-/// The newest catalog.
-///
-/// # Errors
-/// No node responded, or the cluster has not been created.
+/// The newest catalog. Fails if no node responded, or the cluster has not been created.
 pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
     match (&gathered.catalog, gathered.first_problem()) {
         (Some(catalog), _) => Ok(catalog),

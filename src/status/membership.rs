@@ -66,7 +66,6 @@ impl MemberInTransit {
         record.replicas.iter().filter(|r| r.id != leader.replica).map(joining).collect()
     }
 
-    /// A human-readable line.
     pub fn text(&self) -> String {
         let Self { shard, replica, node, committed, .. } = self;
         let node = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
@@ -98,7 +97,6 @@ impl StoppedReplica {
             .collect()
     }
 
-    /// A human-readable line.
     pub fn text(&self) -> String {
         format!("shard {}: the replica on {} stopped: {}", self.shard, self.node, self.reason)
     }

@@ -81,7 +81,6 @@ pub struct EvictedNode {
 }
 
 impl ClusterProgress {
-    /// Combines the catalog with the leaders' reports.
     pub fn of(catalog: &Catalog, gathered: &Gathered) -> Self {
         let moves = moves(catalog, gathered);
         let sum = |of: fn(&MoveStatus) -> u64| moves.iter().map(of).sum::<u64>();

@@ -59,7 +59,6 @@ fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
 }
 
 impl UsersOverview {
-    /// The overview of a file's users.
     pub fn of(users: &UserList, report: Option<UsersReport>) -> Self {
         let row = |user: &UserConfig| UserRow {
             name: user.name.clone(),
@@ -80,7 +79,6 @@ impl UsersOverview {
         gathered.catalog.as_ref().and_then(Catalog::users).map(|users| Self::of(&users, usage(gathered)))
     }
 
-    /// The human-readable table.
     pub fn lines(&self) -> Vec<String> {
         let head = ["USER", "CONNECTIONS", "OLD PASSWORD", "REJECTED", "THROTTLED", "DENIED", "RULES"];
         let rows = self.users.iter().map(|user| {
@@ -128,7 +126,6 @@ struct UserChange {
 }
 
 impl UsersPlan {
-    /// Compares the users of two files.
     pub fn of(before: &UserList, after: &UserList, report: Option<UsersReport>) -> Self {
         let closes = before.is_open() && !after.is_open();
         let added = after.iter().filter(|user| before.get(&user.name).is_none());

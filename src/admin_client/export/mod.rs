@@ -27,7 +27,6 @@ const TRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often nodes are told to retain their snapshots, which otherwise expire after a minute.
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why an export failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// No consistent cut was reached before the timeout.
@@ -36,7 +35,6 @@ pub enum ExportError {
     /// A node failed while it was read.
     #[error("the export was interrupted: {0}")]
     Node(OperatorError),
-    /// Writing the output failed.
     #[error("{0}")]
     Output(String),
 }
@@ -53,10 +51,8 @@ impl From<std::io::Error> for ExportError {
     }
 }
 
-/// The parameters of an export.
 #[derive(Clone, Debug)]
 pub struct Exporter {
-    /// The client for control requests to the nodes.
     pub operator: Operator,
     /// The known node addresses.
     pub targets: Vec<Target>,
@@ -81,9 +77,6 @@ pub struct FrozenCluster {
 
 impl Exporter {
     /// Snapshots all shards. Waits up to `wait_max` for elections and slot migrations to finish.
-    ///
-    /// # Errors
-    /// [`ExportError::NoCut`].
     pub async fn freeze(&self, wait_max: Duration) -> Result<FrozenCluster, ExportError> {
         let deadline = self.clock.now() + wait_max;
         let cut = loop {
@@ -107,9 +100,6 @@ impl FrozenCluster {
     }
 
     /// Streams the file to `output` in chunks. Set `again` if it will be written once more, so that nodes retain what was already read.
-    ///
-    /// # Errors
-    /// [`ExportError::Node`] or [`ExportError::Output`].
     pub async fn write(
         &mut self,
         again: bool,

@@ -34,7 +34,6 @@ const CLOCK_DISTANCE_MAX: Duration = Duration::from_secs(60);
 /// How many times a one-off backup may fall behind and start over.
 const GAPS_MAX: u32 = 3;
 
-/// How a backup is made.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupOptions {
     /// Whether the backup continues after its first full copy.
@@ -51,10 +50,8 @@ pub struct BackupOptions {
     pub patience: Duration,
 }
 
-/// The contents of a backup when its process exits.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Recorded {
-    /// The cluster.
     pub cluster: ClusterId,
     /// Bytes of the newest full copy.
     pub bytes: u64,

@@ -46,7 +46,6 @@ impl Store {
         }
     }
 
-    /// A destination in a directory.
     pub fn directory(disk: Disk, path: &Path) -> Self {
         Self(Arc::new(Directory::new(disk, path)))
     }

@@ -25,7 +25,6 @@ pub struct BeanstalkFlags {
 }
 
 impl BeanstalkFlags {
-    /// Copies the flags into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) {
         let (space, job_bytes_max) = (self.beanstalk_space.clone(), self.beanstalk_job_bytes_max);
         options.ports.beanstalk = self.beanstalk_listen.map(|listen| BeanstalkOptions { listen, space, job_bytes_max });

@@ -40,7 +40,6 @@ impl ClientFlags {
         std::iter::once(self.listen).chain(self.memcached.memcached_listen).chain(self.beanstalk.beanstalk_listen)
     }
 
-    /// Copies the flags into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {
         (options.admin_listen, options.reads) = (self.admin_listen, self.reads);
         self.memcached.apply(options);

@@ -22,7 +22,6 @@ pub struct ClusterClientFlags {
 }
 
 impl ClusterClientFlags {
-    /// Copies the flags into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {
         if self.cluster_enabled && self.cluster_clients == ClusterClients::Off {
             anyhow::bail!("--cluster-enabled cannot go with --cluster-clients off");

@@ -24,7 +24,6 @@ pub struct MemcachedFlags {
 }
 
 impl MemcachedFlags {
-    /// Copies the flags into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) {
         let (may_flush, data_bytes_max) = (self.memcached_flush, self.memcached_max_value);
         options.ports.memcached =

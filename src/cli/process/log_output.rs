@@ -41,9 +41,6 @@ struct Waiting {
 
 impl LogOutput {
     /// Starts the thread that writes to `stream`. `note` formats the line that reports dropped lines.
-    ///
-    /// # Errors
-    /// The thread cannot be spawned.
     pub fn start(
         stream: impl Write + Send + 'static,
         note: impl Fn(u64) -> Vec<u8> + Send + 'static,
@@ -54,7 +51,6 @@ impl LogOutput {
         Ok(Self(shared))
     }
 
-    /// How many lines were lost so far.
     pub fn lost(&self) -> LostLines {
         self.0.lost.clone()
     }
@@ -193,7 +189,7 @@ mod tests {
         format!("{lines} are missing\n").into_bytes()
     }
 
-    /// Takes each write when it is told how that ends.
+    /// A stream whose writes block until the test supplies their results.
     struct Stream {
         ends: Receiver<io::Result<usize>>,
         written: Sender<Vec<u8>>,

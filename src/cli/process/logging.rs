@@ -17,7 +17,6 @@ use crate::cluster_view::admin::LostLines;
 /// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The log of this process.
 #[derive(Clone, Debug)]
 pub struct Log(LogOutput);
 
@@ -49,7 +48,6 @@ impl Log {
         Ok(log)
     }
 
-    /// How many lines were lost so far.
     pub fn lost(&self) -> LostLines {
         self.0.lost()
     }

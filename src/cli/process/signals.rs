@@ -12,7 +12,6 @@ const HARMLESS: [libc::c_int; 3] = [
     libc::SIGXFSZ,
 ];
 
-/// Ignores the signals in `HARMLESS`.
 pub fn ignore_harmless() {
     for number in HARMLESS {
         // SAFETY: no handler is installed, the signal is ignored.

@@ -50,7 +50,6 @@ pub struct FullScreen {
 }
 
 impl FullScreen {
-    /// Enters full-screen mode.
     pub fn enter() -> io::Result<Self> {
         let (sender, keys) = mpsc::channel(64);
         let resized = signal(SignalKind::window_change())?;

@@ -41,7 +41,6 @@ pub struct NodeIndex(pub u32);
 pub struct ShardIndex(pub u32);
 
 impl NodeIndex {
-    /// The index as a `usize`.
     pub const fn at(self) -> usize {
         self.0 as usize
     }
@@ -50,20 +49,16 @@ impl NodeIndex {
 impl ShardIndex {
     const NONE: Self = Self(u32::MAX);
 
-    /// The index as a `usize`.
     pub const fn at(self) -> usize {
         self.0 as usize
     }
 }
 
-/// A node's routing state.
 #[derive(Clone, Debug)]
 pub struct NodeRoute {
-    /// Its name.
     pub name: NodeName,
     /// `host:port`.
     pub addr: String,
-    /// Its zone.
     pub zone: Option<String>,
     /// Whether the catalog (or, before one is known, the file) still lists it.
     pub listed: bool,
@@ -73,10 +68,8 @@ pub struct NodeRoute {
     pub in_flight: u32,
 }
 
-/// A replica's routing state.
 #[derive(Clone, Debug)]
 pub struct ReplicaRoute {
-    /// Its id.
     pub id: ReplicaId,
     /// The node that hosts it.
     pub node: NodeIndex,
@@ -96,12 +89,9 @@ pub struct ReplicaRoute {
     pub applied: LogIndex,
 }
 
-/// A shard's routing state.
 #[derive(Clone, Debug)]
 pub struct ShardRoute {
-    /// Its id.
     pub id: ShardId,
-    /// Its label.
     pub name: ShardName,
     /// Whether the catalog lists it.
     pub standing: Standing,
@@ -115,7 +105,6 @@ pub struct ShardRoute {
     pub log_time: LogTime,
     /// The leader of that term, once known.
     pub leader: Option<ReplicaId>,
-    /// Its replicas.
     pub replicas: Vec<ReplicaRoute>,
 }
 
@@ -144,7 +133,6 @@ pub enum Heard {
 /// A change to the set of nodes, for the code that manages their connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeChange {
-    /// A node that was not there before.
     Added(NodeIndex),
     /// A known node has another address.
     Moved(NodeIndex),
@@ -208,7 +196,6 @@ impl RoutingTable {
         &self.shards
     }
 
-    /// One node.
     pub fn node(&self, node: NodeIndex) -> &NodeRoute {
         &self.nodes[node.at()]
     }
@@ -218,7 +205,6 @@ impl RoutingTable {
         &mut self.nodes[node.at()]
     }
 
-    /// One shard.
     pub fn shard(&self, shard: ShardIndex) -> &ShardRoute {
         &self.shards[shard.at()]
     }
@@ -510,7 +496,6 @@ impl RoutingTable {
 }
 
 impl ShardRoute {
-    /// One replica.
     pub fn replica(&self, id: ReplicaId) -> Option<&ReplicaRoute> {
         self.replicas.iter().find(|r| r.id == id)
     }

@@ -32,7 +32,7 @@ fn catalog() -> Catalog {
     Catalog::found(ClusterId(7), 1, &ShardsConfig::parse(FILE, "test").unwrap(), &BTreeMap::new())
 }
 
-/// All nodes up, nothing heard from them. Shard `a` has the replicas 4, 5, 6.
+/// A table with all nodes up, but no status received yet. Shard `a` has replicas 4, 5 and 6.
 fn table(zone: Option<&str>) -> RoutingTable {
     let mut table = RoutingTable::new(zone.map(str::to_owned));
     table.adopt(&catalog());

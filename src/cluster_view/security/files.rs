@@ -13,12 +13,10 @@ use crate::net::tls::{CERTIFICATE_FILES, Certificate, Keyring, LinkKey, read_sec
 use crate::storage::small_file::{FileRead, read_small};
 use crate::topology::config::{AccessConfig, ClientPolicy};
 
-/// The polling interval.
 const POLL: Duration = Duration::from_millis(500);
 /// The number of polls (one minute) after which a repeated connection warning is logged again.
 const COMPLAINT_LOOKS: u64 = 120;
 
-/// The paths of a process's keys.
 #[derive(Clone, Debug)]
 pub struct KeyFiles {
     /// The secrets file, which need not exist yet. `None` for a proxy in front of Redis servers.

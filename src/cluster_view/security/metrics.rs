@@ -8,7 +8,6 @@ use prometheus_client::registry::Registry;
 
 use crate::net::tls::Keyring;
 
-/// Registers the current values of the TLS metrics.
 pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
     let (counts, report) = (keyring.counts(), keyring.load().report());
     for (name, meaning, count) in [

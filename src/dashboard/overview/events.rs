@@ -11,14 +11,12 @@ use crate::topology::NodeName;
 /// Identical events from different nodes within this interval are merged.
 const SAME_WITHIN_MS: u64 = 3000;
 
-/// An event in the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterEvent {
     /// The time in Unix milliseconds, on the local clock.
     pub at_ms: u64,
     /// The node that saw it first.
     pub node: NodeName,
-    /// The description.
     pub says: String,
 }
 

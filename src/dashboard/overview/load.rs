@@ -33,13 +33,11 @@ pub struct ClusterLoad {
     /// The rates of all requests.
     #[serde(flatten)]
     pub all: Rates,
-    /// The number of client connections.
     pub clients: u64,
     /// The number of requests waiting for a leader.
     pub waiting: u64,
     /// The rates by shard, for shards with requests.
     pub shards: BTreeMap<ShardName, Rates>,
-    /// The rates by command.
     pub commands: BTreeMap<String, Rates>,
     /// Requests per second, by user.
     pub users: BTreeMap<String, u64>,
@@ -72,13 +70,10 @@ pub struct PlacedHotKey {
 /// A big key of `/api/keys`.
 #[derive(Debug, Serialize)]
 pub struct PlacedBigKey {
-    /// The key's name.
     pub key: String,
-    /// The number of its database.
     pub database: u8,
     /// The shard that holds it.
     pub shard: Option<ShardName>,
-    /// Its type.
     #[serde(rename = "type")]
     pub kind: String,
     /// Its size.
@@ -88,10 +83,8 @@ pub struct PlacedBigKey {
 /// A request of `/api/slow`.
 #[derive(Debug, Serialize)]
 pub struct ProxiedSlow {
-    /// The proxy's report of the request.
     #[serde(flatten)]
     pub request: SlowReport,
-    /// The proxy's name.
     pub proxy: String,
 }
 
@@ -140,7 +133,6 @@ fn whole(rate: f64) -> u64 {
 }
 
 impl Rates {
-    /// Whether the p99 latency is too high.
     pub fn is_slow(&self) -> bool {
         self.p99_us.is_some_and(|us| us > SLOW_US)
     }

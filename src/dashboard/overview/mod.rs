@@ -85,7 +85,6 @@ pub enum Severity {
 /// A headline finding, about clients or about data.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    /// How bad it is.
     pub severity: Severity,
     /// A one-word summary.
     pub word: &'static str,
@@ -147,7 +146,6 @@ pub struct StatusWithTroubles<'a, S> {
 }
 
 impl<'a> ClusterFacts<'a> {
-    /// Derives the facts from the gathered reports.
     pub fn of(gathered: &'a Gathered, insights: &'a Insights, status: &'a StatusReport, now_ms: u64) -> Self {
         let connectivity = Connectivity::of(gathered, insights);
         let (shards, load) =

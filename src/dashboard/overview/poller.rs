@@ -59,9 +59,6 @@ pub enum SeenCluster {
 
 impl ClusterPoller {
     /// Reads the files, without contacting the cluster yet.
-    ///
-    /// # Errors
-    /// The file or the secret cannot be used.
     pub fn new(name: &str, files: ClusterFiles) -> anyhow::Result<Self> {
         let reads = [read_small(&files.config), read_small(&files.secret_path()?)];
         let (file, refused) = AcceptedFile::beside(&files.config).load(&files.config)?;

@@ -13,7 +13,6 @@ pub struct SlotMap(Vec<SlotSpan>);
 /// Consecutive slots in the same state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SlotSpan {
-    /// The first slot.
     pub first: u16,
     /// The last slot, inclusive.
     pub last: u16,
@@ -31,7 +30,6 @@ pub struct SlotSpan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct MappedShard {
-    /// Its name.
     pub name: ShardName,
     /// A stable number that selects the colour.
     #[serde(skip)]

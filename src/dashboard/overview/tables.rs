@@ -15,12 +15,10 @@ const ROWS_SHOWN: usize = 10;
 /// The title prefix that marks a numeric column.
 const NUMBERS: char = '#';
 
-/// A table.
 #[derive(Debug)]
 pub struct TextTable {
     /// The table's identifier, used as its HTML `id`.
     pub id: &'static str,
-    /// The heading.
     pub title: &'static str,
     /// Each column's title, and whether it is numeric. Columns that are empty in all rows are omitted.
     pub columns: Vec<(&'static str, bool)>,
@@ -266,7 +264,6 @@ fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
     TextTable::new(("slow", "Slow requests"), columns, first(load.slow.chunk_by(are_alike).map(row))).or_else("none")
 }
 
-/// The table of these events.
 pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {
     let row = |event: &ClusterEvent| {
         let ago = age(now_ms.saturating_sub(event.at_ms));

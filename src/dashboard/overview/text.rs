@@ -33,12 +33,10 @@ const PLAIN: Emphasis = Emphasis::By(Severity::Fine);
 /// Builds lines for a given width. Sentences are wrapped, but table rows may be longer.
 pub struct TextSheet {
     width: usize,
-    /// The lines so far.
     pub lines: Vec<(Emphasis, String)>,
 }
 
 impl TextSheet {
-    /// Creates an empty sheet.
     pub fn new(width: usize) -> Self {
         Self { width: width.max(4 * LABEL_CHARS), lines: Vec::new() }
     }
@@ -106,7 +104,6 @@ impl TextSheet {
         self
     }
 
-    /// The lines as one text.
     pub fn text(&self) -> String {
         self.lines.iter().flat_map(|(_, line)| [line, "\n"]).collect()
     }

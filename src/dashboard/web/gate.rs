@@ -65,7 +65,6 @@ impl DashboardAuth {
     }
 }
 
-/// Generates a random key.
 pub fn new_key(entropy: &Entropy) -> String {
     entropy.hex(KEY_BITS)
 }

@@ -168,7 +168,6 @@ fn table(table: &TextTable) -> Markup {
     }
 }
 
-/// The page with all events.
 pub fn history(events: &TextTable) -> Markup {
     frame("History", "./", &html! {}, &html! { main { (table(events)) } })
 }

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     const TEXT: &[u8] = b"pontoon pontoon pontoon pontoon pontoon pontoon\n";
-    /// What each program makes of it.
+    /// The output of each compression program.
     #[rustfmt::skip]
     const PACKED: [(&str, &[u8]); 5] = [
         ("gzip", b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03+\xc8\xcf+\xc9\xcf\xcfS(\x20\x8e\xe6\x02\x00\xfe&\x10\x8d\

@@ -158,7 +158,7 @@ impl KeyLedger {
         self.ahead.insert(key, offset);
     }
 
-    /// Records that the stream is applied up to this offset. Returns the offset from which all keys are in step.
+    /// Records that the stream is applied up to this offset. Returns the offset from which all keys are caught up.
     pub fn forget_before(&mut self, offset: u64) -> u64 {
         self.ahead.retain(|_, until| *until > offset);
         self.ahead.values().copied().fold(offset.max(self.unsure_until), u64::max)

@@ -77,9 +77,7 @@ impl RedisMaster {
     }
 
     /// Asks the Redis Cluster which master owns these slots now, and updates the endpoint.
-    ///
-    /// # Errors
-    /// The slots no longer belong to a single master.
+    /// Fails if the slots no longer belong to a single master.
     pub fn find_again(&self) -> Result<()> {
         let endpoint = self.endpoint();
         let ask = |peer: &String| layout(&mut endpoint.at(peer).connect().ok()?, peer).ok();
@@ -134,7 +132,6 @@ impl ServerInfo {
         if self.text("master_replid").is_empty() { self.text("run_id") } else { self.text("master_replid") }
     }
 
-    /// The replication offset.
     pub fn offset(&self) -> Result<u64> {
         let name = if self.text("role") == "master" { "master_repl_offset" } else { "slave_repl_offset" };
         self.text(name).parse().ok().context("INFO reports no replication offset")

@@ -19,24 +19,16 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Creates an empty set.
-    ///
-    /// # Errors
-    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
         Ok(Self { poll: Poll::new()?, events: Events::with_capacity(EVENTS_MAX), ready: Vec::new() })
     }
 
     /// Registers a socket until it is closed.
-    ///
-    /// # Errors
-    /// The system refuses the registration.
     pub fn watch(&self, socket: &impl AsRawFd, token: u64) -> io::Result<()> {
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(token as usize), interest)
     }
 
-    /// Deregisters a socket.
     pub fn unwatch(&self, socket: &impl AsRawFd) {
         // This fails only for a socket that is not registered.
         let _ = self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()));
@@ -77,10 +69,6 @@ pub struct Bell {
 }
 
 impl Bell {
-    /// Creates a waker with no pending wakeup.
-    ///
-    /// # Errors
-    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
         let (rope, bell) = UnixStream::pair()?;
         rope.set_nonblocking(true)?;
@@ -114,9 +102,6 @@ pub unsafe fn receive_at(socket: &impl AsRawFd, at: *mut u8, at_most: usize) -> 
 }
 
 /// Sends as much as the socket accepts, without `SIGPIPE` if the peer has closed.
-///
-/// # Errors
-/// Those of `send(2)`.
 #[inline]
 pub fn send(socket: &impl AsRawFd, bytes: &[u8]) -> io::Result<usize> {
     // SAFETY: the system reads at most as many bytes as the slice has.

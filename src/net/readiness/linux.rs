@@ -13,10 +13,6 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Creates an empty set.
-    ///
-    /// # Errors
-    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
         // SAFETY: the call takes no pointers, and nothing else owns the new descriptor.
         let epoll = unsafe {
@@ -29,9 +25,6 @@ impl Readiness {
     }
 
     /// Registers a socket until it is closed.
-    ///
-    /// # Errors
-    /// The system refuses the registration.
     pub fn watch(&self, socket: &impl AsRawFd, token: u64) -> io::Result<()> {
         let interest = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
         let mut event = libc::epoll_event { events: interest as u32, u64: token };
@@ -85,10 +78,6 @@ impl Readiness {
 pub struct Bell(OwnedFd);
 
 impl Bell {
-    /// Creates a waker with no pending wakeup.
-    ///
-    /// # Errors
-    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
         // SAFETY: the call takes no pointers, and nothing else owns the new descriptor.
         unsafe {
@@ -125,9 +114,6 @@ pub unsafe fn receive_at(socket: &impl AsRawFd, at: *mut u8, at_most: usize) -> 
 }
 
 /// Sends as much as the socket accepts, without `SIGPIPE` if the peer has closed. Uses a raw system call, like `receive_at`.
-///
-/// # Errors
-/// Those of `send(2)`.
 #[inline]
 pub fn send(socket: &impl AsRawFd, bytes: &[u8]) -> io::Result<usize> {
     let nobody = std::ptr::null::<libc::c_void>();

@@ -25,7 +25,6 @@ const AUTHORITIES: &str = "ca.crt";
 /// The files in a certificate directory, with cert-manager's names: chain, key and CA bundle. The last is optional.
 pub const CERTIFICATE_FILES: [&str; 3] = [CHAIN, KEY, AUTHORITIES];
 
-/// Why a certificate directory cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// This file has no certificates, or a broken one.
@@ -61,9 +60,6 @@ impl fmt::Debug for Certificate {
 
 impl Certificate {
     /// Parses the contents of [`CERTIFICATE_FILES`]. Empty `authorities` means no CAs.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn read(chain: &[u8], key: &[u8], authorities: &[u8]) -> Result<Self, CertificateError> {
         let provider = super::provider();
         let chain = certificates(chain, CHAIN)?;
@@ -105,9 +101,6 @@ impl Certificate {
 }
 
 /// The configuration of a client that trusts these CAs. It presents its own certificate unless `chain` is empty.
-///
-/// # Errors
-/// [`CertificateError`].
 pub fn client_config(
     chain: &[u8],
     key: &[u8],

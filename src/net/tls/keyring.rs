@@ -30,7 +30,6 @@ pub struct TlsCredentials {
     pub secret_trouble: Option<String>,
     /// Why the current certificate files are not in use, if they are not.
     pub certificate_trouble: Option<String>,
-    /// The access policy.
     pub access: AccessConfig,
     /// The accepted file version that the policy comes from, and the cluster's feature level.
     accepted: Option<(u64, Level)>,
@@ -74,7 +73,6 @@ impl TlsCredentials {
     }
 }
 
-/// Connection counters.
 #[derive(Debug, Default)]
 pub struct TlsCounts {
     /// Client handshakes that succeeded.
@@ -99,7 +97,6 @@ struct Inner {
 }
 
 impl Keyring {
-    /// The current credentials.
     pub fn load(&self) -> Arc<TlsCredentials> {
         self.0.credentials.borrow().clone()
     }
@@ -137,12 +134,10 @@ impl Keyring {
         });
     }
 
-    /// The connection counters.
     pub fn counts(&self) -> &TlsCounts {
         &self.0.counts
     }
 
-    /// Counts a successful client handshake.
     pub fn handshake_done(&self) {
         self.counts().handshakes.fetch_add(1, Ordering::Relaxed);
     }

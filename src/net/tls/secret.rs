@@ -28,14 +28,12 @@ use crate::net::Entropy;
 pub const SECRET_PREFIX: &str = "pontoon-secret-";
 /// The number of hexadecimal digits in a secret, before its checksum.
 const SECRET_DIGITS: usize = 64;
-/// The maximum number of secrets in a file.
 const SECRETS_MAX: usize = 8;
 /// The ALPN name of links. The connecting end offers it twice: alone, and followed by `/` and its fingerprint.
 const PROTOCOL: &str = "pontoon-link";
 /// The bytes that precede the seed of an Ed25519 key in PKCS #8 (RFC 8410).
 const PKCS8_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// Why a secrets file cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// It contains no secret.
@@ -47,7 +45,6 @@ pub enum SecretError {
     /// The checksum of this line is wrong.
     #[error("the secret in line {0} is cut off or mistyped: copy the file again")]
     Damaged(usize),
-    /// It contains too many secrets.
     #[error("it has more than {SECRETS_MAX} secrets")]
     TooMany,
 }
@@ -106,9 +103,6 @@ pub fn secret_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// Derives the keys for a file's secrets, in file order. There is at least one.
-///
-/// # Errors
-/// [`SecretError`].
 pub fn read_secrets(text: &str) -> Result<Vec<LinkKey>, SecretError> {
     let key = |(number, line): (usize, &str)| {
         let rest = line.strip_prefix(SECRET_PREFIX).ok_or(SecretError::Foreign(number))?;

@@ -21,7 +21,6 @@ const SEALED_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of one socket read. rustls alone would read only 4 KiB at a time.
 const READ_BYTES_MAX: usize = 256 * 1024;
 
-/// The state of one TLS connection.
 pub struct TlsSession {
     connection: Connection,
     key: Option<Fingerprint>,
@@ -68,9 +67,7 @@ impl TlsSession {
     }
 
     /// Creates the server end for a client. `first` is what was already read, at most [`FIRST_READ_BYTES`]. No cryptography runs yet.
-    ///
-    /// # Errors
-    /// The process has no certificate.
+    /// Fails if the process has no certificate.
     pub fn accept(credentials: &TlsCredentials, mut first: &[u8]) -> io::Result<Box<Self>> {
         let mut connection = ServerConnection::new(credentials.client_config()?).map_err(|error| explained(&error))?;
         while !first.is_empty() && connection.read_tls(&mut first)? > 0 {}
@@ -167,9 +164,6 @@ impl TlsSession {
 
     /// Encrypts and sends. Bytes count as written once the socket has them. After `WouldBlock`, the next write must start with the same
     /// bytes.
-    ///
-    /// # Errors
-    /// Those of the socket.
     pub fn write(&mut self, mut socket: impl Write, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.sealed_bytes == 0 {
             self.send(&mut socket)?;
@@ -180,17 +174,11 @@ impl TlsSession {
     }
 
     /// Encrypts as much as the buffer allows, and returns how much. The result must then be [sent](Self::send).
-    ///
-    /// # Errors
-    /// The connection is broken.
     pub fn seal(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.connection.writer().write_vectored(slices)
     }
 
     /// Sends all buffered ciphertext.
-    ///
-    /// # Errors
-    /// Those of the socket.
     pub fn send(&mut self, mut socket: impl Write) -> io::Result<()> {
         while self.has_output() {
             if self.connection.write_tls(&mut socket)? == 0 {
@@ -200,7 +188,6 @@ impl TlsSession {
         Ok(())
     }
 
-    /// Whether something waits to be sent.
     pub fn has_output(&self) -> bool {
         self.connection.wants_write()
     }

@@ -35,9 +35,6 @@ impl From<TcpStream> for Stream {
 
 impl Stream {
     /// Sets up the connecting end of a link: authenticated with `key`, or plaintext without one.
-    ///
-    /// # Errors
-    /// The handshake failed.
     pub async fn connect(socket: TcpStream, key: Option<&LinkKey>) -> io::Result<Self> {
         socket.set_nodelay(true)?;
         match key {
@@ -47,9 +44,6 @@ impl Stream {
     }
 
     /// Runs a handshake to completion.
-    ///
-    /// # Errors
-    /// The handshake failed.
     pub async fn handshake(socket: TcpStream, mut session: Box<TlsSession>) -> io::Result<Self> {
         loop {
             match session.handshake(Lent(&socket)) {
@@ -103,9 +97,6 @@ impl Stream {
     }
 
     /// Appends the available bytes to a buffer, which grows only if it is full.
-    ///
-    /// # Errors
-    /// As [`try_read`](Self::try_read).
     pub fn try_read_buf(&self, out: &mut Vec<u8>) -> io::Result<usize> {
         if self.tls.is_none() {
             return self.socket.try_read_buf(out);
@@ -119,9 +110,6 @@ impl Stream {
     }
 
     /// Writes as much as the socket accepts. After `WouldBlock`, the next write must start with the same bytes.
-    ///
-    /// # Errors
-    /// As [`try_read`](Self::try_read).
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.tls {
             None => self.socket.try_write(bytes),
@@ -130,9 +118,6 @@ impl Stream {
     }
 
     /// Writes several buffers, with the same rule after `WouldBlock`.
-    ///
-    /// # Errors
-    /// As [`try_read`](Self::try_read).
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match &self.tls {
             None => self.socket.try_write_vectored(slices),
@@ -154,10 +139,7 @@ impl Stream {
 pub struct TlsGreeting(Box<Accepted>);
 
 impl TlsGreeting {
-    /// Reads the complete `ClientHello`.
-    ///
-    /// # Errors
-    /// The peer sent something else.
+    /// Reads the complete `ClientHello`. Fails if the peer sent something else.
     pub async fn read(socket: &TcpStream) -> io::Result<Self> {
         let (mut acceptor, mut bytes) = (Box::<Acceptor>::default(), 0);
         loop {

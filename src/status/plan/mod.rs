@@ -27,13 +27,10 @@ pub type SlotUsages = BTreeMap<ShardId, Vec<SlotUsage>>;
 /// `pontoon plan --json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlanEstimate {
-    /// What would change.
     #[serde(flatten)]
     pub plan: Plan,
-    /// What would change about users.
     #[serde(skip_serializing_if = "UsersPlan::is_empty")]
     pub users: UsersPlan,
-    /// What would change in `[access]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessPlan>,
     /// Hosts that would have several replicas of a shard.
@@ -131,7 +128,6 @@ impl PlanEstimate {
         self.waits.as_deref().unwrap_or_default()
     }
 
-    /// The human-readable plan.
     pub fn text(&self) -> String {
         let mut out = String::new();
         let plan = &self.plan;

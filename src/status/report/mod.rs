@@ -33,9 +33,7 @@ pub struct StatusReport {
     pub cluster: Option<ClusterId>,
     /// The accepted version of `shards.toml`.
     pub version: u64,
-    /// The revision of the catalog.
     pub revision: Revision,
-    /// The cluster's feature level.
     pub level: Level,
     /// The nodes by name.
     pub nodes: Vec<NodeSummary>,
@@ -93,7 +91,6 @@ struct FileTrouble {
     reason: String,
 }
 
-/// A node.
 #[derive(Debug, Serialize)]
 pub struct NodeSummary {
     name: NodeName,
@@ -110,10 +107,8 @@ pub struct NodeSummary {
     release: Option<String>,
 }
 
-/// A shard.
 #[derive(Debug, Serialize)]
 pub struct ShardStatus {
-    /// The shard's name.
     pub name: ShardName,
     /// Its Raft group.
     pub id: ShardId,
@@ -155,9 +150,7 @@ pub struct ShardStatus {
 /// A replica. `role`, `applied` and `lag` are `None` while it is down.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplicaView {
-    /// Its node.
     pub node: NodeName,
-    /// Its Raft role.
     pub role: Option<Role>,
     applied: Option<u64>,
     pub lag: Option<u64>,
@@ -182,7 +175,6 @@ pub struct KeyLocation {
 }
 
 impl StatusReport {
-    /// Combines the nodes' reports.
     pub fn of(gathered: &Gathered) -> Self {
         let catalog = gathered.catalog.as_ref();
         Self {
@@ -264,7 +256,6 @@ impl StatusReport {
         groups.filter(|shard| shard.leader.is_none()).map(|shard| &shard.name).collect()
     }
 
-    /// The human-readable status.
     pub fn table(&self) -> String {
         let title = match self.cluster {
             Some(cluster) => format!("cluster {cluster}, version {}, revision {}", self.version, self.revision),
@@ -365,7 +356,6 @@ impl KeyLocation {
         }
     }
 
-    /// The human-readable location.
     pub fn text(&self) -> String {
         let leader = match (&self.leader, &self.addr) {
             (Some(leader), Some(addr)) => format!("{leader} at {addr}"),

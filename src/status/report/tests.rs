@@ -16,7 +16,7 @@ pub fn catalog() -> Catalog {
     Catalog::found(ClusterId(1), 2, &config, &BTreeMap::new())
 }
 
-/// What a node tells of its replica of shard `a`.
+/// A node's report on its replica of shard `a`.
 pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, committed: u64) -> NodeAnswer {
     let (shard, name) = (&catalog.data_shards()[0], NodeName::new(node));
     let replica = ReplicaReport {
@@ -71,7 +71,7 @@ pub fn dead(node: &str) -> NodeAnswer {
     NodeAnswer { target, report: Err("connection refused".to_owned()) }
 }
 
-/// The leader that was, the leader that is, and a dead node.
+/// A former leader, the current leader and a dead node.
 fn gathered() -> Gathered {
     let catalog = catalog();
     let answers = vec![

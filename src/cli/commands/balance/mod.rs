@@ -142,7 +142,6 @@ impl Transfers {
         Ok(None)
     }
 
-    /// Asks the leader to transfer leadership.
     async fn ask(&self, leaders: &Leaders, transfer: Transfer, placement: &Placement) -> Result<(), String> {
         let (from, shard) = (&leaders.nodes[transfer.from], leaders.shards[transfer.shard]);
         let (to, leader) =

@@ -2,7 +2,6 @@
 
 use crate::topology::NodeConfig;
 
-/// The next steps for these new nodes of one host.
 pub fn next_steps(nodes: &[NodeConfig]) -> String {
     let units: Vec<String> = nodes.iter().map(|node| format!("pontoon-node@{}", node.name)).collect();
     let (host, first) = (nodes[0].host(), &nodes[0].name);

@@ -16,7 +16,6 @@ const PASSWORD_BITS: usize = 256;
 
 /// The users after an action.
 pub struct ChangedUsers {
-    /// The complete new list.
     pub users: Vec<UserConfig>,
     /// The generated password, if any.
     pub password: Option<String>,

@@ -26,20 +26,15 @@ const SLOTS_EXAMINED_MAX: usize = 32;
 /// A shard to verify.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    /// The shard's ID.
     pub shard: ShardId,
-    /// The shard's name.
     pub name: ShardName,
-    /// Its replicas' nodes.
     pub targets: Vec<Target>,
 }
 
 /// The context for querying replicas.
 #[derive(Clone)]
 pub struct Verifier {
-    /// Sends the control requests.
     pub operator: Operator,
-    /// The clock for `deadline`.
     pub clock: Clock,
     /// Generates mark IDs.
     pub entropy: Entropy,
@@ -55,7 +50,6 @@ enum MarkReply {
 }
 
 impl Verifier {
-    /// Compares the replicas of a shard.
     pub async fn verify(&self, subject: &Subject) -> ShardOutcome {
         loop {
             let (id, place) = match self.log_mark(subject).await {

@@ -28,7 +28,6 @@ pub struct Difference {
 /// One replica's side of a difference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ReplicaValue {
-    /// Its node.
     pub node: NodeName,
     /// Its value, formatted for display.
     pub has: String,
@@ -177,7 +176,7 @@ mod tests {
         assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
     }
 
-    /// Three replicas that heard `lines`, the last of them `planted` as well.
+    /// Three replicas that applied `lines`. The last one also applied `planted`.
     fn replicas(lines: &[&str], planted: &[&str]) -> Vec<FromNode<Keyspace>> {
         let mut replicas: Vec<FromNode<Keyspace>> =
             ["n1", "n2", "n3"].into_iter().map(|name| (NodeName::new(name), Keyspace::new(7))).collect();

@@ -11,7 +11,6 @@ use crate::topology::{LogIndex, NodeName, ShardName, Term};
 pub struct Report {
     /// The worst verdict of any shard.
     pub verdict: Verdict,
-    /// How long it took.
     pub elapsed_ms: u64,
     /// The shards by id.
     pub shards: Vec<ShardOutcome>,
@@ -20,9 +19,7 @@ pub struct Report {
 /// The result of comparing one shard's replicas.
 #[derive(Clone, Debug, Serialize)]
 pub struct ShardOutcome {
-    /// The shard's name.
     pub name: ShardName,
-    /// The outcome.
     pub verdict: Verdict,
     /// The position of the log at which they were compared.
     pub index: Option<LogIndex>,
@@ -32,25 +29,21 @@ pub struct ShardOutcome {
     pub slots: usize,
     /// Keys in them.
     pub keys: u64,
-    /// The replicas.
     pub replicas: Vec<ReplicaOutcome>,
     /// The number of differing slots. If there are many, only some are compared key by key.
     pub differing_slots: usize,
-    /// What differs.
     pub differences: Vec<Difference>,
 }
 
 /// Whether a replica could be compared.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplicaOutcome {
-    /// Its node.
     pub node: NodeName,
     /// Why it could not be compared, or not in full.
     pub problem: Option<String>,
 }
 
 impl Report {
-    /// Combines the shards' outcomes.
     pub fn of(shards: Vec<ShardOutcome>, elapsed_ms: u64) -> Self {
         let any = |verdict| shards.iter().any(|shard| shard.verdict == verdict);
         let verdict = if any(Verdict::Different) {
@@ -63,7 +56,6 @@ impl Report {
         Self { verdict, elapsed_ms, shards }
     }
 
-    /// The human-readable report.
     pub fn text(&self) -> String {
         let mut out = String::new();
         self.shards.iter().for_each(|shard| shard.write(&mut out));

@@ -15,20 +15,16 @@ use serde::Serialize;
 use super::{ClusterFacts, Severity};
 use crate::protocol::reports::vitals::TroubleKind;
 
-/// A problem in the cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct Trouble {
     /// The kind, which names its alert and runbook.
     pub kind: TroubleKind,
-    /// How urgent it is.
     pub severity: Severity,
     /// The subject: the name of a node or a proxy, the names of shards, or `cluster`.
     pub about: String,
     /// When it began, in Unix milliseconds, if known.
     pub since_ms: Option<u64>,
-    /// A human-readable description.
     pub says: String,
-    /// What the operator should do.
     #[serde(rename = "do")]
     pub advice: String,
     /// The path of its runbook.

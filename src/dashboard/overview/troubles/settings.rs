@@ -34,7 +34,6 @@ fn alike<'a>(told: impl Iterator<Item = (&'a str, String)>) -> impl Iterator<Ite
 }
 
 impl Trouble {
-    /// The problem that the file given to this command cannot be used.
     pub fn of_own_file(reason: &str) -> Self {
         Self::new(
             TroubleKind::FileRefused,

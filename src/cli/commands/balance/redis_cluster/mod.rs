@@ -144,7 +144,6 @@ impl Failovers {
     }
 }
 
-/// Queries one instance.
 async fn ask(instance: Endpoint) -> Result<InstanceReport, String> {
     let address = instance.address.clone();
     let query = move |connection: &mut RespConnection| {

@@ -17,7 +17,6 @@ pub struct Instance {
     pub id: String,
     /// Its address without the port.
     pub host: String,
-    /// Its port.
     pub port: u16,
     /// `myself`, `master`, `slave`, `fail` and the like.
     pub flags: BTreeSet<String>,
@@ -43,16 +42,12 @@ impl Instance {
         self.flags.contains(flag)
     }
 
-    /// Whether it is a master.
     pub fn leads(&self) -> bool {
         self.is("master")
     }
 }
 
 /// Parses the `CLUSTER NODES` reply of the instance at `asked`.
-///
-/// # Errors
-/// A line is malformed.
 pub fn parse_nodes(text: &str, asked: &str) -> Result<Vec<Instance>, String> {
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     let instances =
@@ -85,7 +80,6 @@ fn parse_line(line: &str, asked: &str) -> Option<Instance> {
     })
 }
 
-/// An instance's replication state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replication {
     /// Whether it is connected to its master, with no full sync in progress.
@@ -94,7 +88,6 @@ pub struct Replication {
     pub offset: u64,
 }
 
-/// Reads `INFO replication`.
 pub fn parse_replication(text: &str) -> Replication {
     let field = |name: &str| text.lines().find_map(|line| line.trim_end().strip_prefix(name)?.strip_prefix(':'));
     let number = |name: &str| field(name).and_then(|value| value.parse().ok());
@@ -109,7 +102,6 @@ pub fn parse_replication(text: &str) -> Replication {
 pub struct InstanceReport {
     /// All instances, as this one knows them.
     pub nodes: Vec<Instance>,
-    /// Its replication state.
     pub replication: Replication,
     /// The reason not to fail over any master now, if it knows of a slot migration.
     pub moves: Option<String>,
@@ -131,7 +123,6 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// Merges the instances' reports.
     pub fn of(reports: Vec<InstanceReport>) -> Self {
         let mut view = Self::default();
         for nodes in reports.iter().flat_map(|report| &report.nodes) {
@@ -223,7 +214,7 @@ mod tests {
     use super::*;
     use crate::topology::balance::{Placement, Weigh};
 
-    /// Three masters on two hosts, as the second one tells it.
+    /// `CLUSTER NODES` of three masters on two hosts, as the second one reports it.
     const NODES: &str = "\
 aaaa 127.0.0.1:7000@17000 master - 0 1426238316232 2 connected 0-5460
 bbbb :7001@17001,name,shard-id=f1 myself,master - 0 0 1 connected 5461-10922 [10922->-aaaa] 12000
@@ -272,7 +263,7 @@ ffff 127.0.0.9:7009@17009 handshake - 0 0 0 connected
         format!("{id} 127.0.0.{host}:7000@17000 {me}{role} {} 0 0 1 connected {slots}\n", master.unwrap_or("-"))
     }
 
-    /// All instances tell the same of these (id, host, master, slots).
+    /// Identical reports from all of these instances: (id, host, master, slots).
     fn reports(instances: &[(&str, u8, Option<&str>, &str)]) -> Vec<InstanceReport> {
         let tell = |(id, _, master, _): &(&str, u8, Option<&str>, &str)| {
             let lines = instances.iter().map(|(other, host, master, slots)| line(other, *host, id, *master, slots));
