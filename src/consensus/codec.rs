@@ -23,7 +23,6 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 /// The encoded size of an entry without data.
 const ENTRY_BYTES_MIN: usize = 1 + 8 + 8 + 4;
 
-/// Appends `message`.
 pub fn encode_message(message: &Message, out: &mut Vec<u8>) {
     encode(message, out, |out, data| out.extend_from_slice(data));
 }
@@ -126,7 +125,6 @@ pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
     if rest.is_empty() { Ok(message) } else { Err(CodecError("bytes left over")) }
 }
 
-/// The entry kind of this number.
 pub(super) fn entry_type(number: u8) -> Option<EntryType> {
     [EntryType::EntryNormal, EntryType::EntryConfChange, EntryType::EntryConfChangeV2]
         .into_iter()

@@ -21,18 +21,15 @@ const ROOM_ENTRIES_MIN: usize = 4096;
 /// One entry, as stored in the on-disk log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its log index.
     pub index: LogIndex,
     /// The term it was proposed in.
     pub term: Term,
     /// Zero for data. Other values are membership changes.
     pub kind: u8,
-    /// The payload.
     pub data: Bytes,
 }
 
 impl LogEntry {
-    /// Converts from a raft-rs entry.
     pub(super) fn of(entry: Entry) -> Self {
         let kind = entry.get_entry_type() as u8;
         Self { index: LogIndex(entry.index), term: Term(entry.term), kind, data: entry.data }

@@ -22,7 +22,6 @@ const VOTER_LAG_ENTRIES_MAX: u64 = 256;
 /// What the leader knows of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
-    /// The member.
     pub id: ReplicaId,
     /// How far its log is known to match the leader's.
     pub matched: LogIndex,
@@ -40,7 +39,6 @@ impl MemberProgress {
 /// What a leader does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipStep {
-    /// Propose this change.
     Change(MemberChange),
     /// Transfer leadership to this voter, which continues the change.
     Transfer(ReplicaId),

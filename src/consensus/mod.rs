@@ -51,7 +51,6 @@ pub const BIRTH_TERM: Term = Term(5);
 /// The members of a group at some index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Members {
-    /// Voting members.
     pub voters: Vec<ReplicaId>,
     /// Members that receive the log but do not vote.
     pub learners: Vec<ReplicaId>,
@@ -71,7 +70,6 @@ pub struct Members {
 }
 
 impl Members {
-    /// A group of these voters.
     pub fn of_voters(voters: impl IntoIterator<Item = ReplicaId>) -> Self {
         Self { voters: voters.into_iter().collect(), ..Self::default() }
     }
@@ -173,10 +171,8 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// The length of the encoded form.
     pub const BYTES: usize = 24;
 
-    /// Encodes it for the log.
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
         out[..8].copy_from_slice(&self.term.0.to_le_bytes());
@@ -195,18 +191,14 @@ impl HardState {
 /// One step of a membership change. The next step may be proposed only after this one is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a learner.
     AddLearner(ReplicaId),
     /// Promotes a caught-up learner, or adds a new voter.
     AddVoter(ReplicaId),
-    /// Removes a member.
     Remove(ReplicaId),
     /// Replaces a voter with a caught-up learner. This enters joint consensus, which ends with
     /// [`MemberChange::LeaveJoint`].
     Exchange {
-        /// The learner.
         add: ReplicaId,
-        /// The voter.
         remove: ReplicaId,
     },
     /// Leaves joint consensus, so that the old voters no longer count.
@@ -255,7 +247,6 @@ pub fn append_message(lengths: &[usize]) -> Message {
     message
 }
 
-/// A snapshot message for this point.
 #[cfg(test)]
 pub fn snapshot_message(from: ReplicaId, to: ReplicaId, point: &SnapshotPoint) -> Message {
     let mut message = Message { from: from.0, to: to.0, term: point.term.0, ..Message::default() };

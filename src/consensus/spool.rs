@@ -27,22 +27,17 @@ const UNWRITTEN_BYTES_MAX: u64 = 128 << 20;
 pub struct SpoolBlock {
     /// The first entry. Unique among all blocks of a replica.
     pub first: LogIndex,
-    /// The last entry.
     pub last: LogIndex,
 }
 
 /// File I/O for a spool.
 #[derive(Debug)]
 pub enum SpoolTask {
-    /// Write a block with these entries.
     Write(SpoolBlock, Arc<[LogEntry]>),
-    /// Read a block.
     Read(SpoolBlock),
-    /// Remove these blocks.
     Remove(Vec<SpoolBlock>),
 }
 
-/// The result of a [`SpoolTask`].
 #[derive(Debug)]
 pub enum SpoolOutcome {
     /// The block is in its file.

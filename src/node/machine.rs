@@ -18,7 +18,6 @@ const PIECE_BYTES: usize = 128 * 1024;
 pub enum Machine {
     /// A new replica that has not received a snapshot yet.
     Empty,
-    /// A data shard.
     Data(Box<Keyspace>),
     /// Shard 0.
     Catalog(Arc<Catalog>),
@@ -111,7 +110,6 @@ impl Machine {
         }
     }
 
-    /// The data shard's state, if this is one.
     pub const fn keyspace(&self) -> Option<&Keyspace> {
         match self {
             Self::Data(keyspace) => Some(keyspace),
@@ -175,9 +173,7 @@ impl Machine {
 
 /// An in-memory snapshot at one log index, readable from another thread.
 pub enum FrozenMachine {
-    /// A data shard's keyspace.
     Data(Box<Frozen>),
-    /// The catalog.
     Catalog(Arc<Catalog>),
 }
 
@@ -197,22 +193,17 @@ impl FrozenMachine {
 
 /// Rebuilds a state machine from snapshot chunks.
 pub enum MachineLoader {
-    /// Loads a data shard's keyspace.
     Data(Box<Loader>),
     /// Collects the catalog's JSON.
     Catalog(Vec<u8>),
 }
 
 impl MachineLoader {
-    /// Creates the loader for this shard's kind of state.
     pub fn new(shard: ShardId) -> Self {
         if shard == ShardId::CATALOG { Self::Catalog(Vec::new()) } else { Self::Data(Box::new(Loader::new())) }
     }
 
-    /// Adds the next chunk.
-    ///
-    /// # Errors
-    /// The chunks are corrupt or have an unknown format.
+    /// Adds the next chunk. Fails if the chunks are corrupt or have an unknown format.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), MachineError> {
         match self {
             Self::Data(loader) => loader.push(piece).map_err(|e| MachineError::Snapshot(e.to_string())),
@@ -223,10 +214,7 @@ impl MachineLoader {
         }
     }
 
-    /// Returns the loaded state machine.
-    ///
-    /// # Errors
-    /// Chunks are corrupt or missing.
+    /// Returns the loaded state machine. Fails if chunks are corrupt or missing.
     pub fn finish(self) -> Result<Machine, MachineError> {
         match self {
             Self::Data(loader) => {
@@ -244,9 +232,7 @@ impl MachineLoader {
 /// A snapshot taken right after a mark was applied.
 #[derive(Debug)]
 pub struct Marked {
-    /// The mark's ID.
     pub id: MarkId,
-    /// The mark's log index.
     pub index: LogIndex,
     /// The keyspace at that index.
     pub state: Frozen,

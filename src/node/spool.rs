@@ -16,11 +16,8 @@ const ENTRY_HEAD_BYTES: usize = 16;
 /// A task of one replica's spool.
 #[derive(Debug)]
 pub struct SpoolJob {
-    /// The shard whose log is spooled.
     pub shard: ShardId,
-    /// The replica that owns the spool.
     pub replica: ReplicaId,
-    /// The file operation.
     pub task: SpoolTask,
     /// Bytes that a write must leave free on the disk.
     pub keep_free: u64,
@@ -29,13 +26,9 @@ pub struct SpoolJob {
 /// The result of a job, for [`Engine::spool_job_done`](super::engine::Engine::spool_job_done).
 #[derive(Debug)]
 pub struct SpoolJobDone {
-    /// The job's shard.
     pub shard: ShardId,
-    /// The job's replica.
     pub replica: ReplicaId,
-    /// The result to pass to the spool.
     pub outcome: SpoolOutcome,
-    /// Why it failed, if it did.
     pub error: Option<StorageError>,
 }
 

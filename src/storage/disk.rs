@@ -61,7 +61,6 @@ pub trait VolumeFile: Send + Sync {
     /// Switches to direct I/O. Returns `false`, and changes nothing, if that is unsupported. After `true`, only whole blocks
     /// ([`BLOCK_BYTES`]) may be written, at block-aligned offsets, from a [`BlockBuffer`] or equally aligned memory.
     fn bypass_cache(&self) -> io::Result<bool>;
-    /// The length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Preallocates `len` bytes and sets the length, so that writes within it cannot run out of space. New space reads as zero.
     /// Returns `false` if the file system cannot preallocate, and only the length was set.
@@ -129,7 +128,6 @@ pub struct DiskFile {
 }
 
 impl Disk {
-    /// The operating system's file system.
     pub fn system() -> Self {
         Self(Arc::new(System))
     }
@@ -202,7 +200,6 @@ impl Disk {
         self.sync_dir(parent(path))
     }
 
-    /// Removes a file.
     pub fn remove(&self, path: &Path) -> Result<(), StorageError> {
         self.0.remove(path).map_err(failed("remove the file", path))
     }
@@ -285,7 +282,6 @@ impl DiskFile {
         Ok(())
     }
 
-    /// The length in bytes.
     #[allow(clippy::len_without_is_empty, reason = "nobody asks whether a file is empty")]
     pub fn len(&self) -> Result<u64, StorageError> {
         self.file.len().map_err(failed("measure the file", &self.path))
@@ -300,7 +296,6 @@ impl DiskFile {
         Ok(())
     }
 
-    /// The whole content.
     pub fn read_all(&self) -> Result<Vec<u8>, StorageError> {
         self.read_all_over(Vec::new())
     }
@@ -363,7 +358,6 @@ pub(super) fn temporary_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// The parent directory of a path.
 pub(super) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),

@@ -14,17 +14,14 @@ pub enum StorageError {
     Io {
         /// The failed operation, as a verb: "write", "sync".
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
         /// The offset of the operation, if it has one.
         offset: Option<u64>,
-        /// The operating system's error.
         source: Arc<io::Error>,
     },
     /// Corruption: the bytes on disk differ from those written. Refuse to start, so that an operator investigates.
     #[error("{}: damaged at byte {offset}: {what}", path.display())]
     Damaged {
-        /// The damaged file.
         path: PathBuf,
         /// The first byte that is known to be wrong, or the start of the checked block around it.
         offset: u64,
@@ -34,21 +31,16 @@ pub enum StorageError {
     /// A required file is missing. Refuse to start, so that an operator investigates.
     #[error("{}: missing, but {evidence}", path.display())]
     Missing {
-        /// The missing file.
         path: PathBuf,
         /// The evidence that it existed.
         evidence: String,
     },
     /// Another process holds the lock: nothing was changed.
     #[error("{}: in use by another process", path.display())]
-    InUse {
-        /// What is locked.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// The directory holds something else, or another node's data: nothing was changed.
     #[error("{}: {why}", path.display())]
     Foreign {
-        /// The directory.
         path: PathBuf,
         /// What was found instead.
         why: String,
@@ -56,7 +48,6 @@ pub enum StorageError {
     /// The file was written by another release: nothing was changed.
     #[error("{}: format version {found}, this release reads version {known}", path.display())]
     Version {
-        /// The file.
         path: PathBuf,
         /// The version that the file names.
         found: u32,
@@ -66,7 +57,6 @@ pub enum StorageError {
     /// A caller violated the contract, for example with a gap in a group's log or an oversized batch.
     #[error("group {group}: {what}")]
     Refused {
-        /// The group.
         group: u64,
         /// Which rule the call breaks.
         what: String,
@@ -78,7 +68,6 @@ impl StorageError {
         Self::Damaged { path: path.to_path_buf(), offset, what: what.into() }
     }
 
-    /// Whether the disk is full.
     pub fn is_out_of_space(&self) -> bool {
         let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
         matches!(self, Self::Io { source, .. } if full.contains(&source.kind()))

@@ -85,7 +85,6 @@ impl DataDir {
         Ok(Self { disk: disk.clone(), path: path.to_path_buf(), identity, _lock: lock })
     }
 
-    /// The stored identity.
     pub fn identity(&self) -> &DirectoryIdentity {
         &self.identity
     }
@@ -145,22 +144,18 @@ impl DataDir {
         write_document(&self.disk, &self.path.join(name), value)
     }
 
-    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The directory of the log.
     pub fn log_dir(&self) -> PathBuf {
         self.path.join("log")
     }
 
-    /// The directory of the snapshots.
     pub fn snapshot_dir(&self) -> PathBuf {
         self.path.join("snapshots")
     }
 
-    /// The disk that the directory is on.
     pub fn disk(&self) -> &Disk {
         &self.disk
     }

@@ -60,9 +60,6 @@ impl Replacement {
     }
 
     /// Replaces the text. The change is durable on return.
-    ///
-    /// # Errors
-    /// As [`prepare`](Self::prepare).
     pub fn finish(self) -> Result<(), ConfigError> {
         unchanged(&self.path, &self.known)?;
         let done = match self.way {

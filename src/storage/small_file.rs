@@ -12,7 +12,6 @@ use crate::topology::config::FILE_BYTES_MAX;
 pub enum FileRead {
     /// Its contents. An oversized file is cut off one byte past [`FILE_BYTES_MAX`].
     Bytes(Vec<u8>),
-    /// No file.
     Missing,
     /// The file cannot be read, for this reason.
     Unreadable(String),

@@ -218,12 +218,10 @@ impl SnapshotReader {
         &self.description
     }
 
-    /// The file.
     pub fn path(&self) -> &Path {
         self.file.path()
     }
 
-    /// The length of the file in bytes.
     pub fn file_bytes(&self) -> u64 {
         self.length
     }

@@ -19,7 +19,6 @@ pub struct SpoolDir {
 }
 
 impl SpoolDir {
-    /// The spools in this directory.
     pub fn new(disk: &Disk, dir: PathBuf) -> Self {
         Self { disk: disk.clone(), dir }
     }
@@ -30,7 +29,6 @@ impl SpoolDir {
         names.iter().try_for_each(|name| self.disk.remove(&self.path(name)))
     }
 
-    /// The path of a block.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -46,7 +44,6 @@ impl SpoolDir {
         written.inspect_err(|_| drop(self.remove(name)))
     }
 
-    /// The content of a block.
     pub fn read(&self, name: &str) -> Result<Bytes, StorageError> {
         let path = self.path(name);
         let Some(file) = self.disk.open(&path)? else {

@@ -18,9 +18,6 @@ pub struct WholeFile {
 
 impl WholeFile {
     /// Creates the file, readable only by its owner because it holds all the data.
-    ///
-    /// # Errors
-    /// Any operating system error.
     pub fn create(path: &Path) -> Result<Self> {
         let place = match fs::metadata(path) {
             Ok(found) if !found.is_file() => {
@@ -37,14 +34,10 @@ impl WholeFile {
     }
 
     /// Opens `temporary` for writing with these options. It must be in the same directory as `destination`.
-    ///
-    /// # Errors
-    /// Any operating system error.
     pub fn create_as(temporary: PathBuf, destination: PathBuf, options: &mut OpenOptions) -> Result<Self> {
         Ok(Self { file: options.write(true).open(&temporary)?, paths: Some((temporary, destination)) })
     }
 
-    /// The file to write to.
     pub const fn file(&self) -> &File {
         &self.file
     }

@@ -34,7 +34,6 @@ pub enum LagStage {
 /// How far a follower is behind, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerLag {
-    /// The follower.
     pub replica: ReplicaId,
     /// Where its next entry is.
     pub stage: LagStage,
@@ -67,7 +66,6 @@ impl Group {
         self.raw.mut_store().spool.limit(bytes);
     }
 
-    /// The spool's size and counters.
     pub fn spool_usage(&self) -> SpoolUsage {
         self.raw.store().spool.usage()
     }
@@ -78,7 +76,6 @@ impl Group {
         self.raw.mut_store().spool.next_task()
     }
 
-    /// Handles the result of a spool task.
     pub fn spool_task_done(&mut self, outcome: SpoolOutcome) {
         self.raw.mut_store().spool.complete(outcome);
     }

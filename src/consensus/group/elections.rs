@@ -28,7 +28,6 @@ pub(super) struct Elections {
 }
 
 impl Group {
-    /// Advances time by one tick.
     pub fn tick(&mut self) {
         self.quiet_ticks = self.quiet_ticks.saturating_sub(1);
         self.ask_the_others();

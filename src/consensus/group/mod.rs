@@ -65,7 +65,6 @@ pub struct Restored {
     pub entries: Vec<LogEntry>,
 }
 
-/// Why a proposal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This replica is not the leader, or is transferring leadership.
@@ -79,7 +78,6 @@ pub enum ProposeError {
 /// An uninterrupted period of leadership. If it is equal at a ReadIndex request and at its response, no other replica led in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reign {
-    /// The term.
     pub term: Term,
     /// The index of the last membership change.
     pub members_at: LogIndex,
@@ -120,9 +118,7 @@ pub struct Group {
 
 impl Group {
     /// Resumes from the state on disk. For a new group that is [`SnapshotPoint::birth`], and for a joining replica it is empty.
-    ///
-    /// # Errors
-    /// The state on disk is inconsistent.
+    /// Fails if the state on disk is inconsistent.
     pub fn restore(id: ReplicaId, options: GroupOptions, restored: Restored) -> Result<Self, RestoreError> {
         let Restored { start, mut hard_state, entries } = restored;
         let applied = start.index;
@@ -232,10 +228,7 @@ impl Group {
         hears && raft.election_elapsed < self.lease_ticks && message.term > raft.term
     }
 
-    /// Proposes entries as one batch. Returns the first index and their term.
-    ///
-    /// # Errors
-    /// Nothing was proposed.
+    /// Proposes entries as one batch. Returns the first index and their term. On an error, nothing was proposed.
     pub fn propose(&mut self, entries: impl IntoIterator<Item = Bytes>) -> Result<(LogIndex, Term), ProposeError> {
         if !self.leads() {
             return Err(ProposeError::NotLeader);
@@ -322,17 +315,14 @@ impl Group {
         self.lease_ticks
     }
 
-    /// The current term.
     pub fn term(&self) -> Term {
         Term(self.raw.raft.term)
     }
 
-    /// The highest index of its log.
     pub fn last_index(&self) -> LogIndex {
         LogIndex(self.raw.raft.raft_log.last_index())
     }
 
-    /// The highest index it knows to be committed.
     pub fn committed(&self) -> LogIndex {
         LogIndex(self.raw.raft.raft_log.committed)
     }
@@ -368,7 +358,6 @@ impl Group {
         self.raw.store().unapplied()
     }
 
-    /// Bytes of entries in memory.
     pub fn window_bytes(&self) -> usize {
         self.raw.store().bytes()
     }
@@ -402,21 +391,10 @@ pub enum RestoreError {
     Gap,
     /// The commit index lies beyond the log.
     #[error("index {commit} is known to be committed, but the log ends at {last}")]
-    CommitBeyondLog {
-        /// The commit index.
-        commit: LogIndex,
-        /// The end of the log.
-        last: LogIndex,
-    },
+    CommitBeyondLog { commit: LogIndex, last: LogIndex },
     /// An entry of a kind that this version does not know.
     #[error("entry {index} is of the unknown kind {kind}")]
-    EntryKind {
-        /// Its log index.
-        index: LogIndex,
-        /// Its kind.
-        kind: u8,
-    },
-    /// raft-rs rejected the state.
+    EntryKind { index: LogIndex, kind: u8 },
     #[error("{0}")]
     Rejected(String),
 }

@@ -17,10 +17,8 @@ const READ_WINDOWS: usize = 4;
 /// A block of the spool ends when it has more data than this, or than a quarter of the window.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// One committed entry.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// Its log index.
     pub index: LogIndex,
     /// The term it was proposed in.
     pub term: Term,

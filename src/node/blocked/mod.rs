@@ -57,7 +57,6 @@ impl Request {
 }
 
 impl Blocked {
-    /// The number of blocked requests.
     pub fn len(&self) -> usize {
         self.requests.len()
     }

@@ -45,7 +45,6 @@ impl Returning {
         self.requests.contains_key(&place)
     }
 
-    /// Whether no request is held.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }

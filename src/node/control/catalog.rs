@@ -17,7 +17,6 @@ use crate::topology::{Catalog, CatalogOutcome, Incarnation, LogIndex, NodeName, 
 
 /// The interval between heartbeats to a member of the catalog.
 const HEARTBEAT: Duration = Duration::from_millis(250);
-/// The default retry interval.
 const RETRY: Duration = Duration::from_millis(100);
 /// The retry interval and the attempt limit for the campaigns of a new shard's first leader.
 const STAND_AGAIN: Duration = Duration::from_millis(25);
@@ -89,7 +88,6 @@ enum Hindrance {
     Refused(String),
     /// A replica that should be removed is still writing a snapshot.
     Busy,
-    /// The disk is full.
     NoRoom,
 }
 

@@ -61,14 +61,11 @@ enum Reading {
     Ready(Box<RdbCursor>, Vec<u8>),
 }
 
-/// The result of asking for an export's next piece.
 #[derive(Debug)]
 pub enum NextPiece {
-    /// The piece is not ready yet.
     Pending,
     /// Bytes of the file.
     Bytes(Vec<u8>),
-    /// The export is complete.
     End(ExportCounts),
 }
 

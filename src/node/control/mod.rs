@@ -26,9 +26,7 @@ use crate::protocol::reports::verification::{MarkDigests, MarkId, SlotKeys};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ShardId, ShardName};
 
 /// Handles one control request. It responds immediately, or when the catalog's group has decided.
-///
-/// # Errors
-/// The frame is malformed.
+/// Fails if the frame is malformed.
 pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameError> {
     let (id, json) = split_numbered(payload)?;
     let reply = match serde_json::from_slice(json) {

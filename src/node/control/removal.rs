@@ -31,7 +31,6 @@ impl Removals {
         self.under_way.contains(&shard)
     }
 
-    /// Whether no removal is in progress.
     pub fn is_empty(&self) -> bool {
         self.under_way.is_empty()
     }

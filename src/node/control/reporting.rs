@@ -13,7 +13,6 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// Maximum commands per report. The rest goes into the next one.
 pub const COMMANDS_MAX: usize = 256;
 
-/// Sends reports forever.
 pub async fn report(shared: SharedNode) {
     loop {
         let idle_sleep = shared.borrow().idle_sleep.clone();

@@ -14,9 +14,6 @@ use crate::topology::{ClusterId, ShardId};
 
 impl NodeData {
     /// Starts writing a shard's initial snapshot, replacing any earlier one.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn birth_writer(&self, cluster: ClusterId, shard: ShardId) -> Result<SnapshotWriter, StorageError> {
         let (disk, dir) = (self.dir.disk(), self.births_dir());
         disk.create_dir(&dir)?;
@@ -24,9 +21,6 @@ impl NodeData {
     }
 
     /// Removes all initial snapshots, once the shards are bootstrapped or the node belongs to another cluster.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn forget_births(&self) -> Result<(), StorageError> {
         let (disk, dir) = (self.dir.disk(), self.births_dir());
         disk.list_dir(&dir)?.unwrap_or_default().iter().try_for_each(|name| disk.remove(&dir.join(name)))

@@ -38,39 +38,19 @@ const SPOOL_DIR: &str = "spool";
 /// Why a node cannot start, or a replica cannot be created or recovered.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeDataError {
-    /// A storage error.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// A snapshot on disk cannot be loaded.
     #[error("{}: the state of shard {shard}: {error}", path.display())]
-    State {
-        /// The snapshot.
-        path: PathBuf,
-        /// The group.
-        shard: ShardId,
-        /// What is wrong.
-        error: MachineError,
-    },
+    State { path: PathBuf, shard: ShardId, error: MachineError },
     /// The log and the snapshot of a shard contradict each other.
     #[error("{}: the log and the state of shard {shard}: {error}", dir.display())]
-    Restore {
-        /// The data directory.
-        dir: PathBuf,
-        /// The group.
-        shard: ShardId,
-        /// What is wrong.
-        error: RestoreError,
-    },
+    Restore { dir: PathBuf, shard: ShardId, error: RestoreError },
     /// A snapshot that was here is gone.
     #[error(
         "shard {shard}: its state was in {dir} and is gone; start the node with an empty directory, and its replicas are made anew from the others"
     )]
-    Lost {
-        /// The group.
-        shard: ShardId,
-        /// The data directory.
-        dir: PathBuf,
-    },
+    Lost { shard: ShardId, dir: PathBuf },
     /// The log was lost.
     #[error("{0}: the log is gone, but this node belongs to a cluster; its state may be from any time")]
     LogLost(PathBuf),
@@ -79,27 +59,13 @@ pub enum NodeDataError {
         "{dir}: node `{node}` was removed from the cluster, and this data directory (incarnation {incarnation}) holds nothing of \
          it any more and never acts again; should the name come back, start it with an empty directory"
     )]
-    Removed {
-        /// The data directory.
-        dir: PathBuf,
-        /// The node.
-        node: NodeName,
-        /// The directory's incarnation.
-        incarnation: Incarnation,
-    },
+    Removed { dir: PathBuf, node: NodeName, incarnation: Incarnation },
     /// Another data directory has taken over the node's name.
     #[error(
         "{dir}: the cluster has replaced this data directory (incarnation {incarnation}) by another one of node `{node}`, \
          and it may never act again: empty it, and the node starts with new replicas"
     )]
-    Retired {
-        /// The data directory.
-        dir: PathBuf,
-        /// The node.
-        node: NodeName,
-        /// The directory's incarnation.
-        incarnation: Incarnation,
-    },
+    Retired { dir: PathBuf, node: NodeName, incarnation: Incarnation },
     /// The directory is a stale copy: other nodes know that it had acknowledged more.
     #[error(
         "{dir}: this data directory is an old copy: replica {} of shard {} had acknowledged entry {} in term {}, and has {} in term {} now; start \
@@ -107,7 +73,6 @@ pub enum NodeDataError {
         found.replica, found.shard, found.had.index, found.had.term, found.has.index, found.has.term
     )]
     OldCopy {
-        /// The data directory.
         dir: PathBuf,
         /// The evidence.
         found: OldCopy,
@@ -115,9 +80,7 @@ pub enum NodeDataError {
     /// The snapshot on disk belongs to another replica of the shard.
     #[error("{}: the state of replica {found} of shard {shard}, and the one of this node is {expected}", path.display())]
     OtherReplica {
-        /// The snapshot.
         path: PathBuf,
-        /// The group.
         shard: ShardId,
         /// The replica that the snapshot belongs to.
         found: ReplicaId,
@@ -145,7 +108,6 @@ impl NodeDataError {
     }
 }
 
-/// A node's data directory.
 pub struct NodeData {
     dir: DataDir,
     /// The length of a segment of the log.
@@ -176,7 +138,6 @@ pub struct SnapshotDir {
     segment_bytes: u64,
 }
 
-/// A snapshot's metadata.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Description {
     replica: ReplicaId,
@@ -198,9 +159,6 @@ impl NodeData {
     }
 
     /// Like `open`, with a custom log layout. The log's salt is generated here.
-    ///
-    /// # Errors
-    /// As for [`NodeData::open`].
     pub fn open_with(
         disk: &Disk,
         path: &Path,
@@ -250,7 +208,6 @@ impl NodeData {
         ))
     }
 
-    /// The cluster that the node belongs to.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.dir.identity().cluster
     }
@@ -260,16 +217,12 @@ impl NodeData {
         self.dir.identity().level
     }
 
-    /// The incarnation of the directory.
     pub fn incarnation(&self) -> Incarnation {
         self.dir.identity().incarnation
     }
 
     /// Lets leaders rely on leases from this node's replicas. Call this before restoring any of them. It is on disk before any
     /// node is told, so that a later start without leases still waits for earlier ones to expire.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn keep_leases(&mut self) -> Result<(), NodeDataError> {
         self.keeps_leases = true;
         Ok(self.dir.write_document(LEASES_DOCUMENT, &true)?)
@@ -286,9 +239,6 @@ impl NodeData {
     }
 
     /// Records that all leases granted before this start have expired.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn forget_leases(&self) -> Result<(), NodeDataError> {
         Ok(self.dir.write_document(LEASES_DOCUMENT, &false)?)
     }
@@ -309,18 +259,12 @@ impl NodeData {
         SpoolDir::new(self.dir.disk(), self.dir.path().join(SPOOL_DIR))
     }
 
-    /// The last catalog that the node knew.
-    ///
-    /// # Errors
-    /// The stored copy is corrupt.
+    /// The last catalog that the node knew. Fails if the stored copy is corrupt.
     pub fn catalog(&self) -> Result<Option<Catalog>, NodeDataError> {
         Ok(self.dir.read_document(CATALOG_DOCUMENT)?)
     }
 
     /// Rejects a directory that was replaced by another one under its name, or whose node was removed.
-    ///
-    /// # Errors
-    /// The directory's incarnation is retired.
     pub fn check_not_retired(&self, catalog: &Catalog) -> Result<(), NodeDataError> {
         let DirectoryIdentity { node, incarnation, .. } = self.dir.identity();
         if !catalog.is_retired(*incarnation) {
@@ -374,10 +318,7 @@ impl NodeData {
         Ok(())
     }
 
-    /// Recovers all replicas in the directory.
-    ///
-    /// # Errors
-    /// A snapshot is corrupt or lost.
+    /// Recovers all replicas in the directory. Fails if a snapshot is corrupt or lost.
     pub fn restore_all(&mut self, catalog: Option<&Catalog>) -> Result<Vec<Replica>, NodeDataError> {
         let name = self.dir.identity().node.clone();
         let mut found = Vec::new();
@@ -520,9 +461,7 @@ impl NodeData {
     }
 
     /// Creates a replica that joins a shard, and is empty until the leader sends a snapshot. Recovers the replica if it already exists.
-    ///
-    /// # Errors
-    /// Its data on disk is corrupt.
+    /// Fails if its data on disk is corrupt.
     pub fn newcomer(&mut self, shard: &ShardRecord, id: ReplicaId) -> Result<Replica, NodeDataError> {
         if let Some(replica) = self.restore(shard.id, id, shard.place(id))? {
             return Ok(replica);
@@ -556,9 +495,6 @@ impl NodeData {
 
 impl SnapshotDir {
     /// Writes a snapshot at `point`. Returns its size, and the snapshots that it replaces.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn write(
         &self,
         shard: ShardId,
@@ -573,19 +509,13 @@ impl SnapshotDir {
         writer.finish()
     }
 
-    /// Removes the snapshots of a destroyed replica. Large files are removed slowly.
-    ///
-    /// # Errors
-    /// A disk error. The call can be retried.
+    /// Removes the snapshots of a destroyed replica. Large files are removed slowly. Can be retried after a disk error.
     pub fn remove_all(&self, shard: ShardId) -> Result<(), StorageError> {
         snapshot::remove_all(&self.disk, &self.dir, shard.0)
     }
 
     /// Starts writing a snapshot that another node sends. It leaves space for the log's next segment, so that the node's other
     /// shards keep working.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn receiver(
         &self,
         shard: ShardId,
@@ -598,9 +528,6 @@ impl SnapshotDir {
     }
 
     /// Starts writing a snapshot at `point`.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn writer(&self, shard: ShardId, id: ReplicaId, point: &SnapshotPoint) -> Result<SnapshotWriter, StorageError> {
         let description = Description { replica: id, point: point.clone() };
         let json = serde_json::to_vec(&description).expect("a description is plain data");

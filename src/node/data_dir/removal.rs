@@ -13,9 +13,6 @@ use crate::topology::{Catalog, ShardId};
 impl NodeData {
     /// Shards that have data on disk but no replica here according to this catalog. Call this after the replicas are restored.
     /// The caller must forget their logs, and then destroy them in the order that the module describes.
-    ///
-    /// # Errors
-    /// A disk error.
     pub fn leftovers(&self, catalog: &Catalog) -> Result<Vec<ShardId>, NodeDataError> {
         let identity = self.dir.identity();
         let listed = |shard: &ShardId| catalog.replicas_on(&identity.node).any(|(record, _)| record.id == *shard);
@@ -31,10 +28,7 @@ impl NodeData {
     }
 
     /// Completes the removal of a shard's replica, once its log is durably forgotten and its
-    /// [snapshots are gone](super::SnapshotDir::remove_all).
-    ///
-    /// # Errors
-    /// A disk error. The call can be retried.
+    /// [snapshots are gone](super::SnapshotDir::remove_all). Can be retried after a disk error.
     pub fn end_removal(&mut self, shard: ShardId) -> Result<(), NodeDataError> {
         self.dir.unmark_bootstrapped(shard)?;
         self.unclaimed.remove(&shard.0);

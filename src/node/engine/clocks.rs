@@ -163,7 +163,6 @@ impl Clocks {
 }
 
 impl Engine {
-    /// The clock offsets and round-trip times of the peers.
     pub const fn clocks(&self) -> &Clocks {
         &self.clocks
     }

@@ -134,7 +134,6 @@ impl Disks {
 }
 
 impl Engine {
-    /// The free space of this node's disk and its peers' disks.
     pub const fn disks(&self) -> &Disks {
         &self.disks
     }

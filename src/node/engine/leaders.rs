@@ -120,12 +120,10 @@ impl Engine {
         self.mark_all();
     }
 
-    /// The node's name.
     pub const fn node(&self) -> &NodeName {
         &self.node
     }
 
-    /// Whether the node is shutting down.
     pub const fn stops(&self) -> bool {
         self.stops
     }

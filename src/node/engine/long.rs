@@ -33,12 +33,10 @@ struct Waiting {
 }
 
 impl LongMessages {
-    /// Whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// The queued bytes.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }

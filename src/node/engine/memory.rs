@@ -100,7 +100,6 @@ impl Memory {
         self.0.baseline_bytes.set(limit.max(self.0.data_bytes.get()));
     }
 
-    /// The eviction policy.
     pub fn policy(&self) -> EvictionPolicy {
         self.0.cluster.get().config.policy
     }

@@ -21,7 +21,6 @@ const LOCAL_MESSAGES_MAX: usize = 64;
 pub(super) const LOOK_TICKS: u64 = 10;
 
 impl Engine {
-    /// This node's migration options.
     pub const fn move_options(&self) -> MoveOptions {
         self.options.moves
     }

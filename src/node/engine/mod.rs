@@ -73,33 +73,17 @@ const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub enum NodeAction {
     /// Send a snapshot, and then its Raft message, to a replica that is too far behind.
     SendSnapshot {
-        /// The shard.
         shard: ShardId,
-        /// The receiver.
         to: ReplicaId,
         /// The node of the receiver.
         node: NodeName,
-        /// The Raft snapshot message.
         message: Message,
-        /// The snapshot.
         state: FrozenMachine,
     },
     /// Write a snapshot to disk, then call [`Engine::snapshot_written`].
-    WriteSnapshot {
-        /// The shard.
-        shard: ShardId,
-        /// The snapshot's log position.
-        point: SnapshotPoint,
-        /// The snapshot.
-        state: FrozenMachine,
-    },
+    WriteSnapshot { shard: ShardId, point: SnapshotPoint, state: FrozenMachine },
     /// Process the snapshot that a replica took at a mark.
-    Marked {
-        /// The shard.
-        shard: ShardId,
-        /// The mark and its snapshot.
-        marked: Marked,
-    },
+    Marked { shard: ShardId, marked: Marked },
     /// Free this on another thread.
     Garbage(Garbage),
     /// Free a discarded state machine on another thread.
@@ -128,7 +112,6 @@ pub struct Engine {
     /// Shards whose leaders here can execute reads speculatively.
     asking: Vec<ShardId>,
     spares_messages: bool,
-    /// Whether the node is shutting down.
     stops: bool,
     /// The cluster's feature level, as adopted by this node.
     level: Level,
@@ -231,7 +214,6 @@ impl Engine {
         }
     }
 
-    /// The replica of a shard.
     pub fn replica(&self, shard: ShardId) -> Option<&Replica> {
         self.replicas.get(&shard).map(Box::as_ref)
     }
@@ -252,7 +234,6 @@ impl Engine {
         &self.memory
     }
 
-    /// The latest catalog that this node knows.
     pub const fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.catalog.as_ref()
     }

@@ -29,9 +29,7 @@ pub struct Extent {
 /// A replica that has lost data that it acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldCopy {
-    /// Its shard.
     pub shard: ShardId,
-    /// Its ID in the Raft group.
     pub replica: ReplicaId,
     /// What it had acknowledged.
     pub had: Extent,

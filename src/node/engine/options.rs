@@ -12,7 +12,6 @@ const PROBE_TICKS_MAX: u64 = 40;
 /// The default limit on a leader's clock offset.
 pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
 
-/// The engine's limits and settings.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
     /// Bytes of entries that a group keeps in memory for slow followers.
@@ -27,11 +26,9 @@ pub struct EngineOptions {
     pub memory_bytes_max: u64,
     /// Backpressure for a slow disk: no more entries are accepted while the next log batch is larger than this.
     pub gathered_bytes_max: usize,
-    /// The read options.
     pub reads: ReadOptions,
     /// The node stops leading when its clock is this far off the median. Zero disables the check.
     pub clock_off_max: Duration,
-    /// The slot migration options.
     pub moves: MoveOptions,
 }
 

@@ -87,7 +87,6 @@ impl Engine {
         }
     }
 
-    /// The node of a replica.
     pub fn home(&self, replica: ReplicaId) -> Option<&NodeName> {
         self.homes.get(&replica)
     }
@@ -97,12 +96,10 @@ impl Engine {
         self.peers.keys()
     }
 
-    /// A node's outgoing queue.
     pub fn peer(&mut self, node: &NodeName) -> Option<&mut PeerOutbox> {
         self.peers.get_mut(node)
     }
 
-    /// The outgoing queues of all peers.
     pub fn peers_mut(&mut self) -> impl Iterator<Item = (&NodeName, &mut PeerOutbox)> {
         self.peers.iter_mut()
     }

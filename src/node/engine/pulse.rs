@@ -36,9 +36,7 @@ pub struct Pulse {
 /// A leader's view of its group.
 #[derive(Clone, Copy, Debug)]
 pub struct Reigning<'a> {
-    /// Its term.
     pub term: Term,
-    /// Its commit index.
     pub committed: LogIndex,
     /// Each follower's match index, and whether it was recently active.
     pub followers: &'a [(ReplicaId, LogIndex, bool)],

@@ -40,7 +40,6 @@ impl ScriptPace {
         self.0.steps.get()
     }
 
-    /// The steps of all scripts so far.
     #[inline]
     pub fn steps(&self) -> u64 {
         self.0.steps.get()

@@ -35,7 +35,6 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Whether this shard's snapshot is being written.
     pub(super) fn is_writing(&self, shard: ShardId) -> bool {
         self.writing == Some(shard)
     }

@@ -72,13 +72,11 @@ pub fn arm() {
     REACHED.set(Some(Vec::new()));
 }
 
-/// Whether this thread records points.
 #[inline(always)]
 pub fn is_armed() -> bool {
     cfg!(debug_assertions) && REACHED.with_borrow(Option::is_some)
 }
 
-/// Records that a point was reached.
 #[inline(always)]
 pub fn reached(point: Point) {
     if is_armed() {

@@ -48,7 +48,6 @@ pub use waits::Waits;
 /// as long, and moves were slower.
 pub const PIECE_BYTES: usize = 16 * 1024;
 
-/// Slot migration settings.
 #[derive(Clone, Copy, Debug)]
 pub struct MoveOptions {
     /// The most bytes per second that a node's leaders together send to other shards.
@@ -70,14 +69,12 @@ pub enum MoveAction {
     Log(Step<'static>),
     /// Send this to a replica of another shard.
     Send {
-        /// The recipient.
         to: ReplicaId,
         /// An encoded [`MoveMessage`].
         message: Vec<u8>,
     },
 }
 
-/// Encodes a migration message.
 pub(super) fn encoded(to: ShardId, from: (ShardId, ReplicaId), id: MoveId, body: MoveBody<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     MoveMessage { to, from: from.0, replica: from.1, id, body }.encode(&mut out);

@@ -12,7 +12,6 @@ const HELD_MAX: usize = 200_000;
 /// A request that waits for a frozen slot.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingRequest {
-    /// Where the reply goes.
     pub ticket: Ticket,
     /// The slot that it needs.
     pub slot: Slot,
@@ -36,12 +35,10 @@ impl PendingRequests {
         has_room
     }
 
-    /// The number of held requests.
     pub const fn len(&self) -> usize {
         self.requests.len()
     }
 
-    /// Whether no request is held.
     pub const fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -64,7 +61,6 @@ impl PendingRequests {
         self.requests.extract_if(.., |request| request.deadline <= now).collect()
     }
 
-    /// Removes all requests.
     pub fn take(&mut self) -> Vec<PendingRequest> {
         std::mem::take(&mut self.requests)
     }

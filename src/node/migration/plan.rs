@@ -16,11 +16,9 @@ const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// A slot that must move to another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WantedSlot {
-    /// The slot.
     pub slot: Slot,
     /// Its epoch here.
     pub epoch: Epoch,
-    /// The target shard.
     pub to: ShardId,
 }
 

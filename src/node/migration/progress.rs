@@ -14,13 +14,11 @@ const SAMPLE: Duration = Duration::from_millis(500);
 pub struct TransferStats {
     /// When the current rebalancing began, if there is one.
     began: Option<Moment>,
-    /// Slots that have moved.
     pub slots: u32,
     /// Keys of slots that have moved.
     pub keys: u64,
     /// Bytes sent or received.
     pub bytes: u64,
-    /// The current throughput.
     speed: Speed,
 }
 
@@ -49,7 +47,6 @@ impl TransferStats {
         self.began.take().map(|began| now.since(began))
     }
 
-    /// Whether a rebalancing is running.
     pub const fn is_running(&self) -> bool {
         self.began.is_some()
     }
@@ -82,12 +79,10 @@ impl TransferStats {
         };
     }
 
-    /// Bytes per second.
     pub const fn bytes_per_second(&self) -> u64 {
         self.speed.bytes_per_second
     }
 
-    /// Keys per second.
     pub const fn keys_per_second(&self) -> u64 {
         self.speed.keys_per_second
     }
@@ -136,7 +131,6 @@ impl Stall {
         })
     }
 
-    /// The reason for the current stall, if there is one.
     pub fn reason(&self) -> Option<&'static str> {
         self.reason.map(|(reason, _)| reason)
     }

@@ -24,7 +24,6 @@ const QUIET: Duration = Duration::from_secs(3);
 /// After this long without a message from its source, a move's in-memory record is dropped. Its replicated state stays.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
-/// The inputs of the target's state machine.
 pub struct TargetContext<'a> {
     /// Its shard, and this replica of it.
     pub me: (ShardId, ReplicaId),

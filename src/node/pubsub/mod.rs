@@ -40,7 +40,6 @@ pub trait Outlets {
 /// How far a replica has applied its log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogProgress {
-    /// The replica's shard.
     pub shard: ShardId,
     /// The last fully applied entry.
     pub applied: LogIndex,
@@ -126,10 +125,7 @@ impl Audience {
 }
 
 impl Hub {
-    /// Handles a frame from the connection with this key.
-    ///
-    /// # Errors
-    /// The frame is malformed.
+    /// Handles a frame from the connection with this key. Fails if the frame is malformed.
     pub fn take(&mut self, key: u32, frame: ToHub<'_>, now: Moment, out: &mut dyn Outlets) -> Result<(), FrameError> {
         match frame {
             ToHub::Join { session, number } => self.join(key, session, number, now),

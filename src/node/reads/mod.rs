@@ -34,13 +34,10 @@ const REQUESTS_MAX: usize = 64;
 /// A read that could not be answered at once.
 #[derive(Debug)]
 pub struct WaitingRead {
-    /// Where the reply goes.
     pub ticket: Ticket,
     /// The RESP bytes.
     pub request: Vec<u8>,
-    /// Whether the client speaks RESP3.
     pub resp3: bool,
-    /// The client's database.
     pub selection: Selection,
     /// Whether the read is over all keys. If so, `request` starts with the slots that it must cover.
     pub covers: bool,
@@ -52,7 +49,6 @@ pub struct WaitingRead {
     pub floor: LogIndex,
     /// When the read arrived.
     pub came: Moment,
-    /// When the read times out.
     pub deadline: Moment,
 }
 
@@ -241,18 +237,15 @@ impl Reads {
         self.any(|read| read.after_writes)
     }
 
-    /// Whether any waiting read matches the predicate.
     pub fn any(&self, is_it: impl FnMut(&WaitingRead) -> bool) -> bool {
         let asked = self.requests.iter().flat_map(|it| &it.reads);
         self.unsent.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(is_it)
     }
 
-    /// Whether no read is waiting.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The number of waiting reads.
     pub fn len(&self) -> usize {
         self.unsent.len() + self.applied.len() + self.requests.iter().map(|it| it.reads.len()).sum::<usize>()
     }

@@ -26,27 +26,22 @@ use crate::protocol::resp::request::Span;
 use crate::topology::{Catalog, LogIndex, LogTime, ReplicaId, ShardId, ShardRecord, SlotRange};
 
 impl Replica {
-    /// The shard that it replicates.
     pub const fn shard(&self) -> ShardId {
         self.log.shard()
     }
 
-    /// Its ID in the Raft group.
     pub const fn id(&self) -> ReplicaId {
         self.log.id()
     }
 
-    /// The Raft state.
     pub const fn group(&self) -> &Group {
         self.log.group()
     }
 
-    /// The Raft state, to pass it messages and orders.
     pub const fn group_mut(&mut self) -> &mut Group {
         self.log.group_mut()
     }
 
-    /// The state machine.
     pub const fn machine(&self) -> &Machine {
         self.log.machine()
     }
@@ -71,7 +66,6 @@ impl Replica {
         self.log.failure()
     }
 
-    /// The log, and how far it is applied.
     pub const fn log(&self) -> &AppliedLog {
         &self.log
     }
@@ -85,7 +79,6 @@ impl Replica {
         &self.reads
     }
 
-    /// Cross-shard transactions.
     pub fn txn(&self) -> &TwoPhaseCommit {
         &self.txn
     }
@@ -137,7 +130,6 @@ impl Replica {
         (self.writes.len() + self.proposals.waiting(), self.reads.count())
     }
 
-    /// The number of blocked requests held here.
     pub fn blocked(&self) -> usize {
         self.blocked.len()
     }
@@ -224,7 +216,7 @@ impl Replica {
         !self.backups.is_awaited() && migration::may_retire(&self.log, catalog)
     }
 
-    /// Sets what timeouts allow for one round trip to another node.
+    /// Sets the round-trip time that timeouts allow for.
     pub const fn set_round_trip(&mut self, round_trip: Duration) {
         self.reads.set_round_trip(round_trip);
         self.migration.set_round_trip(round_trip);
@@ -279,7 +271,6 @@ impl Replica {
         self.backups.hold_for(backup, after, self.log.group_mut(), now);
     }
 
-    /// Handles a backup's progress report.
     pub fn record_backup_progress(&mut self, progress: &BackupProgress, now: Moment) {
         self.backups.record_progress(progress, self.log.shard(), self.log.group_mut(), now);
     }

@@ -59,7 +59,6 @@ impl Backups {
         }
     }
 
-    /// Handles a backup's progress report.
     pub(super) fn record_progress(
         &mut self,
         progress: &BackupProgress,

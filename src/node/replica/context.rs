@@ -15,9 +15,7 @@ use crate::topology::{LogIndex, LogTime, SlotLocation};
 pub struct Turn<'a> {
     /// The monotonic clock.
     pub now: Moment,
-    /// The wall clock.
     pub wall: LogTime,
-    /// The sink for replies and refusals.
     pub answers: &'a mut dyn Answers,
     /// A reusable buffer for replies.
     pub scratch: &'a mut Vec<u8>,
@@ -103,7 +101,6 @@ impl Context<'_, '_> {
 /// Counts of requests by outcome, and of other events.
 #[derive(Debug, Default)]
 pub struct ReplicaCounts {
-    /// Snapshots written.
     pub snapshots_written: u64,
     /// Snapshots that failed for lack of disk space.
     pub snapshots_failed: u64,
@@ -113,13 +110,10 @@ pub struct ReplicaCounts {
     pub writes_slowed: u64,
     /// Times that script execution was found to have diverged from the leader's.
     pub divergences: u64,
-    /// Reads answered.
     pub reads: u64,
-    /// Writes answered.
     pub writes: u64,
     /// Of the writes, retries that had already been executed.
     pub repeated: u64,
-    /// Requests refused.
     pub refusals: u64,
     /// Reads at read level `any` that were served from a state of unknown staleness, because there was no leader.
     pub orphan_reads: u64,

@@ -35,7 +35,6 @@ pub struct Debt {
 /// A replica's share of its node's memory, and its eviction target.
 #[derive(Default)]
 pub struct MemoryShare {
-    /// The node's memory.
     memory: Memory,
     accounted_bytes: u64,
     debt_bytes: u64,
@@ -71,7 +70,6 @@ impl MemoryShare {
         self.debt_bytes
     }
 
-    /// Raises the eviction target.
     pub const fn add_debt(&mut self, bytes: u64) {
         self.debt_bytes += bytes;
     }

@@ -56,12 +56,11 @@ pub struct Migration {
 pub type MoveEnvelope = (ReplicaId, Vec<u8>);
 
 impl Migration {
-    /// Sets the migration options.
     pub(super) fn configure(&mut self, options: MoveOptions) {
         self.source = Source::new(options);
     }
 
-    /// Sets what timeouts allow for one round trip to another node.
+    /// Sets the round-trip time that timeouts allow for.
     pub(super) const fn set_round_trip(&mut self, round_trip: Duration) {
         self.source.round_trip = round_trip;
     }

@@ -106,7 +106,6 @@ pub(super) struct Tick<'a> {
     pub probes: bool,
 }
 
-/// A replica on this node.
 pub struct Replica {
     log: AppliedLog,
     reads: ReadPath,

@@ -20,9 +20,7 @@ const PACK_BYTES_MAX: usize = 64 << 10;
 /// A request that waits for its entry to be applied.
 #[derive(Debug)]
 pub struct EntryWaiter {
-    /// Where the reply goes.
     pub ticket: Ticket,
-    /// When the request times out.
     pub deadline: Moment,
     /// Counts the entry as used memory while the request waits.
     pub _in_flight: Option<InFlight>,
@@ -120,12 +118,10 @@ impl Proposals {
         self.sealed.len()
     }
 
-    /// Whether there is nothing to propose.
     pub fn is_empty(&self) -> bool {
         self.sealed.is_empty() && self.pack.entries() == 0
     }
 
-    /// The number of waiting requests.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }

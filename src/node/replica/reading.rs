@@ -37,7 +37,6 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The size limit for speculative replies. Further reads wait for the ReadIndex response.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The read options of a node's replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadOptions {
     /// The staleness bound for `any` reads.
@@ -61,7 +60,6 @@ const fn stream_of(ticket: &Ticket) -> Stream {
     (ticket.connection, ticket.connection_generation, ticket.client, ticket.generation)
 }
 
-/// A read to execute.
 #[derive(Clone, Copy)]
 struct ReadRequest<'a> {
     body: &'a [u8],
@@ -117,7 +115,6 @@ impl ReadPath {
         self.waiting.begin_at(first_context);
     }
 
-    /// The number of waiting reads.
     pub(super) fn count(&self) -> usize {
         self.waiting.len() + self.after_proposals.len()
     }
@@ -443,7 +440,7 @@ impl ReadPath {
         }
     }
 
-    /// Sets what timeouts allow for one round trip to another node.
+    /// Sets the round-trip time that timeouts allow for.
     pub(super) const fn set_round_trip(&mut self, round_trip: Duration) {
         self.waiting.round_trip = round_trip;
     }

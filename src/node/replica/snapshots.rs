@@ -22,13 +22,11 @@ const DATA_BYTES_PER_SECOND: u64 = 32 << 20;
 pub struct SinceSnapshot {
     /// Bytes of entries.
     pub bytes: u64,
-    /// The number of entries.
     pub entries: u64,
     /// The time spent applying them.
     pub time: Duration,
 }
 
-/// The snapshot state of one replica.
 #[derive(Default)]
 pub struct ReplicaSnapshots {
     /// The size of the last snapshot on disk.
@@ -61,7 +59,6 @@ impl ReplicaSnapshots {
         self.since.entries += 1;
     }
 
-    /// Counts time spent applying entries.
     pub fn count_time(&mut self, time: Duration) {
         self.since.time += time;
     }
@@ -85,7 +82,6 @@ impl ReplicaSnapshots {
         self.stored_bytes = bytes;
     }
 
-    /// Whether a snapshot is being received from another node.
     pub const fn is_receiving(&self) -> bool {
         self.is_receiving
     }

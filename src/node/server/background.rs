@@ -32,7 +32,6 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Starts measuring now.
     pub fn new(clock: Clock) -> Self {
         Self { began: clock.now(), clock, bytes: 0 }
     }

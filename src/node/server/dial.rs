@@ -16,9 +16,7 @@ use crate::topology::{Catalog, NodeName, Release};
 
 /// A connection to a node whose identity has been checked.
 pub struct Reached {
-    /// The connection.
     pub stream: Rc<Stream>,
-    /// The node's `Welcome`.
     pub welcome: Welcome,
     /// What it sent after that.
     pub rest: Vec<u8>,
@@ -95,18 +93,12 @@ pub async fn connect(shared: &SharedNode, target: &Target, role: PeerRole) -> io
 }
 
 /// Like `connect`, but tries only this address.
-///
-/// # Errors
-/// As [`connect`].
 pub async fn connect_at(shared: &SharedNode, target: &Target, addr: &str, role: PeerRole) -> io::Result<Reached> {
     let credentials = shared.borrow().keyring().load();
     dial(&credentials, |key| connect_with(shared, target, addr, role, key), io::Error::other).await
 }
 
 /// Like `connect_at`, but tries only this key, or a plain connection if there is none.
-///
-/// # Errors
-/// As [`connect`].
 pub async fn connect_with(
     shared: &SharedNode,
     target: &Target,

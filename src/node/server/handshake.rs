@@ -25,9 +25,7 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
 
 /// A connection that passed the handshake.
 pub struct Accepted {
-    /// Its protocol.
     pub dialect: Dialect,
-    /// The peer's feature level.
     pub level: Level,
     /// The peer's incarnation, if it is a node.
     pub incarnation: Option<Incarnation>,
@@ -35,7 +33,6 @@ pub struct Accepted {
     pub rest: Vec<u8>,
 }
 
-/// Peeks at the first byte.
 pub async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
     let mut byte = [0];
     match stream.peek(&mut byte).await? {
@@ -120,7 +117,6 @@ async fn read_greeting(stream: &Stream, preamble: bool, kind: Kind) -> io::Resul
     }
 }
 
-/// Writes all of `bytes`.
 pub async fn write_all(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         stream.writable().await?;

@@ -63,7 +63,6 @@ impl SyncTimes {
     }
 }
 
-/// The result of writing a batch.
 pub struct Written {
     /// The batch, for reuse.
     pub batch: WriteBatch,
@@ -71,7 +70,6 @@ pub struct Written {
     pub result: Result<(), StorageError>,
     /// Groups that pin old segments, and should therefore take a snapshot.
     pub pinned_by: Vec<u64>,
-    /// How long it took.
     took: Duration,
 }
 

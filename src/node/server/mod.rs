@@ -74,23 +74,18 @@ const MESSAGE_BYTES_MAX: usize = 600 << 20;
 
 /// The state of a node, shared by its tasks.
 pub struct Node {
-    /// The replicas.
     pub engine: Engine,
     /// Accepted connections.
     pub connections: Connections,
     /// Connections to other nodes.
     pub links: Links,
-    /// The data directory.
     pub data: NodeData,
-    /// The clock.
     pub clock: Clock,
     /// Health history since startup.
     pub vitals: Vitals,
-    /// The node's name.
     pub name: NodeName,
     /// The newest valid content of its local `shards.toml`.
     pub file: watch::Receiver<ShardsConfig>,
-    /// The DNS resolver.
     pub names: Resolver,
     /// Whether it sleeps while there is nothing to do.
     pub idle_sleep: IdleSleep,
@@ -98,13 +93,10 @@ pub struct Node {
     pub disk_lost: bool,
     /// The address from `shards.toml` at which it listens. `None` if the listen address was overridden.
     pub listens: Option<String>,
-    /// The log writer.
     pub log: LogWriter,
-    /// The exported metrics.
     pub metrics: Arc<NodeMetrics>,
     /// State shared by plain RESP clients.
     pub server_state: Arc<ServerState>,
-    /// The sockets of plain RESP clients.
     pub sockets: Sockets,
     /// Triggers a turn.
     pub wake: Rc<Notify>,
@@ -321,7 +313,6 @@ impl Node {
         self.goodbye(key, &format!("the cluster is at level {level} now: run release {needed} or newer"));
     }
 
-    /// Handles one message of a connection.
     fn handle(&mut self, key: usize, message: WholeMessage<'_>) -> Result<(), FrameError> {
         let (now, wall) = (self.clock.now(), self.clock.wall());
         if message.kind != Kind::Request {

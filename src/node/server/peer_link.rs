@@ -37,7 +37,6 @@ const MOVED_RETRY: Duration = Duration::from_secs(2);
 /// The retry interval for offering the secret to a node that rejected it.
 const RENEW_RETRY: Duration = Duration::from_secs(1);
 
-/// The links of a node.
 #[derive(Default)]
 pub struct Links {
     links: HashMap<NodeName, Link>,
@@ -50,7 +49,6 @@ struct Link {
     addr: String,
     /// Notified when the address changes.
     moved: Rc<Notify>,
-    /// The peer's feature level.
     level: Level,
     outlet: Option<Outlet>,
     /// Keeps the link connected.

@@ -46,17 +46,13 @@ pub fn greeting(bytes: &[u8], preamble: bool, kind: Kind) -> Result<Option<(Vec<
 /// A node's identity, which it announces and checks new peers against.
 #[derive(Clone, Copy, Debug)]
 pub struct Host<'a> {
-    /// Its name.
     pub name: &'a NodeName,
-    /// The cluster that it belongs to.
     pub cluster: Option<ClusterId>,
-    /// The incarnation of its directory.
     pub incarnation: Incarnation,
     /// Whether leaders may rely on leases from its replicas.
     pub keeps_leases: bool,
     /// The cluster's feature level, as far as the node knows.
     pub level: Level,
-    /// Its catalog.
     pub catalog: Option<&'a Catalog>,
 }
 
@@ -106,10 +102,7 @@ pub fn dialect(hello: &Hello) -> Dialect {
     }
 }
 
-/// Handles a proxy's request on the connection `key`.
-///
-/// # Errors
-/// The request is malformed, or the peer is not a proxy.
+/// Handles a proxy's request on the connection `key`. Fails if the request is malformed, or the peer is not a proxy.
 pub fn take_request<S>(
     engine: &mut Engine,
     connections: &mut Connections<S>,
@@ -175,9 +168,7 @@ pub fn take_heartbeat<S>(
 }
 
 /// Stores the report of the proxy on the connection `key`.
-///
-/// # Errors
-/// The report is malformed, or the peer is not a proxy.
+/// Fails if the report is malformed, or the peer is not a proxy.
 pub fn take_report<S>(connections: &mut Connections<S>, key: usize, payload: &[u8]) -> Result<(), FrameError> {
     let malformed = FrameError::Malformed("proxy report");
     if payload.len() > ProxyReport::BYTES_MAX {
@@ -193,9 +184,7 @@ pub fn take_report<S>(connections: &mut Connections<S>, key: usize, payload: &[u
 }
 
 /// Responds to a [memory](crate::protocol::reports::memory) request. The catalog's leader also proposes any change that it carries.
-///
-/// # Errors
-/// The request is malformed.
+/// Fails if the request is malformed.
 pub fn take_memory<S>(
     engine: &mut Engine,
     connections: &mut Connections<S>,
@@ -217,10 +206,7 @@ pub fn take_memory<S>(
     Ok(())
 }
 
-/// Handles a [pub/sub](crate::protocol::internal::pubsub) frame.
-///
-/// # Errors
-/// The frame is malformed.
+/// Handles a [pub/sub](crate::protocol::internal::pubsub) frame. Fails if the frame is malformed.
 pub fn take_for_hub<S>(
     engine: &Engine,
     connections: &mut Connections<S>,

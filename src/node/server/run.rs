@@ -47,16 +47,13 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 /// Longer than any lease.
 const LEASES_OVER: Duration = Duration::from_secs(2);
 
-/// What a node needs to start.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     /// Its name in `shards.toml`.
     pub name: NodeName,
-    /// Its data directory.
     pub data: PathBuf,
     /// The listen address, if it differs from the one in `shards.toml`.
     pub listen: Option<SocketAddr>,
-    /// Where metrics are served.
     pub admin_listen: Option<SocketAddr>,
     /// Whether to give up shards whose only data was on a lost disk.
     pub disk_lost: bool,
@@ -76,10 +73,8 @@ pub struct NodeOptions {
     pub keyring: Keyring,
 }
 
-/// Why a node cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The data directory cannot be used.
     #[error("{0}{advice}", advice = .0.advice())]
     NodeData(NodeDataError),
     /// The name is not in the file.
@@ -87,14 +82,7 @@ pub enum NodeError {
     UnknownName(NodeName),
     /// The listen address cannot be bound.
     #[error("node `{name}` cannot listen on {addr}: {error}")]
-    Listen {
-        /// The node.
-        name: NodeName,
-        /// Its address.
-        addr: String,
-        /// The cause.
-        error: std::io::Error,
-    },
+    Listen { name: NodeName, addr: String, error: std::io::Error },
     /// The node lacks credentials that `[access]` requires.
     #[error("{0}")]
     Access(String),
@@ -110,15 +98,10 @@ impl From<NodeDataError> for NodeError {
     }
 }
 
-/// A running node.
 pub struct NodeHandle {
-    /// Its name.
     pub name: NodeName,
-    /// Where it listens.
     pub address: SocketAddr,
-    /// Where metrics are served.
     pub admin_address: Option<SocketAddr>,
-    /// Its metrics.
     pub metrics: Arc<NodeMetrics>,
     stop: Option<oneshot::Sender<()>>,
     ended: Option<oneshot::Receiver<Result<(), NodeError>>>,

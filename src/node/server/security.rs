@@ -41,7 +41,6 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    /// Uses the keys and access policy of this keyring.
     pub const fn new(keyring: Keyring) -> Self {
         Self { keyring, computing: Semaphore::const_new(HANDSHAKES_AT_ONCE) }
     }

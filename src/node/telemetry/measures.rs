@@ -27,10 +27,7 @@ pub struct ToldLoad {
     until: Option<Moment>,
 }
 
-/// Stores a load report from the connection `key`.
-///
-/// # Errors
-/// The report is too long, or the peer is not a proxy.
+/// Stores a load report from the connection `key`. Fails if the report is too long, or the peer is not a proxy.
 pub fn take_load<S>(
     connections: &mut Connections<S>,
     key: usize,
@@ -46,7 +43,6 @@ pub fn take_load<S>(
     Ok(())
 }
 
-/// Builds the report for an operator.
 pub fn report(node: &Node) -> MeasuresReport {
     let mut loads = current_loads(&node.connections, node.clock.now());
     loads.extend(node.sockets.load().cloned());

@@ -29,7 +29,6 @@ const REPEAT_MAX: Duration = Duration::from_millis(200);
 pub struct TxnRequest {
     /// The request's identity, which stays the same in every retry.
     pub identity: Identity,
-    /// Where the reply goes.
     pub ticket: Ticket,
     /// When the request arrived.
     pub came: Moment,

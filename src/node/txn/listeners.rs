@@ -54,7 +54,6 @@ const fn place_of(ticket: &Ticket) -> (Client, u64) {
 }
 
 impl Listeners {
-    /// The number of listeners.
     #[inline]
     pub fn count(&self) -> usize {
         self.queries.len()

@@ -58,13 +58,9 @@ const fn time_for(bytes: usize) -> Duration {
 
 /// The inputs of a leader's transaction logic.
 pub struct TxnContext<'a> {
-    /// The leader's shard.
     pub shard: ShardId,
-    /// The leader's Raft term.
     pub term: Term,
-    /// The shard's applied state.
     pub keyspace: &'a Keyspace,
-    /// The node's copy of the catalog.
     pub catalog: &'a Catalog,
     /// The monotonic clock.
     pub now: Moment,
@@ -108,7 +104,6 @@ impl TxnContext<'_> {
 /// Which replicas of a shard a message goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Addressee {
-    /// This replica.
     Replica(ReplicaId),
     /// The replica that last sent a message for the shard, or all replicas if there is none.
     Leader,
@@ -133,7 +128,6 @@ pub enum TxnAction {
     Resume(Vec<HeldRequest>),
 }
 
-/// The queue of actions to perform.
 #[derive(Debug, Default)]
 pub struct TxnActions(pub Vec<TxnAction>);
 
@@ -196,7 +190,6 @@ pub struct TwoPhaseCommit {
     has_unproposed: bool,
     /// The most recent transaction pause.
     standstill: Option<LeaderStandstill>,
-    /// Actions for the replica to perform.
     pub actions: TxnActions,
     /// Outgoing messages, each with its recipient.
     outgoing: Vec<(ReplicaId, Vec<u8>)>,
@@ -225,7 +218,6 @@ impl TwoPhaseCommit {
         self.guards || self.coordinator.is_busy() || self.stands_still()
     }
 
-    /// The coordinator's statistics.
     pub const fn counts(&self) -> TxnCounts {
         self.coordinator.counts
     }

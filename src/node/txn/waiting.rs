@@ -21,13 +21,9 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 /// A client request that waits for a lock.
 #[derive(Debug)]
 pub struct HeldRequest {
-    /// The request's header, as received.
     pub head: RequestHead,
-    /// The request's body, as received.
     pub body: Vec<u8>,
-    /// Where the reply goes.
     pub ticket: Ticket,
-    /// When the request times out.
     pub deadline: Moment,
     /// The slots that it accesses.
     pub slots: Vec<Slot>,

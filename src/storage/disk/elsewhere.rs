@@ -32,9 +32,6 @@ pub fn keep_room(_: &File, _: u64) -> io::Result<()> {
 
 /// Whether the file is mounted from a different file system than its directory. A mount from the same one is not detected, and such a
 /// file cannot be replaced.
-///
-/// # Errors
-/// The metadata cannot be read.
 pub fn is_mounted(place: &Path) -> io::Result<bool> {
     Ok(std::fs::metadata(place)?.dev() != std::fs::metadata(parent(place))?.dev())
 }

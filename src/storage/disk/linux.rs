@@ -46,9 +46,6 @@ pub fn keep_room(file: &File, bytes: u64) -> io::Result<()> {
 }
 
 /// Whether the file is itself a mount point, in which case nothing can be renamed onto it.
-///
-/// # Errors
-/// `statx` failed.
 pub fn is_mounted(place: &Path) -> io::Result<bool> {
     let path = CString::new(place.as_os_str().as_bytes())?;
     let mut found = MaybeUninit::<libc::statx>::zeroed();

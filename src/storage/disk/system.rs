@@ -10,7 +10,6 @@ use std::path::Path;
 
 use super::{Volume, VolumeFile, calls};
 
-/// The operating system's file system.
 pub struct System;
 
 const DIRECTORY_MODE: u32 = 0o700;

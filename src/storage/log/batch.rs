@@ -21,7 +21,6 @@ impl Default for WriteBatch {
 }
 
 impl WriteBatch {
-    /// An empty batch.
     pub fn new() -> Self {
         Self::default()
     }
@@ -71,7 +70,6 @@ impl WriteBatch {
         self.buffer.shrink_to(KEPT_ROOM_BYTES);
     }
 
-    /// Whether there are no records.
     pub fn is_empty(&self) -> bool {
         self.buffer.len() == UNIT_BYTES
     }

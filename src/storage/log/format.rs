@@ -46,7 +46,6 @@ pub(super) enum NotAHeader {
     Version(u32),
 }
 
-/// What a batch is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchKind {
     /// Records written by callers.
@@ -74,7 +73,6 @@ pub(super) struct BatchHeader {
     pub body_checksum: u32,
 }
 
-/// One record of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogRecord<'a> {
     Entry { group: u64, index: u64, term: u64, kind: u8, payload: &'a [u8] },

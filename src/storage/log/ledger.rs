@@ -27,7 +27,6 @@ struct Group {
 pub struct LogPosition {
     /// The index; zero before the first entry.
     pub index: u64,
-    /// The term of the entry there.
     pub term: u64,
 }
 

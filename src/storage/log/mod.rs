@@ -85,7 +85,6 @@ impl Default for LogOptions {
     }
 }
 
-/// A log's disk usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogUsage {
     /// All files of the log together.
@@ -159,7 +158,6 @@ impl SegmentLog {
         self.active.has_room(batch_bytes(batch))
     }
 
-    /// The log's disk usage.
     pub fn usage(&self) -> LogUsage {
         let live: u64 = self.lengths.values().sum();
         LogUsage {

@@ -42,20 +42,15 @@ pub struct RecoveredGroup {
 /// One entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredEntry {
-    /// Its index.
     pub index: u64,
-    /// Its term.
     pub term: u64,
-    /// The kind, as written by the caller.
     pub kind: u8,
-    /// The payload, as written by the caller.
     pub payload: Bytes,
 }
 
 /// A write that a crash interrupted, and that was never reported as durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornWrite {
-    /// The segment.
     pub path: PathBuf,
     /// Where the log now ends.
     pub offset: u64,

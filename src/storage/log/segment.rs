@@ -53,7 +53,6 @@ pub(super) struct Segment {
     blocks: BlockBuffer,
 }
 
-/// The name of a segment's file.
 pub(super) fn segment_path(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("{generation:016x}.log"))
 }
@@ -219,7 +218,6 @@ fn in_block(offset: u64) -> usize {
     usize::try_from(offset % BLOCK).expect("less than a block")
 }
 
-/// Writes zeros from `from` to `to`.
 pub(super) fn write_zeros(file: &DiskFile, mut from: u64, to: u64) -> Result<(), StorageError> {
     while from < to {
         let piece = (to - from).min(ZEROS_BYTES as u64);

@@ -151,7 +151,6 @@ impl Unneeded {
         self.spares() as u64 * self.segment_bytes + excess + freeing
     }
 
-    /// The number of reusable segments.
     pub(super) fn spares(&self) -> usize {
         self.spares.len() + usize::from(self.next.is_some())
     }

@@ -25,7 +25,7 @@ const ELECTION: usize = 80;
 /// Three replicas whose messages arrive at once.
 struct Trio {
     groups: Vec<Group>,
-    /// The isolated replicas.
+    /// The isolated replica.
     cut_off: Option<u64>,
     /// The replica whose disk hangs, and its pending writes.
     slow_disk: Option<u64>,

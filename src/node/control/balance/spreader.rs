@@ -32,7 +32,6 @@ const SHUNNED_MAX: Duration = Duration::from_secs(600);
 /// A planned leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderTransfer {
-    /// The shard.
     pub shard: ShardId,
     /// The node that leads it.
     pub from: NodeName,
@@ -42,7 +41,6 @@ pub struct LeaderTransfer {
     pub to: NodeName,
     /// Its replica.
     pub replica: ReplicaId,
-    /// The reason, for the log.
     pub reason: String,
 }
 
@@ -53,13 +51,10 @@ pub struct BalanceStats {
     pub imbalance: u64,
     /// The transfers needed to remove the imbalance.
     pub wanted: u64,
-    /// Transfers that took effect.
     pub done: u64,
-    /// Transfers that failed.
     pub failed: u64,
 }
 
-/// The leader balancer.
 #[derive(Debug, Default)]
 pub struct Spreader {
     sight: Option<Sight>,
@@ -132,12 +127,10 @@ impl Spreader {
         }
     }
 
-    /// Whether transfers are under way.
     pub fn is_busy(&self) -> bool {
         !self.under_way.is_empty()
     }
 
-    /// The balancer's statistics.
     pub const fn stats(&self) -> BalanceStats {
         self.stats
     }
@@ -219,13 +212,13 @@ mod tests {
     /// A cluster that does what it is told a moment later.
     struct World {
         catalog: Catalog,
-        /// Who leads each shard, and the term.
+        /// The leader and term of each shard.
         leaders: Vec<(usize, u64)>,
         dead: Vec<usize>,
         behind: Vec<usize>,
         spreader: Spreader,
         now_ms: u64,
-        /// Who does not take a leadership.
+        /// The node that declines leadership transfers.
         declines: Option<usize>,
         transfers: Vec<String>,
     }
@@ -275,7 +268,7 @@ mod tests {
             Leaders::of(&self.catalog, &reports)
         }
 
-        /// Looks each quarter of a second for so long.
+        /// Polls every 250 ms for this long.
         fn pass(&mut self, ms: u64) {
             for _ in 0..ms / 250 {
                 self.now_ms += 250;

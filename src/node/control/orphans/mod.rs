@@ -33,7 +33,6 @@ const OFFERED_MAX: usize = 512;
 /// A node's state for leaderless queues.
 #[derive(Debug)]
 pub struct Orphans {
-    /// The stored results.
     pub results: OrphanResults,
     /// How far each queue has been handed out, with the applied index for which that holds.
     cursors: BTreeMap<(Database, Vec<u8>), (LogIndex, OrphanCursor)>,
@@ -42,7 +41,6 @@ pub struct Orphans {
 }
 
 impl Orphans {
-    /// Starts with no tasks handed out.
     pub const fn new(results: OrphanResults) -> Self {
         Self { results, cursors: BTreeMap::new(), unwritten: Vec::new() }
     }
@@ -65,10 +63,7 @@ impl Orphans {
     }
 }
 
-/// Handles a proxy's request.
-///
-/// # Errors
-/// The request is malformed.
+/// Handles a proxy's request. Fails if the request is malformed.
 pub fn take_question(node: &mut Node, connection: usize, payload: &[u8]) -> Result<(), FrameError> {
     let ((id, question), mut spans, mut reply) = (split_numbered(payload)?, Vec::new(), Vec::new());
     let question =

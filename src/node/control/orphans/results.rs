@@ -35,7 +35,6 @@ pub struct ResultFiles {
 }
 
 impl OrphanResults {
-    /// Loads the results of a data directory.
     pub fn open(disk: &Disk, data: &Path) -> Result<Self, StorageError> {
         let files = ResultFiles { disk: disk.clone(), folder: data.join(FOLDER) };
         let mut results = Self { files: files.clone(), kept: BTreeMap::new(), bytes: 0 };

@@ -34,7 +34,6 @@ struct Change {
     wanted: Vec<NodeName>,
 }
 
-/// A change of a node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Move {
     node: NodeName,

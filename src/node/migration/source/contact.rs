@@ -101,7 +101,6 @@ impl Contact {
         self.heard.is_some_and(|heard| heard >= since)
     }
 
-    /// Whether the leader is known.
     pub const fn has_leader(&self) -> bool {
         self.leader.is_some()
     }

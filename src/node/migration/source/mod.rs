@@ -28,7 +28,6 @@ const FROZEN_IN_ALL_MAX: usize = 2 * FROZEN_MAX;
 /// A step that is not applied after this long is proposed again, since it was lost or is not committing.
 const LOG_AGAIN: Duration = Duration::from_secs(1);
 
-/// The inputs of the source's state machine.
 pub struct SourceContext<'a> {
     /// Its shard, and the replica that leads it.
     pub me: (ShardId, ReplicaId),
@@ -40,7 +39,6 @@ pub struct SourceContext<'a> {
     pub catalog: &'a Catalog,
     /// The monotonic clock.
     pub now: Moment,
-    /// The node's migration rate limiter.
     pub bucket: &'a Bucket,
 }
 
@@ -74,11 +72,9 @@ impl Default for Source {
 /// Totals of the data moved away from a shard while this replica led it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moved {
-    /// Slots moved.
     pub slots: u64,
     /// Keys in those slots.
     pub keys: u64,
-    /// Bytes that were sent.
     pub bytes: u64,
 }
 
@@ -90,7 +86,6 @@ struct Progress {
 }
 
 impl Source {
-    /// Creates an idle source.
     pub fn new(options: MoveOptions) -> Self {
         Self {
             round_trip: Duration::ZERO,

@@ -92,7 +92,7 @@ const STEP_MS: u64 = 100;
 
 /// How far a clock may be off the others while its machine leads.
 const OFF_MAX_MS: i64 = 2500;
-/// How late the log is heard at most.
+/// The maximum delay of a log entry.
 const LATE_MAX_MS: u64 = 50;
 
 /// Machines whose clocks are all wrong together, and set right one after the other, while leaders change and single machines start anew.

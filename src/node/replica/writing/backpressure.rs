@@ -36,11 +36,8 @@ const BURST_SHARE: u64 = 32;
 /// The sizes of a shard at its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardSizes {
-    /// The size of the shard's data.
     pub data_bytes: u64,
-    /// The size of its in-memory log window.
     pub window_bytes: u64,
-    /// The limit of its spool.
     pub spool_limit_bytes: u64,
 }
 
@@ -67,13 +64,11 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Whether a follower slows the writers.
     #[inline]
     pub const fn is_slowing(&self) -> bool {
         self.is_slowing
     }
 
-    /// Whether proposals are being held.
     #[inline]
     pub const fn is_holding(&self) -> bool {
         self.hold.is_some()

@@ -27,7 +27,6 @@ use crate::topology::{LogTime, Slot};
 /// Admission control for writes, by the memory and disk space that are left.
 #[derive(Default)]
 pub struct Admission {
-    /// The node's memory.
     memory: Memory,
     /// Which writes the shard's disks have space for.
     room: ShardRoom,

@@ -43,7 +43,6 @@ const KEEP_BYTES_MAX: usize = 1 << 20;
 /// A socket and its output buffer.
 #[derive(Debug)]
 pub struct Outlet<S = Rc<Stream>> {
-    /// The socket.
     pub stream: S,
     /// The output buffer. The first [`written`](Self::flush) bytes have been sent.
     pub out: Vec<u8>,
@@ -53,12 +52,10 @@ pub struct Outlet<S = Rc<Stream>> {
 }
 
 impl<S> Outlet<S> {
-    /// Starts with an empty buffer.
     pub const fn new(stream: S) -> Self {
         Self { stream, out: Vec::new(), written: 0, waits: false }
     }
 
-    /// The number of unsent bytes.
     pub const fn unsent_bytes(&self) -> usize {
         self.out.len() - self.written
     }
@@ -170,7 +167,6 @@ impl Refused {
     }
 }
 
-/// The protocol of a connection.
 pub enum Dialect {
     /// A proxy's requests and heartbeats.
     Proxy(Refused),
@@ -188,9 +184,7 @@ impl Dialect {
 /// An accepted connection.
 pub struct Connection<S = Rc<Stream>> {
     generation: u32,
-    /// Its socket and output buffer.
     pub outlet: Outlet<S>,
-    /// Its protocol.
     pub dialect: Dialect,
     /// Whether it is to be closed once everything is written.
     pub closing: bool,
@@ -202,7 +196,6 @@ pub struct Connection<S = Rc<Stream>> {
     pub proxy: Option<ProxyReport>,
     /// The proxy's latest load report.
     pub(in crate::node) load: Option<crate::node::telemetry::measures::ToldLoad>,
-    /// The peer's feature level.
     pub level: Level,
     /// The part of a long message that has arrived so far.
     pub long: Vec<u8>,
@@ -248,7 +241,6 @@ impl<S> Default for Connections<S> {
 }
 
 impl<S> Connections<S> {
-    /// Adds a connection, and returns its key.
     pub fn insert(&mut self, stream: S, dialect: Dialect) -> usize {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
@@ -276,7 +268,6 @@ impl<S> Connections<S> {
         }
     }
 
-    /// Forgets a connection.
     pub fn remove(&mut self, key: usize) {
         self.slab.try_remove(key);
         self.closed += 1;
@@ -288,12 +279,10 @@ impl<S> Connections<S> {
         work(&mut self.hub, &mut HubOutlets { slab: &mut self.slab, dirty: &mut self.dirty })
     }
 
-    /// The connection with this key, mutably.
     pub fn get(&mut self, key: usize) -> Option<&mut Connection<S>> {
         self.slab.get_mut(key)
     }
 
-    /// The connection with this key.
     pub fn peek(&self, key: usize) -> Option<&Connection<S>> {
         self.slab.get(key)
     }
@@ -378,7 +367,6 @@ impl<S> Connections<S> {
         self.slab.len() + self.clients.as_ref().map_or(0, |clients| clients.client_count())
     }
 
-    /// Whether there are no connections.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -24,7 +24,6 @@ pub struct ReadBudget {
 }
 
 impl ReadBudget {
-    /// A budget that is measured by this clock.
     pub fn new(clock: Clock) -> Self {
         Self { clock: Some(clock), ..Self::default() }
     }

@@ -30,7 +30,6 @@ pub struct Chronicle {
 }
 
 impl Chronicle {
-    /// Records an event.
     pub fn note(&mut self, at: Moment, says: String) {
         self.keep(at, says, false);
     }

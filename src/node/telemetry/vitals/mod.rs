@@ -35,9 +35,7 @@ const CATCHING_UP: Duration = Duration::from_secs(3);
 /// A node's event history, active problems and forecasts.
 #[derive(Debug)]
 pub struct Vitals {
-    /// When the node started.
     pub started: Moment,
-    /// The proxies that it knows of.
     pub proxies: KnownProxies,
     is_exposed: bool,
     is_restarted: bool,
