@@ -35,8 +35,7 @@ pub struct Cron {
 }
 
 impl Cron {
-    /// # Errors
-    /// A message that describes the problem and names the field.
+    /// The error message describes the problem and names the field.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= BYTES_MAX);
         let text = text.ok_or("it is no text of at most 200 bytes")?.trim();

@@ -8,30 +8,20 @@
 use super::internal::frame::RefusalReason;
 use super::resp::request::Args;
 
-/// A key holds the wrong type for the command.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-/// Arguments that do not match the command's syntax.
 pub const SYNTAX: &str = "ERR syntax error";
-/// An argument or a value that should be an integer.
 pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 /// An integer that should fit into 32 bits.
 pub const NOT_AN_INT32: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
-/// An integer that is too small or too large for its purpose.
 pub const OUT_OF_RANGE: &str = "ERR value is out of range";
-/// An integer that must not be negative.
 pub const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 /// A count whose absolute value does not fit an `i64`.
 pub const COUNT_OUT_OF_RANGE: &str =
     "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
-/// A number of keys below one.
 pub const NUMKEYS_NOT_POSITIVE: &str = "ERR numkeys should be greater than 0";
-/// More keys than there are arguments.
 pub const NUMKEYS_TOO_MANY: &str = "ERR Number of keys can't be greater than number of args";
-/// LIMIT below zero.
 pub const LIMIT_NEGATIVE: &str = "ERR LIMIT can't be negative";
-/// An argument or a value that should be a number.
 pub const NOT_A_FLOAT: &str = "ERR value is not a valid float";
-/// A key that must exist.
 pub const NO_SUCH_KEY: &str = "ERR no such key";
 /// SORT BY with a pattern that may name keys of other slots.
 pub const SORT_BY_SLOTS: &str = "ERR BY option of SORT denied in cluster mode when keys formed by the pattern may be in \
@@ -47,7 +37,6 @@ pub const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 pub const STRING_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 /// SETRANGE before the start.
 pub const OFFSET_OUT_OF_RANGE: &str = "ERR offset is out of range";
-/// INCR past 64 bits.
 pub const INCREMENT_OVERFLOW: &str = "ERR increment or decrement would overflow";
 /// DECRBY by `i64::MIN`, which cannot be negated.
 pub const DECREMENT_OVERFLOW: &str = "ERR decrement would overflow";
@@ -68,7 +57,6 @@ pub const BITFIELD_OVERFLOW: &str = "ERR Invalid OVERFLOW type specified";
 pub const BITFIELD_READ_ONLY: &str = "ERR BITFIELD_RO only supports the GET subcommand";
 /// BITOP NOT of several keys.
 pub const BITOP_NOT: &str = "ERR BITOP NOT must be called with a single source key.";
-/// LCS LEN IDX.
 pub const LCS_LENGTH_AND_INDEXES: &str = "ERR If you want both the length and indexes, please just use IDX.";
 /// LCS of something else than strings.
 pub const LCS_NOT_STRINGS: &str = "ERR The specified keys must contain string values";
@@ -76,24 +64,18 @@ pub const LCS_NOT_STRINGS: &str = "ERR The specified keys must contain string va
 pub const LCS_TOO_LONG: &str = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
 /// EXPIRE NX with another condition.
 pub const EXPIRE_NX: &str = "ERR NX and XX, GT or LT options at the same time are not compatible";
-/// EXPIRE GT LT.
 pub const EXPIRE_GT_LT: &str = "ERR GT and LT options at the same time are not compatible";
-/// OBJECT FREQ.
 pub const NO_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. \
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
-/// SCAN with a cursor that is no number.
 pub const INVALID_CURSOR: &str = "ERR invalid cursor";
 /// SELECT, MOVE, COPY or SWAPDB of a database that is not there.
 pub const DB_INDEX: &str = "ERR DB index is out of range";
 /// SWAPDB: slot by slot it would show halves of both.
 pub const SWAPDB_REFUSED: &str = "ERR SWAPDB is not allowed in cluster mode";
-/// SWAPDB with a first argument that is no number.
 pub const SWAPDB_FIRST: &str = "ERR invalid first DB index";
-/// SWAPDB with a second argument that is no number.
 pub const SWAPDB_SECOND: &str = "ERR invalid second DB index";
 /// The keys of a command that cannot be split are of several shards.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-/// A write that would need more memory than there is.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// OBJECT IDLETIME under an LFU policy.
 pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. \
@@ -105,9 +87,7 @@ pub const DISK_FULL: &str =
     "MISCONF the disks of this shard are nearly full; nothing was changed. Reads and deletions go on";
 /// `FUNCTION FLUSH` with another word.
 pub const FUNCTION_FLUSH_MODE: &str = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
-/// Any CLUSTER subcommand.
 pub const CLUSTER_DISABLED: &str = "ERR This instance has cluster support disabled";
-/// DEBUG.
 pub const DEBUG_NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \
     \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration \
     file, and then restart the server.";
@@ -129,26 +109,17 @@ pub const USERS_IN_FILE: &str = "ERR users are kept in shards.toml";
 /// A restricted user sent a script to Redis servers.
 pub const UNCHECKED_SCRIPT: &str = "NOPERM scripts on Redis servers are not held to the rules of this user: \
     `unchecked_scripts = true` in shards.toml allows them all the same";
-/// HELLO with a version that is not 2 or 3.
 pub const NO_PROTOCOL: &str = "NOPROTO unsupported protocol version";
-/// HELLO with a version that is no number.
 pub const PROTOCOL_NOT_A_NUMBER: &str = "ERR Protocol version is not an integer or out of range";
-/// CLIENT SETNAME.
 pub const CLIENT_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
-/// CLIENT KILL of an unknown client.
 pub const NO_SUCH_CLIENT: &str = "ERR No such client";
 /// CLIENT READS with an unknown word.
 pub const READ_LEVEL: &str = "ERR unknown read level: it is one of strong, session, any";
 
-/// MULTI inside MULTI.
 pub const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
-/// WATCH inside MULTI.
 pub const WATCH_IN_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
-/// EXEC outside of MULTI.
 pub const EXEC_WITHOUT_MULTI: &str = "ERR EXEC without MULTI";
-/// DISCARD outside of MULTI.
 pub const DISCARD_WITHOUT_MULTI: &str = "ERR DISCARD without MULTI";
-/// A command that cannot be part of a transaction.
 pub const NOT_IN_MULTI: &str = "ERR Command not allowed inside a transaction";
 /// EXEC of a transaction of which a command could not be queued.
 pub const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -247,7 +218,6 @@ impl Cause {
         }
     }
 
-    /// The error for a read.
     pub fn read_timed_out(self) -> String {
         match self {
             Self::Slow => READ_TIMED_OUT.to_owned(),
@@ -282,7 +252,6 @@ pub fn only_listens(name: &str) -> String {
          context"
     )
 }
-/// SHUTDOWN.
 pub const SHUTDOWN_REFUSED: &str = "ERR SHUTDOWN is not for clients: an operator stops the process by its signal";
 /// The queue of waiting requests is full.
 pub const OVERLOADED: &str = "UNAVAILABLE too many requests are waiting for this shard; nothing was changed";
@@ -294,11 +263,8 @@ pub const EXEC_UNGUARDED: &str = "EXECABORT Transaction discarded because of: a 
 /// A transaction that would take more memory than the process has for all of them.
 pub const TRANSACTIONS_FULL: &str = "UNAVAILABLE too many bytes are queued in transactions of this proxy; nothing was \
     changed";
-/// A node's reply that makes no sense here.
 pub const UNEXPECTED_REPLY: &str = "ERR unexpected reply";
-/// A blocking command's time-out.
 pub const TIMEOUT_NOT_A_FLOAT: &str = "ERR timeout is not a float or out of range";
-/// A blocking command's time-out below zero.
 pub const TIMEOUT_NEGATIVE: &str = "ERR timeout is negative";
 /// A blocking command's time-out past all time.
 pub const TIMEOUT_OUT_OF_RANGE: &str = "ERR timeout is out of range";
@@ -312,12 +278,10 @@ pub const BLOCKING_NEEDS_A_PROXY: &str = "ERR blocking pops need a proxy: a node
 pub const MESSAGES_NEED_A_PROXY: &str = "ERR messages need a proxy: a node's own port has none";
 /// A command about all keys on a node's own port, where there are several shards.
 pub const EVERY_SHARD_NEEDS_A_PROXY: &str = "ERR this command concerns every shard: ask a proxy";
-/// One connection too many.
 pub const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 /// A client came without TLS where `[access]` demands it.
 pub const TLS_REQUIRED: &str = "ERR this server accepts only TLS connections";
 
-/// The wrong number of arguments for a command, named as the table names it.
 pub fn wrong_arity(command: &str) -> String {
     format!("ERR wrong number of arguments for '{command}' command")
 }

@@ -35,7 +35,6 @@ pub fn metered<R>(allowance: u64, work: impl FnOnce() -> R) -> (R, u64) {
     (result, allowance - ALLOWANCE.take().unwrap_or(0))
 }
 
-/// Whether `pattern` matches all of `text`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let Some(mut left) = ALLOWANCE.get() else { return matches_with::<false>(pattern, text, |_, _| true) };
     let found = matches_with::<false>(pattern, text, |rest, is_at_end| {
@@ -74,7 +73,6 @@ impl<'a> Matcher<'a> {
         Self { pattern, ignores_case: false, steps_left: Cell::new(steps) }
     }
 
-    /// Lets ASCII letters match in either case.
     #[must_use]
     pub const fn ignoring_case(mut self) -> Self {
         self.ignores_case = true;
@@ -109,10 +107,7 @@ impl<'a> Matcher<'a> {
         found
     }
 
-    /// Checks that the limit was not reached, so that all results were correct.
-    ///
-    /// # Errors
-    /// The error for the client, if the limit was reached.
+    /// Fails with the error for the client if the limit was reached, since results may then be wrong.
     pub const fn finish(&self) -> Result<(), &'static str> {
         if self.steps_left.get() == 0 { Err(TOO_COSTLY) } else { Ok(()) }
     }

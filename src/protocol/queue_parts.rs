@@ -8,7 +8,6 @@ use super::errors;
 use super::numbers::parse_i64;
 use super::resp::request::{Args, request_of};
 
-/// The maximum number of parts.
 pub const PARTS_MAX: u32 = 1024;
 /// The error for a request to the whole queue where only a single part is allowed.
 pub const SEVERAL_PARTS: &str = "ERR in a transaction or a script this command can be about one part of the queue only";
@@ -23,7 +22,6 @@ const ID_WITH_LANE: &str = "ERR in a queue with parts a task cannot have both an
 pub struct PartedName<'a> {
     /// The name of the whole.
     pub whole: &'a [u8],
-    /// The number of parts.
     pub count: u32,
     /// The part, or `None` for the whole queue.
     pub part: Option<u32>,
@@ -77,7 +75,6 @@ fn number(digits: &[u8]) -> Option<u32> {
 pub struct PartRequests {
     /// At least one.
     pub requests: Vec<Vec<u8>>,
-    /// How to merge their replies.
     pub merge: Merge,
     /// Which request each id went to.
     pub request_of_id: Vec<u16>,

@@ -7,7 +7,6 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// The maximum length of a DNS host name.
 const HOST_NAME_BYTES_MAX: usize = 253;
 
 /// A host and a non-zero port.
@@ -54,7 +53,6 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// An address could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAddress {
     /// No host, no port, or no colon between them.

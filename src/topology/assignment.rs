@@ -12,7 +12,6 @@ use super::{ShardId, Slot, SlotRange};
 /// A range of slots and their target owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetRange {
-    /// The first slot.
     pub first: u16,
     /// The last slot, included.
     pub last: u16,
@@ -21,7 +20,6 @@ pub struct TargetRange {
 }
 
 impl TargetRange {
-    /// How many slots it has.
     pub const fn slot_count(&self) -> u32 {
         self.last as u32 - self.first as u32 + 1
     }

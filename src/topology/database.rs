@@ -29,7 +29,6 @@ impl Database {
     pub const FIRST: Self = Self(0);
     /// Holds the cluster's internal data. It is whole, and invisible to commands over all keys.
     pub const HIDDEN: Self = Self(2 * DATABASE_NUMBERS);
-    /// How many there are.
     pub const COUNT: usize = Self::HIDDEN.0 as usize + 1;
 
     /// Decodes the wire and disk value.
@@ -42,7 +41,6 @@ impl Database {
         self.0
     }
 
-    /// All, in order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..=Self::HIDDEN.0).map(Self)
     }
@@ -52,7 +50,6 @@ impl Database {
         self.0 % DATABASE_NUMBERS
     }
 
-    /// Whether it is [`FIRST`](Self::FIRST).
     #[inline]
     pub const fn is_first(&self) -> bool {
         self.0 == 0
@@ -99,7 +96,6 @@ pub struct Spread(pub u16);
 impl Spread {
     /// Only database 0 is spread, unless the file says otherwise.
     pub const DEFAULT: Self = Self(1);
-    /// All databases are spread.
     pub const ALL: Self = Self(u16::MAX);
 
     /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never serialized.
@@ -144,7 +140,6 @@ pub struct Selection {
 impl Selection {
     /// The selection of a request that specifies none.
     pub const DEFAULT: Self = Spread::DEFAULT.selection(0);
-    /// The encoded length.
     pub const BYTES: usize = 3;
 
     /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never serialized.

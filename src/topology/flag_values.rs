@@ -18,17 +18,14 @@ pub fn name(text: &str) -> Result<&str, String> {
     check_name(text).map(|()| text).map_err(str::to_owned)
 }
 
-/// The name of a node.
 pub fn node_name(text: &str) -> Result<NodeName, String> {
     name(text).map(NodeName::new)
 }
 
-/// The name of a shard.
 pub fn shard_name(text: &str) -> Result<ShardName, String> {
     name(text).map(ShardName::new)
 }
 
-/// The address of a node.
 pub fn host_port(text: &str) -> Result<HostPort, String> {
     text.parse().map_err(|error: crate::topology::address::InvalidAddress| error.to_string())
 }

@@ -20,7 +20,6 @@ macro_rules! number {
             pub const fn get(self) -> u64 {
                 self.0
             }
-            /// The following value.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -149,7 +148,6 @@ macro_rules! name {
             pub fn new(text: &str) -> Self {
                 Self(text.into())
             }
-            /// The name as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }

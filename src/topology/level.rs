@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 pub struct Level(pub u8);
 
 impl Level {
-    /// The feature level of the first release.
     pub const FIRST: Self = Self(0);
     /// The highest feature level that this release supports.
     pub const NEWEST: Self = Self(2);
@@ -52,15 +51,11 @@ pub struct Release {
 }
 
 impl Release {
-    /// The release of this process.
     pub fn own() -> Self {
         Self { level: Level::NEWEST, version: env!("CARGO_PKG_VERSION").to_owned() }
     }
 
-    /// Checks that the release may join a cluster at this feature level.
-    ///
-    /// # Errors
-    /// The release is too old. The message names the minimum release.
+    /// Checks that the release may join a cluster at this feature level. The error names the minimum release.
     pub fn check(&self, cluster: Level) -> Result<(), String> {
         if self.level >= cluster {
             return Ok(());

@@ -16,7 +16,6 @@ pub struct SlotEpoch {
 pub struct SlotLocation {
     pub slot: Slot,
     pub owner: ShardId,
-    /// The epoch of its ownership.
     pub epoch: Epoch,
 }
 

@@ -15,7 +15,6 @@ const SECRET_DIGITS_MIN: usize = 32;
 pub struct PasswordHash([u8; SHA256_OUTPUT_LEN]);
 
 impl PasswordHash {
-    /// The hash of a password.
     pub fn of(password: &[u8]) -> Self {
         Self(digest(&SHA256, password).as_ref().try_into().expect("a SHA-256 has this length"))
     }

@@ -13,7 +13,6 @@ use super::{
     ShardsConfig,
 };
 
-/// What a file would change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Plan {
     /// The accepted version.
@@ -38,11 +37,8 @@ pub struct Plan {
 /// Slots that would move from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlannedMove {
-    /// The owner's name.
     pub from: ShardName,
-    /// The owner.
     pub from_id: ShardId,
-    /// The target's name.
     pub to: ShardName,
     /// The target. For a new shard, this is the ID that it would get now.
     pub to_id: ShardId,
@@ -104,7 +100,6 @@ pub struct Parting {
 }
 
 impl Plan {
-    /// What the file would change.
     pub fn of(catalog: &Catalog, file: &ShardsConfig) -> Self {
         let (after, outcome) = accepting(catalog, file);
         let mut plan = Self {
@@ -132,12 +127,10 @@ impl Plan {
         matches!(self.outcome, CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. })
     }
 
-    /// How many slots would move.
     pub fn slots(&self) -> u32 {
         self.moves.iter().map(|planned| planned.slots).sum()
     }
 
-    /// Whether nothing would change.
     pub fn is_empty(&self) -> bool {
         self.moves.is_empty() && self.shards.is_empty() && self.nodes.is_empty() && self.memory.is_none()
     }
@@ -299,7 +292,6 @@ fn nodes(before: &Catalog, after: &Catalog, shards: &[PlannedShard]) -> Vec<Plan
 }
 
 impl PlannedShard {
-    /// Whether it is the catalog's own group.
     pub fn is_catalog(&self) -> bool {
         self.name.as_str() == CATALOG_NAME
     }

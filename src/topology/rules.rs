@@ -48,9 +48,7 @@ pub struct Selector {
 pub struct KeyRule {
     /// A glob.
     pub pattern: String,
-    /// Whether such keys may be read.
     pub read: bool,
-    /// Whether they may be written.
     pub write: bool,
 }
 
@@ -81,17 +79,11 @@ const PLAIN_PASSWORD: &str =
 
 impl UserRules {
     /// Reads the rules of a new user.
-    ///
-    /// # Errors
-    /// [`RuleError`].
     pub fn parse(text: &str) -> Result<Self, RuleError> {
         Self::default().with(text)
     }
 
     /// Applies additional rules.
-    ///
-    /// # Errors
-    /// [`RuleError`].
     pub fn with(mut self, text: &str) -> Result<Self, RuleError> {
         let mut open: Option<(usize, Selector)> = None;
         for (word, mut rule) in (1..).zip(text.split_ascii_whitespace()) {
@@ -243,7 +235,6 @@ impl Selector {
         Ok(())
     }
 
-    /// Its rules about keys.
     pub fn keys_text(&self) -> String {
         let words = self.keys.iter().map(|rule| match (rule.read, rule.write) {
             (true, false) => format!("%R~{}", rule.pattern),
@@ -255,13 +246,11 @@ impl Selector {
         if self.all_keys { "~*".to_owned() } else { words.collect::<Vec<_>>().join(" ") }
     }
 
-    /// Its rules about channels.
     pub fn channels_text(&self) -> String {
         let words = self.channels.iter().map(|pattern| format!("&{pattern}"));
         if self.all_channels { "&*".to_owned() } else { words.collect::<Vec<_>>().join(" ") }
     }
 
-    /// Its rules about commands.
     pub fn commands_text(&self) -> String {
         let sign = |allows| if allows { '+' } else { '-' };
         let words = self.commands.iter().map(|rule| format!(" {}{}", sign(rule.allows), rule.name));

@@ -7,7 +7,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How many slots there are.
 pub const SLOT_COUNT: usize = 16384;
 
 /// The bit offset of the slot in a `SCAN` cursor. Cursors stay below 2^53, because some clients parse them as floating point numbers.
@@ -24,7 +23,6 @@ impl Slot {
         if (number as usize) < SLOT_COUNT { Some(Self(number)) } else { None }
     }
 
-    /// The slot of a key.
     pub fn of_key(key: &[u8]) -> Self {
         // Creating a hasher runs CPU feature detection, which takes as long as hashing a key.
         static EMPTY: std::sync::LazyLock<crc32fast::Hasher> = std::sync::LazyLock::new(crc32fast::Hasher::new);
@@ -54,7 +52,6 @@ impl Slot {
         if number < SLOT_COUNT as u64 { Some(Self(number as u16)) } else { None }
     }
 
-    /// All slots in order.
     pub fn all() -> impl DoubleEndedIterator<Item = Self> + ExactSizeIterator {
         (0..SLOT_COUNT as u16).map(Self)
     }

@@ -28,7 +28,6 @@ impl SlotTable {
         &self.ranges[usize::from(self.position[slot.index()])]
     }
 
-    /// All runs in order.
     pub fn ranges(&self) -> &[SlotRange] {
         &self.ranges
     }

@@ -21,7 +21,6 @@ use crate::topology::rules::{Selector, UserRules, is_or_is_under};
 /// The prefix of an ACL error inside a script.
 const IN_SCRIPT: &str = "ERR ACL failure in script: ";
 
-/// What one user may do.
 #[derive(Debug)]
 pub struct Rights {
     user: String,
@@ -31,7 +30,6 @@ pub struct Rights {
 /// Why a request is denied. If selectors give different reasons, the greatest is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
-    /// The command is not allowed.
     Command,
     /// The key at this position.
     Key(usize),
@@ -45,7 +43,6 @@ pub enum Denial {
     SortOption(&'static str),
 }
 
-/// One selector, compiled for checking.
 #[derive(Debug)]
 struct Grant {
     /// Indexed by command ID: whether the command is allowed regardless of its arguments. Others are looked up in `commands`.
@@ -99,9 +96,6 @@ impl Rights {
     }
 
     /// Checks a request for this command. The request may have any number of arguments.
-    ///
-    /// # Errors
-    /// It is not allowed.
     #[inline]
     pub fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
         let mut greatest = Denial::Command;
@@ -143,13 +137,11 @@ impl Rights {
         }
     }
 
-    /// The error that a client gets.
     pub fn error(&self, denial: Denial, spec: &CommandSpec) -> String {
         let code = if denial.is_of_command() { "ERR" } else { "NOPERM" };
         format!("{code} {}", self.reason(denial, spec))
     }
 
-    /// The error that a script gets.
     pub fn script_error(&self, denial: Denial, spec: &CommandSpec) -> String {
         if denial.is_of_command() {
             self.error(denial, spec)

@@ -13,10 +13,7 @@ const ELSEWHERE: &str = "client|capa commandlog delex delifeq digest msetex pubs
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim xackdel xdelex \
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
 
-/// Checks the names in the rules of all users. `name` is what errors call the file.
-///
-/// # Errors
-/// The first unknown name.
+/// Checks the names in all users' rules, and fails at the first unknown one. `name` is what errors call the file.
 pub fn check_names(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
     for (user, place) in file.users().with_places() {
         let mut rules = user.rules.all_selectors().flat_map(|selector| &selector.commands);

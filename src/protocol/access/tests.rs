@@ -55,7 +55,7 @@ fn keys_that_a_request_does_not_name_need_rights_too() {
     }
 }
 
-/// Fails for a new command over all keys until somebody has thought about it.
+/// Fails for a new command over all keys until its ACL check has been reviewed.
 #[test]
 fn no_command_reaches_keys_for_a_user_without_any() {
     let reaches = |spec: &&CommandSpec| spec.route != Route::Connection && spec.id != CommandId::DbSize;

@@ -8,7 +8,6 @@ use super::{is_of_name, tube_name};
 /// Includes the line terminator.
 const LINE_BYTES_MAX: usize = 224;
 
-/// A command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "they are the protocol's words")]
 pub enum JobVerb {
@@ -73,11 +72,8 @@ impl JobVerb {
 /// A request. Fields that its command does not use are zero or empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobDemand<'a> {
-    /// Its command.
     pub verb: JobVerb,
-    /// The job that it is about.
     pub id: u64,
-    /// The tube that it names.
     pub tube: &'a str,
     /// Its other numbers, in their order.
     pub numbers: [u32; 4],
@@ -90,7 +86,6 @@ pub struct JobDemand<'a> {
 pub struct JobInput<'a> {
     /// A request or its error. `None` if the bytes are part of an oversized request.
     pub demand: Option<Result<JobDemand<'a>, &'static str>>,
-    /// The number of bytes consumed.
     pub bytes: usize,
     /// The parser state for the remaining input.
     pub next: BeanstalkParser,
@@ -109,10 +104,7 @@ pub enum BeanstalkParser {
 }
 
 impl BeanstalkParser {
-    /// Parses the start of `input`.
-    ///
-    /// # Errors
-    /// The input is incomplete. The value is the minimum length needed.
+    /// Parses the start of `input`. If it is incomplete, the error is the minimum length needed.
     pub fn parse(self, input: &[u8], job_bytes_max: usize) -> Result<JobInput<'_>, usize> {
         let skipped = |bytes, next| Ok(JobInput { demand: None, bytes, next });
         let ended = |bytes, demand| Ok(JobInput { demand: Some(demand), bytes, next: Self::Between });
@@ -196,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    /// All that a stream says which comes in pieces of this length.
+    /// The requests parsed from a stream that arrives in pieces of this length.
     fn demands(stream: &[u8], piece_bytes: usize) -> Vec<String> {
         let (mut parser, mut input, mut wanted, mut all) = (BeanstalkParser::default(), Vec::new(), 0, Vec::new());
         for piece in stream.chunks(piece_bytes) {

@@ -5,9 +5,7 @@ use std::fmt::{Display, Write};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, integer};
 
-/// A malformed command line.
 pub const BAD_FORMAT: &str = "BAD_FORMAT";
-/// A line that begins with no command.
 pub const UNKNOWN_COMMAND: &str = "UNKNOWN_COMMAND";
 /// A job that is not as long as its line says.
 pub const EXPECTED_CRLF: &str = "EXPECTED_CRLF";
@@ -20,7 +18,6 @@ pub const OUT_OF_MEMORY: &str = "OUT_OF_MEMORY";
 /// Any other failure.
 pub const INTERNAL_ERROR: &str = "INTERNAL_ERROR";
 
-/// Appends a line.
 pub fn line(out: &mut Vec<u8>, text: impl Display) {
     // A vector takes all bytes.
     let _ = std::io::Write::write_fmt(out, format_args!("{text}\r\n"));
@@ -50,7 +47,6 @@ impl Default for Yaml {
 }
 
 impl Yaml {
-    /// Builds a list.
     pub fn list(items: impl Iterator<Item = impl Display>) -> Self {
         items.fold(Self::default(), |mut yaml, item| {
             let _ = writeln!(yaml.0, "- {item}");
@@ -58,7 +54,6 @@ impl Yaml {
         })
     }
 
-    /// Appends fields.
     pub fn fields(mut self, fields: impl IntoIterator<Item = (impl Display, impl Display)>) -> Self {
         for (name, value) in fields {
             let _ = writeln!(self.0, "{name}: {value}");
@@ -79,7 +74,6 @@ impl Yaml {
 /// What a shard knows of a tube.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TubeReport<'a> {
-    /// Its key.
     pub key: &'a [u8],
     /// Its jobs, by [`Self::STATES`].
     pub jobs: [u64; 5],
@@ -99,7 +93,6 @@ impl<'a> TubeReport<'a> {
         "current-jobs-buried",
     ];
 
-    /// Appends it to a reply.
     pub fn write(&self, reply: &mut ReplyWriter<'_>) {
         let numbers = || self.jobs.iter().chain(&self.history).chain(&self.pause);
         reply.array(1 + numbers().count());
@@ -107,7 +100,6 @@ impl<'a> TubeReport<'a> {
         numbers().for_each(|number| reply.integer(number.cast_signed()));
     }
 
-    /// Parses the output of `write`.
     pub fn read(reply: &'a [u8]) -> Option<Self> {
         let mut words = elements(reply).into_iter();
         let mut report = Self { key: bulk(words.next()?)?, ..Self::default() };

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::{ClusterId, Level, LogIndex, ShardId, Term};
 
-/// The feature level that introduces backups.
 pub const BACKUPS_FROM: Level = Level(1);
 /// The approximate number of log or snapshot bytes in one response.
 pub const ANSWERED_BYTES: usize = 1 << 20;
@@ -28,7 +27,6 @@ wire_struct! {
 }
 
 wire_enum! {
-    /// A backup or restore request.
     pub enum BackupRequest<'a> {
         /// Reads the applied entries `after` the given one (`None`: after the replica's current position), skipping the first `skip` bytes.
         /// From now on, the replica retains entries for this `backup`.
@@ -47,7 +45,6 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// The response to a `BackupRequest`.
     pub enum BackupAnswer<'a> {
         /// This node cannot serve the request, or not at present.
         Refused { reason: &'a [u8] } = 0,
@@ -62,7 +59,6 @@ wire_enum! {
         Frozen { index: LogIndex, newest_target: ShardId } = 4,
         /// A chunk of the snapshot. An empty chunk marks the end.
         Piece { bytes: &'a [u8] } = 5,
-        /// The request succeeded.
         Done = 6,
     }
 }
@@ -70,7 +66,6 @@ wire_enum! {
 /// The progress that a backup periodically reports to all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupProgress {
-    /// The backup's ID.
     pub backup: u64,
     /// The last stored entry of each shard whose later entries the backup still needs.
     pub stored: Vec<(ShardId, LogIndex)>,

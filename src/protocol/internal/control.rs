@@ -55,17 +55,14 @@ pub struct Welcome {
     /// The cluster that the node belongs to; none before `pontoon init` reached it.
     pub cluster: Option<ClusterId>,
     pub node: NodeName,
-    /// The node's incarnation.
     pub incarnation: Incarnation,
     /// Whether leaders may count this node's replicas toward their leader leases.
     #[serde(default)]
     pub keeps_leases: bool,
-    /// The node's release.
     #[serde(flatten)]
     pub release: Release,
 }
 
-/// A control request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum ControlRequest {
@@ -79,27 +76,19 @@ pub enum ControlRequest {
     Catalog,
     /// Bootstraps the catalog of a new cluster on this node alone. Answered with [`ControlReply::Initialized`] once it is durable, or
     /// with an error if the node already belongs to a cluster.
-    Init {
-        /// The initial catalog.
-        catalog: Box<Catalog>,
-    },
+    Init { catalog: Box<Catalog> },
     /// Propose this `shards.toml` to the catalog. Answered with [`ControlReply::Decided`].
     Propose {
-        /// The file's text.
         text: String,
         /// Where it comes from, for logs.
         origin: String,
     },
     /// Dry run of `Propose`: reports what would block this `shards.toml`. The catalog's leader queries the nodes that the change needs.
     /// Answered with [`ControlReply::Foreseen`].
-    Foresee {
-        /// The file's text.
-        text: String,
-    },
+    Foresee { text: String },
     /// Records a node's incarnation in the catalog. It replaces an earlier incarnation only if that one is gone, which the leader checks at
     /// the node's address. Answered with [`ControlReply::Decided`].
     Register {
-        /// The node's name.
         name: NodeName,
         /// The incarnation of its data directory.
         incarnation: Incarnation,
@@ -193,7 +182,6 @@ pub enum ControlRequest {
     },
 }
 
-/// The answer to a [`ControlRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlReply {
@@ -204,17 +192,11 @@ pub enum ControlReply {
         /// The node of that leader, where it is known.
         leader: Option<NodeName>,
     },
-    /// The node's identity.
     Identity(Welcome),
-    /// The node's replicas.
     Status(Box<NodeReport>),
-    /// The node's load measurements.
     Measures(crate::protocol::reports::measures::MeasuresReport),
-    /// The leaders on the node.
     Leaders(LeadersReport),
-    /// The node's recent events and current problems.
     Vitals(crate::protocol::reports::vitals::VitalsReport),
-    /// Whether the directory is connected.
     Hears(bool),
     /// The node's copy of the catalog; none before it has one.
     Catalog(Option<Box<Catalog>>),
@@ -230,7 +212,6 @@ pub enum ControlReply {
     Digests(MarkDigests),
     /// The slot's keys at the mark, or `None` if the replica did not own the slot.
     SlotKeys(Option<SlotKeys>),
-    /// The result of an export step.
     Export(ExportAnswer),
     /// For each result, whether it is settled (merged or obsolete). The others must be offered again.
     Settled(Vec<bool>),
@@ -238,7 +219,6 @@ pub enum ControlReply {
     SlotUsage(Vec<SlotUsage>),
     /// The locks on these slots are being released.
     Released(Vec<ReleasedSlot>),
-    /// The request succeeded.
     Done,
 }
 
@@ -256,7 +236,6 @@ pub struct ReleasedSlot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockReport {
     pub coordinator: ShardId,
-    /// The locked slots.
     pub slots: Vec<Slot>,
     /// The age of the oldest lock.
     pub oldest_ms: u64,
@@ -292,7 +271,6 @@ impl std::fmt::Display for Hindrance {
 pub struct NodeReport {
     pub node: NodeName,
     pub cluster: Option<ClusterId>,
-    /// The incarnation of its data directory.
     #[serde(default)]
     pub incarnation: Option<Incarnation>,
     /// The revision of its copy of the catalog.
@@ -331,7 +309,6 @@ pub struct NodeReport {
     pub users: UsersReport,
     #[serde(flatten)]
     pub release: Release,
-    /// The uptime.
     #[serde(default)]
     pub up_ms: u64,
     /// Its secrets, its certificate and its links.
@@ -339,7 +316,6 @@ pub struct NodeReport {
     pub tls: TlsReport,
 }
 
-/// A node's wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReport {
     /// The time in Unix milliseconds. Release 0.1.0 does not report it.
@@ -353,7 +329,6 @@ pub struct ClockReport {
     pub is_far: bool,
 }
 
-/// A node's free disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskReport {
     /// The free space, if known.
@@ -434,7 +409,6 @@ pub struct LeadersReport {
 pub struct LeaderReport {
     pub shard: ShardId,
     pub replica: ReplicaId,
-    /// The term that it leads in.
     pub term: Term,
     /// The live, caught-up voters that could take over. `None` if the leader was just elected and does not know yet.
     pub heirs: Option<Vec<ReplicaId>>,
@@ -503,7 +477,6 @@ pub struct ActivityReport {
 /// A replica, as its node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// The Raft group.
     pub shard: ShardId,
     /// The shard's label.
     pub name: ShardName,
@@ -529,7 +502,6 @@ pub struct ReplicaReport {
     pub databases: Vec<DatabaseReport>,
     #[serde(flatten)]
     pub activity: ActivityReport,
-    /// How many slots it owns.
     pub slots: u32,
     /// Whether it can serve reads now.
     pub readable: bool,
@@ -550,20 +522,16 @@ pub struct ReplicaReport {
     pub moves: Vec<MovesReport>,
 }
 
-/// Which way slots move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MoveDirection {
-    /// From this shard.
     Out,
-    /// To this shard.
     In,
 }
 
 /// The progress of slot migration between two shards since the current rebalancing began.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovesReport {
-    /// The other shard.
     pub peer: ShardId,
     /// The other shard's label.
     pub name: ShardName,
@@ -590,12 +558,9 @@ pub struct MovesReport {
     pub stall: Option<StallReport>,
 }
 
-/// Why a migration is stalled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StallReport {
-    /// A human-readable reason.
     pub reason: String,
-    /// The duration of the stall.
     pub for_ms: u64,
 }
 

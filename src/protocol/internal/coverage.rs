@@ -11,7 +11,6 @@ use crate::topology::Slot;
 const COUNT_BYTES: usize = 2;
 const RUN_BYTES: usize = 4;
 
-/// The input does not start with a valid list of slot runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed slots of a command over all keys")]
 pub struct MalformedSlots;
@@ -21,7 +20,6 @@ pub struct MalformedSlots;
 pub struct SlotRuns(Vec<(Slot, Slot)>);
 
 impl SlotRuns {
-    /// All slots.
     pub fn all() -> Self {
         Self::of(Slot::all())
     }
@@ -48,17 +46,14 @@ impl SlotRuns {
         &self.0
     }
 
-    /// How many slots there are.
     pub fn len(&self) -> usize {
         self.0.iter().map(|(first, last)| last.index() - first.index() + 1).sum()
     }
 
-    /// Whether there is none.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether the slot is among them.
     pub fn contains(&self, slot: Slot) -> bool {
         let run = self.0.get(self.0.partition_point(|(_, last)| *last < slot));
         run.is_some_and(|(first, _)| *first <= slot)
@@ -75,9 +70,6 @@ pub fn put(out: &mut Vec<u8>, slots: &SlotRuns) {
 }
 
 /// Splits off the slot prefix, and returns it with the request or reply.
-///
-/// # Errors
-/// The slot prefix is malformed.
 pub fn split(bytes: &[u8]) -> Result<(SlotRuns, &[u8]), MalformedSlots> {
     let (count, rest) = bytes.split_first_chunk::<COUNT_BYTES>().ok_or(MalformedSlots)?;
     let length = usize::from(u16::from_le_bytes(*count)) * RUN_BYTES;

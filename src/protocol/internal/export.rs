@@ -46,7 +46,6 @@ pub enum ExportRequest {
     Next(ShardId),
 }
 
-/// The answer to an [`ExportRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExportAnswer {
@@ -54,7 +53,6 @@ pub enum ExportAnswer {
     Pending,
     /// The leader of this term confirms that no cross-shard operation is in progress.
     Still(Term),
-    /// The snapshots are retained.
     Kept,
     /// A summary of the snapshot.
     Contents(ExportContents),
@@ -79,7 +77,6 @@ pub struct ExportContents {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportCounts {
     pub keys: u64,
-    /// Libraries of functions.
     pub libraries: u64,
     /// Hashes exported without their field expiries.
     pub without_field_expiries: u64,

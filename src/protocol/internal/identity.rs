@@ -15,7 +15,6 @@ pub struct Identity {
     pub born: LogTime,
 }
 
-/// The length of an encoded [`Identity`].
 pub const IDENTITY_BYTES: usize = 16 + 3 * 8;
 
 impl Identity {
@@ -52,7 +51,6 @@ pub enum CancelHow {
 }
 
 impl CancelHow {
-    /// Decodes the wire value.
     pub fn from_byte(byte: u8) -> Option<Self> {
         [Self::Timeout, Self::Unblocked, Self::Gone, Self::Unread].into_iter().find(|how| *how as u8 == byte)
     }

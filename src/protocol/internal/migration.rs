@@ -22,7 +22,6 @@
 
 use crate::topology::{Epoch, LogTime, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
 
-/// The maximum number of slots in one move.
 pub const MOVE_SLOTS_MAX: usize = 64;
 /// The maximum size of a cursor (a position in a slot, which includes a key of any length), and of the list of seals.
 pub const CURSOR_BYTES_MAX: usize = 128 * 1024;
@@ -48,7 +47,6 @@ pub enum ImportState {
 /// The counters and digest that a slot must have once all of it has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotSeal {
-    /// Its version counter.
     pub version: u64,
     /// The version of its last removal.
     pub last_removal_version: u64,
@@ -65,19 +63,16 @@ pub struct MoveMessage<'a> {
     pub from: ShardId,
     /// The sending replica, which identifies the node to reply to.
     pub replica: ReplicaId,
-    /// The attempt that it is about.
     pub id: MoveId,
     pub body: MoveBody<'a>,
 }
 
-/// The payload of a migration message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MoveBody<'a> {
     /// To any replica of the target: report the state of this attempt.
     Ask { slots: Vec<SlotEpoch> },
     /// To the target's leader: log the start of the attempt.
     Start { slots: Vec<SlotEpoch> },
-    /// To the target's leader: log this piece.
     Piece {
         /// Whether requests wait for it.
         urgent: bool,
@@ -112,7 +107,6 @@ pub enum MoveBody<'a> {
     },
 }
 
-/// A migration message could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message about a move: {0}")]
 pub struct MalformedMove(&'static str);
@@ -129,7 +123,6 @@ const KIND_IMPORTING: u8 = 19;
 const KIND_NOT_LEADER: u8 = 20;
 
 impl<'a> MoveMessage<'a> {
-    /// Appends the message.
     pub fn encode(&self, out: &mut Vec<u8>) {
         [self.to.0, self.from.0, self.replica.0].iter().for_each(|n| put(out, *n));
         out.push(self.body.kind());
@@ -164,9 +157,6 @@ impl<'a> MoveMessage<'a> {
     }
 
     /// Reads one message that fills `bytes`.
-    ///
-    /// # Errors
-    /// The message is malformed.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, MalformedMove> {
         let mut rest = bytes;
         let (to, from) = (ShardId(take_u64(&mut rest)?), ShardId(take_u64(&mut rest)?));

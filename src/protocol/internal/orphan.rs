@@ -26,19 +26,15 @@ wire_struct! {
 /// A worker's result for a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanResult {
-    /// The database of the queue.
     pub database: Database,
-    /// The queue's key.
     #[serde(with = "as_text")]
     pub key: Vec<u8>,
-    /// The task's id.
     #[serde(with = "as_text")]
     pub id: Vec<u8>,
     /// The task's number at the time.
     pub number: u64,
     /// Its new deadline.
     pub deadline_ms: u64,
-    /// Its data.
     #[serde(with = "as_text")]
     pub data: Vec<u8>,
 }

@@ -7,7 +7,6 @@ use super::identity::{CancelHow, Identity};
 use super::request_body::RequestBody;
 use crate::topology::Slot;
 
-/// What a request wants of its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// Served from the state machine.
@@ -78,7 +77,6 @@ pub struct Named {
 }
 
 impl RequestKind {
-    /// Whether the request changes data.
     #[inline]
     pub const fn is_write(&self) -> bool {
         matches!(self, Self::Write(_) | Self::CrossShard(_))
@@ -86,7 +84,6 @@ impl RequestKind {
 }
 
 impl WriteKind {
-    /// The write ID, if there is one.
     #[inline]
     pub const fn named(&self) -> Option<&Named> {
         match self {

@@ -14,7 +14,6 @@ const ORDINAL_BYTES: usize = 4;
 /// A command has at most one part per slot.
 const PARTS_MAX: u32 = crate::topology::SLOT_COUNT as u32;
 
-/// A split command or its response is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed split command")]
 pub struct MalformedSplit;
@@ -24,7 +23,6 @@ pub struct MalformedSplit;
 pub struct SplitPart<'a> {
     /// The part's position in the whole command.
     pub ordinal: u32,
-    /// The command.
     pub request: &'a [u8],
 }
 
@@ -34,9 +32,6 @@ pub fn put_ordinal(out: &mut Vec<u8>, ordinal: u32) {
 }
 
 /// Checks that all of `body` is a split command with its parts in order. `spans` is scratch space.
-///
-/// # Errors
-/// The body is malformed.
 pub fn check(body: &[u8], spans: &mut Vec<Span>) -> Result<(), MalformedSplit> {
     let (mut rest, mut before) = (body, None);
     while !rest.is_empty() {

@@ -17,7 +17,6 @@ const WITH_DATABASES: u32 = 1 << 31;
 /// A watched key: its database, its bytes, its version.
 pub type Watched<'a> = (Database, &'a [u8], u64);
 
-/// A transaction could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed transaction")]
 pub struct MalformedTransaction;
@@ -50,9 +49,6 @@ pub fn put_select(requests: &mut Vec<u8>, database: Database) {
 }
 
 /// Decodes a transaction that fills `bytes`. `spans` is scratch space.
-///
-/// # Errors
-/// The transaction is malformed.
 pub fn split<'a>(bytes: &'a [u8], spans: &mut Vec<Span>) -> Result<EncodedTransaction<'a>, MalformedTransaction> {
     let (watched_count, rest) = bytes.split_first_chunk().ok_or(MalformedTransaction)?;
     let watched_count = u32::from_le_bytes(*watched_count);
@@ -81,7 +77,6 @@ impl<'a> EncodedTransaction<'a> {
         })
     }
 
-    /// How many requests there are.
     pub const fn count(&self) -> usize {
         self.count
     }

@@ -14,7 +14,6 @@ pub struct DecimalText {
 }
 
 impl DecimalText {
-    /// Formats a number.
     #[inline]
     pub const fn of(mut number: u64) -> Self {
         let (mut digits, mut start) = ([0; DIGITS_MAX], DIGITS_MAX);
@@ -28,7 +27,6 @@ impl DecimalText {
         }
     }
 
-    /// The digits.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.digits[self.start..]

@@ -41,7 +41,6 @@ pub const OTHER_TYPE: &str = "SERVER_ERROR this key holds no string";
 pub const OLD_LEVEL: &str = "SERVER_ERROR memcached needs a cluster at level 1: see pontoon upgrade --finish";
 pub const NO_BINARY: &str = "The binary protocol is not supported: use the text protocol";
 
-/// Appends a line.
 pub fn put(out: &mut Vec<u8>, line: &str) {
     out.extend_from_slice(line.as_bytes());
     out.extend_from_slice(b"\r\n");

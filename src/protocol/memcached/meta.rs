@@ -68,7 +68,6 @@ impl<'a> MetaFlags<'a> {
         error.map_or(Ok(flags), Err)
     }
 
-    /// Whether the flag with this letter is there.
     pub const fn has(&self, letter: u8) -> bool {
         letter < 127 && self.letters >> letter & 1 == 1
     }

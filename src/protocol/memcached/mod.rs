@@ -18,14 +18,12 @@ pub use meta::{MetaFlags, around_marks};
 pub use parser::{Demand, MemcachedParser, MemcachedRequest, Permissions};
 pub use reply::{translate, translate_error};
 
-/// The longest key.
 pub const KEY_BYTES_MAX: usize = 250;
 /// The longest value that a proxy can allow: that of a shard.
 pub const DATA_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// An expiry up to this many seconds is relative; a larger one is a Unix time.
 pub const DURATION_SECONDS_MAX: i64 = 30 * 24 * 60 * 60;
 
-/// The words of a line.
 #[inline]
 fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     line.split(|byte| *byte == b' ').filter(|word| !word.is_empty())

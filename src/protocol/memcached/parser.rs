@@ -27,7 +27,6 @@ pub struct Permissions {
     pub lacks_login: bool,
     /// `flush_all`.
     pub may_flush: bool,
-    /// The maximum value size.
     pub data_bytes_max: usize,
 }
 
@@ -48,7 +47,6 @@ pub enum Demand {
     Settings,
     /// Skip more data of a rejected request.
     Unwanted,
-    /// Close the connection.
     Quit,
     /// Send this line and close, because the start of the next request cannot be found.
     Fatal(&'static str),
@@ -56,7 +54,6 @@ pub enum Demand {
     Binary,
 }
 
-/// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemcachedRequest {
     pub demand: Demand,
@@ -66,7 +63,6 @@ pub struct MemcachedRequest {
     pub length: usize,
 }
 
-/// The parser state of a connection.
 #[derive(Debug, Default)]
 pub struct MemcachedParser {
     /// The number of bytes of the next request already searched for a line end.
@@ -139,7 +135,6 @@ impl From<&'static str> for Stop {
 
 type Outcome = Result<Demand, Stop>;
 
-/// A line that is being read.
 struct Line<'a, 'b> {
     text: &'a [u8],
     /// The input after the line.

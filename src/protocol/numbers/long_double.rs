@@ -35,10 +35,8 @@ enum Magnitude {
 use Magnitude::{Finite, Infinite};
 
 impl LongDouble {
-    /// Zero.
     pub const ZERO: Self = Self { negative: false, magnitude: Finite { mantissa: 0, exponent: 0 } };
 
-    /// Whether it is not infinity.
     pub const fn is_finite(self) -> bool {
         matches!(self.magnitude, Finite { .. })
     }

@@ -35,7 +35,6 @@ impl Natural {
         self.0.is_empty()
     }
 
-    /// How many bits it takes.
     pub(super) fn bits(&self) -> usize {
         self.0.last().map_or(0, |top| self.0.len() * 32 - top.leading_zeros() as usize)
     }
@@ -53,7 +52,6 @@ impl Natural {
         self.trim();
     }
 
-    /// Multiplies by ten to the `power`.
     pub(super) fn multiply_by_ten_to(&mut self, power: usize) {
         (0..power / STEP_DIGITS).for_each(|_| self.multiply_add(STEP, 0));
         self.multiply_add(10_u32.pow((power % STEP_DIGITS) as u32), 0);

@@ -9,9 +9,7 @@ use crate::topology::NodeName;
 /// A leader's spool, and the replicas that depend on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatchUpReport {
-    /// Bytes of log entries in the spool.
     pub spool_bytes: u64,
-    /// The spool's size limit.
     pub spool_limit_bytes: u64,
     /// Whether the leader is throttling writes.
     pub writers_slowed: bool,
@@ -22,7 +20,6 @@ pub struct CatchUpReport {
 /// A replica that is far behind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaggingReplica {
-    /// Its node.
     pub node: NodeName,
     /// What it receives next.
     pub source: CatchUpSource,
@@ -36,7 +33,6 @@ pub struct LaggingReplica {
 pub enum CatchUpSource {
     /// A snapshot, which is on its way.
     Snapshot,
-    /// The spool.
     Spool,
 }
 

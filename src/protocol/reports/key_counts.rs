@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::iter::Sum;
 
-/// Keys of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
     pub all: u64,
@@ -31,7 +30,6 @@ impl DatabaseKeys {
         databases.collect()
     }
 
-    /// How many keys there are in all.
     pub fn all(&self) -> u64 {
         self.0.values().map(|counts| counts.all).sum()
     }

@@ -12,10 +12,8 @@ use crate::topology::{Level, ShardId, ShardName, Slot};
 
 /// The feature level from which proxies report their load to nodes.
 pub const LOADS_FROM: Level = Level(1);
-/// The minimum size of a big key.
 pub const BIG_KEY_BYTES_MIN: u64 = 1 << 20;
 
-/// The maximum length of a reported key.
 pub const KEY_CHARS_MAX: usize = 128;
 
 /// Upper bounds of the latency buckets.
@@ -44,13 +42,10 @@ pub struct LoadReport {
     pub run_id: String,
     /// The report's sequence number, since nodes may hold different reports from the same process.
     pub number: u64,
-    /// The length of the measurement interval.
     pub span_ms: u64,
-    /// The number of client connections.
     pub clients: u64,
     /// Requests that wait for a leader, or for a node that can be reached.
     pub waiting: u64,
-    /// All requests.
     pub all: Tally,
     /// Requests by shard, for as many shards as fit: those with the most failures first, then the busiest.
     pub shards: BTreeMap<ShardName, Tally>,
@@ -84,7 +79,6 @@ pub struct HotKey {
     pub key: String,
     /// The number that clients select its database by.
     pub database: u8,
-    /// Its slot.
     pub slot: Slot,
     /// An estimate.
     pub reads_per_second: u64,
@@ -96,30 +90,25 @@ pub struct HotKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BigKey {
     pub key: String,
-    /// The number of its database.
     pub database: u8,
     pub shard: ShardId,
-    /// Its type, as `TYPE` says.
+    /// Its type, as `TYPE` returns it.
     #[serde(rename = "type")]
     pub kind: String,
     /// The size of the key and its value, as the keyspace counts it.
     pub bytes: u64,
 }
 
-/// A slow request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowReport {
-    /// When it was answered, in milliseconds since 1970.
+    /// When it was answered, in Unix milliseconds.
     pub at_ms: u64,
-    /// How long it took.
     pub took_us: u64,
     /// The command, without values.
     pub command: String,
     /// The text of its first key.
     pub key: Option<String>,
-    /// The shard that it went to.
     pub shard: Option<ShardName>,
-    /// The address of its client.
     pub client: String,
     /// What it waited for, in a few words that follow "it waited for": "a leader".
     pub waited_for: String,

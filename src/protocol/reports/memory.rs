@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use crate::topology::Revision;
 use crate::topology::config::MemoryConfig;
 
-/// The memory of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryReport {
     /// What counts against the limit.

@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// One queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueReport {
     /// Its key, with everything escaped that is not printable ASCII.
     pub name: String,
-    /// The number of its database.
     pub database: u8,
-    /// Its tasks.
     #[serde(flatten)]
     pub counts: QueueCounts,
 }

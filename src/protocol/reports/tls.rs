@@ -9,7 +9,6 @@ use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
 const WARNING_DAYS: u64 = 14;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-/// The TLS state of one process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TlsReport {
@@ -27,12 +26,10 @@ pub struct TlsReport {
     pub links: Vec<LinkReport>,
 }
 
-/// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
     /// The expiry time in RFC 3339 format.
     pub expires: String,
-    /// The expiry time in Unix seconds.
     pub expires_unix_seconds: u64,
     /// Whether there is a certificate authority (`ca.crt`) to verify clients with.
     pub has_authority: bool,
@@ -50,7 +47,6 @@ pub struct LinkReport {
 }
 
 impl TlsReport {
-    /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

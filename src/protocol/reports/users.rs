@@ -37,7 +37,6 @@ pub struct UserUsage {
 }
 
 impl UsersReport {
-    /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         self.usage.is_empty() && self.without_login.is_empty()
     }
@@ -60,12 +59,10 @@ impl UsersReport {
 }
 
 impl UserUsage {
-    /// Whether all counts are zero.
     pub fn is_nothing(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The counts with their names.
     pub const fn fields(&self) -> [(&'static str, u64); 5] {
         let Self { connections, old_password, rejected, throttled, denied } = *self;
         [

@@ -62,7 +62,6 @@ pub struct StateDigest {
     pub slots: Vec<SlotDigest>,
 }
 
-/// The digest of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotDigest {
     pub slot: Slot,
@@ -87,13 +86,11 @@ pub struct SlotKeys {
 pub struct KeyDigest {
     /// The key, escaped to printable ASCII and followed by its database unless that is the first.
     pub key: String,
-    /// What `TYPE` says.
+    /// Its type, as `TYPE` returns it.
     pub kind: String,
-    /// Its version.
     pub version: u64,
     /// When it expires; zero: never.
     pub expire_at: u64,
-    /// The digest of its value.
     pub digest: u64,
 }
 
@@ -101,9 +98,7 @@ pub struct KeyDigest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// All replicas are identical.
     Identical,
-    /// Some replicas differ.
     Different,
     /// The reachable replicas are identical, but some could not be queried.
     Incomplete,

@@ -49,7 +49,6 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    /// All, with their names.
     pub const ALL: [(Self, &'static str); 16] = [
         (Self::ShardLost, "shard-lost"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
@@ -69,7 +68,6 @@ impl TroubleKind {
         (Self::OpenToAll, "open-to-all"),
     ];
 
-    /// Its name.
     pub const fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
@@ -86,7 +84,6 @@ impl Serialize for TroubleKind {
     }
 }
 
-/// A node's health report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VitalsReport {
@@ -112,10 +109,8 @@ pub struct VitalsReport {
     pub is_exposed: bool,
 }
 
-/// Something that happened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventReport {
-    /// How long ago.
     pub ago_ms: u64,
     /// A human-readable description.
     pub says: String,
@@ -124,14 +119,12 @@ pub struct EventReport {
     pub is_of_others: bool,
 }
 
-/// A current problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConditionReport {
     /// The name of a [`TroubleKind`]; later releases may know more.
     pub kind: String,
     /// The name of a node or of a shard.
     pub about: String,
-    /// For how long.
     pub for_ms: u64,
 }
 
@@ -142,7 +135,6 @@ pub struct ProxySign {
     pub run_id: String,
     /// Its label.
     pub name: String,
-    /// How long ago it was.
     pub ago_ms: u64,
     pub state: ProxyState,
 }

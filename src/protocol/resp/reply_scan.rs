@@ -6,7 +6,6 @@
 use super::request::Span;
 use crate::protocol::numbers::parse_i64;
 
-/// The input is not a valid RESP value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a reply: byte {at} is not what a RESP value has there")]
 pub struct BadReply {
@@ -128,12 +127,10 @@ pub fn array_elements(reply: &[u8], spans: &mut Vec<Span>) -> Result<Option<usiz
     if at == reply.len() { Ok(Some(spans.len())) } else { Err(BadReply { at }) }
 }
 
-/// The number of an integer reply.
 pub fn integer(reply: &[u8]) -> Option<i64> {
     parse_i64(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?)
 }
 
-/// Whether the reply is an error.
 pub fn is_error(reply: &[u8]) -> bool {
     matches!(reply.first(), Some(b'-' | b'!'))
 }

@@ -48,7 +48,6 @@ impl Shortage {
 pub struct CallHead<'a> {
     /// The hash of the script, or of the function's library.
     pub sha: Sha,
-    /// The flags of the script or function.
     pub flags: ScriptFlags,
     /// Whether it may only read.
     pub read_only: bool,

@@ -23,7 +23,6 @@ pub struct KeysRead {
 }
 
 impl KeysRead {
-    /// Notes a key.
     pub fn add(&mut self, key: &[u8]) {
         if self.bytes <= LIST_BYTES_MAX && !self.keys.contains(key) {
             self.bytes += size_of::<u32>() + key.len();
@@ -31,7 +30,6 @@ impl KeysRead {
         }
     }
 
-    /// Adds those of another script.
     pub fn merge(&mut self, other: &Self) {
         other.keys.iter().for_each(|key| self.add(key));
     }

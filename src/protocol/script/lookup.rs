@@ -6,7 +6,6 @@ use super::{ScriptFlags, Sha};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Span, parse_array};
 
-/// Appends the request.
 pub fn write_lookup(version: Option<u64>, wanted: &[Sha], out: &mut Vec<u8>) {
     let mut writer = ReplyWriter::new(out, false);
     writer.array(3 + wanted.len());
@@ -30,7 +29,6 @@ pub struct LookupReply<'a> {
 }
 
 impl<'a> LookupReply<'a> {
-    /// Appends it.
     pub fn write(&self, reply: &mut ReplyWriter<'_>) {
         reply.array(3 + self.libraries.len() + self.sources.len());
         let numbers = [self.flushed_ms, self.version, self.libraries.len() as u64];
@@ -81,7 +79,6 @@ impl<'a> LibraryRecord<'a> {
         bytes
     }
 
-    /// Parses the output of `encode`.
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let parts = parts(bytes)?;
         let functions = parts[1..].chunks(2).map(|function| {

@@ -29,11 +29,9 @@ use super::command::CommandSpec;
 use super::resp::request::Args;
 use crate::topology::{Database, Slot};
 
-/// The script's source is unknown.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 /// The error prefix for a `SCRIPT LOAD` that would exceed a limit.
 pub const TOO_MANY_SCRIPTS: &str = "ERR too many scripts are loaded";
-/// No library defines the function.
 pub const NO_FUNCTION: &str = "ERR Function not found";
 
 /// The SHA-1 of a source, which is its name.
@@ -41,7 +39,6 @@ pub const NO_FUNCTION: &str = "ERR Function not found";
 pub struct Sha(pub [u8; 20]);
 
 impl Sha {
-    /// Hashes a source.
     pub fn of(source: &[u8]) -> Self {
         Self(Sha1::digest(source).into())
     }
@@ -105,7 +102,6 @@ impl ScriptError {
         Self([before.as_bytes(), c_text(quoted), after.as_bytes()].concat())
     }
 
-    /// Appends the reply.
     pub fn write(&self, out: &mut Vec<u8>) {
         write_line(b'-', &self.0, out);
     }

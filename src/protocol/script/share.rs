@@ -35,7 +35,6 @@ pub enum ShareOutcome {
 }
 
 impl<'a> ScriptOffer<'a> {
-    /// Appends the request.
     pub fn write_all(offers: &[Self], out: &mut Vec<u8>) {
         let mut writer = ReplyWriter::new(out, false);
         writer.array(3 + offers.len());
@@ -60,7 +59,6 @@ impl<'a> ScriptOffer<'a> {
 }
 
 impl ShareOutcome {
-    /// Appends the reply.
     pub fn write_all(outcomes: impl Iterator<Item = Self>, reply: &mut ReplyWriter<'_>) {
         reply.simple(&outcomes.map(|outcome| char::from(outcome as u8)).collect::<String>());
     }

@@ -3,7 +3,6 @@
 use super::{ScriptError, c_text};
 use crate::protocol::resp::request::split_words;
 
-/// The error for an invalid library or function name.
 pub const BAD_NAME: &str =
     "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
@@ -22,7 +21,6 @@ impl ScriptFlags {
     /// It is a function or has a shebang, so the absence of a flag is meaningful too.
     pub const DECLARED: Self = Self(128);
 
-    /// Whether it has this flag.
     pub const fn has(self, flag: Self) -> bool {
         self.0 & flag.0 != 0
     }
@@ -85,7 +83,6 @@ pub fn library_name(source: &[u8]) -> Result<Vec<u8>, ScriptError> {
     Ok(name.into())
 }
 
-/// Whether this is a valid library or function name.
 pub fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }

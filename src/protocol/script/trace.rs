@@ -18,7 +18,6 @@ const ARGUMENT_HEAD_BYTES: usize = 16;
 pub struct ScriptTrace(Vec<u8>);
 
 impl ScriptTrace {
-    /// Notes a command.
     pub fn push(&mut self, database: u8, args: Args<'_>) {
         let room = TRACE_BYTES_MAX.saturating_sub(self.0.len() + HEAD_BYTES);
         if args.len() * ARGUMENT_HEAD_BYTES + args.bytes().len() < room {

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 /// The distance of an unreachable vertex.
 const FAR: i64 = i64::MAX;
 
-/// A vertex index.
 pub type Vertex = usize;
 /// An edge index.
 pub type Way = usize;
@@ -28,7 +27,6 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network without edges.
     pub fn new(vertices: usize) -> Self {
         Self { edges: Vec::new(), out: vec![Vec::new(); vertices] }
     }
@@ -43,7 +41,6 @@ impl Network {
         way
     }
 
-    /// The flow on an edge.
     pub fn flow(&self, way: Way) -> u64 {
         self.edges[way ^ 1].room
     }

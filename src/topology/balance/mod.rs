@@ -63,7 +63,6 @@ pub enum Unfit {
 }
 
 impl Unfit {
-    /// A human-readable description.
     pub const fn text(self) -> &'static str {
         match self {
             Self::Silent => "does not answer",
@@ -100,7 +99,6 @@ pub struct LedShard {
     pub heirs: Vec<usize>,
     /// The reason why leadership must not move, if any.
     pub held: Option<String>,
-    /// Writes per second.
     pub writes: u64,
 }
 
@@ -111,11 +109,9 @@ pub struct Situation {
     pub shards: Vec<LedShard>,
 }
 
-/// The quantity to balance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Weigh {
-    /// The number of leaders.
     #[default]
     Leaders,
     /// The write rate of the leaders.
@@ -136,9 +132,7 @@ impl Weigh {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
     pub shard: usize,
-    /// The current leader.
     pub from: usize,
-    /// The new leader.
     pub to: usize,
 }
 
@@ -147,7 +141,6 @@ pub struct Transfer {
 pub struct Island {
     /// Its hosts by name.
     pub hosts: Vec<HostShare>,
-    /// How many shards it has.
     pub shards: usize,
     /// How many leaders hosts have beyond their shares.
     pub excess: u64,
@@ -167,7 +160,6 @@ pub struct HostShare {
     pub unfit: BTreeMap<String, Unfit>,
     /// The maximum number of shards that it should lead.
     pub share: u64,
-    /// The current number of leaders.
     pub leaders: u64,
     /// The number of leaders after the transfers.
     pub leaders_after: u64,

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Hosts, Situation, Transfer, flow};
 
-/// A bin index.
 pub(super) type Bin = usize;
 
 /// The cost of a transfer. It outweighs the sum of all `FULLNESS` costs.
@@ -37,7 +36,6 @@ pub(super) struct Movable {
 pub(super) struct IslandLoads {
     /// The host of each bin, and its weight; a bin of weight 0 may lead nothing.
     pub bins: Vec<(usize, u64)>,
-    /// The number of leaders in each bin.
     pub loads: Vec<u64>,
     /// The share of each bin.
     caps: Vec<u64>,
@@ -129,7 +127,6 @@ impl IslandLoads {
         Some(network)
     }
 
-    /// A host's share of the leaders.
     pub fn share(&self, host: usize) -> u64 {
         self.bins.iter().zip(&self.caps).filter(|((of, _), _)| *of == host).map(|(_, cap)| cap).sum()
     }

@@ -12,7 +12,6 @@ use crate::topology::{
 };
 
 impl Catalog {
-    /// Updates the catalog to match the file.
     pub(super) fn accept(&mut self, wanted: &ShardsConfig) {
         self.revision = self.revision.next();
         self.version = wanted.version;

@@ -19,7 +19,6 @@ use crate::topology::{
 pub enum CatalogCommand {
     /// Accept this `shards.toml`.
     ProposeConfig {
-        /// The file's text.
         text: String,
         /// Where it comes from, for logs.
         origin: String,
@@ -28,16 +27,10 @@ pub enum CatalogCommand {
         level: Level,
     },
     /// Records the first incarnation (data directory) under a node's name.
-    RegisterNode {
-        /// The node's name.
-        name: NodeName,
-        /// Its incarnation.
-        incarnation: Incarnation,
-    },
+    RegisterNode { name: NodeName, incarnation: Incarnation },
     /// Replaces the incarnation of a node that lost its disk, and gives it a new replica of each of its shards. The proposer must verify
     /// that the old incarnation is gone.
     ReplaceNode {
-        /// The node's name.
         name: NodeName,
         /// The incarnation that is gone.
         old: Incarnation,
@@ -113,7 +106,6 @@ impl CatalogOutcome {
 }
 
 impl Catalog {
-    /// Applies a command of the catalog's log.
     pub fn apply(&mut self, command: &CatalogCommand) -> CatalogOutcome {
         match command {
             CatalogCommand::ProposeConfig { text, origin, level } => self.apply_config(text, origin, *level),

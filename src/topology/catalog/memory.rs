@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::topology::config::MemoryConfig;
 use crate::topology::{Catalog, CatalogOutcome, Revision};
 
-/// The memory settings in the catalog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryRecord {
     /// The settings in effect.
@@ -22,14 +21,12 @@ pub struct MemoryRecord {
 /// A change requested by `CONFIG SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryChange {
-    /// The new settings.
     pub config: MemoryConfig,
     /// The revision of the last change that the sender knew. This compare-and-set keeps a delayed duplicate from undoing later changes.
     pub base: Revision,
 }
 
 impl MemoryRecord {
-    /// Takes the settings from a file.
     pub const fn of_file(filed: MemoryConfig, changed: Revision) -> Self {
         Self { config: filed, filed, changed }
     }

@@ -100,13 +100,10 @@ pub struct ReplicaRecord {
 /// A run of slots of one owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRange {
-    /// The first slot.
     pub first: u16,
     /// The last slot, included.
     pub last: u16,
-    /// The shard that owns them.
     pub owner: ShardId,
-    /// The epoch of that ownership.
     pub epoch: Epoch,
 }
 
@@ -145,7 +142,6 @@ pub struct ShardRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Catalog {
-    /// The cluster's id.
     pub cluster: ClusterId,
     /// Raised by every change of the catalog.
     pub revision: Revision,
@@ -155,7 +151,6 @@ pub struct Catalog {
     pub config_text: String,
     /// The seed of key hashes (SCAN positions).
     pub seed: u64,
-    /// Nodes by name.
     pub nodes: BTreeMap<NodeName, NodeRecord>,
     /// Shards, the catalog's own group first, then by id.
     pub shards: Vec<ShardRecord>,
@@ -164,9 +159,7 @@ pub struct Catalog {
     /// The target owner of each slot, in order and without gaps. Computed from the weights when they were accepted.
     #[serde(default)]
     pub targets: Vec<TargetRange>,
-    /// The next shard id.
     pub next_shard: ShardId,
-    /// The next replica id (one sequence for all shards).
     pub next_replica: ReplicaId,
     /// Incarnations that are permanently fenced off, because their disks were replaced or their nodes removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -174,10 +167,8 @@ pub struct Catalog {
     /// The security requirements for connections.
     #[serde(default, skip_serializing_if = "AccessConfig::is_open")]
     pub access: AccessConfig,
-    /// The leader balancing settings.
     #[serde(default)]
     pub balance: BalanceConfig,
-    /// Which databases are spread.
     #[serde(default, skip_serializing_if = "Spread::is_default")]
     pub spread: Spread,
     /// The cluster's feature level. All processes support it, and it determines what may be logged, sent and stored.
@@ -186,7 +177,6 @@ pub struct Catalog {
     /// The revision at which the feature level was last raised.
     #[serde(default, skip_serializing_if = "is_never")]
     pub raised: Revision,
-    /// The memory limit and eviction policy.
     #[serde(default, skip_serializing_if = "MemoryRecord::is_unset")]
     pub memory: MemoryRecord,
     /// The cluster whose backup this one was restored from. Its first shards are bootstrapped from the snapshots of `pontoon restore`.
@@ -218,7 +208,6 @@ impl<'de> Deserialize<'de> for Catalog {
 pub struct CatalogError(#[from] serde_json::Error);
 
 impl ShardRecord {
-    /// The replica with this id.
     pub fn replica(&self, id: ReplicaId) -> Option<&ReplicaRecord> {
         self.replicas.iter().find(|r| r.id == id)
     }
@@ -245,7 +234,6 @@ impl ShardRecord {
 }
 
 impl SlotRange {
-    /// How many slots it has.
     pub const fn slot_count(&self) -> u32 {
         self.last as u32 - self.first as u32 + 1
     }
@@ -262,7 +250,6 @@ impl SlotRange {
 }
 
 impl Catalog {
-    /// The catalog's own group.
     pub fn catalog_shard(&self) -> &ShardRecord {
         &self.shards[0]
     }
@@ -272,7 +259,6 @@ impl Catalog {
         &self.shards[1..]
     }
 
-    /// The shard with this id.
     pub fn shard(&self, id: ShardId) -> Option<&ShardRecord> {
         self.shards.iter().find(|s| s.id == id)
     }
@@ -287,17 +273,14 @@ impl Catalog {
         self.shards.iter().find(|s| s.name == *name && !s.closing)
     }
 
-    /// The range that contains the slot.
     pub fn range_of(&self, slot: Slot) -> &SlotRange {
         &self.slots[self.slots.partition_point(|range| range.last < slot.number())]
     }
 
-    /// The shard that owns this slot.
     pub fn owner(&self, slot: Slot) -> &ShardRecord {
         self.shard(self.range_of(slot).owner).expect("owners exist")
     }
 
-    /// The target owner of this slot.
     pub fn target(&self, slot: Slot) -> ShardId {
         self.targets[self.targets.partition_point(|range| range.last < slot.number())].shard
     }
@@ -319,17 +302,14 @@ impl Catalog {
         moves
     }
 
-    /// The target number of slots for a shard.
     pub fn target_count(&self, shard: ShardId) -> u32 {
         self.targets.iter().filter(|range| range.shard == shard).map(TargetRange::slot_count).sum()
     }
 
-    /// How many slots a shard owns.
     pub fn slot_count(&self, shard: ShardId) -> u32 {
         self.slots.iter().filter(|range| range.owner == shard).map(SlotRange::slot_count).sum()
     }
 
-    /// A node's address.
     pub fn addr(&self, node: &NodeName) -> Option<&str> {
         self.nodes.get(node).map(|record| record.addr.as_str())
     }
@@ -374,10 +354,7 @@ impl Catalog {
         serde_json::to_vec(self).expect("names and numbers are JSON")
     }
 
-    /// Reads what [`encode`](Self::encode) wrote, and checks it.
-    ///
-    /// # Errors
-    /// [`CatalogError`].
+    /// Decodes and validates the output of [`encode`](Self::encode).
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
         Ok(serde_json::from_slice(bytes)?)
     }

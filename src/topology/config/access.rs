@@ -9,7 +9,6 @@ const ACCESS_KEYS: Keys = Keys::of_first_release(&["clients", "links"]);
 /// `[access]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessConfig {
-    /// How clients have to connect.
     pub clients: ClientPolicy,
     /// How proxies, nodes and operators have to connect to nodes.
     pub links: LinkPolicy,
@@ -19,10 +18,8 @@ pub struct AccessConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientPolicy {
-    /// With TLS or without.
     #[default]
     Any,
-    /// With TLS.
     Tls,
     /// With TLS and a client certificate.
     Certificate,

@@ -14,7 +14,6 @@ const BALANCE_KEYS: Keys = Keys::of_first_release(&["auto", "weigh"]);
 pub struct BalanceConfig {
     /// Whether the cluster balances its leaders automatically.
     pub auto: bool,
-    /// The quantity to balance.
     pub weigh: Weigh,
 }
 

@@ -9,7 +9,6 @@ use super::room::FREE_MAX;
 use super::{CATALOG_NAME, ConfigError, NodeConfig, ShardConfig, ShardsConfig, ShardsFile};
 use crate::topology::{HostPort, NodeName, ShardName};
 
-/// An edit of a cluster's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
     /// Adds a shard. If it lists no nodes, it gets as many as the largest shard has, chosen as for `RemoveNode`.
@@ -39,7 +38,6 @@ pub enum Edit {
     },
 }
 
-/// Why a file cannot be edited in this way.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EditError {
     /// The item to change does not exist.
@@ -54,7 +52,6 @@ pub enum EditError {
     /// The replacement node is already in the file with a different address.
     #[error("node `{0}` is in the file already, with address {1}")]
     OtherAddress(NodeName, HostPort),
-    /// A node cannot replace itself.
     #[error("node `{0}` cannot take its own place: name another one")]
     Itself(NodeName),
     /// A replica has nowhere to go.
@@ -69,17 +66,11 @@ pub enum EditError {
 }
 
 /// Applies an edit and sets the version. Also sets `base` if the file has that key or needs it.
-///
-/// # Errors
-/// [`EditError`]. The file is unchanged.
 pub fn edited(file: &ShardsConfig, edit: &Edit, version: u64, base: u64) -> Result<String, EditError> {
     rewritten(&file.text, version, base, |document| document.make(file, edit))
 }
 
 /// Increments the version of a file of either kind, without other changes.
-///
-/// # Errors
-/// As [`edited`].
 pub fn raised(file: &ShardsFile) -> Result<String, EditError> {
     rewritten(file.text(), file.version() + 1, file.version(), |_| Ok(()))
 }

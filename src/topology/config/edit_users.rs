@@ -6,9 +6,6 @@ use super::edit::{Document, EditError, rewritten, set};
 use super::{ShardsFile, UserConfig};
 
 /// Replaces the file's users and sets its version. `base` is as for [`edited`](super::edit::edited).
-///
-/// # Errors
-/// [`EditError`].
 pub fn with_users(file: &ShardsFile, users: &[UserConfig], version: u64, base: u64) -> Result<String, EditError> {
     rewritten(file.text(), version, base, |document| {
         for gone in file.users().iter().filter(|known| users.iter().all(|user| user.name != known.name)) {

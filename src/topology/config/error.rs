@@ -41,17 +41,14 @@ impl ConfigError {
         Self { file: file.to_owned(), place: Some(place), rule }
     }
 
-    /// A file that could not be read.
     pub fn unreadable(file: &str, reason: &str) -> Self {
         Self { file: file.to_owned(), place: None, rule: format!("cannot be read: {reason}") }
     }
 
-    /// A file that could not be replaced.
     pub fn unwritable(file: &str, reason: &str) -> Self {
         Self { file: file.to_owned(), place: None, rule: format!("cannot be written: {reason}") }
     }
 
-    /// A file that exceeds the size limit.
     pub fn too_large(file: &str) -> Self {
         let rule = format!("the file has more than {} bytes", super::FILE_BYTES_MAX);
         Self::at(file, LineColumn { line: 1, column: 1 }, rule)

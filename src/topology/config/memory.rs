@@ -31,11 +31,8 @@ pub enum EvictionPolicy {
     /// No eviction: writes that add data are rejected.
     #[default]
     Noeviction,
-    /// The least recently used.
     AllkeysLru,
-    /// The least frequently used.
     AllkeysLfu,
-    /// Random keys.
     AllkeysRandom,
     /// The least recently used of those with an expiry.
     VolatileLru,
@@ -73,7 +70,6 @@ impl EvictionPolicy {
         }
     }
 
-    /// Whether the policy evicts keys.
     pub const fn evicts(self) -> bool {
         !matches!(self, Self::Noeviction)
     }
@@ -83,12 +79,10 @@ impl EvictionPolicy {
         matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
     }
 
-    /// Whether it evicts by access frequency.
     pub const fn is_lfu(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)
     }
 
-    /// Whether it evicts by last access time.
     pub const fn is_lru(self) -> bool {
         matches!(self, Self::AllkeysLru | Self::VolatileLru)
     }

@@ -33,23 +33,16 @@ pub use user::{DEFAULT_USER, UserConfig, UserList};
 
 use super::{HostPort, Level, NodeName, ShardName, Spread};
 
-/// The largest file that is read.
 pub const FILE_BYTES_MAX: usize = 1024 * 1024;
-/// The longest name of a node, shard or zone.
 pub const NAME_BYTES_MAX: usize = 64;
-/// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1024;
-/// The maximum number of shards in a cluster.
 pub const SHARDS_MAX: usize = 1024;
 /// The maximum number of replicas of a shard or of the catalog.
 pub const REPLICAS_MAX: usize = 9;
-/// The largest weight of a shard.
 pub const WEIGHT_MAX: u32 = 1_000_000;
-/// The largest weight of a node.
 pub const NODE_WEIGHT_MAX: u32 = 1_000;
 /// The reserved name of the catalog's own group.
 pub const CATALOG_NAME: &str = "catalog";
-/// The default number of catalog replicas.
 const CATALOG_NODES_DEFAULT: usize = 3;
 
 /// A valid `shards.toml` of either kind.
@@ -62,10 +55,7 @@ pub enum ShardsFile {
 }
 
 impl ShardsFile {
-    /// Reads a file's text.
-    ///
-    /// # Errors
-    /// The first validation error in file order.
+    /// Parses a file's text. Fails with the first validation error in file order.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         parse::parse(text, file)
     }
@@ -78,19 +68,13 @@ impl ShardsFile {
         parse::parse_known(text, file)
     }
 
-    /// Reads a file's bytes.
-    ///
-    /// # Errors
-    /// As for [`parse`](Self::parse), or the file is too large or not UTF-8.
+    /// Like [`parse`](Self::parse), but also fails if the file is too large or not UTF-8.
     pub fn parse_bytes(bytes: &[u8], file: &str) -> Result<Self, ConfigError> {
         Self::parse(text_of(bytes, file)?, file)
     }
 }
 
-/// A file's bytes as text.
-///
-/// # Errors
-/// The file is too large or not UTF-8.
+/// Fails if the file is too large or not UTF-8.
 pub fn text_of<'a>(bytes: &'a [u8], file: &str) -> Result<&'a str, ConfigError> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(ConfigError::too_large(file));
@@ -124,10 +108,7 @@ impl ShardsFile {
         }
     }
 
-    /// The file of a cluster of nodes.
-    ///
-    /// # Errors
-    /// The file describes Redis shards. The error points to its `kind` key.
+    /// Fails if the file describes Redis shards. The error points to its `kind` key.
     pub fn cluster(self, file: &str) -> Result<ShardsConfig, ConfigError> {
         match self {
             Self::Cluster(config) => Ok(config),
@@ -151,7 +132,6 @@ impl From<ShardsConfig> for ShardsFile {
 /// A valid `shards.toml` of a cluster of nodes.
 #[derive(Clone, Debug)]
 pub struct ShardsConfig {
-    /// The file's text.
     pub text: Arc<str>,
     /// Raised with every edit; at least 1.
     pub version: u64,
@@ -166,11 +146,8 @@ pub struct ShardsConfig {
     pub catalog_nodes: Option<Vec<NodeName>>,
     /// The security requirements for connections.
     pub access: AccessConfig,
-    /// The memory limit and eviction policy.
     pub memory: MemoryConfig,
-    /// The leader balancing settings.
     pub balance: BalanceConfig,
-    /// Which databases are spread.
     pub spread: Spread,
     /// The feature level that a cluster needs to accept the file: that of its newest key.
     pub level: Level,
@@ -210,28 +187,20 @@ impl ShardConfig {
 }
 
 impl ShardsConfig {
-    /// Reads a file's text.
-    ///
-    /// # Errors
-    /// The first validation error in file order, or the file describes Redis shards.
+    /// Fails with the first validation error in file order, or if the file describes Redis shards.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         ShardsFile::parse(text, file)?.cluster(file)
     }
 
-    /// Reads a file's bytes.
-    ///
-    /// # Errors
-    /// As for [`parse`](Self::parse), or the file is too large or not UTF-8.
+    /// Like [`parse`](Self::parse), but also fails if the file is too large or not UTF-8.
     pub fn parse_bytes(bytes: &[u8], file: &str) -> Result<Self, ConfigError> {
         ShardsFile::parse_bytes(bytes, file)?.cluster(file)
     }
 
-    /// The node of this name.
     pub fn node(&self, name: &NodeName) -> Option<&NodeConfig> {
         self.nodes.iter().find(|n| n.name == *name)
     }
 
-    /// The shard of this name.
     pub fn shard(&self, name: &ShardName) -> Option<&ShardConfig> {
         self.shards.iter().find(|s| s.name == *name)
     }

@@ -434,7 +434,6 @@ impl Reader<'_> {
         number
     }
 
-    /// The value of a key that must be present.
     pub(super) fn required<'a>(&mut self, section: &Section<'a>, key: &str) -> Option<&'a Spanned<DeValue<'a>>> {
         let value = section.get(key);
         if value.is_none() && !self.is_misspelled(section, key) {

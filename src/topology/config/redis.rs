@@ -38,7 +38,6 @@ const KIND: &str = "redis";
 /// A valid file of Redis shards.
 #[derive(Clone, Debug)]
 pub struct RedisConfig {
-    /// The file's text.
     pub text: Arc<str>,
     /// Raised with every edit; at least 1.
     pub version: u64,
@@ -66,11 +65,10 @@ pub struct RedisShard {
     pub weight: u32,
     /// The credentials for the servers, if needed.
     pub login: Option<Login>,
-    /// The sentinels, which also say which server leads.
+    /// The sentinels, which also report which server is the master.
     pub sentinels: Option<Sentinels>,
 }
 
-/// The sentinels of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sentinels {
     /// Their addresses; at least one.
@@ -115,7 +113,6 @@ impl fmt::Debug for Secret {
 /// A run of slots of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotRun {
-    /// The first slot.
     pub first: u16,
     /// The last slot, included.
     pub last: u16,

@@ -11,10 +11,7 @@ use super::{ConfigError, LineColumn, ShardsFile};
 pub(super) const FREE_MAX: u64 = 9_000_000_000_000_000_000;
 
 impl ShardsFile {
-    /// Checks that the version leaves headroom for later edits.
-    ///
-    /// # Errors
-    /// The version is too high. The error points to it.
+    /// Checks that the version leaves headroom for later edits. The error points to the version.
     pub fn check_room(&self, file: &str) -> Result<(), ConfigError> {
         let (version, base, text) = match self {
             Self::Cluster(config) => (config.version, config.base, &config.text),

@@ -45,7 +45,6 @@ impl UserConfig {
 pub struct UserList(Vec<(UserConfig, LineColumn)>);
 
 impl UserList {
-    /// Whether the file names no users.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -54,12 +53,10 @@ impl UserList {
         self.0.iter().map(|(user, _)| user)
     }
 
-    /// The users with the positions of their rules.
     pub fn with_places(&self) -> &[(UserConfig, LineColumn)] {
         &self.0
     }
 
-    /// The user of this name.
     pub fn get(&self, name: &str) -> Option<&UserConfig> {
         self.iter().find(|user| user.name == name)
     }

@@ -93,7 +93,6 @@ const fn flag(flag: u8, is_set: bool) -> u8 {
 }
 
 impl RequestHead {
-    /// Appends the head.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut head = [0; REQUEST_HEAD_BYTES];
         head[0..8].copy_from_slice(&self.id.to_le_bytes());
@@ -154,7 +153,6 @@ impl RequestHead {
         }
     }
 
-    /// How many bytes the head takes.
     pub const fn encoded_bytes(&self) -> usize {
         let unnamed = REQUEST_HEAD_BYTES + if self.selection.is_default() { 0 } else { Selection::BYTES };
         match &self.kind {
@@ -165,9 +163,6 @@ impl RequestHead {
     }
 
     /// Splits a request's payload into head and RESP bytes.
-    ///
-    /// # Errors
-    /// [`FrameError::Malformed`].
     pub fn decode(payload: &[u8]) -> Result<(Self, &[u8]), FrameError> {
         let malformed = FrameError::Malformed("request");
         let (head, mut body) = payload.split_first_chunk::<REQUEST_HEAD_BYTES>().ok_or(malformed)?;
@@ -248,7 +243,6 @@ pub struct ReplyHead {
 pub const REPLY_HEAD_BYTES: usize = 16;
 
 impl ReplyHead {
-    /// Appends the head.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut head = [0; REPLY_HEAD_BYTES];
         head[0..8].copy_from_slice(&self.id.to_le_bytes());
@@ -257,9 +251,6 @@ impl ReplyHead {
     }
 
     /// Splits a reply's payload into head and RESP bytes.
-    ///
-    /// # Errors
-    /// [`FrameError::Malformed`].
     pub fn decode(payload: &[u8]) -> Result<(Self, &[u8]), FrameError> {
         let split = payload.split_first_chunk::<REPLY_HEAD_BYTES>();
         let (head, body) = split.ok_or(FrameError::Malformed("reply"))?;
@@ -338,7 +329,7 @@ mod tests {
         assert_eq!(RequestHead::decode(&out), Err(FrameError::Malformed("request")), "nobody counts that far");
     }
 
-    /// What released proxies and nodes say to each other.
+    /// Released proxies and nodes depend on these bytes.
     #[test]
     fn the_bytes_of_every_kind_stay_as_they_are() {
         let read = |after_writes, covers| head(RequestKind::Read(ReadKind { after_writes, covers }));
@@ -382,7 +373,7 @@ mod tests {
         assert_eq!(out[48..], [255, 255, 0, 0]);
     }
 
-    /// All flags with all that can be said of a level and of a wait, with and without a slot.
+    /// Covers every combination of flags, read level and `wait` field, with and without a slot.
     #[test]
     fn what_makes_no_sense_together_is_refused_and_nothing_else() {
         let is_good = |flags: u8, level: u8, wait: u8, has_slot: bool| {

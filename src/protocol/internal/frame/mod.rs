@@ -32,7 +32,6 @@ pub const HEADER_BYTES: usize = 6;
 /// Set if the message continues in the next frame of the same kind.
 pub const FLAG_MORE: u8 = 1;
 
-/// The frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -152,7 +151,6 @@ pub enum FrameError {
     /// A fragment of one message arrived between the fragments of another.
     #[error("a message was cut by another one")]
     Interleaved,
-    /// A message longer than the receiver allows.
     #[error("message of more than {0} bytes")]
     MessageTooLong(usize),
     /// A payload shorter than its kind needs, or with a field out of its range.

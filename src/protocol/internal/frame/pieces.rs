@@ -13,10 +13,7 @@ pub struct RawFrame<'a> {
     pub consumed: usize,
 }
 
-/// Parses the first frame in `buffer`. Returns `None` if it is incomplete.
-///
-/// # Errors
-/// [`FrameError::Kind`] and [`FrameError::Oversized`] as soon as the header shows it.
+/// Parses the first frame in `buffer`. Returns `None` if it is incomplete. An invalid header fails at once.
 pub fn split_frame(buffer: &[u8]) -> Result<Option<RawFrame<'_>>, FrameError> {
     let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
@@ -33,7 +30,6 @@ pub fn split_frame(buffer: &[u8]) -> Result<Option<RawFrame<'_>>, FrameError> {
     }))
 }
 
-/// One whole message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WholeMessage<'a> {
     pub kind: Kind,
@@ -56,9 +52,6 @@ impl Assembler {
     }
 
     /// Takes the next frame; returns the message that it completes. A message in one frame is not copied.
-    ///
-    /// # Errors
-    /// [`FrameError::Interleaved`] or [`FrameError::MessageTooLong`].
     pub fn push<'a>(&'a mut self, frame: RawFrame<'a>) -> Result<Option<WholeMessage<'a>>, FrameError> {
         let whole = WholeMessage { kind: frame.kind, payload: frame.payload };
         if frame.kind.is_urgent() {
@@ -132,9 +125,6 @@ pub fn put_numbered(out: &mut Vec<u8>, kind: Kind, number: u64, body: &[u8]) {
 }
 
 /// Splits the payload of a message of the form `u64 number | body`.
-///
-/// # Errors
-/// [`FrameError::Malformed`].
 pub fn split_numbered(payload: &[u8]) -> Result<(u64, &[u8]), FrameError> {
     let (number, body) = payload.split_first_chunk::<8>().ok_or(FrameError::Malformed("numbered"))?;
     Ok((u64::from_le_bytes(*number), body))

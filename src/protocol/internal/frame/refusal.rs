@@ -54,7 +54,6 @@ impl RefusalReason {
     /// The feature level of proxies that can retry any read without reordering it, and know the causes of timeouts.
     pub const BACKPRESSURE_FROM: Level = Level(2);
 
-    /// All reasons.
     pub const ALL: [Self; 20] = [
         Self::NotLeader,
         Self::NotOwner,
@@ -151,10 +150,6 @@ impl Refusal {
         });
     }
 
-    /// Reads a refusal's payload.
-    ///
-    /// # Errors
-    /// [`FrameError::Malformed`].
     pub fn decode(payload: &[u8]) -> Result<Self, FrameError> {
         let malformed = FrameError::Malformed("refusal");
         let moved = match payload.len() {

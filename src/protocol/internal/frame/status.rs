@@ -24,17 +24,12 @@ impl Heartbeat {
         });
     }
 
-    /// Reads a heartbeat's payload.
-    ///
-    /// # Errors
-    /// [`FrameError::Malformed`].
     pub fn decode(payload: &[u8]) -> Result<Self, FrameError> {
         let bytes: &[u8; 24] = payload.try_into().map_err(|_| FrameError::Malformed("heartbeat"))?;
         Ok(Self { sequence: u64_at(bytes, 0), revision: Revision(u64_at(bytes, 8)), known: u64_at(bytes, 16) })
     }
 }
 
-/// A replica's role in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
@@ -80,7 +75,6 @@ pub struct ReplicaStatus {
     pub applied: LogIndex,
     /// The highest index that it knows to be committed.
     pub committed: LogIndex,
-    /// Its log time.
     pub log_time: LogTime,
 }
 
@@ -92,12 +86,10 @@ pub struct Progress {
     pub applied: LogIndex,
     /// The highest index that it knows to be committed.
     pub committed: LogIndex,
-    /// Its log time.
     pub log_time: LogTime,
 }
 
 impl Progress {
-    /// Extracts the progress from a full status.
     pub const fn of(status: &ReplicaStatus) -> Self {
         let ReplicaStatus { shard, applied, committed, log_time, .. } = *status;
         Self { shard, applied, committed, log_time }
@@ -118,7 +110,6 @@ pub struct NodeStatus {
     pub revision: Revision,
     /// The base of this delta, which brings a receiver with that version or a later one up to `version`. Zero means a full status.
     pub base: u64,
-    /// The version of this status.
     pub version: u64,
     /// The replicas that have changed, by shard.
     pub replicas: Vec<ReplicaStatus>,
@@ -152,10 +143,6 @@ impl NodeStatus {
         });
     }
 
-    /// Reads a status's payload.
-    ///
-    /// # Errors
-    /// [`FrameError::Malformed`].
     pub fn decode(payload: &[u8]) -> Result<Self, FrameError> {
         let malformed = FrameError::Malformed("status");
         let (head, rest) = payload.split_first_chunk::<HEAD_BYTES>().ok_or(malformed)?;

@@ -78,10 +78,6 @@ macro_rules! framed {
                 put_message(out, Kind::Messages, |out| self.put(out));
             }
 
-            /// Reads a frame's payload.
-            ///
-            /// # Errors
-            /// [`FrameError::Malformed`].
             pub fn decode(mut payload: &'a [u8]) -> Result<Self, FrameError> {
                 Self::take(&mut payload).filter(|_| payload.is_empty()).ok_or(FrameError::Malformed("messages"))
             }

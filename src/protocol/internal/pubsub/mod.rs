@@ -10,5 +10,4 @@ pub use topics::{TopicKind, Topics, check_channel, check_pattern};
 
 use crate::topology::Level;
 
-/// The feature level that introduces pub/sub.
 pub const MESSAGES_FROM: Level = Level(1);

@@ -6,15 +6,12 @@ use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::SessionId;
 
 wire_enum! {
-    /// One notification.
     pub enum Notice<'a> {
-        /// A message was published.
         Message { is_sharded: bool, channel: &'a [u8], body: &'a [u8] } = 0,
         /// A keyspace event, in the database of this number.
         Event { class: EventClass, database: u8, name: &'a [u8], key: &'a [u8] } = 1,
         /// A key has changed, either by the batch's write (`by_writer`) or for another reason.
         Changed { key: &'a [u8], by_writer: bool } = 2,
-        /// A database was flushed.
         Flushed = 3,
         /// Precedes changes and gives the batch's write ID.
         Writer { session: SessionId, sequence: u64 } = 4,
@@ -55,7 +52,6 @@ impl NoticeKind {
 }
 
 impl Notice<'_> {
-    /// Appends it to a batch.
     pub fn append(&self, batch: &mut Vec<u8>) {
         self.put(batch);
     }
@@ -69,7 +65,6 @@ impl Notice<'_> {
     }
 }
 
-/// The notices of a batch.
 pub fn notices(mut batch: &[u8]) -> impl Iterator<Item = Notice<'_>> {
     std::iter::from_fn(move || Notice::take(&mut batch))
 }

@@ -25,9 +25,7 @@ wire_struct! {
 wire_struct! {
     /// A two-phase commit message with its addressing.
     pub struct TxnMessage<'a> {
-        /// The shard that it is for.
         pub to: ShardId,
-        /// The shard that it is from.
         pub from: ShardId,
         /// The sending replica, which believes that it leads `from`.
         pub replica: ReplicaId,

@@ -15,7 +15,6 @@ pub use step::{LockDecision, TxnStep};
 
 use crate::topology::Level;
 
-/// The feature level that introduces cross-shard transactions.
 pub const ACROSS_FROM: Level = Level(1);
 /// The size limit for a transaction's requests to shards and for their responses. It bounds how long heartbeats queue on node links.
 pub const TRAVEL_BYTES_MAX: usize = 16 << 20;

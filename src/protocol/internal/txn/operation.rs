@@ -8,7 +8,6 @@ use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{Database, Selection};
 
 wire_enum! {
-    /// One operation on locked slots.
     pub enum Operation<'a> {
         /// Executes a request whose keys are all in these slots.
         Command { selection: Selection, resp3: bool, seed: u64, request: &'a [u8] } = 0,
@@ -22,7 +21,6 @@ wire_enum! {
         Host { selection: Selection, resp3: bool, seed: u64, request: &'a [u8], guests: &'a [u8] } = 4,
         /// Sets a key to a value from `Lend`.
         Put { database: Database, key: &'a [u8], value: &'a [u8] } = 5,
-        /// Removes a key.
         Remove { database: Database, key: &'a [u8] } = 6,
         /// Raises a keyspace event.
         Event { class: EventClass, name: &'a [u8], database: Database, key: &'a [u8] } = 7,
@@ -32,13 +30,11 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// The result of one [`Operation`].
     pub enum OperationAnswer<'a> {
         /// No result, or no such key.
         Nothing = 0,
         /// The RESP reply for the client.
         Reply { reply: &'a [u8] } = 1,
-        /// The version of a key.
         Version { version: u64 } = 2,
         /// The copy of a value.
         Lent { value: &'a [u8] } = 3,

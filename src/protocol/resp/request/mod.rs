@@ -53,10 +53,7 @@ impl<'a> Args<'a> {
         self.spans.is_empty()
     }
 
-    /// The argument at `position`.
-    ///
-    /// # Panics
-    /// When there is none.
+    /// The argument at `position`. Panics if there is none.
     #[inline]
     pub fn get(&self, position: usize) -> &'a [u8] {
         let span = self.spans[position];

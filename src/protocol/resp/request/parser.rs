@@ -80,13 +80,11 @@ pub enum ProtocolError {
     /// An inline request does not end.
     #[error("too big inline request")]
     InlineTooLong,
-    /// An inline request with unbalanced quotes.
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
     /// The first line of an HTTP request, which a browser was tricked to send: no answer, the connection is closed.
     #[error("an HTTP request")]
     Http,
-    /// The request exceeds the total size limit.
     #[error("too big request")]
     RequestTooLarge,
     /// More arguments than [`Limits::BEFORE_LOGIN`] allows.
@@ -182,7 +180,7 @@ impl RequestParser {
     }
 }
 
-/// What the first line of an array says.
+/// The parsed first line of an array.
 enum Head {
     Incomplete,
     Empty { consumed: usize },
@@ -334,7 +332,7 @@ mod tests {
 
     use super::*;
 
-    /// Everything that one connection said, fed in pieces: the requests in their canonical form, then the error.
+    /// Parses one connection's input in pieces. Returns the requests in canonical form, then the error.
     fn said(pieces: &[&[u8]], limits: &Limits) -> (Vec<Vec<u8>>, Option<ProtocolError>) {
         let (mut parser, mut spans, mut side) = (RequestParser::default(), Vec::new(), Vec::new());
         let (mut buffer, mut requests) = (Vec::new(), Vec::new());
