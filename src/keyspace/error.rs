@@ -2,7 +2,6 @@
 
 use crate::topology::Slot;
 
-/// Why an entry cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     /// Written by a newer version of the program: upgrade this replica.
@@ -16,7 +15,6 @@ pub enum EntryError {
     Malformed(&'static str),
 }
 
-/// Why a snapshot cannot be loaded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// Written by a newer version of the program: upgrade this replica.

@@ -45,7 +45,6 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Appends numbers.
 pub fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
     numbers.iter().for_each(|number| number.put(out));
 }

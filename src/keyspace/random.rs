@@ -9,17 +9,14 @@ use std::collections::BTreeSet;
 /// `choose` scans the whole range when it must pick more than one number in this many.
 const DENSE_FACTOR: usize = 8;
 
-/// A sequence of random numbers.
 #[derive(Clone, Debug, Default)]
 pub struct Random(u64);
 
 impl Random {
-    /// Creates a generator from a seed.
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
     pub const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

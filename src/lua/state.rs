@@ -77,7 +77,6 @@ impl Default for Lua {
     }
 }
 
-/// Setup.
 impl Lua {
     /// Creates an interpreter with all libraries. No limits apply before the first [`begin`](Self::begin).
     pub fn new() -> Self {
@@ -124,7 +123,6 @@ impl Lua {
     }
 }
 
-/// Running.
 impl Lua {
     /// Starts a run, discarding all state of the previous one. `seed` seeds `math.random`.
     pub fn begin(&mut self, limits: LuaLimits, seed: i32) {

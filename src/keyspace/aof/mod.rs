@@ -34,7 +34,6 @@ const DATABASES_MAX: usize = 1024;
 const REASON_BYTES_MAX: usize = 200;
 const NOTES_MAX: usize = 100;
 
-/// The state of an AOF replay.
 pub struct AofReplay {
     /// The base time for relative expiries.
     now: LogTime,
@@ -61,7 +60,6 @@ pub enum ReplayedKey<'a> {
 pub struct TooManyDatabases;
 
 impl AofReplay {
-    /// Starts an empty replay.
     pub fn new(now: LogTime) -> Self {
         let mut registry = Keyspace::new(0);
         registry.rise(Level::NEWEST);
@@ -80,7 +78,6 @@ impl AofReplay {
         !matches!(spec.name, "flushall" | "flushdb" | "swapdb" | "sort" | "eval" | "evalsha")
     }
 
-    /// Loads a key from an RDB.
     pub fn load(&mut self, key: &RdbKey) -> Result<(), TooManyDatabases> {
         let value = ValueContents::of_payload(&key.payload);
         let value = value.map_or_else(|error| marker(&error.to_string()), ValueContents::into_value);
@@ -92,7 +89,6 @@ impl AofReplay {
         if self.reason(database, name).is_some() { Ok(()) } else { self.put(database, name, marker(reason), None) }
     }
 
-    /// Loads a function library from an RDB.
     pub fn load_library(&mut self, code: &[u8]) {
         self.function(&request_of(&[b"FUNCTION", b"LOAD", b"REPLACE", code]));
     }
@@ -137,7 +133,6 @@ impl AofReplay {
         })
     }
 
-    /// The number of keys.
     pub fn key_count(&self) -> u64 {
         self.databases.values().map(|keyspace| keyspace.usage().keys).sum()
     }

@@ -21,7 +21,6 @@ use crate::topology::{LogTime, Selection};
 /// An error reply, starting with its error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorReply {
-    /// A plain message.
     Text(Cow<'static, str>),
     /// A message followed by bytes that the client sent.
     Quoting(&'static str, Vec<u8>),
@@ -35,7 +34,6 @@ impl ErrorReply {
         Self::Quoting(before, quoted)
     }
 
-    /// Appends the error.
     pub fn write(&self, reply: &mut ReplyWriter<'_>) {
         match self {
             Self::Text(text) => reply.error(text),
@@ -72,12 +70,9 @@ pub const NOT_OF_A_SHARD: &str = "ERR this command is not one of a shard";
 /// A handler either writes its reply, or returns an error and writes nothing.
 pub type CommandResult = Result<(), ErrorReply>;
 
-/// The function that executes a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
-    /// Modifies state.
     Write(fn(&mut WriteCall<'_>) -> CommandResult),
-    /// Read-only.
     Read(fn(&mut ReadCall<'_>) -> CommandResult),
     /// A blocking write: modifies state as soon as data is available.
     Block(&'static BlockingCommand),
@@ -104,9 +99,7 @@ pub struct BlockingCommand {
 /// The context of a write command. Its keys are owned, and none of them is expired.
 #[derive(Debug)]
 pub struct WriteCall<'a> {
-    /// The keys.
     pub keyspace: KeyWriter<'a>,
-    /// The arguments.
     pub args: Args<'a>,
     pub reply: ReplyWriter<'a>,
     /// Random choices, the same on all replicas.
@@ -126,19 +119,16 @@ impl WriteCall<'_> {
         ItemOrder::of_level(self.keyspace.level())
     }
 
-    /// The record of a key.
     pub fn find(&self, key: &[u8]) -> Option<&Record> {
         let record = self.keyspace.peek(key)?;
         record.touch(self.keyspace.log_time().get());
         Some(record)
     }
 
-    /// The string that a key holds.
     pub fn text(&self, key: &[u8]) -> Result<Option<&Text>, ErrorReply> {
         self.find(key).map(text_of).transpose()
     }
 
-    /// The collection that a key holds.
     pub fn collection<C: Collection>(&self, key: &[u8]) -> Result<Option<&C>, ErrorReply> {
         self.find(key).map(collection_of).transpose()
     }
@@ -189,11 +179,9 @@ impl WriteCall<'_> {
 /// The context of a read command. Keys that are expired at `clock` count as absent.
 #[derive(Debug)]
 pub struct ReadCall<'a> {
-    /// The state.
     pub keyspace: &'a Keyspace,
     /// The client's database.
     pub selection: Selection,
-    /// The arguments.
     pub args: Args<'a>,
     pub reply: ReplyWriter<'a>,
     /// Log time, or a later time if the difference cannot affect the reply.
@@ -216,7 +204,6 @@ impl<'a> ReadCall<'a> {
         self.keyspace.live(FullKey::new(self.selection.database, key), self.clock)
     }
 
-    /// The record of a key.
     pub fn find(&self, key: &[u8]) -> Option<&'a Record> {
         let record = self.peek(key)?;
         self.note_read(record);
@@ -269,7 +256,6 @@ pub struct Word {
 const WORD_BYTES_MAX: usize = 16;
 
 impl Word {
-    /// Converts an argument to upper case.
     pub fn of(argument: &[u8]) -> Self {
         let mut letters = [0; WORD_BYTES_MAX];
         let length = if argument.len() <= WORD_BYTES_MAX { argument.len() } else { 0 };
@@ -278,7 +264,6 @@ impl Word {
         Self { letters, length }
     }
 
-    /// Its letters.
     pub fn as_slice(&self) -> &[u8] {
         &self.letters[..self.length]
     }
@@ -299,7 +284,6 @@ pub fn check_repeated(heap_bytes: u64, length: usize, count: u64) -> Result<(), 
     Ok(())
 }
 
-/// The argument at `position` as an integer.
 pub fn integer(args: Args<'_>, position: usize) -> Result<i64, ErrorReply> {
     parse_i64(args.get(position)).ok_or_else(|| errors::NOT_AN_INTEGER.into())
 }

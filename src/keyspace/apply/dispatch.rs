@@ -50,7 +50,6 @@ static HANDLERS: [Option<Handler>; CommandId::COUNT] = {
     handlers
 };
 
-/// Executes a write command.
 pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     match HANDLERS[spec.id.number()] {
         Some(Handler::Write(carry_out)) => carry_out(call),
@@ -59,7 +58,6 @@ pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     }
 }
 
-/// Executes a read-only command.
 pub fn read(spec: &CommandSpec, call: &mut ReadCall<'_>) -> CommandResult {
     match HANDLERS[spec.id.number()] {
         Some(Handler::Read(carry_out) | Handler::ReadOrBlock(carry_out, _)) => carry_out(call),

@@ -44,17 +44,14 @@ impl Recorder {
         self.recording
     }
 
-    /// The encoded notices so far.
     pub fn batch(&self) -> &[u8] {
         &self.batch
     }
 
-    /// Records a published message.
     pub fn publish(&mut self, is_sharded: bool, channel: &[u8], body: &[u8]) {
         Notice::Message { is_sharded, channel, body }.append(&mut self.batch);
     }
 
-    /// Raises a keyspace event.
     #[inline]
     pub fn event(&mut self, class: EventClass, name: &str, key: FullKey<'_>) {
         if self.recording.events {
@@ -70,7 +67,6 @@ impl Recorder {
         }
     }
 
-    /// Records that a database was flushed.
     pub fn flushed(&mut self) {
         if self.recording.changes {
             Notice::Flushed.append(&mut self.batch);
@@ -108,7 +104,6 @@ impl Recorder {
         Notice::Changed { key: key.bytes, by_writer: writer.is_some() }.append(&mut self.batch);
     }
 
-    /// Truncates the batch to `length` bytes.
     pub fn truncate(&mut self, length: usize) {
         self.batch.truncate(length);
         self.batch.shrink_to(KEPT_BYTES_MAX);
@@ -117,7 +112,6 @@ impl Recorder {
 }
 
 impl Keyspace {
-    /// Sets what is recorded from now on.
     pub const fn set_recording(&mut self, recording: Recording) {
         self.recorder.recording = recording;
     }

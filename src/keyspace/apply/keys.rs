@@ -61,12 +61,10 @@ impl KeyWriter<'_> {
         self.scope.caller
     }
 
-    /// Whether the entry may use a slot.
     pub fn admits(&self, slot: Slot) -> bool {
         self.state.admits(slot, self.scope.caller.seen)
     }
 
-    /// Whether the entry may use every slot.
     pub fn admits_all(&self) -> bool {
         self.state.admits_all(self.scope.caller.seen)
     }

@@ -38,7 +38,6 @@ use call::{ReadCall, WriteCall};
 use context::{Caller, Scope};
 use entry::Entry;
 
-/// The outcome of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
     /// It was executed. The reply was appended; it may be an error.
@@ -59,7 +58,6 @@ pub enum Applied {
     Cancelled,
 }
 
-/// The outcome of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Read {
     /// The reply was appended; it may be an error.
@@ -77,7 +75,6 @@ pub enum Read {
 pub struct ReadAt {
     /// The reader's clock. Log time is used instead if it is later.
     pub clock: LogTime,
-    /// Whether the client speaks RESP3.
     pub resp3: bool,
     /// The client's database.
     pub selection: Selection,

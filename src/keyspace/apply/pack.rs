@@ -37,7 +37,6 @@ impl Pack {
         length
     }
 
-    /// The number of entries.
     pub const fn entries(&self) -> u32 {
         self.entries
     }
@@ -65,7 +64,6 @@ pub fn unpack(data: &[u8]) -> Unpacked<'_> {
     }
 }
 
-/// The iterator returned by [`unpack`]. It ends after an error.
 #[derive(Debug)]
 pub struct Unpacked<'a> {
     alone: Option<&'a [u8]>,

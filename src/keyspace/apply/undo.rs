@@ -77,7 +77,6 @@ impl Journal {
         self.is_open = true;
     }
 
-    /// The number of undo steps.
     pub const fn steps(&self) -> usize {
         self.steps.len()
     }

@@ -59,7 +59,6 @@ impl Store {
 }
 
 impl Keyspace {
-    /// How many waiters are detached.
     pub fn detached_count(&self) -> u64 {
         self.blocking.waiting.detached_count() as u64
     }

@@ -127,10 +127,6 @@ pub struct BlockedLoader {
 }
 
 impl BlockedLoader {
-    /// Consumes the next bytes.
-    ///
-    /// # Errors
-    /// An item is malformed.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
         let mut items = std::mem::take(&mut self.items);
         items.push(bytes, |item| self.take(item))?;
@@ -138,10 +134,6 @@ impl BlockedLoader {
         Ok(())
     }
 
-    /// Returns the loaded state.
-    ///
-    /// # Errors
-    /// The stream is truncated.
     pub fn finish(self) -> Result<(BlockedClients, ReplyCache), &'static str> {
         if self.items.is_cut() {
             return Err("a blocked client of whom not all is there");

@@ -77,9 +77,7 @@ pub struct BlockedClients {
 /// The outcome of a blocked request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Served {
-    /// The request.
     pub id: WriteId,
-    /// The outcome.
     pub answer: CachedAnswer,
 }
 
@@ -112,7 +110,6 @@ impl BlockedClients {
         self.waiting.awaits(key, awaited)
     }
 
-    /// Whether keys became ready.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -149,17 +146,14 @@ impl Keyspace {
         self.reply_cache.judge(identity, now.max(self.log_time())) == CacheLookup::Forgotten
     }
 
-    /// Whether any client waits for a key.
     pub fn is_awaited(&self, database: Database, key: &[u8]) -> bool {
         self.blocking.waiting.has_key(FullKey::new(database, key))
     }
 
-    /// How many clients wait.
     pub fn waiter_count(&self) -> u64 {
         self.blocking.waiting.len() as u64
     }
 
-    /// The size of the reply cache.
     pub const fn reply_cache_usage(&self) -> ReplyCacheUsage {
         self.reply_cache.usage()
     }

@@ -14,7 +14,6 @@ use crate::protocol::wire::Wire;
 use crate::topology::{Database, Level, Slot, WriteId};
 
 impl Waiter {
-    /// Builds a waiter from its parsed request.
     pub fn new(
         id: WriteId,
         resp3: bool,
@@ -30,10 +29,7 @@ impl Waiter {
         Self { id, awaited, group, members_max, resp3, database, keys, request: request.into() }
     }
 
-    /// Rebuilds a waiter from a snapshot or a migration piece.
-    ///
-    /// # Errors
-    /// The request is malformed, or is not a blocking command.
+    /// Rebuilds a waiter from a snapshot or a migration piece. Fails unless the request is a well-formed blocking command.
     pub fn of(id: WriteId, mode: u8, request: &[u8]) -> Result<Self, &'static str> {
         let mut spans = Vec::new();
         parse_array(request, &mut spans).map_err(|_| "a blocked client without a request")?;

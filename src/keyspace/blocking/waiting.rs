@@ -26,9 +26,7 @@ const WAITER_KEY_BYTES: usize = 160;
 pub enum AwaitedType {
     List,
     SortedSet,
-    /// Entries of a stream.
     Stream,
-    /// A task of a queue.
     Task,
     /// A place in a group.
     Place,
@@ -44,15 +42,12 @@ pub type GroupName = Option<Box<[u8]>>;
 pub struct Waiter {
     /// The write ID of its request.
     pub id: WriteId,
-    /// What it waits for.
     pub awaited: AwaitedType,
     /// The consumer group that it reads in, if it does.
     pub group: GroupName,
     /// If it waits at a group of workers: it gets nothing while the group has this many members.
     pub members_max: u64,
-    /// Whether it speaks RESP3.
     pub resp3: bool,
-    /// The database of its keys.
     pub database: Database,
     /// Its keys, each once; the first names the slot that its answer belongs to.
     pub keys: Vec<Box<[u8]>>,
@@ -126,7 +121,6 @@ impl Queue {
 }
 
 impl WaitQueues {
-    /// The number of waiters.
     pub fn len(&self) -> usize {
         self.waiters.len()
     }
@@ -136,7 +130,6 @@ impl WaitQueues {
         self.len() < WAITERS_MAX && self.bytes + waiter.bytes() <= WAITERS_BYTES_MAX
     }
 
-    /// Whether there are no waiters.
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
@@ -146,7 +139,6 @@ impl WaitQueues {
         self.numbers.contains_key(&id)
     }
 
-    /// The waiter with this write ID.
     pub fn find(&self, id: WriteId) -> Option<&Waiter> {
         self.waiters.get(self.numbers.get(&id)?).map(|waiter| &**waiter)
     }
@@ -157,7 +149,6 @@ impl WaitQueues {
         self.waiters.range((start, Bound::Unbounded)).next().map(|(number, waiter)| (*number, &**waiter))
     }
 
-    /// Whether any client waits for a key.
     pub fn has_key(&self, key: FullKey<'_>) -> bool {
         self.queue(key).is_some()
     }
@@ -194,12 +185,10 @@ impl WaitQueues {
         with_room.filter_map(|(_, numbers)| self.next_in(numbers, after)).min_by_key(|(number, _)| *number)
     }
 
-    /// The number of the waiter with this write ID.
     pub fn number_of(&self, id: WriteId) -> Option<u64> {
         self.numbers.get(&id).copied()
     }
 
-    /// How many are detached.
     pub fn detached_count(&self) -> usize {
         self.waiters.len() - self.links.len()
     }

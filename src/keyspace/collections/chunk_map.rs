@@ -38,7 +38,6 @@ impl<T> Default for ChunkMap<T> {
 }
 
 impl<T> ChunkMap<T> {
-    /// How many items there are.
     pub const fn len(&self) -> usize {
         self.len
     }
@@ -48,7 +47,6 @@ impl<T> ChunkMap<T> {
         &self.chunks
     }
 
-    /// The wanted item.
     pub fn find(&self, order: impl Fn(&T) -> Ordering) -> Option<&T> {
         let chunk = self.chunks.get(self.chunk_of(&order)?)?;
         chunk.binary_search_by(order).ok().map(|at| &chunk[at])
@@ -75,7 +73,6 @@ impl<T> ChunkMap<T> {
         None
     }
 
-    /// All items, ascending.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
@@ -157,7 +154,6 @@ impl<T: Clone> ChunkMap<T> {
         }
     }
 
-    /// Removes and returns the wanted item.
     pub fn remove(&mut self, order: impl Fn(&T) -> Ordering) -> Option<T> {
         let chunk = self.chunk_of(&order)?;
         let at = self.chunks[chunk].binary_search_by(order).ok()?;

@@ -35,12 +35,10 @@ pub struct LastAccess(AtomicU32);
 pub struct Stamp(pub u32);
 
 impl LastAccess {
-    /// The current stamp.
     pub fn get(&self) -> Stamp {
         Stamp(self.0.load(Relaxed))
     }
 
-    /// Replaces the stamp.
     pub fn set(&self, stamp: Stamp) {
         self.0.store(stamp.0, Relaxed);
     }
@@ -60,12 +58,10 @@ impl Clone for LastAccess {
 }
 
 impl Stamp {
-    /// The stamp of an access at `time_ms`.
     pub const fn at(time_ms: u64) -> Self {
         Self((time_ms / STEP_MS % STEPS) as u32)
     }
 
-    /// The stamp of an access `idle_ms` ago.
     pub fn idle_for(idle_ms: u64, now_ms: u64) -> Self {
         Self::at(now_ms.saturating_sub(idle_ms.min(IDLE_MS_MAX)))
     }

@@ -72,9 +72,7 @@ impl Held {
 #[derive(Clone, Debug)]
 pub struct Base {
     pub version: u64,
-    /// Its expiry.
     pub expire_at: Option<ExpireAt>,
-    /// Its contents.
     pub value: Value,
 }
 
@@ -183,7 +181,6 @@ impl Changes {
         self.held_bytes
     }
 
-    /// The change recorded for a key.
     pub fn find(&self, key: FullKey<'_>) -> Option<&Change> {
         self.changes.find(|other| other.key().cmp(&key))
     }

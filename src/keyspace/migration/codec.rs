@@ -338,10 +338,6 @@ struct LoadingBase {
 }
 
 impl MovesLoader {
-    /// Consumes the next bytes.
-    ///
-    /// # Errors
-    /// An item is malformed.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let mut items = std::mem::take(&mut self.items);
         items.push(bytes, |item| self.take(item))?;
@@ -349,10 +345,7 @@ impl MovesLoader {
         Ok(())
     }
 
-    /// Returns the migration state, without the data of in-transit slots.
-    ///
-    /// # Errors
-    /// The stream is truncated.
+    /// Returns the migration state, without the data of in-transit slots. Fails if the stream is truncated.
     pub fn finish(mut self) -> Result<Moves, Fault> {
         if self.items.is_cut() || self.base.is_some() || self.patched.is_some() {
             return Err("a move of which not all is there");

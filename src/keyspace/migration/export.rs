@@ -19,13 +19,11 @@ use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch
 pub struct Export {
     /// Its sequence number among this shard's exports.
     pub number: u64,
-    /// The target.
     pub to: ShardId,
     /// The catalog revision that requested it.
     pub revision: Revision,
     /// The log time at which it began.
     pub started: LogTime,
-    /// The current phase.
     pub phase: ExportPhase,
     /// The current round. Round 0 is the full copy, and later rounds send only changes.
     pub round: u32,
@@ -78,7 +76,6 @@ impl Export {
         Some(self.slots[at].epoch)
     }
 
-    /// Whether a slot is in it.
     pub fn has(&self, slot: Slot) -> bool {
         self.epoch_of(slot).is_some()
     }

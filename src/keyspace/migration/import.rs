@@ -78,7 +78,6 @@ pub(super) struct PartialKey {
 /// A value under construction.
 #[derive(Clone, Debug)]
 pub(super) enum PartialValue {
-    /// Built from scratch.
     New(ValueBuilder),
     /// Built by patching an earlier state.
     Patched(Patcher),

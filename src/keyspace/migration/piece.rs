@@ -61,7 +61,6 @@ pub fn after(mark: u64, items: &[u8]) -> Vec<u8> {
     [&mark.to_le_bytes()[..], items].concat()
 }
 
-/// A decoded item.
 #[derive(Debug)]
 pub enum PieceItem<'a> {
     /// The following items belong to this slot.
@@ -101,7 +100,6 @@ pub enum PieceItem<'a> {
     },
 }
 
-/// Writes the slot to which the following items belong.
 pub fn put_slot(out: &mut Vec<u8>, slot: Slot) {
     out.push(SLOT);
     slot.put(out);
@@ -134,25 +132,21 @@ pub fn put_more_follows(out: &mut Vec<u8>) {
     out.push(MORE);
 }
 
-/// Writes the deletion of a key.
 pub fn put_removed(out: &mut Vec<u8>, key: FullKey<'_>) {
     out.push(REMOVED);
     key.put(out);
 }
 
-/// Writes the flush of a database.
 pub fn put_reset(out: &mut Vec<u8>, database: Database) {
     if database.is_first() { out.push(RESET) } else { out.extend_from_slice(&[RESET_OTHER, database.byte()]) }
 }
 
-/// Writes a session's metadata.
 pub fn put_session(out: &mut Vec<u8>, session: SessionState) {
     out.push(SESSION);
     session.id.put(out);
     put_numbers(out, &[session.low, session.heard.get(), session.born.get()]);
 }
 
-/// Writes an answer.
 pub fn put_answer(out: &mut Vec<u8>, session: SessionId, kept: &Kept) {
     out.push(ANSWER);
     WriteId { session, sequence: kept.sequence }.put(out);
@@ -165,7 +159,6 @@ pub fn put_answer(out: &mut Vec<u8>, session: SessionId, kept: &Kept) {
     }
 }
 
-/// Writes the reply cache's `forgotten_until`.
 pub fn put_forgotten(out: &mut Vec<u8>, until: LogTime) {
     out.push(FORGOTTEN);
     until.put(out);
@@ -181,20 +174,17 @@ pub fn put_times(out: &mut Vec<u8>, frozen: &SlotData) {
     }
 }
 
-/// Writes the slot's expiry holds.
 pub fn put_holds(out: &mut Vec<u8>, holds: SlotHolds) {
     out.push(HOLDS);
     out.extend_from_slice(&holds.to_le_bytes());
 }
 
-/// Writes a blocked client.
 pub fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter) {
     out.push(WAITER);
     waiter.put(out);
 }
 
 impl<'a> PieceItem<'a> {
-    /// Reads the next item of a piece.
     pub fn read(fields: &mut Fields<'a>) -> Result<Self, Fault> {
         Ok(match fields.get()? {
             SLOT => Self::Slot(fields.get()?),

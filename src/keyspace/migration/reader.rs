@@ -107,7 +107,6 @@ impl Default for Place {
     }
 }
 
-/// A malformed export cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the cursor of an export")]
 pub struct BadCursor;
@@ -119,16 +118,13 @@ pub struct Piece {
     pub body: Vec<u8>,
     /// The position from which a new leader resumes after this piece.
     pub cursor: Vec<u8>,
-    /// What comes next.
     pub next: Next,
 }
 
 /// What comes after a piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// More pieces follow.
     More,
-    /// The round is complete.
     RoundDone,
     /// This is the last piece. The target's slots must match these seals.
     Finish(Vec<SlotSeal>),
@@ -449,9 +445,6 @@ fn records_after<'a>(
 
 impl ExportReader {
     /// Resumes from a cursor. An empty cursor means the beginning.
-    ///
-    /// # Errors
-    /// The cursor is malformed.
     pub fn resume(cursor: &[u8]) -> Result<Self, BadCursor> {
         if cursor.is_empty() { Ok(Self::default()) } else { Self::read(cursor).map_err(|_| BadCursor) }
     }

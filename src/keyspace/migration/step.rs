@@ -25,9 +25,7 @@ use crate::protocol::internal::migration::SlotSeal;
 use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
 
-/// The lowest entry kind of a migration step.
 pub const KIND_FIRST: u8 = 32;
-/// The highest entry kind of a migration step.
 pub const KIND_LAST: u8 = 40;
 
 /// A migration step at the source (`Export..`, `Freeze`) or the target (`Import..`). A step that does not match the state is a no-op.
@@ -90,7 +88,6 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Appends the payload.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::ExportStart { to, revision, slots } => {
@@ -127,10 +124,6 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Reads the payload of a kind between `KIND_FIRST` and `KIND_LAST`.
-    ///
-    /// # Errors
-    /// The payload is malformed, or the kind is unknown.
     pub fn decode(kind: u8, payload: &'a [u8]) -> Result<Self, EntryError> {
         if !(KIND_FIRST..=KIND_LAST).contains(&kind) {
             return Err(EntryError::Kind(kind));
@@ -165,7 +158,6 @@ impl<'a> Step<'a> {
 }
 
 impl Keyspace {
-    /// Applies a step.
     pub(in super::super) fn apply_step(&mut self, step: &Step<'_>) {
         let Self { moves, store, reply_cache, garbage, .. } = self;
         match step {

@@ -44,7 +44,6 @@ impl ValueContents {
         self.0.type_name()
     }
 
-    /// Whether it is a string.
     pub const fn is_string(&self) -> bool {
         matches!(self.0, Value::String(_))
     }
@@ -72,9 +71,6 @@ impl ValueContents {
     }
 
     /// Sends commands that build this value under an unused key, each with about `piece_bytes` of data.
-    ///
-    /// # Errors
-    /// The first error from `send`.
     pub fn rebuild<E>(&self, name: &[u8], piece_bytes: usize, send: &mut SendCommand<'_, E>) -> Result<(), E> {
         match &self.0 {
             Value::String(text) => text.with_bytes(|bytes| send(&[b"SET", name, bytes])),

@@ -32,7 +32,6 @@ const fn tables() -> [[u64; 256]; STEP_BYTES] {
     tables
 }
 
-/// The checksum of `bytes`.
 pub fn crc64(bytes: &[u8]) -> u64 {
     crc64_from(0, bytes)
 }

@@ -79,7 +79,6 @@ pub struct RdbCursor {
 }
 
 impl RdbCursor {
-    /// A cursor at the start of `state`.
     pub fn new(state: &Frozen, plan: ExportPlan) -> Self {
         let (mut written, mut counts) = (Vec::new(), ExportCounts::default());
         for source in state.library_sources() {

@@ -25,7 +25,6 @@ impl<'a> Input<'a> {
         self.rest.is_empty()
     }
 
-    /// The next `N` bytes.
     pub fn chunk<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
         let (chunk, rest) = self.rest.split_first_chunk().ok_or(CUT_SHORT)?;
         self.rest = rest;
@@ -36,7 +35,6 @@ impl<'a> Input<'a> {
         self.chunk().map(|[byte]| byte)
     }
 
-    /// The next bytes.
     pub fn bytes(&mut self, count: u64) -> Result<&'a [u8], RdbError> {
         let at = usize::try_from(count).map_err(|_| CUT_SHORT)?;
         let (bytes, rest) = self.rest.split_at_checked(at).ok_or(CUT_SHORT)?;

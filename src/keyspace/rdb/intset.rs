@@ -6,9 +6,6 @@ use super::element::Element;
 const WRONG: RdbError = RdbError::Malformed("an intset that is none");
 
 /// Iterates over an intset, whose integers must be strictly increasing.
-///
-/// # Errors
-/// The header does not match the data.
 pub fn intset(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Element<'_>, RdbError>>, RdbError> {
     let (width, rest) = bytes.split_first_chunk().ok_or(WRONG)?;
     let (count, rest) = rest.split_first_chunk().ok_or(WRONG)?;

@@ -8,7 +8,6 @@ const END: u8 = 0xff;
 /// The count stored for a listpack with this many entries or more.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// The entries of a listpack.
 #[derive(Debug)]
 pub struct Listpack<'a> {
     rest: &'a [u8],
@@ -17,8 +16,6 @@ pub struct Listpack<'a> {
 }
 
 impl<'a> Listpack<'a> {
-    /// # Errors
-    /// The header does not match the data.
     pub fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
         let (total, rest) = bytes.split_first_chunk().ok_or(WRONG)?;
         let (count, rest) = rest.split_first_chunk().ok_or(WRONG)?;
@@ -78,7 +75,6 @@ impl<'a> Iterator for Listpack<'a> {
     }
 }
 
-/// A listpack that is being written.
 #[derive(Debug, Default)]
 pub struct ListpackWriter {
     entries: Vec<u8>,
@@ -116,7 +112,6 @@ impl ListpackWriter {
     }
 }
 
-/// Decodes a signed 24-bit integer.
 pub fn integer_of_24_bits([a, b, c]: [u8; 3]) -> i64 {
     i64::from(i32::from_le_bytes([0, a, b, c]) >> 8)
 }

@@ -61,7 +61,6 @@ const SCORE_NONE: u8 = 253;
 /// The limit on the total decompressed size of one value's strings. LZF can expand its input nearly a hundredfold.
 pub const EXPANDED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Why a payload cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
     /// The version is unknown, or the checksum does not match.
@@ -118,10 +117,7 @@ pub fn seal(object: &mut Vec<u8>, version: u16) {
     object.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Verifies the footer, and returns the object before it.
-///
-/// # Errors
-/// The checksum does not match, or the version is unknown.
+/// Verifies the footer's checksum and version, and returns the object before it.
 pub fn unseal(payload: &[u8]) -> Result<&[u8], RdbError> {
     match version_of(payload) {
         Some(..=VERSION_OF_REDIS_7_2 | VERSION_OF_VALKEY_9) => open(payload),

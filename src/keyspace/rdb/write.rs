@@ -19,7 +19,6 @@ pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {
     out
 }
 
-/// The DUMP payload of a string.
 pub fn dump_string(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len() + 32);
     out.push(form::STRING);

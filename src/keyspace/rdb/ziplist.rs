@@ -13,7 +13,6 @@ const COUNT_UNKNOWN: u16 = u16::MAX;
 /// Marks a previous-entry length that follows in four more bytes.
 const LONG: u8 = 0xfe;
 
-/// The entries of a ziplist.
 #[derive(Debug)]
 pub struct Ziplist<'a> {
     rest: &'a [u8],
@@ -25,8 +24,6 @@ pub struct Ziplist<'a> {
 }
 
 impl<'a> Ziplist<'a> {
-    /// # Errors
-    /// The header does not match the data.
     pub fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
         let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>().ok_or(WRONG)?;
         let [t0, t1, t2, t3, l0, l1, l2, l3, c0, c1] = *head;

@@ -19,8 +19,6 @@ pub struct Zipmap<'a> {
 }
 
 impl<'a> Zipmap<'a> {
-    /// # Errors
-    /// The input is empty.
     pub fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
         let (&count, rest) = bytes.split_first().ok_or(WRONG)?;
         Ok(Self { rest, missing: (count < LONG).then_some(u16::from(count) * 2), is_value: false })

@@ -100,7 +100,6 @@ fn table_for(lua: &mut Lua, viewer: Viewer) -> LuaResult<LuaTable> {
 }
 
 impl ApiFunction {
-    /// The function with this host function ID.
     pub fn of(id: u16) -> Self {
         FUNCTIONS[usize::from(id)].0
     }
@@ -121,7 +120,6 @@ pub fn only_integer(lua: &mut Lua, error: &str) -> LuaResult<i64> {
     Ok(lua.to_number(value).map_or(0, |number| number as i64))
 }
 
-/// `redis.sha1hex`.
 pub fn sha1_hex(lua: &mut Lua) -> LuaResult<LuaValue> {
     let &[value] = lua.arguments() else { return Err(raise(lua, "ERR wrong number of arguments")) };
     let bytes = lua.to_text(value)?.map_or(&[][..], |string| lua.bytes(string));

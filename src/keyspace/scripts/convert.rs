@@ -141,7 +141,6 @@ pub fn error_of(lua: &mut Lua, raised: LuaValue) -> LuaResult<ScriptError> {
 pub struct ResultWriter<'a> {
     pub lua: &'a mut Lua,
     pub out: &'a mut Vec<u8>,
-    /// Whether the client speaks RESP3.
     pub resp3: bool,
     /// Whether the script selected RESP3 with `redis.setresp(3)`.
     pub has_booleans: bool,

@@ -210,7 +210,6 @@ impl<'a> ScriptHost<'a> {
         Ok(self.rights.as_ref().and_then(|rights| self.denial(rights, spec, args)).is_none_or(Denial::is_of_command))
     }
 
-    /// Checks the command against the caller's ACL permissions.
     fn check_rights(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ScriptError> {
         let Some(rights) = &self.rights else { return Ok(()) };
         let denial = self.denial(rights, spec, args);

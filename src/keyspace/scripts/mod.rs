@@ -109,7 +109,6 @@ pub struct ScriptCounts {
 /// One run of a script whose commands execute on other shards.
 #[derive(Clone, Copy, Debug)]
 pub struct RemoteRun<'a> {
-    /// The call's header.
     pub head: CallHead<'a>,
     /// The source of the script, or of the function's library.
     pub source: &'a [u8],
@@ -185,7 +184,6 @@ const fn kind_of(head: &CallHead<'_>) -> SourceKind {
 }
 
 impl Keyspace {
-    /// This replica's script metrics.
     pub const fn script_counts(&self) -> ScriptCounts {
         self.scripts.counts.get()
     }

@@ -34,7 +34,6 @@ impl SourceKind {
     }
 }
 
-/// A source with its bytecode.
 #[derive(Clone, Debug)]
 pub struct Compiled {
     pub source: Arc<[u8]>,

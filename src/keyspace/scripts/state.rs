@@ -19,7 +19,6 @@ pub struct ScriptState {
     pub(super) sources: BTreeMap<Sha, Arc<[u8]>>,
 }
 
-/// The items of a frozen state.
 #[derive(Clone, Debug)]
 pub struct ScriptItems {
     numbers: Option<[u64; 2]>,

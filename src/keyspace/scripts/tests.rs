@@ -22,7 +22,7 @@ fn of_all_slots() -> Keyspace {
     keyspace
 }
 
-/// One that has `{t}`, database 1 and the registry.
+/// A keyspace that owns the slots of `{t}`, database 1 and the registry.
 fn of_some_slots() -> Keyspace {
     let mut keyspace = Keyspace::new(SEED);
     ["t", "db1", "db16"].iter().for_each(|tag| keyspace.own(Slot::of_key(tag.as_bytes()), Epoch(1)));

@@ -19,7 +19,6 @@ pub struct ItemPieces<S> {
 }
 
 impl<S: ItemSource> ItemPieces<S> {
-    /// Starts at the first item.
     pub const fn new(source: S) -> Self {
         Self { source, item: Vec::new(), written: 0 }
     }
@@ -63,9 +62,6 @@ pub struct ItemReader {
 
 impl ItemReader {
     /// Consumes the next bytes, and passes each complete item to `take`.
-    ///
-    /// # Errors
-    /// Any error returned by `take`.
     pub fn push(
         &mut self,
         bytes: &[u8],

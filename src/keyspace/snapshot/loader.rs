@@ -87,7 +87,6 @@ impl From<Fault> for LoadFault {
 }
 
 impl Loader {
-    /// A loader at the beginning of a snapshot.
     pub fn new() -> Self {
         Self::default()
     }

@@ -18,7 +18,6 @@ pub const VERSIONS_SKIPPED: u64 = 1 << 32;
 /// A slot of an old shard.
 #[derive(Clone, Debug)]
 pub struct RestoredSlot {
-    /// The slot's number.
     pub slot: Slot,
     data: Arc<SlotData>,
     /// How far the wall clock was ahead of its shard's log time.
@@ -38,7 +37,6 @@ impl RestoredSlot {
         self.data.tables().map(|(database, _)| database)
     }
 
-    /// The number of keys.
     pub fn keys(&self) -> u64 {
         self.data.keys()
     }

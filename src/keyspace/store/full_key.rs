@@ -20,7 +20,6 @@ pub struct OwnedKey {
 }
 
 impl<'a> FullKey<'a> {
-    /// These bytes in this database.
     #[inline]
     pub const fn new(database: Database, bytes: &'a [u8]) -> Self {
         Self { database, bytes }
@@ -45,9 +44,6 @@ impl<'a> FullKey<'a> {
     }
 
     /// Decodes a key from the front of `rest`, and advances `rest`.
-    ///
-    /// # Errors
-    /// The input is truncated, or the database is invalid.
     pub fn take(rest: &mut &'a [u8]) -> Result<Self, &'static str> {
         const CUT: &str = "a key that is cut";
         let (&[low, middle, high, database], after) = rest.split_first_chunk().ok_or(CUT)?;
@@ -58,7 +54,6 @@ impl<'a> FullKey<'a> {
 }
 
 impl OwnedKey {
-    /// Borrows the key.
     pub fn as_key(&self) -> FullKey<'_> {
         FullKey::new(self.database, &self.bytes)
     }

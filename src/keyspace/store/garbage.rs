@@ -18,7 +18,6 @@ pub struct Garbage {
 }
 
 impl Garbage {
-    /// Whether there is nothing to free.
     pub const fn is_empty(&self) -> bool {
         self.slots.is_empty() && self.values.is_empty() && self.changes.is_empty()
     }

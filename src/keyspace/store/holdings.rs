@@ -18,29 +18,24 @@ pub struct Holding {
 pub struct Holdings([Holding; TYPES]);
 
 impl Holdings {
-    /// The usage of one type.
     pub const fn of(&self, value_type: ValueType) -> Holding {
         self.0[value_type as usize]
     }
 
-    /// The usage of each type.
     pub fn iter(&self) -> impl Iterator<Item = (ValueType, Holding)> + '_ {
         ValueType::ALL.into_iter().map(|value_type| (value_type, self.of(value_type)))
     }
 
-    /// The bytes of all types.
     pub fn bytes(&self) -> u64 {
         self.0.iter().map(|holding| holding.bytes).sum()
     }
 
-    /// Accounts for an added key.
     pub const fn add(&mut self, value_type: ValueType, bytes: u64) {
         let holding = &mut self.0[value_type as usize];
         holding.keys += 1;
         holding.bytes += bytes;
     }
 
-    /// Accounts for a removed key.
     pub const fn take(&mut self, value_type: ValueType, bytes: u64) {
         let holding = &mut self.0[value_type as usize];
         holding.keys -= 1;

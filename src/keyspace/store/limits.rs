@@ -4,9 +4,7 @@
 /// The size limits that apply enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueLimits {
-    /// The longest key.
     pub key_bytes_max: u32,
-    /// The longest value.
     pub value_bytes_max: u32,
 }
 

@@ -53,7 +53,6 @@ pub(super) struct StoreHeader {
 }
 
 impl Store {
-    /// A store that owns no slots.
     pub(super) fn new(seed: u64) -> Self {
         let (clock, limits) = Default::default();
         let header = StoreHeader { seed, clock, level: Level::FIRST, limits };
@@ -88,7 +87,6 @@ impl Store {
         self.totals.owned.contains(slot)
     }
 
-    /// The slots owned.
     pub const fn owned(&self) -> &SlotSet {
         &self.totals.owned
     }
@@ -104,17 +102,14 @@ impl Store {
         self.header.level
     }
 
-    /// The key and value size limits.
     pub const fn limits(&self) -> ValueLimits {
         self.header.limits
     }
 
-    /// Key counts and memory usage.
     pub const fn usage(&self) -> Usage {
         self.totals.usage
     }
 
-    /// The key counts of a database.
     pub fn keys_of(&self, database: Database) -> KeyCounts {
         self.totals.keys_of(database)
     }
@@ -215,7 +210,6 @@ impl Store {
         self.install(slot, data);
     }
 
-    /// Sets the epoch of an owned slot.
     pub(super) fn set_epoch(&mut self, slot: Slot, epoch: Epoch) {
         if let Some(data) = &mut self.slots[slot.index()] {
             Arc::make_mut(data).epoch = epoch;

@@ -19,7 +19,6 @@ const INLINE_BYTES_MAX: usize = 22;
 /// The accounted size of a record. Replicas compare their totals, so it must be the same in all releases.
 const COUNTED_BYTES: usize = 72;
 
-/// A key's bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key(Form);
 
@@ -30,7 +29,6 @@ enum Form {
 }
 
 impl Key {
-    /// A copy of `key`.
     pub fn new(key: &[u8]) -> Self {
         if key.len() > INLINE_BYTES_MAX {
             return Self(Form::Boxed(key.into()));
@@ -84,7 +82,6 @@ pub struct Record {
 pub struct RecordBody {
     /// The slot's version at the last write.
     pub version: u64,
-    /// When it expires, if it does.
     pub expire_at: Option<ExpireAt>,
     pub key: Key,
     pub value: Value,
@@ -116,13 +113,11 @@ impl Record {
         self.version ^ held
     }
 
-    /// A new record.
     pub fn new(position: HashPosition, key: &[u8], value: Value, expire_at: Option<ExpireAt>, version: u64) -> Self {
         let body = Arc::new(RecordBody { version, expire_at, key: Key::new(key), value });
         Self { position, accessed: LastAccess::default(), body }
     }
 
-    /// Consumes the record and returns its value.
     pub fn into_value(self) -> Value {
         Arc::unwrap_or_clone(self.body).value
     }

@@ -45,9 +45,6 @@ impl LastRemovals {
     }
 
     /// Reads what [`put`](Self::put) wrote.
-    ///
-    /// # Errors
-    /// The input is truncated.
     pub fn read(bytes: &[u8]) -> Result<Self, &'static str> {
         let mut fields = Fields(bytes);
         let mut removals = Self::new(fields.get()?);

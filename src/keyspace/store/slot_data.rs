@@ -14,7 +14,6 @@ use crate::keyspace::commands::keys::SlotHolds;
 use crate::keyspace::value::{Collection, Hash, Value};
 use crate::topology::{Database, Epoch, LogTime};
 
-/// One slot.
 #[derive(Clone, Debug, Default)]
 pub struct SlotData {
     /// The ownership epoch under which the data is held.
@@ -43,9 +42,7 @@ struct Tables {
 /// Whether a command changed a value: only then does its version rise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// The value was modified.
     Yes,
-    /// The value is unchanged.
     No,
 }
 
@@ -59,7 +56,6 @@ pub enum Removal {
 }
 
 impl Changed {
-    /// Converts from a `bool`.
     pub const fn when(is_changed: bool) -> Self {
         if is_changed { Self::Yes } else { Self::No }
     }
@@ -74,7 +70,6 @@ pub enum Expired {
 }
 
 impl SlotData {
-    /// An empty slot.
     pub fn new(epoch: Epoch) -> Self {
         Self { epoch, ..Self::default() }
     }
@@ -116,12 +111,10 @@ impl SlotData {
         }
     }
 
-    /// Whether it has a queue.
     pub fn has_queues(&self) -> bool {
         self.tables().any(|(_, table)| table.has_queues())
     }
 
-    /// The version counter.
     pub const fn version(&self) -> u64 {
         self.version
     }
@@ -142,7 +135,6 @@ impl SlotData {
         (self.version, self.last_removal_version) = (version, last_removal_version);
     }
 
-    /// The table of a database.
     #[inline]
     pub fn table(&self, database: Database) -> Option<&Table> {
         if database.is_first() {
@@ -167,7 +159,6 @@ impl SlotData {
         self.tables().flat_map(|(database, table)| table.records().iter().map(move |record| (database, record)))
     }
 
-    /// The totals of a database.
     #[inline]
     pub fn sums(&self, database: Database) -> Sums {
         self.table(database).map(Table::sums).unwrap_or_default()

@@ -14,24 +14,20 @@ impl Default for SlotSet {
 }
 
 impl SlotSet {
-    /// Whether the slot is in the set.
     pub fn contains(&self, slot: Slot) -> bool {
         self.0[slot.index() / 64] >> (slot.index() % 64) & 1 == 1
     }
 
-    /// Puts the slot in or takes it out.
     pub fn set(&mut self, slot: Slot, member: bool) {
         let bit = 1 << (slot.index() % 64);
         let word = &mut self.0[slot.index() / 64];
         if member { *word |= bit } else { *word &= !bit }
     }
 
-    /// How many slots are in it.
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether no slot is in it.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|&word| word == 0)
     }

@@ -28,7 +28,6 @@ pub struct Table {
 type Expiry = (ExpireAt, HashPosition);
 type BigPlace = (Grade, HashPosition);
 
-/// A table's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     /// Keys, those expired and not yet removed included.
@@ -57,7 +56,6 @@ impl Table {
         &self.expiries
     }
 
-    /// The table's totals.
     #[inline]
     pub const fn sums(&self) -> Sums {
         Sums { keys: self.records.len() as u64, held: self.held, expiring: self.expiring, biggest: self.biggest }
@@ -78,7 +76,6 @@ impl Table {
         self.records_at(position).filter(move |record| Grade::of(record.bytes()) == Some(grade))
     }
 
-    /// Whether it has a queue.
     pub const fn has_queues(&self) -> bool {
         self.queues.is_some()
     }
@@ -142,7 +139,6 @@ impl Table {
         }
     }
 
-    /// Takes a record out.
     pub fn remove(&mut self, position: HashPosition, key: &[u8]) -> Option<Record> {
         let record = self.records.remove(|record| record.order(position, key))?;
         self.account(position, Some(Contribution::of(&record)), None);

@@ -29,7 +29,6 @@ pub struct Usage {
 pub struct Totals {
     /// Usage across all databases.
     pub usage: Usage,
-    /// The owned slots.
     pub owned: SlotSet,
     /// The slots that hold keys.
     pub occupied: SlotSet,
@@ -62,7 +61,6 @@ impl Default for Totals {
 }
 
 impl Totals {
-    /// The keys of a database.
     pub fn keys_of(&self, database: Database) -> KeyCounts {
         if !database.is_first() {
             return self.others[usize::from(database.byte())];
@@ -100,7 +98,6 @@ impl Totals {
         after.map(|grade| self.big_tables.insert((grade, slot, database)));
     }
 
-    /// Updates a slot's next expiry.
     #[inline]
     pub fn set_timer(&mut self, slot: Slot, before: Option<ExpireAt>, after: Option<ExpireAt>) {
         if before != after {
@@ -109,7 +106,6 @@ impl Totals {
         }
     }
 
-    /// Accounts for an added slot.
     pub fn add(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(slot, database, &Sums::default(), &table.sums()));
         self.occupied.set(slot, data.keys() > 0);
@@ -117,7 +113,6 @@ impl Totals {
         self.set_timer(slot, None, data.next_expiry());
     }
 
-    /// Accounts for a removed slot.
     pub fn take(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(slot, database, &table.sums(), &Sums::default()));
         self.occupied.set(slot, false);

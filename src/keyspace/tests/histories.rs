@@ -19,7 +19,6 @@ fn small() -> Keyspace {
     keyspace
 }
 
-/// An entry's bytes.
 type Logged = Vec<u8>;
 
 fn write(time: u64, words: &[String]) -> Logged {

@@ -31,15 +31,12 @@ const STEPS_MAX: u64 = 120_000_000;
 pub struct ExecutionStart {
     /// One command, or a [transaction].
     pub body: Arc<[u8]>,
-    /// Whether `body` is a transaction.
     pub is_transaction: bool,
     /// The client's database.
     pub selection: Selection,
-    /// Whether the client speaks RESP3.
     pub resp3: bool,
     /// The slots that are locked from the start. The reply is cached under the first one.
     pub slots: Vec<Slot>,
-    /// The seed for random choices.
     pub seed: u64,
     /// The wall-clock time that the first script sees. Each later script sees one microsecond more.
     pub date_us: u64,

@@ -43,7 +43,6 @@ use crate::topology::{LogTime, ShardId, Slot};
 /// A lock on the slots that one transaction attempt uses in this shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotLock {
-    /// The attempt that holds the lock.
     pub name: LockName,
     /// The locked slots.
     pub slots: Vec<Slot>,
@@ -136,7 +135,6 @@ impl LockLedger {
 }
 
 impl Keyspace {
-    /// The shard's locks and commit decisions.
     pub const fn ledger(&self) -> &LockLedger {
         &self.ledger
     }

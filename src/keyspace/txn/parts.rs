@@ -27,7 +27,6 @@ pub struct AttemptPart {
 }
 
 impl AttemptPart {
-    /// How many operations are answered.
     pub const fn answered(&self) -> u32 {
         self.answer_starts.len() as u32
     }

@@ -42,7 +42,7 @@ fn log(keyspace: &mut Keyspace, step: TxnStep<'_>) -> (Applied, String) {
     (applied, String::from_utf8(out).unwrap())
 }
 
-/// Asks for a lock with the next number, and returns that.
+/// Requests a lock with the next number, and returns that number.
 fn lock(keyspace: &mut Keyspace, slots: &[Slot]) -> u64 {
     let lock = keyspace.ledger().last_lock() + 1;
     let name = LockName { coordinator: OTHER, term: Term(1), attempt: lock, part: 0 };

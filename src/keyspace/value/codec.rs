@@ -248,10 +248,6 @@ pub struct ValueBuilder {
 }
 
 impl ValueBuilder {
-    /// A builder for a stream of this form and size.
-    ///
-    /// # Errors
-    /// The form is unknown, or the collection has no items.
     pub fn new(form: u8, size: u64) -> Result<Self, &'static str> {
         let items = (form > FORM_NOTED).then(|| empty_collection(form)).transpose()?;
         if size == 0 && items.is_some() {
@@ -260,15 +256,11 @@ impl ValueBuilder {
         Ok(Self { form, size, missing: size, rest: Arc::default(), items })
     }
 
-    /// Whether the whole stream has arrived.
     pub const fn is_complete(&self) -> bool {
         self.missing == 0
     }
 
     /// Consumes the prefix of `bytes` that belongs to the value, and returns the rest.
-    ///
-    /// # Errors
-    /// An item is invalid.
     pub fn push<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], &'static str> {
         if self.items.is_none() {
             let there = usize::try_from(self.missing).unwrap_or(usize::MAX).min(bytes.len());
@@ -296,10 +288,7 @@ impl ValueBuilder {
         Ok(&bytes[taken - before..])
     }
 
-    /// Returns the completed value.
-    ///
-    /// # Errors
-    /// The stream is incomplete, or the items contradict the form.
+    /// Fails if the stream is incomplete, or the items contradict the form.
     pub fn finish(self) -> Result<Value, &'static str> {
         if !self.is_complete() {
             return Err("a value that is not all there");
@@ -314,7 +303,6 @@ impl ValueBuilder {
         Ok(value)
     }
 
-    /// The stream's form byte.
     pub const fn form(&self) -> u8 {
         self.form
     }

@@ -20,10 +20,8 @@ const LISTPACK_VALUE_BYTES_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum HashEncoding {
-    /// A small one.
     #[default]
     ListPack = 0,
-    /// One that grew large.
     HashTable = 1,
 }
 
@@ -61,11 +59,8 @@ pub enum FieldExpiry {
 /// A borrowed view of one field of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
-    /// The field's name.
     pub name: &'a [u8],
-    /// The field's value.
     pub value: &'a [u8],
-    /// When it expires, if it does.
     pub expire_at: Option<ExpireAt>,
 }
 
@@ -76,7 +71,6 @@ impl<'a> Field<'a> {
         Self { name, value, expire_at }
     }
 
-    /// Whether it has expired at `now_ms`.
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expire_at.is_some_and(|at| at.get() <= now_ms)
     }
@@ -88,7 +82,6 @@ impl Hash {
         Self { order, ..Self::default() }
     }
 
-    /// The order of its fields.
     pub const fn order(&self) -> ItemOrder {
         self.order
     }

@@ -18,7 +18,6 @@ const REMOVED_RANGES_DISTANCE: usize = 64;
 /// The fixed overhead of a listpack.
 const LISTPACK_FRAME_BYTES: u64 = 7;
 
-/// One end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// The head.
@@ -31,10 +30,8 @@ pub enum End {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ListEncoding {
-    /// A small one.
     #[default]
     ListPack = 0,
-    /// One that grew large.
     QuickList = 1,
 }
 
@@ -48,7 +45,6 @@ impl ListEncoding {
     }
 }
 
-/// A Redis list.
 #[derive(Clone, Debug, Default)]
 pub struct List {
     elements: Packed<0, 1>,
@@ -57,12 +53,10 @@ pub struct List {
 }
 
 impl List {
-    /// How many elements there are.
     pub const fn len(&self) -> usize {
         self.elements.len()
     }
 
-    /// Whether the list has no elements.
     pub const fn is_empty(&self) -> bool {
         self.elements.is_empty()
     }
@@ -88,13 +82,11 @@ impl List {
         self.encoding = if bytes > LISTPACK_BYTES_MAX { ListEncoding::QuickList } else { ListEncoding::ListPack };
     }
 
-    /// The element at `index`.
     #[inline]
     pub fn get(&self, index: usize) -> Option<&[u8]> {
         self.elements.get(index).map(|item| item.part(0))
     }
 
-    /// The element at one end.
     #[inline]
     pub fn at_end(&self, end: End) -> Option<&[u8]> {
         self.get(if end == End::Left { 0 } else { self.len().checked_sub(1)? })
@@ -105,7 +97,6 @@ impl List {
         self.elements.range(range).map(|item| item.part(0))
     }
 
-    /// All elements.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
         self.range(0..self.len())
     }
@@ -115,7 +106,6 @@ impl List {
         &self.elements
     }
 
-    /// Adds an element at one end.
     pub fn push(&mut self, end: End, element: &[u8]) {
         self.note_growth(element.len());
         self.push_as_is(end, element);
@@ -155,7 +145,6 @@ impl List {
         self.note_shrinking();
     }
 
-    /// Removes the elements in a range.
     pub fn remove_range(&mut self, range: Range<usize>) {
         self.take_out(range);
         self.note_shrinking();

@@ -40,16 +40,11 @@ pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
 use super::store::record::ExpireAt;
 
-/// The value of a key.
 #[derive(Clone, Debug)]
 pub enum Value {
-    /// A string of bytes.
     String(Text),
-    /// A sequence of elements.
     List(Arc<List>),
-    /// Unique members.
     Set(Arc<Set>),
-    /// Fields with values.
     Hash(Arc<Hash>),
     /// Members with scores, in the order of the scores.
     SortedSet(Arc<SortedSet>),
@@ -73,7 +68,6 @@ pub enum ValueType {
 }
 
 impl ValueType {
-    /// All types.
     pub const ALL: [Self; 7] =
         [Self::String, Self::List, Self::Set, Self::Hash, Self::SortedSet, Self::Stream, Self::Queue];
 
@@ -93,15 +87,11 @@ impl ValueType {
 
 /// A type whose values are collections of items.
 pub trait Collection: Clone + Default {
-    /// The collection in a value, if it is of this type.
     fn of(value: &Value) -> Option<&Self>;
     /// Mutable access to the collection in a value. It is cloned first if it is shared.
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
-    /// Wraps the collection in a value.
     fn into_value(self) -> Value;
-    /// How many items it has.
     fn len(&self) -> usize;
-    /// Whether it has no items.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -137,7 +127,6 @@ collection!(Stream);
 collection!(Queue);
 
 impl Value {
-    /// The bytes on the heap.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Self::String(text) => text.heap_bytes(),

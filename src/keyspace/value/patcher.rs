@@ -48,10 +48,7 @@ impl Patcher {
         Self { value, form, size, at: 0, left: 0, is_over: false, rest: Arc::default() }
     }
 
-    /// Resumes from another patcher's progress.
-    ///
-    /// # Errors
-    /// The progress is impossible for this value.
+    /// Resumes from another patcher's progress. Fails if that progress is impossible for this value.
     pub fn resume(value: Value, place: Patching) -> Result<Self, &'static str> {
         let Patching { form, size, at, left } = place;
         let at = usize::try_from(at).ok().filter(|at| *at as u64 <= value.stream_size());
@@ -59,7 +56,6 @@ impl Patcher {
         Ok(Self { value, form, size, at, left, is_over: false, rest: Arc::default() })
     }
 
-    /// The current progress.
     pub const fn place(&self) -> Patching {
         Patching { form: self.form, size: self.size, at: self.at as u64, left: self.left }
     }
@@ -69,7 +65,6 @@ impl Patcher {
         (&self.value, &self.rest)
     }
 
-    /// Whether the whole patch has arrived.
     pub const fn is_complete(&self) -> bool {
         self.is_over
     }
@@ -109,10 +104,7 @@ impl Patcher {
         Ok(&[])
     }
 
-    /// Returns the later version.
-    ///
-    /// # Errors
-    /// The result does not have the expected size or form.
+    /// Returns the later version. Fails if it does not have the expected size or form.
     pub fn finish(mut self) -> Result<Value, &'static str> {
         if !self.is_over || self.value.stream_size() != self.size {
             return Err("a patched value of another size");

@@ -22,9 +22,7 @@ pub enum SetEncoding {
     /// A small one with only integers.
     #[default]
     IntSet = 0,
-    /// A small one.
     ListPack = 1,
-    /// One that grew large.
     HashTable = 2,
 }
 
@@ -77,7 +75,6 @@ pub fn sort_numbers(members: &mut [&[u8]]) {
     members.sort_by_cached_key(|member| parse_i64(member));
 }
 
-/// A Redis set.
 #[derive(Clone, Debug, Default)]
 pub struct Set {
     members: Packed<4, 1>,
@@ -92,12 +89,10 @@ impl Set {
         Self { members: Packed::default(), encoding, order }
     }
 
-    /// The order in which its members are kept.
     pub const fn order(&self) -> ItemOrder {
         self.order
     }
 
-    /// How many members there are.
     pub const fn len(&self) -> usize {
         self.members.len()
     }
@@ -120,7 +115,6 @@ impl Set {
         }
     }
 
-    /// Whether the set contains `member`.
     pub fn contains(&self, member: &[u8]) -> bool {
         self.order.find(&self.members, member).is_some()
     }
@@ -199,7 +193,6 @@ impl Set {
         self.order.search(&self.members, element_position(member), member).ok()
     }
 
-    /// The member at `index`.
     pub fn nth(&self, index: usize) -> Option<&[u8]> {
         self.members.get(index).map(|item| item.part(0))
     }

@@ -18,13 +18,11 @@ unsafe impl Send for ShortBytes {}
 unsafe impl Sync for ShortBytes {}
 
 impl ShortBytes {
-    /// A copy of `bytes`.
     pub fn new(bytes: &[u8]) -> Self {
         let len = u16::try_from(bytes.len()).expect("longer strings are shared");
         Self { len, start: NonNull::from(Box::<[u8]>::leak(bytes.into())).cast() }
     }
 
-    /// The concatenation of `first` and `second`.
     pub fn joined(first: &[u8], second: &[u8]) -> Self {
         let bytes = [first, second].concat().into_boxed_slice();
         let len = u16::try_from(bytes.len()).expect("longer strings are shared");

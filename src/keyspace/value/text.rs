@@ -102,7 +102,6 @@ impl Text {
         }
     }
 
-    /// A number.
     pub const fn integer(number: i64) -> Self {
         Self(Form::Integer(number))
     }
@@ -163,7 +162,6 @@ impl Text {
         matches!(self.0, Form::NotedBoxed(_) | Form::NotedShared(_))
     }
 
-    /// The same bytes with other notes.
     pub fn with_notes(self, notes: Notes) -> Self {
         if self.notes() == notes { self } else { self.with_bytes(|bytes| Self::noted(bytes, notes)) }
     }
@@ -236,7 +234,6 @@ impl Text {
         }
     }
 
-    /// Calls `read` with the bytes.
     pub fn with_bytes<R>(&self, read: impl FnOnce(&[u8]) -> R) -> R {
         read(self.bytes(&mut [0; INTEGER_TEXT_BYTES_MAX]))
     }
@@ -250,7 +247,6 @@ impl Text {
         }
     }
 
-    /// How many bytes it has.
     pub fn len(&self) -> usize {
         self.with_bytes(<[u8]>::len)
     }

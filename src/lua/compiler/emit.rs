@@ -108,7 +108,6 @@ impl Compiler<'_> {
         pc
     }
 
-    /// Sets the line number of the last instruction.
     pub fn set_line(&mut self, line: u32) {
         if let Some(last) = self.function.prototype.lines.last_mut() {
             *last = line;

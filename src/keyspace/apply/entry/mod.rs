@@ -427,10 +427,7 @@ pub(super) const fn first_byte(level: Level) -> u8 {
     level.0 + 1
 }
 
-/// Decodes the feature level from an entry's first byte.
-///
-/// # Errors
-/// This release does not support that feature level.
+/// Decodes the feature level from an entry's first byte. Fails if this release does not support that level.
 pub fn level_of(first: u8) -> Result<Level, EntryError> {
     match first.checked_sub(1).map(Level) {
         Some(level) if level <= Level::NEWEST => Ok(level),

@@ -36,11 +36,9 @@ use session::{ReplyPosition, SessionReplies};
 pub const BORN_MS: u64 = 60_000;
 /// A session that has been idle for longer than this is forgotten.
 pub const SILENT_MS: u64 = 120_000;
-/// The maximum number of cached replies.
 const REPLIES_MAX: usize = 1 << 20;
 /// The maximum total size of cached replies, apart from the newest.
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
-/// The maximum number of sessions.
 const SESSIONS_MAX: usize = 1 << 18;
 /// What a session costs besides its replies.
 const SESSION_BYTES: u64 = 256;
@@ -55,7 +53,6 @@ const SHELVES: usize = 256;
 
 type Shelf = BTreeMap<SessionId, SessionReplies>;
 
-/// The result of looking up a write ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheLookup {
     /// It was never executed.
@@ -66,7 +63,6 @@ pub enum CacheLookup {
     Forgotten,
 }
 
-/// The size of the reply cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplyCacheUsage {
     pub sessions: u64,
@@ -78,7 +74,6 @@ pub struct ReplyCacheUsage {
 /// A session's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionState {
-    /// The session.
     pub id: SessionId,
     /// All lower sequence numbers are acknowledged.
     pub low: u64,
@@ -88,7 +83,6 @@ pub struct SessionState {
     pub born: LogTime,
 }
 
-/// Cached replies, by session.
 #[derive(Debug)]
 pub struct ReplyCache {
     shelves: Box<[Arc<Shelf>]>,
@@ -112,7 +106,6 @@ impl Default for ReplyCache {
 }
 
 impl ReplyCache {
-    /// The size of the cache.
     pub const fn usage(&self) -> ReplyCacheUsage {
         self.usage
     }
@@ -264,10 +257,7 @@ impl ReplyCache {
         self.insert(id, SessionReplies::new(low, heard, born));
     }
 
-    /// Loads a reply of a previously loaded session.
-    ///
-    /// # Errors
-    /// The session is unknown, or the reply is below `low` or a duplicate.
+    /// Loads a reply of a previously loaded session. Fails if the reply is below `low` or a duplicate.
     pub fn load_reply(&mut self, id: SessionId, kept: Kept) -> Result<(), &'static str> {
         let session = self.find(id).ok_or("a reply without its session")?;
         if kept.sequence < session.low || session.find(kept.sequence).is_some() {
@@ -278,7 +268,6 @@ impl ReplyCache {
         Ok(())
     }
 
-    /// Loads `forgotten_until` from a snapshot.
     pub const fn load_forgotten_until(&mut self, until: LogTime) {
         self.forgotten_until = until;
     }

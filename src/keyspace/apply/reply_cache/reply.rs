@@ -12,7 +12,6 @@ const SHORT_BYTES_MAX: usize = 22;
 const KEPT_BYTES: usize = 48;
 const LONG_BYTES: usize = 16;
 
-/// A reply's bytes.
 #[derive(Clone)]
 pub struct Reply(Form);
 
@@ -23,7 +22,6 @@ enum Form {
 }
 
 impl Reply {
-    /// A copy of these bytes.
     pub fn new(reply: &[u8]) -> Self {
         if reply.len() > SHORT_BYTES_MAX {
             return Self(Form::Long(reply.into()));

@@ -16,7 +16,6 @@ use crate::topology::LogTime;
 /// The maximum number of replies appended to one chunk.
 const CHUNK_REPLIES_MAX: usize = 64;
 
-/// One session.
 #[derive(Clone, Debug)]
 pub struct SessionReplies {
     /// All lower sequence numbers are answered or abandoned. Their replies are not needed, and they are never executed.
@@ -38,22 +37,18 @@ pub struct ReplyPosition {
 }
 
 impl SessionReplies {
-    /// A session without replies.
     pub const fn new(low: u64, heard: LogTime, born: LogTime) -> Self {
         Self { low, heard, born, chunks: VecDeque::new(), count: 0, bytes: 0 }
     }
 
-    /// How many replies there are.
     pub const fn len(&self) -> usize {
         self.count
     }
 
-    /// Their bytes.
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The reply to a write.
     pub fn find(&self, sequence: u64) -> Option<&CachedAnswer> {
         let last = |chunk: &Arc<VecDeque<Kept>>| chunk.back().map_or(0, |kept| kept.sequence);
         let chunk = self.chunks.get(self.chunks.partition_point(|chunk| last(chunk) < sequence))?;

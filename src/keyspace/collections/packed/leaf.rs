@@ -18,9 +18,7 @@ pub const INLINE_BYTES_MAX: usize = 256;
 /// One part of an item to insert. A large part that is already in a tree is shared rather than copied.
 #[derive(Clone, Debug)]
 pub enum PackedPart<'a> {
-    /// Bytes to be copied.
     Bytes(&'a [u8]),
-    /// Bytes that are shared.
     Shared(Arc<[u8]>),
 }
 
@@ -114,14 +112,12 @@ impl Leaf {
         bytes + bytes / 4 + 3 * self.len() as u64
     }
 
-    /// A leaf of one item.
     pub fn of<const PREFIX: usize>(prefix: u64, parts: &[PackedPart<'_>]) -> Self {
         let mut leaf = Self::default();
         leaf.insert::<PREFIX>(0, prefix, parts);
         leaf
     }
 
-    /// How many items there are.
     #[inline]
     pub const fn len(&self) -> usize {
         self.ends.len()
@@ -138,19 +134,16 @@ impl Leaf {
             && self.bytes.len() + other.bytes.len() <= LEAF_BYTES_MAX / 4 * 3
     }
 
-    /// Whether an item with these parts fits.
     pub fn has_room(&self, parts: &[PackedPart<'_>]) -> bool {
         let bytes: usize = parts.iter().map(inline_bytes).sum();
         self.len() < LEAF_ITEMS_MAX && self.bytes.len() + bytes < LEAF_BYTES_MAX
     }
 
-    /// The item at `at`.
     #[inline]
     pub fn item<const PREFIX: usize>(&self, at: usize) -> PackedItem<'_, PREFIX> {
         PackedItem { bytes: &self.bytes[self.start(at)..usize::from(self.ends[at])], large: &self.large }
     }
 
-    /// The prefix of the first item.
     pub fn first_prefix<const PREFIX: usize>(&self) -> u64 {
         prefix_of::<PREFIX>(&self.bytes)
     }
@@ -212,7 +205,6 @@ impl Leaf {
         self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
     }
 
-    /// Gives an item another prefix.
     pub fn set_prefix<const PREFIX: usize>(&mut self, at: usize, prefix: u64) {
         let start = self.start(at);
         self.bytes[start..start + PREFIX].copy_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
@@ -234,7 +226,6 @@ impl Leaf {
         true
     }
 
-    /// Removes a range of items.
     pub fn remove_range<const PREFIX: usize, const PARTS: usize>(&mut self, range: std::ops::Range<usize>) {
         range.clone().for_each(|at| self.drop_large::<PREFIX, PARTS>(at));
         let (start, end) = (self.start(range.start), self.start(range.end));

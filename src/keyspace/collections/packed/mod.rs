@@ -62,12 +62,10 @@ struct Child {
 }
 
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
-    /// How many items there are.
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are no items.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -77,14 +75,12 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         TREE_BYTES + self.bytes + self.bytes / 4 + 3 * self.len as u64
     }
 
-    /// The item at `index`.
     #[inline]
     pub fn get(&self, index: usize) -> Option<PackedItem<'_, PREFIX>> {
         let (leaf, at) = self.leaf_of(index)?;
         Some(leaf.item(at))
     }
 
-    /// The last item.
     pub fn last(&self) -> Option<PackedItem<'_, PREFIX>> {
         self.get(self.len.checked_sub(1)?)
     }
@@ -151,7 +147,6 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// Appends an item.
     pub fn push(&mut self, prefix: u64, parts: &[PackedPart<'_>; PARTS]) {
         self.insert(self.len, prefix, parts);
     }
@@ -174,7 +169,6 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// Replaces the item at `index`.
     pub fn replace(&mut self, index: usize, prefix: u64, parts: &[PackedPart<'_>; PARTS]) {
         let old = self.get(index).expect("an item that is there is replaced");
         let old_bytes = bytes_of::<PREFIX, PARTS>(&old);
@@ -190,7 +184,6 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         self.insert(index, prefix, parts);
     }
 
-    /// Removes the item at `index`.
     pub fn remove(&mut self, index: usize) {
         self.remove_range(index..index + 1);
     }
@@ -228,7 +221,6 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// The items from `index` on.
     pub fn iter_from(&self, index: usize) -> Iter<'_, PREFIX, PARTS> {
         Iter::new(self, index..self.len)
     }
@@ -238,7 +230,6 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         Iter::new(self, range.start..range.end.min(self.len))
     }
 
-    /// All items.
     pub fn iter(&self) -> Iter<'_, PREFIX, PARTS> {
         self.iter_from(0)
     }

@@ -28,7 +28,6 @@ fn bit_range(start: i64, end: i64, unit_bits: i64, length_bits: i64) -> Range<u6
     if start > end { 0..0 } else { (start * unit_bits) as u64..((end + 1) * unit_bits) as u64 }
 }
 
-/// How many bits are set in a range of bits.
 fn count_ones(bytes: &[u8], range: &Range<u64>) -> u64 {
     let whole = range.start.div_ceil(8)..range.end / 8;
     if whole.start > whole.end {

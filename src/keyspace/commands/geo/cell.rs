@@ -28,7 +28,6 @@ pub struct Corners {
 }
 
 impl Cell {
-    /// The cell that a point lies in.
     pub fn around(point: GeoPoint, depth: u32) -> Self {
         Self::on_map(point, depth, LATITUDE_MAX)
     }

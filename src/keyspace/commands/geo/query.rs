@@ -30,7 +30,6 @@ pub enum SearchSyntax {
 /// The properties of a search that follow from the command name.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchForm {
-    /// Where its arguments are.
     pub syntax: SearchSyntax,
     /// Whether it is a write: one that may store, or must.
     pub writes: bool,
@@ -64,7 +63,6 @@ pub struct GeoQuery {
     pub with_point: bool,
     /// The argument position of the destination key.
     pub target: Option<usize>,
-    /// Whether distances are stored as scores.
     pub stores_distance: bool,
 }
 

@@ -32,7 +32,6 @@ enum Outline {
 }
 
 impl Shape {
-    /// Reads a radius and its unit.
     pub fn parse_circle(args: Args<'_>, position: usize) -> Result<Self, ErrorReply> {
         let radius = parse_double(args.get(position)).ok_or(NO_RADIUS)?;
         if radius < 0.0 {
@@ -41,7 +40,6 @@ impl Shape {
         Ok(Self { outline: Outline::Circle { radius }, unit_m: parse_unit(args.get(position + 1))? })
     }
 
-    /// Reads a width, a height and their unit.
     pub fn parse_box(args: Args<'_>, position: usize) -> Result<Self, ErrorReply> {
         let width = parse_double(args.get(position)).ok_or(NO_WIDTH)?;
         let height = parse_double(args.get(position + 1)).ok_or(NO_HEIGHT)?;

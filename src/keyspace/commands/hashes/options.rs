@@ -43,7 +43,6 @@ pub struct TimedOptions<'a> {
     pub key: Condition,
     /// FNX or FXX, which apply to every field.
     pub fields: Condition,
-    /// The expiry option.
     pub expiry: ExpiryOption<'a>,
 }
 

@@ -13,12 +13,10 @@ const fn rank_in(word: u32, place: usize) -> u8 {
     (word >> (6 * place)) as u8 & 63
 }
 
-/// The rank of one register.
 pub fn get(bytes: &[u8], index: usize) -> u8 {
     rank_in(word_of(bytes.as_chunks().0[index / 4]), index % 4)
 }
 
-/// The ranks of all registers.
 pub fn ranks(bytes: &[u8]) -> impl Iterator<Item = u8> {
     bytes.as_chunks().0.iter().flat_map(|four| [0, 1, 2, 3].map(|place| rank_in(word_of(*four), place)))
 }

@@ -5,7 +5,6 @@
 
 /// How many bits of a hash select the register.
 const INDEX_BITS: u32 = 14;
-/// How many registers there are.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// The highest rank that an element can have.
 const RANK_MAX: usize = (u64::BITS - INDEX_BITS + 1) as usize;
@@ -22,14 +21,12 @@ pub type RankCounts = [u32; 64];
 /// The effect of one element: a register must have at least this rank.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
-    /// The register's index.
     pub index: usize,
     /// The number of trailing zeros in the rest of the hash, plus one.
     pub rank: u8,
 }
 
 impl Observation {
-    /// Hashes an element.
     pub fn of(element: &[u8]) -> Self {
         let hash = murmur_64a(element);
         let rest = hash >> INDEX_BITS | 1 << (RANK_MAX - 1);

@@ -29,7 +29,6 @@ pub const DENSE_BYTES: usize = HEAD_BYTES + dense::BYTES;
 pub struct Sketch<'a>(Cow<'a, [u8]>);
 
 impl<'a> Sketch<'a> {
-    /// A sketch without elements.
     pub fn empty() -> Self {
         const EMPTY: [u8; HEAD_BYTES + 2] =
             [b'H', b'Y', b'L', b'L', SPARSE, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, sparse::EMPTY[0], sparse::EMPTY[1]];
@@ -47,7 +46,6 @@ impl<'a> Sketch<'a> {
         }
     }
 
-    /// Whether it uses the dense encoding.
     pub fn is_dense(&self) -> bool {
         self.0[ENCODING_AT] == DENSE
     }

@@ -59,7 +59,6 @@ impl RankRun {
     }
 }
 
-/// All runs.
 pub fn runs(bytes: &[u8]) -> impl Iterator<Item = RankRun> {
     runs_from(bytes, RunStart::default())
 }
@@ -74,7 +73,6 @@ pub fn is_whole(bytes: &[u8]) -> bool {
     end.is_some_and(|end| end.index == REGISTERS && end.offset == bytes.len())
 }
 
-/// The rank of one register.
 pub fn get(bytes: &[u8], index: usize) -> u8 {
     runs(bytes).find(|run| index < run.end().index).map_or(0, |run| run.rank)
 }

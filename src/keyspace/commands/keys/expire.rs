@@ -31,7 +31,6 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Parses the condition keywords.
     pub fn parse<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Self, ErrorReply> {
         let mut conditions = Self::default();
         for word in words {

@@ -40,22 +40,18 @@ impl SlotHolds {
         Self { databases: slots.fold(0, |all, data| all | data.holds.databases), holder: 0 }
     }
 
-    /// Whether any database is held.
     pub const fn any(self) -> bool {
         self.databases != 0
     }
 
-    /// Whether `database` is held.
     pub const fn has(self, database: Database) -> bool {
         self.databases as u64 >> database.byte() & 1 == 1
     }
 
-    /// The encoding for storage and the wire.
     pub const fn to_le_bytes(self) -> [u8; 8] {
         (self.databases as u64 | (self.holder as u64) << 32).to_le_bytes()
     }
 
-    /// The inverse of `to_le_bytes`.
     pub const fn from_le_bytes(bytes: [u8; 8]) -> Self {
         let both = u64::from_le_bytes(bytes);
         Self { databases: both as u32, holder: (both >> 32) as u32 }

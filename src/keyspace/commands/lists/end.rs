@@ -16,12 +16,10 @@ pub fn end_of(word: &[u8]) -> Result<End, ErrorReply> {
     }
 }
 
-/// Raises the keyspace event for a push.
 pub fn notify_push(call: &mut WriteCall<'_>, key: &[u8], end: End) {
     call.notify(EventClass::List, if end == End::Left { "lpush" } else { "rpush" }, key);
 }
 
-/// Raises the keyspace events for a pop.
 pub fn notify_pop(call: &mut WriteCall<'_>, key: &[u8], end: End) {
     call.notify_removal(EventClass::List, if end == End::Left { "lpop" } else { "rpop" }, key);
 }

@@ -16,9 +16,7 @@ const DATE_SECONDS_MAX: i64 = 1 << 40;
 /// A key that holds a string.
 #[derive(Clone, Copy, Debug)]
 pub struct CachedString<'a> {
-    /// The key's record.
     pub record: &'a Record,
-    /// Its string.
     pub text: &'a Text,
 }
 
@@ -28,10 +26,7 @@ impl<'a> CachedString<'a> {
         text_of(record).ok().map(|text| Self { record, text })
     }
 
-    /// Looks up an item for modification.
-    ///
-    /// # Errors
-    /// The key has another type.
+    /// Looks up an item for modification. Fails if the key has another type.
     pub fn find(call: &'a WriteCall<'_>, key: &[u8]) -> Result<Option<Self>, ErrorReply> {
         call.find(key).map(|record| Ok(Self { record, text: text_of(record)? })).transpose()
     }
@@ -62,7 +57,6 @@ pub fn number<T: TryFrom<i128>>(word: &[u8]) -> Result<T, ErrorReply> {
 pub struct Storing<'a> {
     /// The mode letter of `ms`: `S` set, `E` add, `R` replace, `A` append, `P` prepend.
     pub mode: u8,
-    /// The client's flags.
     pub flags: u32,
     /// The expiry, as the client gave it.
     pub expiry: i64,
@@ -70,14 +64,11 @@ pub struct Storing<'a> {
     pub token: Option<u64>,
     /// Whether an older token is accepted, in which case the value is marked stale.
     pub may_be_stale: bool,
-    /// The value's bytes.
     pub data: &'a [u8],
 }
 
-/// The result of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreOutcome {
-    /// It was stored.
     Stored,
     /// The mode's condition was not met.
     NotStored,

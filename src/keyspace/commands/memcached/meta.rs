@@ -32,7 +32,6 @@ const OF_COUNTER: &[u8] = b"ckNOtT";
 const OF_SET: &[u8] = b"ckO";
 const OF_NOTHING: &[u8] = b"kO";
 
-/// One request.
 #[derive(Clone, Copy)]
 struct Meta<'a> {
     key: &'a [u8],

@@ -92,13 +92,11 @@ fn store(call: &mut WriteCall<'_>, operation: SetFunction, event: &str) -> Comma
     Ok(())
 }
 
-/// The intersection of the sets.
 pub fn inter<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
     let smallest = sets.iter().flatten().min_by_key(|set| set.len());
     Combined::of(common(sets).collect(), smallest.map_or(ItemOrder::Hashed, |set| set.order()))
 }
 
-/// The union of the sets.
 pub fn union<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
     let (mut members, mut different, mut seen) = (Vec::new(), 0, BTreeSet::new());
     // Deduplicate whenever the list doubles, to bound memory. Skip sets that are passed more than once.

@@ -32,9 +32,7 @@ const NEGATIVE_LIMIT: &str = "ERR LIMIT can't be negative";
 /// Which members the result contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Those of any input.
     Union,
-    /// Those in all inputs.
     Intersection,
     /// Those of the first that no other has.
     Difference,
@@ -48,7 +46,6 @@ enum Use {
     Count,
 }
 
-/// How a member's scores are combined.
 #[derive(Clone, Copy, Debug)]
 enum Aggregate {
     Sum,
@@ -125,7 +122,6 @@ impl<'a> Input<'a> {
     }
 }
 
-/// A parsed command of this family.
 #[derive(Debug)]
 struct Query<'a> {
     operation: Operation,

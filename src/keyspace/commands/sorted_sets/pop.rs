@@ -18,9 +18,7 @@ pub const COMMANDS: Commands = &[
 /// Which members are popped first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PopFrom {
-    /// Those with the lowest scores.
     Lowest,
-    /// Those with the highest.
     Highest,
 }
 

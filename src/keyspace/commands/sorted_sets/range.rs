@@ -42,7 +42,6 @@ const ZREVRANGEBYSCORE: Kind = Kind { measure: Some(Measure::Score), reverse: So
 const ZRANGEBYLEX: Kind = Kind { measure: Some(Measure::Member), reverse: Some(false) };
 const ZREVRANGEBYLEX: Kind = Kind { measure: Some(Measure::Member), reverse: Some(true) };
 
-/// A parsed range query.
 #[derive(Clone, Copy, Debug)]
 struct Query<'a> {
     interval: Interval<'a>,

@@ -40,7 +40,6 @@ pub fn start(text: &[u8]) -> Result<StreamId, &'static str> {
     }
 }
 
-/// Parses both bounds of an ID range.
 pub fn range(from: &[u8], to: &[u8]) -> Result<RangeInclusive<StreamId>, &'static str> {
     let start = start(from)?;
     let end = match to {

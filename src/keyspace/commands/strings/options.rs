@@ -7,7 +7,6 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// The unit in which a client gives a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {
     /// EX, EXAT, SETEX.
@@ -19,7 +18,6 @@ pub enum TimeUnit {
 /// A time as a client gives it.
 #[derive(Clone, Copy, Debug)]
 pub struct GivenTime<'a> {
-    /// The number's text.
     pub text: &'a [u8],
     pub unit: TimeUnit,
     /// Whether it is a Unix time, as opposed to relative to now.
@@ -53,7 +51,6 @@ impl GivenTime<'_> {
 /// Which keys or fields a command may set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
-    /// Any.
     #[default]
     Always,
     /// NX: one that is absent.
@@ -65,7 +62,6 @@ pub enum Condition {
 /// How a command changes the expiry of a key or of fields.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum ExpiryOption<'a> {
-    /// Not given.
     #[default]
     NotGiven,
     /// KEEPTTL.
@@ -102,17 +98,14 @@ pub struct SetOptions<'a> {
     /// NX or XX.
     pub condition: Condition,
     pub get: bool,
-    /// The expiry option.
     pub expiry: ExpiryOption<'a>,
 }
 
 impl<'a> SetOptions<'a> {
-    /// The options of SET.
     pub fn of_set(args: Args<'a>) -> Result<Self, ErrorReply> {
         Self::parse(args, 3, true)
     }
 
-    /// The options of GETEX.
     pub fn of_getex(args: Args<'a>) -> Result<Self, ErrorReply> {
         Self::parse(args, 2, false)
     }

@@ -16,7 +16,6 @@ const BAD_NAME: &str = "ERR a name has 1 to 200 bytes, and that of a task does n
 const OTHER_PART: &str = "ERR a task of this name belongs to another part: name the whole queue";
 const NEEDS_ID: &str = "ERR NX, XX, EVERY and CRON need an ID";
 
-/// The parsed options of a `PUT`.
 #[derive(Debug, Default)]
 struct PutOptions<'a> {
     name: Option<&'a [u8]>,

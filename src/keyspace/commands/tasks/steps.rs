@@ -44,7 +44,6 @@ pub struct QueueNews {
 }
 
 impl QueueNews {
-    /// Records that a queue needs checking.
     pub fn note(&mut self, key: FullKey<'_>) {
         if self.keys.len() < NEWS_MAX {
             self.keys.insert(key.into());
@@ -131,7 +130,6 @@ impl Keyspace {
         }
     }
 
-    /// Whether there is any queue or group.
     pub fn has_queues(&self) -> bool {
         self.usage().by_type.of(ValueType::Queue).keys > 0
     }

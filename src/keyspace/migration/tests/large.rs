@@ -74,7 +74,7 @@ fn send_counted(
     }
 }
 
-/// The same state without anything in common in memory.
+/// A copy of the state that shares no memory with it.
 fn restored(keyspace: &Keyspace) -> Keyspace {
     let mut loader = Loader::new();
     keyspace.freeze().pieces(10_000).for_each(|piece| loader.push(&piece).unwrap());

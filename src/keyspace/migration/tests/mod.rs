@@ -16,7 +16,6 @@ pub const SOURCE: ShardId = ShardId(1);
 pub const TARGET: ShardId = ShardId(2);
 const PIECE_BYTES: usize = 4096;
 
-/// Logs a step.
 pub fn log(keyspace: &mut Keyspace, step: Step<'_>) {
     let time = keyspace.log_time();
     let mut bytes = Vec::new();
@@ -48,7 +47,7 @@ fn next_of(target: &Keyspace, id: MoveId, slots: &[SlotEpoch]) -> (u64, Vec<u8>)
     }
 }
 
-/// Sends all that there is in this round, or after the freeze all that there is.
+/// Sends all pieces of this round or, after the freeze, all remaining pieces.
 pub fn send(source: &Keyspace, target: &mut Keyspace, number: u64, piece_bytes: usize) {
     let (id, slots) = (MoveId { source: SOURCE, number }, slots_of(source, number));
     let (mut sequence, cursor) = next_of(target, id, &slots);
@@ -83,7 +82,7 @@ pub fn end(source: &mut Keyspace, number: u64, how: ExportEndHow) {
     log(source, Step::ExportEnd { number, how });
 }
 
-/// A whole move without an accident.
+/// Runs a whole migration without faults.
 pub fn move_slots(source: &mut Keyspace, target: &mut Keyspace, slots: &[Slot]) -> MoveId {
     let number = export(source, TARGET, slots);
     let id = import(source, target, number);

@@ -19,7 +19,7 @@ pub struct World {
     random: Random,
     /// Each shard by its id: two replicas that apply the same.
     shards: BTreeMap<ShardId, [Keyspace; 2]>,
-    /// One that never moved anything.
+    /// A keyspace that never migrates a slot.
     reference: Keyspace,
     time: u64,
     /// Of the request that is being sent.
@@ -135,7 +135,6 @@ impl World {
         ShardId(self.draw(count) + 1)
     }
 
-    /// The state of a shard's leader.
     fn leader(&self, shard: ShardId) -> &Keyspace {
         &self.shards[&shard][0]
     }
@@ -203,7 +202,6 @@ impl World {
         self.apply(shard, &bytes);
     }
 
-    /// One random event.
     pub fn step(&mut self) {
         self.time += self.random.next() % 20;
         match self.draw(100) {
@@ -435,7 +433,7 @@ impl World {
         }
     }
 
-    /// A write that was answered comes again, somewhere.
+    /// Retries an answered write at some shard.
     fn ask_again(&mut self) {
         if self.answered.is_empty() {
             return;
@@ -588,7 +586,7 @@ impl World {
         self.log(from, Step::ExportEnd { number, how: ExportEndHow::Undo });
     }
 
-    /// Somebody wants some attempts to be refused: those that run, or some of old.
+    /// Refuses some attempts, either running or past.
     fn refuse(&mut self) {
         let shard = self.any_shard();
         let sources: Vec<ShardId> = self.shards.keys().copied().collect();
@@ -598,7 +596,7 @@ impl World {
         self.log(shard, Step::ImportRefuse { slots });
     }
 
-    /// Nobody owns a slot under an epoch that another had.
+    /// Checks that no two shards ever own a slot under the same epoch.
     fn audit(&mut self) {
         for (shard, replicas) in &self.shards {
             for slot in replicas[0].owned().iter() {

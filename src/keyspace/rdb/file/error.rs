@@ -5,13 +5,10 @@ use std::{fmt, io};
 use super::super::RdbError;
 use super::source::OBJECT_BYTES_MAX;
 
-/// What is wrong with an RDB.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbFault {
-    /// The input ended early.
     #[error("the RDB is cut short")]
     CutShort,
-    /// The underlying reader failed.
     #[error("{0}")]
     Io(io::Error),
     /// The input does not start with an RDB header.
@@ -20,7 +17,6 @@ pub enum RdbFault {
     /// The version is too new.
     #[error("the RDB is of version {0}, which is not known here")]
     Version(u16),
-    /// The checksum does not match.
     #[error("the RDB is damaged: its checksum does not fit")]
     Checksum,
     /// The object's type is unknown, so its end cannot be found.
@@ -43,10 +39,8 @@ impl From<RdbError> for RdbFault {
     }
 }
 
-/// A fault, and where it was found.
 #[derive(Debug)]
 pub struct RdbFileError {
-    /// What is wrong.
     pub fault: RdbFault,
     /// How many bytes were read.
     pub at: u64,

@@ -58,7 +58,6 @@ pub(super) mod opcode {
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RdbKey {
-    /// The number of its database.
     pub database: u32,
     pub name: Vec<u8>,
     /// Unix time, at least 1; it may have passed.
@@ -67,16 +66,13 @@ pub struct RdbKey {
     pub payload: Vec<u8>,
 }
 
-/// One item of an RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RdbItem {
     Key(RdbKey),
     /// A key that cannot be imported.
     Untaken {
-        /// The number of its database.
         database: u32,
         name: Vec<u8>,
-        /// Why it cannot be imported.
         reason: Untaken,
     },
     /// The source of a library, for `FUNCTION LOAD`.
@@ -131,12 +127,10 @@ impl<R: Read> RdbReader<R> {
         Self { source, origin: None, database: 0, last_key: None, inside_key: false, notes, ended: false }
     }
 
-    /// How many bytes it has read.
     pub const fn bytes_read(&self) -> u64 {
         self.source.position()
     }
 
-    /// The underlying reader.
     pub const fn get_ref(&self) -> &R {
         self.source.get_ref()
     }

@@ -17,7 +17,6 @@ pub enum ItemOrder {
     /// By position, then by bytes.
     #[default]
     Hashed,
-    /// In insertion order.
     Inserted,
 }
 

@@ -14,14 +14,14 @@ fn stream(value: &Value) -> Vec<u8> {
     out
 }
 
-/// The same value without anything in common with it in memory.
+/// A copy of the value that shares no memory with it.
 fn apart(value: &Value) -> Value {
     let mut builder = ValueBuilder::new(value.stream_form(), value.stream_size()).unwrap();
     assert_eq!(builder.push(&stream(value)), Ok(&[][..]));
     builder.finish().unwrap()
 }
 
-/// Makes `new` of `base`, in pieces; how many bytes the patch has.
+/// Patches `base` into `new`, in pieces. Returns the size of the patch in bytes.
 fn patch(new: &Value, base: &Value, room: usize, visits_max: usize) -> usize {
     let mut patcher = Patcher::new(base.clone(), new.stream_form(), new.stream_size());
     let (mut place, mut bytes, mut pieces) = (Some(PatchPlace::default()), 0, 0);

@@ -38,7 +38,6 @@ impl Queue {
         self.items.len()
     }
 
-    /// How many tasks it has.
     pub const fn task_count(&self) -> u64 {
         self.items.len() as u64 - self.has_head_item as u64
     }
@@ -48,7 +47,6 @@ impl Queue {
         size_of::<Self>() as u64 + self.items.heap_bytes() + self.order.heap_bytes()
     }
 
-    /// The queue's settings and metadata.
     pub const fn head(&self) -> &QueueHead {
         &self.head
     }
@@ -105,7 +103,6 @@ impl Queue {
         before
     }
 
-    /// Removes and returns a task.
     pub fn remove(&mut self, id: &TaskId) -> Option<Task> {
         let index = id.with_part(|part| self.items.search(id.position().into(), part)).ok()?;
         let task = task_of(&self.items.get(index)?)?;
@@ -114,7 +111,6 @@ impl Queue {
         Some(task)
     }
 
-    /// How many tasks are in a line.
     pub const fn count(&self, line: TaskLine) -> u64 {
         self.order.count(line)
     }

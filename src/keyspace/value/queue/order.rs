@@ -61,7 +61,6 @@ impl TaskLine {
 /// A task's entry in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskSpot {
-    /// The line that holds the entry.
     pub line: TaskLine,
     /// The sort key within the line.
     pub key: u128,
@@ -96,7 +95,6 @@ impl TaskSpot {
     }
 }
 
-/// The index of a queue's tasks.
 #[derive(Clone, Debug, Default)]
 pub struct TaskOrder {
     buckets: Packed<8, 1>,
@@ -110,7 +108,6 @@ impl TaskOrder {
         self.entry_bytes + self.entry_bytes / 3
     }
 
-    /// How many tasks are in a line.
     pub const fn count(&self, line: TaskLine) -> u64 {
         self.counts[line as usize]
     }

@@ -10,7 +10,6 @@ use super::notes;
 use super::order::{TaskLine, TaskSpot};
 use crate::protocol::numbers::parse_i64;
 
-/// The priority of a task that specifies none.
 pub const DEFAULT_PRIORITY: u32 = 1024;
 /// The last date that a task can be due at, in the year 2527.
 pub const DATE_MAX_MS: u64 = (1 << DATE_BITS) - 1;
@@ -123,9 +122,7 @@ impl TaskState {
 /// A task without its data. Zero and empty fields mean "not set".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
-    /// Its number or name.
     pub id: TaskId,
-    /// Its stage in the life cycle.
     pub state: TaskState,
     /// The date at which it becomes due, or its deadline.
     pub due_ms: u64,
@@ -151,7 +148,6 @@ pub struct Task {
     pub since: u64,
     /// While `is_replaced`: the hash of the lane in which it was taken.
     pub taken_in: u64,
-    /// The name of its lane.
     pub lane: Vec<u8>,
     /// The interval between runs.
     pub every_ms: u64,

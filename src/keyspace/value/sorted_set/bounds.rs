@@ -5,26 +5,18 @@ use std::cmp::Ordering;
 /// A range of scores. Each bound is inclusive unless marked otherwise.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScoreRange {
-    /// The lowest score.
     pub min: f64,
-    /// Whether `min` is exclusive.
     pub without_min: bool,
-    /// The highest score.
     pub max: f64,
-    /// Whether `max` is exclusive.
     pub without_max: bool,
 }
 
 /// One end of a range of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LexBound<'a> {
-    /// Before all members.
     Lowest,
-    /// After all members.
     Highest,
-    /// An inclusive bound.
     Including(&'a [u8]),
-    /// An exclusive bound.
     Excluding(&'a [u8]),
 }
 
@@ -43,9 +35,7 @@ impl LexBound<'_> {
 /// A range of members in byte order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LexRange<'a> {
-    /// The lower bound.
     pub min: LexBound<'a>,
-    /// The upper bound.
     pub max: LexBound<'a>,
 }
 

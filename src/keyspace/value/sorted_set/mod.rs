@@ -22,10 +22,8 @@ const LISTPACK_VALUE_BYTES_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum SortedSetEncoding {
-    /// A small one.
     #[default]
     ListPack = 0,
-    /// One that grew large.
     SkipList = 1,
 }
 
@@ -42,7 +40,6 @@ impl SortedSetEncoding {
 /// The effect of an update on a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Updated {
-    /// It is new.
     Added,
     /// Its score changed.
     Moved,
@@ -50,7 +47,6 @@ pub enum Updated {
     Nothing,
 }
 
-/// A Redis sorted set.
 #[derive(Clone, Debug, Default)]
 pub struct SortedSet {
     /// Member, score in eight bytes.
@@ -84,7 +80,6 @@ impl SortedSet {
         set
     }
 
-    /// How many members there are.
     pub const fn len(&self) -> usize {
         self.members.len()
     }
@@ -116,7 +111,6 @@ impl SortedSet {
         }
     }
 
-    /// The score of a member.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.members.find(element_position(member), member).map(|item| score_of(item.part(1)))
     }
@@ -175,7 +169,6 @@ impl SortedSet {
         Some(score)
     }
 
-    /// Removes the members in a range of ranks.
     pub fn remove_range(&mut self, range: Range<usize>) {
         for item in self.scores.range(range.clone()) {
             let member = item.part(0);

@@ -18,7 +18,6 @@ impl Stream {
         self.rows_of(GROUP).map(|row| (row.part(0), ConsumerGroup::decode(row)))
     }
 
-    /// The group of this name.
     pub fn group(&self, name: &[u8]) -> Option<ConsumerGroup> {
         self.rows.find(GROUP, name).map(ConsumerGroup::decode)
     }
@@ -50,7 +49,6 @@ impl Stream {
         self.rows_of(group.prefix(CONSUMER)).map(|row| (row.part(0), Consumer::decode(row)))
     }
 
-    /// The consumer of this name.
     pub fn consumer(&self, group: ConsumerGroup, name: &[u8]) -> Option<Consumer> {
         self.rows.find(group.prefix(CONSUMER), name).map(Consumer::decode)
     }

@@ -7,7 +7,6 @@ const TEXT_BYTES_MAX: usize = 41;
 /// Longer text is not a valid ID, even if it only has leading zeros.
 const PARSED_BYTES_MAX: usize = 127;
 
-/// The id of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
     /// Usually the time at which it was added.
@@ -19,15 +18,12 @@ pub struct StreamId {
 impl StreamId {
     /// The smallest ID, which no entry can have.
     pub const MIN: Self = Self { ms: 0, sequence: 0 };
-    /// The largest ID.
     pub const MAX: Self = Self { ms: u64::MAX, sequence: u64::MAX };
 
-    /// The next greater one.
     pub fn next(self) -> Option<Self> {
         self.number().checked_add(1).map(Self::of_number)
     }
 
-    /// The next smaller one.
     pub fn previous(self) -> Option<Self> {
         self.number().checked_sub(1).map(Self::of_number)
     }
@@ -37,7 +33,6 @@ impl StreamId {
         self.number().to_be_bytes()
     }
 
-    /// The inverse of `to_bytes`.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self::of_number(u128::from_be_bytes(bytes))
     }

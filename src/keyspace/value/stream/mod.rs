@@ -49,7 +49,6 @@ impl Default for Stream {
 }
 
 impl Stream {
-    /// All ids.
     pub const ALL: RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 
     /// How many items it has, of all kinds.
@@ -77,12 +76,10 @@ impl Stream {
         }
     }
 
-    /// How many entries it has.
     pub fn length(&self) -> usize {
         self.rows.len() - self.rank(ENTRY, &[])
     }
 
-    /// The entries with these ids.
     pub fn entries(
         &self,
         ids: RangeInclusive<StreamId>,
@@ -97,7 +94,6 @@ impl Stream {
         self.rows.iter_from(id.next().map_or(self.rows.len(), |next| self.rank_of_entry(next))).map(StreamEntry::of)
     }
 
-    /// The entry with this id.
     pub fn entry(&self, id: StreamId) -> Option<StreamEntry<'_>> {
         let key = IdKey::of(id);
         let (prefix, part) = key.of_entry();

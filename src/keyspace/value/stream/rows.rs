@@ -67,7 +67,6 @@ pub struct LastDelivery {
     pub(super) consumer: u32,
     /// The wall-clock time of the last delivery.
     pub at_ms: u64,
-    /// The number of deliveries.
     pub count: u64,
 }
 
@@ -113,7 +112,6 @@ impl Consumer {
 }
 
 impl LastDelivery {
-    /// A delivery to `consumer`.
     pub const fn to(consumer: Consumer, at_ms: u64, count: u64) -> Self {
         Self { consumer: consumer.number, at_ms, count }
     }

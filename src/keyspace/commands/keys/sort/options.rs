@@ -7,12 +7,10 @@ use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, Level, Slot, hash_tag};
 
-/// The parsed options of SORT.
 #[derive(Debug, Default)]
 pub struct SortOptions<'a> {
     /// The database of all keys.
     pub database: Database,
-    /// From the largest to the smallest.
     pub descending: bool,
     /// By bytes, not by number.
     pub alpha: bool,
@@ -92,7 +90,6 @@ impl<'a> SortOptions<'a> {
 /// What to return for an element.
 #[derive(Debug)]
 pub enum Get<'a> {
-    /// The element itself.
     Element,
     /// The value of another key.
     Of(Pattern<'a>),
