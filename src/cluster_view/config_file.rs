@@ -8,7 +8,7 @@ use std::path::Path;
 use super::watcher::REST;
 use crate::protocol::access::check_names;
 use crate::storage::small_file::{FileRead, read_small, read_small_blocking};
-use crate::topology::config::{FILE_BYTES_MAX, text_of};
+use crate::topology::config::text_of;
 use crate::topology::{ConfigError, ShardsConfig, ShardsFile};
 
 /// Whether the file was modified so recently that it may still be incomplete.
@@ -114,6 +114,7 @@ pub fn create(path: &Path, line: &str) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::config::FILE_BYTES_MAX;
 
     #[test]
     fn what_is_not_a_file_is_said_and_does_not_hang() {

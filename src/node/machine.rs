@@ -138,12 +138,12 @@ impl Machine {
 
     /// The shard's log time. Zero for the catalog, which has none.
     pub fn log_time(&self) -> LogTime {
-        self.keyspace().map_or(LogTime(0), Keyspace::log_time)
+        self.keyspace().map_or(LogTime(0), |keyspace| keyspace.log_time())
     }
 
     /// The amount of data. Zero for the catalog.
     pub fn usage(&self) -> Usage {
-        self.keyspace().map(Keyspace::usage).unwrap_or_default()
+        self.keyspace().map(|keyspace| keyspace.usage()).unwrap_or_default()
     }
 
     /// The databases that have keys.
