@@ -33,12 +33,10 @@ pub enum Taken {
     Later,
 }
 
-/// How soon the next tick should come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TickRate {
     /// Something waits on a short timer.
     Fast,
-    /// The usual interval.
     Normal,
     /// No request has arrived for a while, so ticks can be infrequent.
     Idle,
@@ -49,7 +47,6 @@ pub trait ShardMap {
     /// The shard that owns a slot, if known.
     fn owner(&self, slot: Slot) -> Option<ShardIndex>;
 
-    /// The shards that have slots.
     fn shards(&self) -> impl Iterator<Item = ShardIndex>;
 
     /// The shard for a request without keys, which any shard can serve.
@@ -59,7 +56,6 @@ pub trait ShardMap {
 
     fn shard_name(&self, shard: ShardIndex) -> &ShardName;
 
-    /// Which databases are spread.
     fn spread(&self) -> Spread {
         Spread::ALL
     }
@@ -74,10 +70,7 @@ pub trait ShardMap {
         Level::FIRST
     }
 
-    /// Looks up the command of a request.
-    ///
-    /// # Errors
-    /// The command is unknown, or has the wrong number of arguments.
+    /// Looks up the command of a request. Fails if it is unknown or has the wrong number of arguments.
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError>;
 
     /// Where a request for one slot goes, if its owner is known.
@@ -86,9 +79,7 @@ pub trait ShardMap {
     }
 
     /// The shard that owns all keys of a request.
-    ///
-    /// # Errors
-    /// The keys span several shards, or a slot's owner is unknown.
+    /// Fails if the keys span several shards, or a slot's owner is unknown.
     #[inline]
     fn place(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection) -> Result<Place, Misplaced> {
         let mut found: Option<Place> = None;
@@ -145,10 +136,8 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     /// Whether requests wait for an unknown slot owner, and are retried if refused. If so, a script call can first omit its source.
     const RETRIES: bool = false;
 
-    /// Creates a backend with no knowledge of the cluster.
     fn new(settings: &Settings, now: Moment) -> Self;
 
-    /// The state for a new client.
     fn new_client(&self) -> Self::Client;
 
     /// Called before a batch of one client's requests is parsed.
@@ -226,12 +215,10 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     /// Does the work that this turn has unblocked.
     fn settle(frontend: &mut Frontend<Self>);
 
-    /// Runs the backend's timers.
     fn tick(frontend: &mut Frontend<Self>);
 
     /// Fails the requests that are past their deadline. Called ten times a second.
     fn expire(frontend: &mut Frontend<Self>);
 
-    /// How soon the backend needs its next tick.
     fn tick_rate(frontend: &Frontend<Self>) -> TickRate;
 }

@@ -23,11 +23,9 @@ pub trait Capability: Copy + Debug {
     const SUPPORT: Option<Self>;
 }
 
-/// The backend has the capability.
 #[derive(Clone, Copy, Debug)]
 pub struct Supported;
 
-/// The backend lacks the capability.
 #[derive(Clone, Copy, Debug)]
 pub enum Unsupported {}
 
@@ -63,7 +61,6 @@ pub trait CrossShard<B: Backend>: Capability {
     /// Whether the cluster's feature level has them. `None` if not known yet.
     fn is_available(self, backend: &B) -> Option<bool>;
 
-    /// Whether there is more than one shard, or may be.
     fn has_several_shards(self, backend: &B) -> bool;
 
     /// Dispatches a cross-shard command or transaction to its coordinator.
@@ -79,7 +76,6 @@ impl<B: Backend> CrossShard<B> for Unsupported {
 
 /// Clients can subscribe to channels, and the backend holds their subscriptions.
 pub trait Subscribers<B: Backend>: Capability {
-    /// Whether a client subscribes to something.
     fn is_subscriber(self, frontend: &Frontend<B>, client: ClientId) -> bool;
 
     /// Whether these rights allow all channels that a client subscribes to.

@@ -74,12 +74,10 @@ const DEADLINE_SCAN: Duration = Duration::from_millis(100);
 /// reused ID of a closed client it would receive the remaining events of that client's socket.
 pub const NOBODY: ClientId = ClientId(0);
 
-/// The configuration of one worker's frontend.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Limits on clients, queues and timeouts.
     pub limits: WorkerLimits,
-    /// Size limits for one request.
     pub request_limits: Limits,
     /// The timeouts that determine a node's health.
     pub health: HealthTimes,
@@ -141,11 +139,8 @@ pub enum Action {
 pub struct Frontend<B: Backend> {
     /// Executes the requests that need a shard.
     pub(crate) backend: B,
-    /// The worker's configuration.
     pub(crate) settings: Settings,
-    /// This worker's counters.
     pub(crate) stats: Arc<WorkerStats>,
-    /// Process-wide statistics.
     pub(crate) process: Arc<Process>,
     /// The state behind `CONFIG` and `SLOWLOG`, and what is reported to clients about the backend servers.
     pub(crate) server_state: Arc<ServerState>,
@@ -153,7 +148,6 @@ pub struct Frontend<B: Backend> {
     pub(crate) now: Moment,
     /// The wall clock and the monotonic time at the last tick.
     wall: (LogTime, Moment),
-    /// All clients.
     pub(crate) clients: ClientTable<B>,
     /// All unanswered requests.
     pub(crate) requests: Requests<B>,
@@ -172,7 +166,6 @@ pub struct Frontend<B: Backend> {
     offers: scripts::ShareQueue,
     sampler: RequestSampler,
     holds: Holds,
-    /// The slow log threshold.
     slow_from: Option<Duration>,
     next_deadline_scan: Moment,
     /// Pending actions for the shell.
@@ -180,7 +173,6 @@ pub struct Frontend<B: Backend> {
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Creates a frontend with no clients and a new backend.
     pub fn new(settings: Settings, shared: Shared, now: Moment) -> Self {
         let Shared { stats, process, server_state } = shared;
         let backend = B::new(&settings, now);
@@ -220,7 +212,6 @@ impl<B: Backend> Frontend<B> {
         self.slow_from = slow_from(&self.server_state);
     }
 
-    /// The number of connected clients.
     pub fn client_count(&self) -> usize {
         self.clients.count()
     }
@@ -230,7 +221,6 @@ impl<B: Backend> Frontend<B> {
         self.client_count() == 0 && self.requests.used() == 0
     }
 
-    /// How many clients have replies to send.
     pub const fn dirty_count(&self) -> usize {
         self.clients.dirty_count()
     }
@@ -245,12 +235,10 @@ impl<B: Backend> Frontend<B> {
         self.clients.reuse_dirty(list);
     }
 
-    /// Takes the pending actions for the shell.
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Whether there is something for the shell to do.
     pub fn has_actions(&self) -> bool {
         !self.actions.is_empty()
     }
@@ -261,7 +249,6 @@ impl<B: Backend> Frontend<B> {
         self.clients.has_resumable() || !self.actions.is_empty() || self.recheck
     }
 
-    /// How soon the next tick should come.
     pub fn tick_rate(&self) -> TickRate {
         if self.clients.has_postponed() {
             return TickRate::Fast;

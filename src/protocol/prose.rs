@@ -43,7 +43,6 @@ pub fn size(bytes: u64) -> String {
     if unit == "bytes" { format!("{bytes} bytes") } else { format!("{value:.1} {unit}") }
 }
 
-/// Formats a duration for display.
 pub fn duration(ms: u64) -> String {
     let seconds = ms.div_ceil(1000);
     match seconds {

@@ -11,14 +11,12 @@ use crate::topology::{
     SlotEpoch, SlotLocation, Term, WriteId,
 };
 
-/// A type with a wire encoding.
 pub trait Wire<'a>: Sized {
     /// Appends the encoded value.
     fn put(&self, out: &mut Vec<u8>);
     /// Decodes one value and advances `rest`. Returns `None` if the input is malformed.
     fn take(rest: &mut &'a [u8]) -> Option<Self>;
 
-    /// Encodes into a new buffer.
     fn encoded(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.put(&mut out);

@@ -20,7 +20,6 @@ use crate::topology::{Catalog, NodeName, RedisConfig, ShardsConfig};
 pub enum Upstreams {
     /// The file's nodes, as (name, address, zone). The proxy fetches the catalog from them, and uses the addresses as a fallback.
     Seeds(Vec<(NodeName, String, Option<String>)>),
-    /// A file of Redis shards.
     Redis(Arc<RedisConfig>),
 }
 
@@ -36,7 +35,6 @@ impl Upstreams {
 pub trait BackendLinks: Backend {
     /// Applies the file after it was loaded or edited.
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams);
-    /// Reports that a connection is established.
     fn connected(frontend: &mut Frontend<Self>, link: NodeIndex);
     /// Reports that a connection broke or could not be established.
     fn lost(frontend: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError);
@@ -53,7 +51,6 @@ pub trait BackendLinks: Backend {
     fn catalog(_frontend: &Frontend<Self>) -> Option<&Catalog> {
         None
     }
-    /// Handles received bytes.
     fn received(frontend: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]);
     /// The buffer into which the rest of a large message can be read directly.
     fn room(_frontend: &mut Frontend<Self>, _link: NodeIndex) -> Option<&mut Vec<u8>> {
@@ -61,9 +58,7 @@ pub trait BackendLinks: Backend {
     }
     /// Handles bytes that were read into that buffer.
     fn received_in_room(_frontend: &mut Frontend<Self>, _link: NodeIndex) {}
-    /// A connection's output buffer.
     fn output(frontend: &Frontend<Self>, link: NodeIndex) -> &Outbox;
-    /// Records that `count` bytes were sent.
     fn sent(frontend: &mut Frontend<Self>, link: NodeIndex, count: usize);
     /// Whether some connection has bytes to send.
     fn has_dirty(frontend: &Frontend<Self>) -> bool;

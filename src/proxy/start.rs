@@ -50,35 +50,27 @@ const RESERVED_MAX: usize = 512;
 /// A proxy's ports for protocols other than Redis.
 #[derive(Clone, Debug, Default)]
 pub struct OtherPorts {
-    /// The memcached port, if enabled.
     pub memcached: Option<MemcachedOptions>,
-    /// The beanstalkd port, if enabled.
     pub beanstalk: Option<BeanstalkOptions>,
 }
 
-/// The options of the beanstalkd port.
 #[derive(Clone, Debug)]
 pub struct BeanstalkOptions {
     /// The listen address. Port 0 picks a free port.
     pub listen: SocketAddr,
     /// The name of the space that holds the tubes.
     pub space: String,
-    /// The maximum job size.
     pub job_bytes_max: usize,
 }
 
-/// The options of the memcached port.
 #[derive(Clone, Copy, Debug)]
 pub struct MemcachedOptions {
     /// The listen address. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Whether `flush_all` is allowed.
     pub may_flush: bool,
-    /// The maximum value size.
     pub data_bytes_max: usize,
 }
 
-/// A proxy's startup options.
 #[derive(Clone, Debug)]
 pub struct ProxyOptions {
     /// A label for the nodes' logs.
@@ -91,7 +83,6 @@ pub struct ProxyOptions {
     pub accepted: AcceptedFile,
     /// The listen address for clients. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// The ports for other protocols.
     pub ports: OtherPorts,
     /// The address announced to Redis Cluster clients, if it is not the listen address.
     pub announce: Option<HostPort>,
@@ -109,7 +100,6 @@ pub struct ProxyOptions {
     pub zone: Option<String>,
     /// The process type that `INFO` reports: `proxy` or `dev`.
     pub process: String,
-    /// Per-worker limits.
     pub limits: WorkerLimits,
     /// The timeouts for detecting node failures.
     pub health: HealthTimes,
@@ -150,25 +140,12 @@ impl ProxyOptions {
     }
 }
 
-/// Why a proxy cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// A port cannot be bound.
     #[error("cannot listen on {address}: {reason}")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The operating system's error.
-        reason: String,
-    },
-    /// The file cannot be watched.
+    Listen { address: SocketAddr, reason: String },
     #[error("cannot watch {file}: {reason}")]
-    Watch {
-        /// The file.
-        file: String,
-        /// The operating system's error.
-        reason: String,
-    },
+    Watch { file: String, reason: String },
     /// The proxy lacks the credentials that `[access]` requires.
     #[error("{0}")]
     Access(String),
@@ -199,17 +176,14 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Where clients connect.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where memcached clients connect.
     pub const fn memcached_address(&self) -> Option<SocketAddr> {
         self.memcached_address
     }
 
-    /// Where beanstalkd clients connect.
     pub const fn beanstalk_address(&self) -> Option<SocketAddr> {
         self.beanstalk_address
     }
@@ -265,9 +239,6 @@ impl Proxy {
 }
 
 /// Starts a proxy on its own threads, and returns once it is listening.
-///
-/// # Errors
-/// [`ProxyError`].
 pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     if let Some(lack) = lack(&options.keyring.load()) {
         return Err(lack);
@@ -514,7 +485,6 @@ fn refused(address: SocketAddr, error: &std::io::Error) -> ProxyError {
     ProxyError::Listen { address, reason: os_reason(error) }
 }
 
-/// The process's file descriptor limit.
 fn descriptors_max() -> usize {
     descriptors::limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }

@@ -52,15 +52,11 @@ impl Incident {
 pub struct AclLogEntry {
     /// The entry's sequence number within the process.
     pub id: u64,
-    /// What happened.
     pub incident: Incident,
-    /// How often.
     pub count: u64,
     /// The last client's line in `CLIENT LIST`.
     pub client: Vec<u8>,
-    /// When it happened first.
     pub created: LogTime,
-    /// When it happened last.
     pub updated: LogTime,
     /// When it was last written to the audit log.
     told: Option<LogTime>,
@@ -128,7 +124,6 @@ impl AclLog {
         locked(&self.0).entries.iter().take(count).cloned().collect()
     }
 
-    /// Forgets the entries.
     pub fn reset(&self) {
         locked(&self.0).entries.clear();
     }

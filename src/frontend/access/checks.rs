@@ -18,7 +18,6 @@ use crate::topology::config::{DEFAULT_USER, UserList};
 /// An unauthenticated client with more unread output than this is no longer read.
 const UNREAD_BYTES_MAX: usize = 16 * 1024;
 impl<B: Backend> Frontend<B> {
-    /// Whether the file names users.
     pub fn has_users(&self) -> bool {
         self.guard.users().source == UsersSource::Listed
     }

@@ -30,7 +30,6 @@ impl Guard {
         Self { users, throttled: BTreeMap::new(), failed_logins: RateLimiter::default(), next_visitor_scan: now }
     }
 
-    /// The users that the worker's clients are checked against.
     #[inline]
     pub fn users(&self) -> &Users {
         &self.users
@@ -57,7 +56,6 @@ impl Guard {
         }
     }
 
-    /// Removes a disconnected client.
     pub fn forget(&mut self, client: ClientRef) {
         self.throttled.remove(&client);
     }

@@ -34,7 +34,6 @@ pub struct AccessControl {
     users: Mutex<Arc<Users>>,
     /// Whether other machines can reach the clients' port.
     pub is_exposed: bool,
-    /// The log of denials.
     pub log: AclLog,
     /// The addresses of clients without a login.
     pub without_login: Visitors,

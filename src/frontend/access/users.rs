@@ -13,19 +13,15 @@ use crate::protocol::reports::users::UserUsage;
 use crate::topology::config::{DEFAULT_USER, UserConfig, UserList};
 use crate::topology::password::PasswordHash;
 
-/// All users.
 #[derive(Debug)]
 pub struct Users {
     /// The version of the file.
     pub version: u64,
-    /// Where they come from.
     pub source: UsersSource,
-    /// Whether a client has to log in.
     pub needs_login: bool,
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
 }
 
-/// Where users come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UsersSource {
     /// The accepted file is not known yet, so there are none.
@@ -44,7 +40,6 @@ pub enum UsersSource {
 pub struct User {
     /// The user's entry in the file.
     pub config: UserConfig,
-    /// What the rules allow.
     pub rights: Rights,
     /// The encoded rights that are sent with a script call. Empty for an unrestricted user.
     pub script_rights: Vec<u8>,
@@ -65,7 +60,6 @@ struct Counts {
 /// A connection's login. It counts toward the user's connection limit until it is dropped.
 #[derive(Debug)]
 pub struct Seat {
-    /// The user.
     pub user: Arc<User>,
     /// The password that the connection logged in with, or `None` if it never sent one.
     pub(super) password: Option<PasswordHash>,
@@ -117,7 +111,6 @@ impl Users {
         }))
     }
 
-    /// The user of this name.
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.by_name.get(name)
     }
@@ -144,7 +137,6 @@ impl User {
         !self.rights.is_unrestricted() || self.config.requests_per_second.is_some()
     }
 
-    /// The user's usage counters.
     pub fn usage(&self) -> UserUsage {
         let counts = &self.counts;
         UserUsage {

@@ -18,7 +18,6 @@ const ADDRESSES_MAX: usize = 64;
 pub struct Visitors(Mutex<BTreeMap<IpAddr, Moment>>);
 
 impl Visitors {
-    /// Records that clients from these addresses are connected now.
     pub fn note(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Moment) {
         let mut seen = locked(&self.0);
         for address in addresses {

@@ -10,7 +10,6 @@ use super::REDIS_VERSION;
 pub struct Behind {
     /// The Redis version whose commands they support.
     pub version: Option<String>,
-    /// Their `maxmemory-policy`.
     pub eviction: Option<String>,
     /// Their `maxmemory`; `0` means no limit.
     pub memory_limit_bytes: Option<String>,
@@ -78,7 +77,6 @@ fn choose(one: Option<String>, other: Option<String>, first_is_less: fn(&String,
     }
 }
 
-/// A version's numeric components, for comparison.
 fn numbers(version: &str) -> Vec<u32> {
     version.split('.').map(|number| number.parse().unwrap_or(0)).collect()
 }

@@ -20,7 +20,6 @@ pub struct ClientFilter {
     skip_own: bool,
 }
 
-/// An error reply.
 type Refusal = Vec<u8>;
 
 impl ClientFilter {

@@ -13,7 +13,6 @@ use crate::frontend::routing::masters::ClusterPresence;
 use crate::protocol::command::lookup;
 use crate::protocol::reports::measures::HotKey;
 
-/// One `INFO` section.
 struct Section {
     name: &'static str,
     heading: &'static str,
@@ -56,7 +55,6 @@ struct Lines {
     behind: Option<Arc<Behind>>,
     /// The ACL denial counts, by field name.
     denied: [(&'static str, u64); REASONS.len()],
-    /// The number and total size of cached scripts.
     scripts: (usize, usize),
     cluster: ClusterPresence,
     /// The latency percentiles to report, separated by spaces.

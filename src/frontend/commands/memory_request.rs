@@ -35,7 +35,6 @@ impl MemoryRequest {
         reads.then(Self::default)
     }
 
-    /// Whether it sets something.
     pub const fn sets(&self) -> bool {
         self.limit_bytes.is_some() || self.policy.is_some()
     }

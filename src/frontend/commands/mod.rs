@@ -83,7 +83,6 @@ pub struct ServerState {
 }
 
 impl ServerState {
-    /// Whether the process has any monitor.
     #[inline]
     pub(super) fn is_monitored(&self) -> bool {
         self.monitors.load(Relaxed) > 0
@@ -103,7 +102,6 @@ pub trait ProcessInfo {
     fn server_stats(&self) -> ServerStats;
     /// The number of followers that are guaranteed to hold an acknowledged write: a majority minus one.
     fn replicas_acknowledging(&self) -> usize;
-    /// How many databases a client may select.
     fn databases(&self) -> u8;
     /// Whether the caller handles [`ConnectionAction::Messages`].
     fn has_messages(&self) -> bool {
@@ -125,9 +123,7 @@ pub fn needs_views(spec: &CommandSpec, args: Args<'_>) -> bool {
 
 /// Everything that is needed to answer a request, apart from its session.
 pub struct Context<'a> {
-    /// What the connections of the process share.
     pub server_state: &'a ServerState,
-    /// Information about the rest of the process.
     pub process_info: &'a dyn ProcessInfo,
     /// The users, as this worker knows them.
     pub users: &'a Users,
@@ -152,7 +148,6 @@ impl std::fmt::Debug for Context<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum ConnectionAction {
-    /// Nothing.
     None,
     /// Close this connection once all replies up to this one are sent.
     Close,
@@ -160,9 +155,7 @@ pub enum ConnectionAction {
     Kill(Vec<u64>),
     /// Pause all clients' requests, or only their writes.
     Pause {
-        /// When the pause ends.
         until: Moment,
-        /// Whether reads continue during the pause.
         writes_only: bool,
     },
     /// End the wait of the connection with this id, if it is blocked.
@@ -171,13 +164,11 @@ pub enum ConnectionAction {
         /// Whether it gets a timeout or an error.
         how: CancelHow,
     },
-    /// Record a failed login.
     LoginFailed(Incident),
     /// Let the backend [carry out the rest](super::capabilities::PubSub::execute).
     Messages,
     /// Put this connection into `MONITOR` mode.
     Monitor,
-    /// End a pause.
     Unpause,
     /// Set the counters behind [`ServerStats`] back to zero.
     ResetStatistics,

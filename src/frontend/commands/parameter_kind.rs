@@ -3,7 +3,6 @@
 use crate::protocol::numbers::parse_i64;
 use crate::topology::config::parse_bytes;
 
-/// The type of a parameter.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ParameterKind {
     /// Can be set only at startup.
@@ -36,7 +35,6 @@ pub(super) enum ParameterKind {
     Percentiles,
 }
 
-/// Why a value is invalid for a parameter.
 pub(super) struct BadValue(pub(super) String);
 
 impl ParameterKind {

@@ -111,7 +111,6 @@ const SLOW_LOG_ENTRIES: &str = "slowlog-max-len";
 /// A hard cap on `slowlog-max-len`.
 const SLOW_LOG_ENTRIES_MAX: usize = 10_000;
 
-/// The parameters of a process.
 #[derive(Debug)]
 pub struct Parameters {
     changed: Mutex<HashMap<&'static str, String>>,
@@ -169,7 +168,6 @@ impl Parameters {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// How many slow requests are kept.
     pub fn slow_log_entries(&self) -> usize {
         self.slow_log_entries.load(Ordering::Relaxed)
     }
@@ -184,7 +182,6 @@ impl Parameters {
         self.clients_max.load(Ordering::Relaxed)
     }
 
-    /// The idle timeout for clients, if any.
     pub fn idle_max(&self) -> Option<Duration> {
         Some(Duration::from_secs(self.idle_seconds.load(Ordering::Relaxed))).filter(|idle| !idle.is_zero())
     }
@@ -217,7 +214,6 @@ impl Parameters {
         chosen.map(|(shown, name, value)| (shown, changed.get(name).cloned().unwrap_or_else(|| value.into()))).collect()
     }
 
-    /// The value of the parameter of this name.
     pub fn value(&self, name: &str) -> String {
         self.values(|known| known == name).pop().map(|(_, value)| value).unwrap_or_default()
     }

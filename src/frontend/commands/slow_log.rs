@@ -38,18 +38,13 @@ struct Entry {
     shard: Option<ShardName>,
 }
 
-/// A request to add to the slow log.
 #[derive(Clone, Debug)]
 pub struct SlowRequest<'a> {
-    /// The request's arguments.
     pub args: Args<'a>,
-    /// How long it took.
     pub microseconds: u64,
     /// When it was answered.
     pub wall: LogTime,
-    /// The client's address.
     pub address: &'a str,
-    /// The client's name.
     pub name: &'a [u8],
     /// What took the time.
     pub waited_for: WaitedFor,

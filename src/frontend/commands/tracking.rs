@@ -11,7 +11,6 @@ const PREFIXES_MAX: usize = 1_000;
 /// The maximum key length, so a longer prefix could never match.
 const PREFIX_BYTES_MAX: usize = 64 << 10;
 
-/// The options after `ON` or `OFF`.
 #[derive(Default)]
 struct Options<'a> {
     redirect: Option<u64>,

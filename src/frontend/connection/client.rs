@@ -32,7 +32,6 @@ pub struct ClientRef {
     pub serial: u64,
 }
 
-/// One client connection.
 #[derive(Debug)]
 pub struct Client<B: Backend> {
     /// The number that `CLIENT ID` returns. It is unique for the lifetime of the process.
@@ -47,7 +46,6 @@ pub struct Client<B: Backend> {
     pub input: Vec<u8>,
     /// The length that `input` must reach before parsing can make progress.
     pub input_wanted: usize,
-    /// Replies to send.
     pub output: Outbox,
     /// The oldest unanswered request.
     pub first: RequestKey,
@@ -81,7 +79,6 @@ pub struct Client<B: Backend> {
 }
 
 impl<B: Backend> Client<B> {
-    /// Creates a newly connected client.
     pub fn new(session: Session, backend: B::Client, now: Moment) -> Self {
         Self {
             serial: session.id(),
@@ -163,7 +160,6 @@ impl<B: Backend> Client<B> {
         &mut self.output
     }
 
-    /// Whether nothing is left to answer.
     #[inline]
     pub const fn is_answered(&self) -> bool {
         self.first.some().is_none()

@@ -136,13 +136,11 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// A client's pending output.
     #[inline]
     pub fn client_output(&self, id: ClientId) -> Option<&Outbox> {
         self.clients.get(id).map(|client| &client.output)
     }
 
-    /// Notes that bytes were sent to a client.
     pub fn client_sent(&mut self, id: ClientId, count: usize) {
         let Some(client) = self.clients.get_mut(id) else { return };
         self.stats.bytes_out.add(count as u64);

@@ -46,7 +46,6 @@ impl Outbox {
         self.waiting == 0
     }
 
-    /// The number of unsent bytes.
     pub const fn waiting_bytes(&self) -> usize {
         self.waiting
     }
@@ -72,7 +71,6 @@ impl Outbox {
         result
     }
 
-    /// Appends a copy of `bytes`.
     #[inline]
     pub fn put(&mut self, bytes: &[u8]) {
         self.put_with(|tail| tail.extend_from_slice(bytes));
@@ -139,7 +137,6 @@ impl Outbox {
         write(&slices[..count])
     }
 
-    /// Notes that `count` bytes were sent.
     pub fn advance(&mut self, mut count: usize) {
         self.waiting -= count;
         while count > 0 {
@@ -178,7 +175,6 @@ impl Outbox {
         std::mem::take(&mut self.tail)
     }
 
-    /// Whether there is a buffer to take.
     pub fn has_buffer(&self) -> bool {
         self.tail.capacity() > 0
     }

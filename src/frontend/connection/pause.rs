@@ -10,7 +10,6 @@ pub struct ClientPause {
 }
 
 impl ClientPause {
-    /// A pause that lasts until `until`.
     pub const fn new(until: Moment, writes_only: bool) -> Self {
         Self { until, writes_only }
     }

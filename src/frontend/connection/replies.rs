@@ -26,7 +26,6 @@ use crate::protocol::script::{split_keys_read, split_trace};
 pub struct Merged {
     /// The split request.
     pub scatter: Box<Scatter>,
-    /// The reply for the client.
     pub bytes: Vec<u8>,
     /// How many replies it is made of.
     pub replies: usize,

@@ -12,7 +12,6 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::config::DEFAULT_USER;
 
-/// One client connection's state.
 #[derive(Debug)]
 pub struct Session {
     id: u64,
@@ -47,16 +46,13 @@ pub(in crate::frontend) struct Labels {
 /// Which replies a client gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::frontend) enum Replies {
-    /// All.
     On,
-    /// None.
     Off,
     /// All but the next.
     SkipNext,
 }
 
 impl Session {
-    /// A connection opened at `now`, with the initial read level `reads`.
     pub const fn new(id: u64, reads: ReadLevel, now: Moment) -> Self {
         Self {
             id,
@@ -107,7 +103,6 @@ impl Session {
         self.resp3
     }
 
-    /// The number of the database that the client selected.
     pub const fn database(&self) -> u8 {
         self.database
     }
@@ -129,7 +124,6 @@ impl Session {
         self.transaction().is_some_and(Transaction::is_open)
     }
 
-    /// The client's watched keys and queued commands, if any.
     pub fn transaction(&self) -> Option<&Transaction> {
         self.transaction.as_deref()
     }
@@ -144,7 +138,6 @@ impl Session {
         self.transaction.take().map_or_else(Transaction::default, |transaction| *transaction)
     }
 
-    /// Forgets what is watched and queued.
     pub fn drop_transaction(&mut self) {
         self.transaction = None;
     }
@@ -193,7 +186,6 @@ impl Session {
         self.review_checks();
     }
 
-    /// Whether it subscribes to something.
     #[inline]
     pub fn is_subscriber(&self) -> bool {
         self.listening.as_ref().is_some_and(|listening| listening.counts != [0; 3])
@@ -260,12 +252,10 @@ impl Session {
         self.no_touch
     }
 
-    /// Whether the client has sent `MONITOR`.
     pub(super) const fn is_monitor(&self) -> bool {
         self.is_monitor
     }
 
-    /// When it connected.
     pub(in crate::frontend) const fn created(&self) -> Moment {
         self.created
     }

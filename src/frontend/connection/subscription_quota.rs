@@ -19,7 +19,6 @@ struct SubscriptionUsage {
     bytes: usize,
 }
 
-/// Counts subscriptions.
 #[derive(Debug, Default)]
 pub struct SubscriptionQuota {
     by_client: BTreeMap<ClientId, SubscriptionUsage>,
@@ -29,7 +28,6 @@ pub struct SubscriptionQuota {
 /// One client's subscription to one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subscription<'a> {
-    /// The channel or the pattern.
     pub name: &'a [u8],
     pub is_pattern: bool,
     /// Whether another client of the worker has it.

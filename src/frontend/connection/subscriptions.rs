@@ -31,7 +31,6 @@ pub enum TrackingMode {
 /// The options of a client that tracks keys.
 #[derive(Debug, Default)]
 pub struct Tracking {
-    /// Which keys are tracked.
     pub mode: TrackingMode,
     /// The key prefixes for [`TrackingMode::Broadcast`].
     pub prefixes: BTreeSet<Box<[u8]>>,
@@ -56,7 +55,6 @@ pub struct Redirected {
     pub news: Invalidation,
 }
 
-/// A message to a client that tracks keys.
 #[derive(Clone, Debug)]
 pub enum Invalidation {
     /// These keys have changed.

@@ -16,7 +16,6 @@ use crate::net::Moment;
 /// The maximum number of empty buffers kept for reuse.
 const POOLED_BUFFERS_MAX: usize = 1024;
 
-/// All clients of a worker.
 #[derive(Debug)]
 pub struct ClientTable<B: Backend> {
     slab: Slab<Client<B>>,
@@ -46,7 +45,6 @@ impl<B: Backend> ClientTable<B> {
         self.slab.remove(id.index());
     }
 
-    /// The number of connected clients.
     pub fn count(&self) -> usize {
         self.slab.len() - 1
     }
@@ -57,7 +55,6 @@ impl<B: Backend> ClientTable<B> {
         self.slab.get(id.index())
     }
 
-    /// Like [`Self::get`].
     #[inline]
     pub fn get_mut(&mut self, id: ClientId) -> Option<&mut Client<B>> {
         self.slab.get_mut(id.index())
@@ -89,7 +86,6 @@ impl<B: Backend> ClientTable<B> {
         self.iter().filter(|(id, _)| *id != NOBODY)
     }
 
-    /// The connected clients for which `matches` holds.
     pub fn select(&self, matches: impl Fn(&Client<B>) -> bool) -> Vec<ClientId> {
         self.connected().filter(|(_, client)| matches(client)).map(|(id, _)| id).collect()
     }
@@ -99,7 +95,6 @@ impl<B: Backend> ClientTable<B> {
         self.buffers.pop().unwrap_or_default()
     }
 
-    /// Returns a buffer to the pool.
     pub fn recycle(&mut self, mut buffer: Vec<u8>) {
         if (1..=KEPT_BYTES_MAX).contains(&buffer.capacity()) && self.buffers.len() < POOLED_BUFFERS_MAX {
             buffer.clear();
@@ -154,7 +149,6 @@ impl<B: Backend> ClientTable<B> {
         self.resumable.push(client);
     }
 
-    /// Like [`Self::wake`], for several clients.
     pub fn wake_all(&mut self, clients: impl IntoIterator<Item = ClientRef>) {
         self.resumable.extend(clients);
     }

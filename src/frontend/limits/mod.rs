@@ -47,7 +47,6 @@ const ROOM_GROWS: usize = 8;
 /// The result of a scan for clients with many unread replies.
 #[derive(Debug, Default)]
 pub struct Readers {
-    /// Unread bytes of all clients.
     pub unread_bytes: usize,
     /// The clients whose output limit may have grown.
     pub full: Vec<ClientId>,

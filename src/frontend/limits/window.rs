@@ -19,7 +19,6 @@ pub struct Window {
 }
 
 impl Window {
-    /// A window that is fully open.
     pub const fn new(depth_max: u32) -> Self {
         Self { in_flight: 0, depth: depth_max, depth_max, replies: 0, reply_bytes: 0 }
     }
@@ -29,7 +28,6 @@ impl Window {
         self.depth
     }
 
-    /// Whether another request may be taken.
     #[inline]
     pub const fn has_room(&self) -> bool {
         self.in_flight < self.depth
@@ -41,7 +39,6 @@ impl Window {
         self.in_flight > self.depth
     }
 
-    /// Counts a reply.
     #[inline]
     pub fn note_reply(&mut self, bytes: usize) {
         self.replies += 1;

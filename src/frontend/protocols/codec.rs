@@ -11,7 +11,6 @@ use crate::protocol::resp::request::RequestParser;
 /// A client's wire protocol. Each has its own port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientProtocol {
-    /// RESP.
     Redis,
     /// [memcached's](crate::frontend::protocols::memcached).
     Memcached,
@@ -59,9 +58,7 @@ impl ClientProtocol {
 #[derive(Debug)]
 #[repr(u8)] // A plain tag is cheaper to test than a niche.
 pub enum Codec {
-    /// For Redis clients.
     Resp(RequestParser),
-    /// For memcached clients.
     Memcached(MemcachedParser),
     /// For beanstalkd clients. Also holds the connection state that their requests depend on.
     Beanstalk(Box<BeanstalkClient>),
@@ -82,7 +79,6 @@ impl Codec {
         }
     }
 
-    /// The protocol without its state.
     #[inline]
     pub const fn protocol(&self) -> ClientProtocol {
         match self {

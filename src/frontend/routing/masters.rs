@@ -24,7 +24,6 @@ pub enum ClusterClients {
 /// How a process presents itself to Redis Cluster clients.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterPresence {
-    /// Which proxies are advertised.
     pub clients: ClusterClients,
     /// This proxy's advertised address.
     pub endpoint: ProxyEndpoint,

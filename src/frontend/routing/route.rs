@@ -174,7 +174,6 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// A client's database selection.
     #[inline]
     pub fn selection(&self, id: ClientId) -> Selection {
         self.backend.spread().selection(self.clients[id].session.database())

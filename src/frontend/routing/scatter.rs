@@ -22,7 +22,6 @@ use crate::topology::{Database, ShardName, Slot};
 pub struct Scatter {
     pub merge: Merge,
     pub write: bool,
-    /// The number of unanswered parts.
     pub missing: u32,
     pub parts: Vec<RequestKey>,
     /// The part that each key went to, in the order of the keys (interleaved replies only).
@@ -38,7 +37,6 @@ pub struct Scatter {
 }
 
 impl Scatter {
-    /// A request that has no parts yet.
     pub const fn new(merge: Merge, write: bool) -> Self {
         Self {
             merge,
@@ -69,7 +67,6 @@ pub struct Cut {
     pub part_of_key: Vec<u16>,
     /// Arguments per key.
     pub step: usize,
-    /// The slot of each key.
     slots: Vec<Slot>,
 }
 
@@ -101,12 +98,10 @@ impl Cut {
         Some(cut)
     }
 
-    /// The slot of each key.
     pub fn slots(&self) -> &[Slot] {
         &self.slots
     }
 
-    /// Whether all keys are in one slot.
     pub fn is_of_one_slot(&self) -> bool {
         self.slots.iter().all(|slot| *slot == self.slots[0])
     }
@@ -151,7 +146,6 @@ impl Cut {
     }
 }
 
-/// The reply to one part.
 #[derive(Clone, Copy, Debug)]
 pub struct PartReply<'a> {
     pub shard: &'a ShardName,

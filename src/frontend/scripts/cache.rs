@@ -135,7 +135,6 @@ struct Scripts {
 }
 
 impl ScriptCache {
-    /// How many scripts there are, and their bytes.
     pub fn size(&self) -> (usize, usize) {
         let scripts = self.lock();
         (scripts.by_sha.len(), scripts.bytes)

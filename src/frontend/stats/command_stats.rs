@@ -78,7 +78,6 @@ impl Default for CommandStats {
 }
 
 impl CommandStats {
-    /// Counts an accepted request.
     #[inline]
     pub fn called(&self, command: CommandRow) {
         self.commands[command.number()].calls.add(1);
@@ -202,7 +201,6 @@ pub struct CommandTotals {
 }
 
 impl CommandTotals {
-    /// The counts of all workers together.
     pub fn of<'a>(workers: impl Iterator<Item = &'a CommandStats>) -> Self {
         let mut sum = Self::default();
         for command_stats in workers {
@@ -224,7 +222,6 @@ impl CommandTotals {
         sum
     }
 
-    /// What was counted since `base`.
     pub fn since(mut self, base: &Self) -> Self {
         for (number, counts) in &base.commands {
             let sums = self.commands.entry(*number).or_insert([0; _]);
@@ -240,7 +237,6 @@ impl CommandTotals {
         self
     }
 
-    /// Error replies by code.
     pub fn errors(&self) -> impl Iterator<Item = (&str, u64)> {
         self.errors.iter().map(|(code, count)| (&**code, *count))
     }

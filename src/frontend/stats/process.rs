@@ -23,25 +23,19 @@ use crate::protocol::reports::tls::TlsReport;
 /// One proxy, as all of its workers see it.
 #[derive(Debug)]
 pub struct Process {
-    /// Each worker's counters.
     pub workers: Vec<Arc<WorkerStats>>,
     /// The `INFO` fields that never change while it runs.
     pub constant: ServerStats,
-    /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
     /// Its secrets, certificate and access policy.
     pub keyring: Keyring,
     /// The clients that connected without TLS even though it has a certificate.
     pub without_tls: Visitors,
-    /// Its users and ACL state.
     pub access: AccessControl,
-    /// The settings and shared state of the memcached port.
     pub memcached: MemcachedPort,
-    /// The settings and shared state of the beanstalkd port.
     pub beanstalk: BeanstalkPort,
     /// The numbers of those ports, by protocol name.
     pub other_ports: BTreeMap<String, u16>,
-    /// Whether it is shutting down.
     pub is_ending: AtomicBool,
     clock: Clock,
     started: Moment,
@@ -72,7 +66,6 @@ struct Rate {
 }
 
 impl Process {
-    /// A proxy that starts now.
     pub fn new(workers: Vec<Arc<WorkerStats>>, constant: ServerStats, clock: Clock) -> Self {
         let started = clock.now();
         let (lost_lines, baseline, rate, followed, file_trouble) = Default::default();
@@ -101,12 +94,10 @@ impl Process {
         &self.clock
     }
 
-    /// Records the applied configuration of Redis shards.
     pub fn set_followed(&self, followed: Followed) {
         *self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(followed);
     }
 
-    /// Sets the handle that reports problems with the config file.
     pub fn set_file_trouble(&self, trouble: FileTrouble) {
         // It is set only once: there is one file, which is watched from startup.
         drop(self.file_trouble.set(trouble));
@@ -137,7 +128,6 @@ impl Process {
         !self.access.users().needs_login || has_nodes && self.keyring.load().admits_link(None)
     }
 
-    /// The current statistics.
     pub fn server_stats(&self) -> ServerStats {
         // Read the baseline before the totals, so that a concurrent reset cannot make the baseline exceed them.
         let base = self.baseline.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
@@ -182,7 +172,6 @@ impl Process {
         self.workers.iter().all(|w| w.ready.get() == 1)
     }
 
-    /// How many clients are connected.
     pub fn clients(&self) -> u64 {
         self.sum(|w| &w.connections)
     }
@@ -203,12 +192,10 @@ impl Process {
         CommandTotals::of(self.workers.iter().map(|worker| &worker.command_stats))
     }
 
-    /// A counter of all workers together.
     pub fn sum(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.workers.iter().map(|w| counter(w).get()).sum()
     }
 
-    /// The maximum of a counter over all workers.
     pub(super) fn highest(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.workers.iter().map(|w| counter(w).get()).max().unwrap_or(0)
     }

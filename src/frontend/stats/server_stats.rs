@@ -27,7 +27,6 @@ pub struct ConnectionInfo {
 /// A connection as `CLIENT LIST` and `CLIENT KILL` see it; made by [`Session::view`](crate::frontend::Session::view).
 #[derive(Clone, Debug)]
 pub struct ClientView {
-    /// Its id.
     pub id: u64,
     pub user: String,
     /// `ip:port` of the client.
@@ -42,7 +41,6 @@ pub struct ClientView {
     pub line: String,
 }
 
-/// A process's statistics.
 #[derive(Clone, Debug, Default)]
 pub struct ServerStats {
     /// The product's version.
@@ -51,19 +49,14 @@ pub struct ServerStats {
     pub process: String,
     /// 40 random hexadecimal digits, chosen at startup.
     pub run_id: String,
-    /// The process ID.
     pub process_id: u32,
     /// Where clients connect.
     pub port: u16,
-    /// How long it has been running.
     pub uptime: Duration,
-    /// The path of the binary.
     pub executable: String,
     /// The path of `shards.toml`.
     pub config_file: String,
-    /// Current connections.
     pub clients: u64,
-    /// The connection limit.
     pub clients_max: u64,
     /// The values of [`LISTENER_FIELDS`].
     pub listeners: [u64; LISTENER_FIELDS.len()],
@@ -81,9 +74,7 @@ pub struct ServerStats {
     pub memory: MemoryReport,
     /// Resident memory of the process.
     pub resident_bytes: u64,
-    /// Its peak.
     pub resident_bytes_peak: u64,
-    /// Memory of the machine.
     pub system_bytes: u64,
     /// Connections since the start.
     pub connections_received: u64,
@@ -119,7 +110,6 @@ pub struct ServerStats {
     pub pontoon: Vec<(String, String)>,
 }
 
-/// How often a command was called.
 #[derive(Clone, Debug, Default)]
 pub struct CommandCount {
     /// Its name in the table.
@@ -130,7 +120,6 @@ pub struct CommandCount {
     pub microseconds: u64,
     /// Calls that were refused before execution.
     pub rejected: u64,
-    /// Calls that were answered by an error.
     pub failed: u64,
     /// The failed calls that were caused by the cluster rather than the client.
     pub blamed: u64,

@@ -32,9 +32,7 @@ const ITEM_BYTES: usize = 48;
 pub enum TransactionStep {
     /// Execute it normally: no transaction is involved.
     Ordinary,
-    /// Reply with `OK`.
     Ok,
-    /// Reply with this error.
     Error(&'static str),
     /// Fetch the keys' versions from their shard, and pass them to [`Transaction::watched_at`]. Accept no request from the client until
     /// then, because its later reads must not be older than the watched versions.
@@ -167,7 +165,6 @@ impl Transaction {
         self.queue.as_ref().map(|queue| queue.count)
     }
 
-    /// How many keys are watched.
     pub(super) fn watched(&self) -> usize {
         self.watched.len()
     }
@@ -250,7 +247,6 @@ impl Transaction {
         self.watch_moved = true;
     }
 
-    /// Whether keys are watched.
     pub fn watches(&self) -> bool {
         !self.watched.is_empty()
     }
@@ -274,7 +270,6 @@ impl Transaction {
         Ok(shard)
     }
 
-    /// The reply plan of the queued requests.
     pub fn plan(&self) -> Option<&ReplyPlan> {
         self.queue.as_ref().map(|queue| &queue.plan)
     }

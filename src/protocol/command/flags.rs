@@ -10,7 +10,6 @@ macro_rules! words {
         impl $word {
             const ALL: &[(Self, &str)] = &[$((Self::$variant, $text)),+];
 
-            /// The names of all values.
             pub fn names() -> impl ExactSizeIterator<Item = &'static str> {
                 Self::ALL.iter().map(|(_, name)| *name)
             }
@@ -26,7 +25,6 @@ macro_rules! words {
         pub struct $set(u32);
 
         impl $set {
-            /// Builds a set.
             pub const fn of(words: &[$word]) -> Self {
                 let (mut bits, mut at) = (0, 0);
                 while at < words.len() {
@@ -36,7 +34,6 @@ macro_rules! words {
                 Self(bits)
             }
 
-            /// Whether the set contains the value.
             pub const fn has(self, word: $word) -> bool {
                 self.0 >> word as u32 & 1 == 1
             }
@@ -46,7 +43,6 @@ macro_rules! words {
                 self.0 & other.0 != 0
             }
 
-            /// The names of the values in the set.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
                 $word::ALL.iter().filter(move |(word, _)| self.has(*word)).map(|(_, name)| *name)
             }

@@ -11,7 +11,6 @@ use crate::protocol::resp::request::Args;
 pub struct KeySpec {
     pub place: KeyPlace,
     pub flags: KeyFlags,
-    /// A human-readable note.
     pub note: Option<&'static str>,
 }
 
@@ -25,14 +24,12 @@ pub enum KeyPlace {
         first: u8,
         /// The last one.
         last: i8,
-        /// The distance between keys.
         step: u8,
     },
     /// The argument at `number` gives the key count. The keys follow it, `step` arguments apart.
     Counted {
         /// The position of the number.
         number: u8,
-        /// The distance between keys.
         step: u8,
     },
     /// The argument after the last `STORE` among the options of SORT.
@@ -146,7 +143,6 @@ fn sort_target(args: Args<'_>) -> Option<usize> {
     target
 }
 
-/// The positions of the keys of one request.
 #[derive(Clone, Debug)]
 pub struct KeyPositions<'a> {
     specs: &'static [KeySpec],

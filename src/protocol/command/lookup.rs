@@ -9,10 +9,8 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
 
-/// Why a request does not resolve to a command.
 #[derive(Clone, Copy, Debug)]
 pub enum CommandError {
-    /// No command has this name.
     UnknownCommand,
     /// The command has subcommands, this is none of them.
     UnknownSubcommand,

@@ -95,12 +95,10 @@ pub struct CommandSpec {
     /// The number of arguments, including the name. A negative value gives the minimum.
     pub arity: i8,
     pub flags: flags::Flags,
-    /// Where its keys are.
     pub keys: &'static [KeySpec],
     pub route: Route,
     /// `None` unless it is a task queue command.
     pub queue: Option<QueueHandling>,
-    /// Its ACL categories.
     pub categories: flags::Categories,
     /// Hints for clients that route.
     pub tips: &'static [&'static str],
@@ -108,13 +106,10 @@ pub struct CommandSpec {
     pub group: CommandGroup,
     /// The Redis version that introduced it.
     pub since: &'static str,
-    /// Its time complexity.
     pub complexity: &'static str,
-    /// What it does.
     pub summary: &'static str,
     /// The Redis version that deprecated it, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
-    /// Its subcommands, if it is a container.
     pub subcommands: &'static [CommandSpec],
     /// The feature level that introduces it.
     pub level: Level,
@@ -197,7 +192,6 @@ impl CommandSpec {
     }
 }
 
-/// The documentation group of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the words are Redis's")]
 pub enum CommandGroup {

@@ -16,7 +16,6 @@ const GROUP_OF_XREAD: &str = "ERR The GROUP option is only supported by XREADGRO
 const NO_ACK_OF_XREAD: &str = "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.";
 const NO_GROUP: &str = "ERR Missing GROUP option for XREADGROUP";
 
-/// What a read of streams asks for.
 #[derive(Clone, Debug)]
 pub struct StreamRead {
     /// The `BLOCK` timeout. `None` means no timeout.
@@ -32,10 +31,7 @@ pub struct StreamRead {
 }
 
 impl StreamRead {
-    /// Reads XREAD, or XREADGROUP.
-    ///
-    /// # Errors
-    /// The error for the client.
+    /// Parses `XREAD` or `XREADGROUP`. The error is the reply for the client.
     pub fn parse(args: Args<'_>, of_group: bool) -> Result<Self, &'static str> {
         let mut read = Self { timeout: None, count: usize::MAX, no_ack: false, keys: 0..0, group: None };
         for at in stream_options(args) {

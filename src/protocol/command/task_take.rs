@@ -16,7 +16,6 @@ const NOT_POSITIVE: &str = "ERR COUNT and LEASE must be positive, and a lease en
 /// `TASK.TAKE queue [COUNT n] [LEASE ms] [BLOCK ms] [OR queue ...]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TakeRequest {
-    /// The maximum number of tasks.
     pub count: usize,
     /// The lease duration, if given.
     pub lease_ms: Option<u64>,
@@ -29,8 +28,7 @@ pub struct TakeRequest {
 }
 
 impl TakeRequest {
-    /// # Errors
-    /// The error for the client.
+    /// The error is the reply for the client.
     pub fn parse(args: Args<'_>) -> Result<Self, &'static str> {
         let mut request = Self { count: 1, lease_ms: None, waits: false, timeout: None, others: other_queues(args) };
         for at in options(args) {

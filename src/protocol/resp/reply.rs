@@ -60,7 +60,6 @@ impl<'a> ReplyWriter<'a> {
         self.resp3
     }
 
-    /// Switches the protocol version.
     pub const fn set_resp3(&mut self, resp3: bool) {
         self.resp3 = resp3;
     }
@@ -70,7 +69,6 @@ impl<'a> ReplyWriter<'a> {
         self.line(b'+', text.as_bytes());
     }
 
-    /// `+OK`.
     pub fn ok(&mut self) {
         self.out.extend_from_slice(b"+OK\r\n");
     }
@@ -145,7 +143,6 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
-    /// Appends a bulk string, or null for `None`.
     #[inline]
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {

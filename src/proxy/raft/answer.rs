@@ -20,7 +20,6 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
 
 impl Frontend<RaftShards> {
-    /// Handles a node's reply to a request.
     pub(super) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
         let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else { return };
         if self.requests[key].backend.kind == PendingKind::Block

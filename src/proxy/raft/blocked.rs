@@ -48,7 +48,6 @@ pub struct WaitEnds {
 /// A blocked client's wait.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait {
-    /// The blocking request.
     pub request: RequestKey,
     /// The cancel request, once there is one.
     pub cancel: Option<RequestKey>,
@@ -154,7 +153,6 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// The time until the next wait times out.
     pub(super) fn next_timeout(&self) -> Option<Duration> {
         self.backend.wait_ends.timeouts.first().map(|(at, ..)| at.since(self.now))
     }

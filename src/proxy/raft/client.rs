@@ -8,7 +8,6 @@ use super::read_order::Intake;
 use crate::cluster_view::routing::ShardIndex;
 use crate::topology::Slot;
 
-/// The Raft backend's state for one client.
 #[derive(Debug)]
 pub struct RaftClient {
     /// Its request queues, sorted by shard.
@@ -42,7 +41,6 @@ pub struct RaftClient {
 }
 
 impl RaftClient {
-    /// A newly connected client.
     pub const fn new(born_at: u64) -> Self {
         Self {
             queues: Vec::new(),

@@ -59,7 +59,6 @@ pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
 }
 
 impl Frontend<RaftShards> {
-    /// Why a request fails.
     pub(super) fn cause_of_failure(&self, request: &Request) -> Cause {
         let named = request.backend.refused.filter(|reason| reason.is_timeout()).and_then(Cause::of_refusal);
         let has_leader = self.backend.routing.leader_node(request.shard).is_some();

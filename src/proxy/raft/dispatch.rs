@@ -428,7 +428,6 @@ impl Frontend<RaftShards> {
         client.backend.queues[at].remove(&mut self.requests, key);
     }
 
-    /// Fails the requests whose deadline has passed.
     pub(super) fn expire_requests(&mut self) {
         let (now, grace) = (self.now, ANSWER_GRACE + self.backend.round_trip());
         let overdue = self.requests.select(|f| match f.state {

@@ -448,7 +448,6 @@ impl Frontend<RaftShards> {
         &self.backend.routing
     }
 
-    /// The newest known catalog.
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.backend.catalog.as_ref().map(|(catalog, _)| catalog)
     }

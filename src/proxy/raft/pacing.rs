@@ -16,7 +16,6 @@ use crate::protocol::deadlines;
 /// A connection that has moved no bulk data for this long is not the reason for a delay.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// The progress of one queue.
 #[derive(Debug, Default)]
 pub struct QueuePace {
     /// When it last got a reply, or was seen to wait for something other than its shard.

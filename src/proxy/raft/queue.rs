@@ -106,7 +106,6 @@ impl RequestQueue {
         self.delay.get_or_insert_default().note(waited_for, born, now);
     }
 
-    /// Adds a waiting request at the end.
     pub fn append(&mut self, requests: &mut Requests, key: RequestKey) {
         let request = &mut requests[key];
         request.state = State::Waiting;

@@ -23,7 +23,6 @@ const LIGHT_BYTES_MAX: usize = 64 * 1024;
 /// The kind of a request, without a write ID. A write may get its ID only at dispatch, when this becomes a [`RequestKind`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PendingKind {
-    /// A single read or write command.
     #[default]
     Command,
     /// A command over all keys. Its body starts with the slots to cover.
@@ -39,7 +38,6 @@ pub enum PendingKind {
     },
     /// A long poll: a read that waits for a limited time while it finds nothing.
     Listen,
-    /// A blocking command.
     Block,
     /// Cancels the blocking command that has the same write ID.
     Cancel {
@@ -50,11 +48,9 @@ pub enum PendingKind {
     },
 }
 
-/// The parts of a split command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitParts {
     pub merge: Merge,
-    /// The number of parts.
     pub count: u32,
     /// Whether the request was split again after it got its write IDs, so that the part numbers have gaps.
     pub recut: bool,
@@ -89,7 +85,6 @@ pub struct ReadState {
     pub nodes_lost: u8,
 }
 
-/// The Raft backend's state for one request.
 #[derive(Debug)]
 pub struct RaftRequest {
     pub next_in_queue: RequestKey,
@@ -245,7 +240,6 @@ impl Request {
         }
     }
 
-    /// Whether the body is a transaction.
     pub const fn is_transaction(&self) -> bool {
         matches!(self.backend.kind, PendingKind::Transaction | PendingKind::CrossShard { is_transaction: true })
     }

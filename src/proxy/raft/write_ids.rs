@@ -17,7 +17,6 @@ pub struct WriteIds {
 }
 
 impl WriteIds {
-    /// The state of a new session.
     pub const fn new() -> Self {
         Self { low: 1, open: VecDeque::new() }
     }

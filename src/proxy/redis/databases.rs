@@ -22,14 +22,12 @@ const DATABASES_MAX: usize = 64;
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 const TOO_MANY: &str = "ERR too many databases are in use through this proxy";
 
-/// A database that clients use.
 #[derive(Debug)]
 pub struct UsedDatabase {
     number: u32,
     /// The pool for each group, by group index.
     twins: Vec<usize>,
     clients: usize,
-    /// When it was last used.
     used: Moment,
     /// The error from a server that does not have this database.
     refusal: Option<String>,

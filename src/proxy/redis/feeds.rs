@@ -29,7 +29,6 @@ const QUIET_MAX: Duration = Duration::from_secs(10);
 /// A feed without subscribers is closed after this time.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
-/// One feed connection.
 #[derive(Debug)]
 pub struct Feed {
     shard: usize,

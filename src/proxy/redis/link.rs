@@ -10,10 +10,8 @@ use crate::frontend::routing::request::RequestKey;
 use crate::net::Moment;
 use crate::protocol::resp::reply_scan::ReplyScan;
 
-/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Connecting.
     Opening,
     /// Connected, with the handshake in progress.
     Greeting,
@@ -23,7 +21,6 @@ pub enum Stage {
     Closed,
 }
 
-/// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     /// Shared by the requests of all clients.
@@ -38,18 +35,13 @@ pub enum Use {
     Scout,
 }
 
-/// What a reply is the answer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnswerTo {
     /// The request with this ID, unless it has been abandoned.
     Request(u64),
-    /// `AUTH`.
     Auth,
-    /// `HELLO 3`.
     Hello,
-    /// `SELECT`.
     Select,
-    /// `CLIENT ID`.
     Id,
     /// `ROLE`, or the equivalent sentinel query, and when it was sent.
     Role(Moment),
@@ -65,10 +57,8 @@ pub enum AnswerTo {
     Nothing,
 }
 
-/// An expected reply.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected {
-    /// What it answers.
     pub due: AnswerTo,
     /// The number of replies still to come.
     pub replies: u32,
@@ -76,17 +66,12 @@ pub struct Expected {
     pub end: u64,
 }
 
-/// One connection.
 #[derive(Debug)]
 pub struct Link {
-    /// The index of its server.
     pub server: usize,
-    /// What it is for.
     pub usage: Use,
-    /// Whether it speaks RESP3.
     pub resp3: bool,
     pub stage: Stage,
-    /// Bytes to send.
     pub outbox: Outbox,
     /// The expected replies, in order.
     pub due: VecDeque<Expected>,
@@ -112,14 +97,12 @@ pub struct Link {
     pub run: Option<String>,
     /// Requests to send once it is open.
     pub pending: Vec<RequestKey>,
-    /// When connecting started.
     pub began: Moment,
     /// When data was last received.
     pub heard: Moment,
 }
 
 impl Link {
-    /// A connection that is being opened.
     pub fn new(server: usize, usage: Use, resp3: bool, now: Moment) -> Self {
         Self {
             server,

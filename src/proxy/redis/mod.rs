@@ -61,9 +61,7 @@ use link::{AnswerTo, Link, Stage};
 use request::{RedisClient, RedisRequest};
 use subscriptions::{SubscriptionKind, Subscriptions};
 
-/// No connection.
 const NO_LINK: usize = usize::MAX;
-/// No shard.
 const NO_OWNER: u16 = u16::MAX;
 
 /// One worker's frontend, with groups of Redis servers as its backend.

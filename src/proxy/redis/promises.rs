@@ -20,12 +20,10 @@ use crate::protocol::resp::request::{Args, write_array};
 /// How long a server's `INFO` is cached.
 const BELIEVED: Duration = Duration::from_secs(60);
 
-/// Whether a server supports RESP3.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resp3 {
     /// Not checked since its primary connection was opened.
     Unknown,
-    /// It supports RESP3.
     Spoken,
     /// It rejected `HELLO 3` with this error.
     Refused(String),
@@ -59,7 +57,6 @@ impl Frontend<RedisShards> {
         self.mark_link(link);
     }
 
-    /// Handles a server's reply to `INFO`.
     pub(super) fn take_facts(&mut self, key: usize, reply: &[u8]) {
         let server = self.backend.links[key].server;
         // If `INFO` is denied, the server is left out of what clients see.

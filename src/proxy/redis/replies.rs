@@ -20,7 +20,6 @@ use crate::protocol::resp::reply_scan::{integer, is_error};
 use crate::proxy::raft::LinkError;
 
 impl Frontend<RedisShards> {
-    /// Handles bytes from a server.
     pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
         let key = node.at();
         let Some(link) = self.backend.links.get_mut(key) else { return };
@@ -323,7 +322,6 @@ impl Frontend<RedisShards> {
         format!("-{text}\r\n")
     }
 
-    /// Handles a server's reply to a request.
     #[inline]
     fn take_answer(&mut self, key: RequestKey, link: usize, body: &[u8], large: Option<Bytes>) {
         if self.clients[self.requests[key].client].backend.refused > 0 && self.is_stale(key) {
@@ -350,12 +348,10 @@ impl Frontend<RedisShards> {
         self.note_if_slow(key, 0, |request| request.body().into());
     }
 
-    /// The output buffer of a connection.
     pub fn node_output(&self, node: NodeIndex) -> &Outbox {
         self.backend.links.get(node.at()).map_or(&self.backend.no_output, |link| &link.outbox)
     }
 
-    /// Records that `count` bytes were sent on a connection.
     pub fn node_sent(&mut self, node: NodeIndex, count: usize) {
         if let Some(link) = self.backend.links.get_mut(node.at()) {
             link.outbox.advance(count);

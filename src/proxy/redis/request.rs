@@ -10,7 +10,6 @@ pub const QUEUES: usize = 3;
 /// The index of the queue for dedicated connections.
 pub const OWN: usize = 2;
 
-/// The Redis backend's state for one client.
 #[derive(Debug, Default)]
 pub struct RedisClient {
     /// How many of its requests wait for a leader after a refusal.
@@ -31,7 +30,6 @@ pub struct RedisClient {
     pub listening: Option<Box<OwnTopics>>,
 }
 
-/// The Redis backend's state for one request.
 #[derive(Debug)]
 pub struct RedisRequest {
     /// The connection that it was sent on.

@@ -238,14 +238,12 @@ impl Frontend<RedisShards> {
         self.fail(key, outcome, &text);
     }
 
-    /// Fails a request with this error text.
     pub(super) fn fail(&mut self, key: RequestKey, outcome: Outcome, text: &str) {
         self.count_answer(key, outcome);
         let reply = format!("-{text}\r\n");
         self.finish(key, reply.as_bytes(), None);
     }
 
-    /// Fails the requests whose deadline has passed.
     pub(super) fn expire_requests(&mut self) {
         let overdue = self.requests.select(|request| {
             let waits = matches!(request.state, State::Waiting | State::Handed);

@@ -28,9 +28,7 @@ use crate::topology::Slot;
 /// The kinds of subscription. Each has its own namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionKind {
-    /// One channel.
     Channel,
-    /// All channels that match a pattern.
     Pattern,
     /// One channel, on a single group.
     Sharded,
@@ -44,7 +42,6 @@ pub struct Topic {
     pub name: Arc<[u8]>,
     /// The group that has it, or `None` for all groups.
     pub shard: Option<usize>,
-    /// The subscribers.
     pub clients: BTreeSet<ClientId>,
     /// The number of unanswered subscribe requests.
     wanted: u32,
@@ -110,14 +107,12 @@ impl OwnTopics {
         if matches!(kind, SubscriptionKind::Sharded) { &mut self.sharded } else { &mut self.shared }
     }
 
-    /// Whether there are no subscriptions.
     pub fn is_empty(&self) -> bool {
         self.shared.is_empty() && self.sharded.is_empty()
     }
 }
 
 impl Subscriptions {
-    /// The index of a topic, if it exists.
     pub(super) fn find(&self, kind: SubscriptionKind, name: &[u8]) -> Option<u32> {
         self.names[kind as usize].get(name).copied()
     }
@@ -333,7 +328,6 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Fails the subscribe requests whose deadline has passed.
     pub(super) fn expire_subscribers(&mut self) {
         for shard in self.backend.subscriptions.waiting.keys().copied().collect::<Vec<_>>() {
             while let Some(first) = self.backend.subscriptions.waiting.get(&shard).and_then(VecDeque::front)

@@ -21,18 +21,14 @@ use crate::topology::config::ClientPolicy;
 
 /// How often the connected plaintext clients are recorded.
 const NOTE_INTERVAL: Duration = Duration::from_secs(50);
-/// The maximum number of handshake steps per turn.
 const HANDSHAKES_PER_TURN_MAX: usize = 8;
 
-/// A client's transport.
 pub enum Transport {
-    /// Plaintext.
     Plain,
     /// Unknown until the first byte arrives.
     Unknown,
     /// A TLS handshake in progress, and whether it is queued.
     Handshake(Box<TlsSession>, bool),
-    /// An established TLS session.
     Tls(Box<TlsSession>),
 }
 
@@ -167,7 +163,6 @@ impl<B: BackendLinks> Worker<B> {
         self.again.push(Socket::Handshakes);
     }
 
-    /// Closes the clients whose handshake has timed out.
     pub(super) fn end_late_handshakes(&mut self) {
         while let Some(&(_, ClientRef { id, serial })) =
             self.tls.handshakes.deadlines.front().filter(|(at, ..)| *at <= self.now)

@@ -25,9 +25,7 @@ const ACCEPTED_PER_TURN_MAX: u32 = 64;
 /// The maximum number of reads per client and turn, so that a fast sender cannot stall the others.
 pub(super) const READS_PER_TURN_MAX: u32 = 4;
 
-/// A client's socket.
 pub struct ClientSocket {
-    /// The client's serial number.
     pub(super) serial: u64,
     pub(super) stream: TcpStream,
     pub(super) from: IpAddr,
@@ -40,7 +38,6 @@ pub struct ClientSocket {
 }
 
 impl<B: BackendLinks> Worker<B> {
-    /// Accepts pending connections.
     pub(super) fn accept(&mut self, port: Port) {
         for _ in 0..ACCEPTED_PER_TURN_MAX {
             let Some(accepted) = self.listeners[port as usize].as_ref().map(std::net::TcpListener::accept) else {
@@ -225,7 +222,6 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Handles a socket error.
     pub(super) fn client_broke(&mut self, id: ClientId) {
         self.engine.client_broke(id);
         self.clients[id.index()] = None;

@@ -23,7 +23,6 @@ const LINGERING_MAX: Duration = Duration::from_millis(4500);
 /// The maximum number of reads that discard input, per socket and check.
 const READS_MAX: usize = 256;
 
-/// A worker's state during shutdown.
 pub(super) struct Drain {
     began: Moment,
     /// Sockets that are shut down for writing, each with the time of its last check.

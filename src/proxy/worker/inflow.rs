@@ -28,7 +28,6 @@ pub struct Inflow {
     was_large: bool,
 }
 
-/// The result of a read.
 #[derive(Debug)]
 pub enum Inflowing {
     /// This many bytes.
@@ -37,9 +36,7 @@ pub enum Inflowing {
     More(usize),
     /// No data for now.
     Nothing,
-    /// EOF.
     End,
-    /// The connection broke.
     Broken(Error),
 }
 
@@ -51,7 +48,6 @@ impl Inflow {
         self.ended |= ready.ended;
     }
 
-    /// Whether a read may find something.
     #[inline]
     pub const fn is_readable(&self) -> bool {
         self.readable

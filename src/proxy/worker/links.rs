@@ -29,7 +29,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection is closed if its peer acknowledges nothing for this long.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 
-/// The socket to a node.
 #[derive(Default)]
 pub struct LinkSocket {
     /// The connection, once established.
@@ -38,7 +37,6 @@ pub struct LinkSocket {
     pub(super) tls: Option<Box<TlsSession>>,
     /// Whether the engine was told that it is connected.
     pub(super) is_open: bool,
-    /// The number of the connection attempt.
     pub(super) attempt: u64,
     /// Connects in progress. Each address is tried in parallel with earlier ones that have not responded (Happy Eyeballs).
     tries: Vec<TcpStream>,
@@ -102,7 +100,6 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Handles the result of a DNS lookup.
     pub(super) fn looked_up(&mut self, name: &str, found: Result<Vec<SocketAddr>>) {
         self.answer_names(name, found);
         self.look_up_names();
@@ -254,7 +251,6 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Handles a socket error on a link.
     pub(super) fn link_broke(&mut self, node: NodeIndex, reason: &LinkError) {
         self.disconnect(node);
         B::lost(&mut self.engine, node, reason);

@@ -25,13 +25,10 @@ const THREADS_IN_ALL_MAX: usize = 256;
 /// A connection attempt that waits for a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedName {
-    /// The node to connect to.
     pub node: NodeIndex,
-    /// The number of the connection attempt.
     pub attempt: u64,
     /// The name, with a port.
     pub name: String,
-    /// When it started waiting.
     pub since: Moment,
 }
 

@@ -10,14 +10,13 @@ use crate::net::readiness::Bell;
 use crate::protocol::internal::identity::CancelHow;
 use crate::proxy::links::Upstreams;
 
-/// A message to a worker.
 #[derive(Debug)]
 pub enum Mail {
     /// The initial or updated upstream configuration.
     Upstreams(Upstreams),
     /// Send your connection list to the worker with this number, for its client .
     ListViews(usize, ClientRef),
-    /// Another worker's connection list, for a client .
+    /// Another worker's connection list, for a client.
     Views(ClientRef, Vec<ClientView>),
     /// The result of a DNS lookup.
     Resolved(String, std::io::Result<Vec<std::net::SocketAddr>>),
@@ -59,10 +58,7 @@ pub struct Inbox {
     pub(super) bell: Arc<Bell>,
 }
 
-/// Creates the channel for a worker.
-///
-/// # Errors
-/// No file descriptor is available.
+/// Creates the channel for a worker. Fails if no file descriptor is available.
 pub fn postbox() -> std::io::Result<(Postbox, Inbox)> {
     let (sender, receiver) = mpsc::channel();
     let bell = Arc::new(Bell::new()?);

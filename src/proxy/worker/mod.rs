@@ -42,16 +42,13 @@ use lookups::Lookups;
 pub use mail::{Inbox, Mail, Postbox, postbox};
 use write_coalescing::{Came, WriteCoalescing};
 
-/// The maximum size of one read.
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// The tick interval while a short timeout or backoff is pending.
 const TICK_SOON: Duration = Duration::from_millis(2);
-/// The normal tick interval.
 const TICK: Duration = Duration::from_millis(20);
 /// The tick interval when there have been no requests for a while.
 const TICK_AT_REST: Duration = Duration::from_millis(250);
 
-/// A worker's startup options.
 #[derive(Debug)]
 pub struct WorkerOptions {
     /// Its number, from 0.
@@ -59,12 +56,9 @@ pub struct WorkerOptions {
     pub settings: Settings,
     /// Its non-blocking listener, one of several on the same port.
     pub listener: TcpListener,
-    /// Its listener for memcached clients, if enabled.
     pub memcached_listener: Option<TcpListener>,
-    /// Its listener for beanstalkd clients, if enabled.
     pub beanstalk_listener: Option<TcpListener>,
     pub clock: Clock,
-    /// What it shares with the rest of its process.
     pub shared: Shared,
     /// Where the newest catalog is published.
     pub catalog: Arc<ArcSwapOption<Catalog>>,
@@ -113,7 +107,6 @@ impl Socket {
     }
 }
 
-/// One worker.
 struct Worker<B: BackendLinks> {
     engine: Frontend<B>,
     readiness: Readiness,
@@ -156,10 +149,7 @@ struct Worker<B: BackendLinks> {
     done: bool,
 }
 
-/// Runs a worker on this thread until it is drained.
-///
-/// # Errors
-/// Polling the sockets failed.
+/// Runs a worker on this thread until it is drained, or polling the sockets fails.
 pub fn run<B: BackendLinks>(options: WorkerOptions) -> std::io::Result<()> {
     write_coalescing::sharpen_timers();
     let mut worker = Worker::<B>::new(options)?;

@@ -14,7 +14,7 @@ const NODE: NodeIndex = NodeIndex(0);
 const OTHER: NodeIndex = NodeIndex(1);
 /// The first client. `NOBODY` has the ID before it.
 const CLIENT: ClientId = ClientId(1);
-/// Nobody can be connected to there: the kernel refuses at once.
+/// An address to which the kernel refuses connections immediately.
 const NOWHERE: &str = "255.255.255.255:1";
 
 /// Notes what it is told of connections.

@@ -30,7 +30,6 @@ pub struct Came {
     pub requests: u64,
     /// The number of reads that returned data so far.
     pub reads: u64,
-    /// The number of connected clients.
     pub clients: u64,
 }
 
@@ -46,7 +45,6 @@ pub struct WriteCoalescing {
 }
 
 impl WriteCoalescing {
-    /// Starts with no measured load.
     pub const fn new(now: Moment) -> Self {
         let then = Came { requests: 0, reads: 0, clients: 0 };
         Self { window_began: now, then, promised: 0, length: PAUSE_MAX, reads_sent_on: 0 }

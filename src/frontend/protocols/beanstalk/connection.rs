@@ -30,7 +30,6 @@ struct Asked {
     margin: Option<Moment>,
 }
 
-/// The state of one beanstalkd connection.
 #[derive(Debug)]
 pub struct BeanstalkClient {
     pub(super) parser: BeanstalkParser,
@@ -77,7 +76,6 @@ impl BeanstalkClient {
         }
     }
 
-    /// Counts an accepted request.
     pub(super) fn count(&mut self, verb: JobVerb, port: &BeanstalkPort) {
         port.commands[verb as usize].add(1);
         let (is_counted, tally) = match verb {

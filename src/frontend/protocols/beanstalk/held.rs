@@ -10,7 +10,6 @@ use crate::net::Moment;
 /// How long a token is kept past its deadline, because leases do not run down while a shard has no leader.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// A job that was reserved.
 #[derive(Debug)]
 pub(super) struct HeldJob {
     /// The key of its tube.

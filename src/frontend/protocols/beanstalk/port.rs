@@ -75,7 +75,6 @@ pub(super) struct OpenTube {
     history: [SharedCount; 3],
 }
 
-/// The shared state of the beanstalkd port.
 #[derive(Debug, Default)]
 pub struct BeanstalkPort {
     /// The key of its tube namespace, or empty if the port is disabled.
@@ -95,7 +94,6 @@ pub struct BeanstalkPort {
 }
 
 impl BeanstalkPort {
-    /// Creates the state for the namespace `space`.
     pub fn new(space: &str, job_bytes_max: usize) -> Self {
         Self { space: format!("{{{space}}}").into_bytes(), job_bytes_max, ..Self::default() }
     }

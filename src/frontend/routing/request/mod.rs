@@ -105,7 +105,6 @@ pub struct Delivery {
 pub struct Request<B: Backend> {
     serial: u32,
     pub state: State,
-    /// How the answer is handled.
     pub answer: Answer<B>,
     pub client: ClientId,
     /// The next request in the client's reply order.
@@ -118,14 +117,12 @@ pub struct Request<B: Backend> {
     /// The client's database.
     pub selection: Selection,
     pub level: ReadLevel,
-    /// How its client is answered.
     pub delivery: Delivery,
     /// For metrics.
     pub class: CommandClass,
     pub command: CommandRow,
     /// When it arrived.
     pub born: Moment,
-    /// When it times out.
     pub deadline: Moment,
     /// The bytes that it counts toward its client's in-flight limit.
     pub cost_bytes: usize,
@@ -223,7 +220,6 @@ impl<B: Backend> Request<B> {
     }
 }
 
-/// All records of a worker.
 #[derive(Debug)]
 pub struct Requests<B: Backend> {
     records: Vec<Request<B>>,
@@ -329,12 +325,10 @@ impl<B: Backend> Requests<B> {
         (request.state != State::Free && u64::from(request.serial) == id >> 32).then_some(RequestKey(key))
     }
 
-    /// How many are in use.
     pub const fn used(&self) -> usize {
         self.records.len() - self.free.len()
     }
 
-    /// The records in use for which `matches` holds.
     pub fn select(&self, matches: impl Fn(&Request<B>) -> bool) -> Vec<RequestKey> {
         let used =
             self.records.iter().enumerate().filter(|(_, request)| request.state != State::Free && matches(request));

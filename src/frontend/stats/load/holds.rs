@@ -30,7 +30,6 @@ impl Holds {
         self.held.insert(id, hold);
     }
 
-    /// Removes a disconnected client.
     pub fn forget(&mut self, id: ClientId) {
         self.held.remove(&id);
     }

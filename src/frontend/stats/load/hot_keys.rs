@@ -20,9 +20,7 @@ use crate::topology::{Database, Slot};
 /// On average, one request in this many is sampled.
 pub const SAMPLE_ONE_IN: u64 = 64;
 
-/// The number of entries per set.
 const WAYS: usize = 8;
-/// The number of sets.
 const SETS: usize = 64;
 /// The length of a key's sample history, in seconds.
 const SECONDS_MAX: usize = 10;
@@ -30,7 +28,6 @@ const SECONDS_MAX: usize = 10;
 const SILENT_SECONDS_MAX: usize = 3;
 /// The fewest samples from which a rate is reported.
 const SAMPLES_MIN: u64 = 5;
-/// The most keys that are tracked.
 const FOLLOWED_MAX: usize = 128;
 /// The most keys that are reported.
 const TOLD_MAX: usize = 32;
@@ -53,7 +50,6 @@ struct Place {
     start: Vec<u8>,
 }
 
-/// The tracked keys.
 #[derive(Debug, Default)]
 pub struct HotKeys {
     /// Keyed by hash.

@@ -30,13 +30,9 @@ use crate::topology::ShardName;
 /// The reporting interval.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The most shards in a report.
 const SHARDS_MAX: usize = 256;
-/// The most commands in a report.
 const COMMANDS_MAX: usize = 32;
-/// The most users in a report.
 const USERS_MAX: usize = 32;
-/// The most slow requests in a report.
 const SLOW_MAX: usize = 20;
 
 /// Makes the reports of one process.
@@ -46,7 +42,6 @@ pub struct LoadMeter {
     run_id: String,
     process: Arc<Process>,
     server_state: Arc<ServerState>,
-    /// The sequence number of the last report.
     number: u64,
     looked: Moment,
     /// The activity counters at the last report, if it showed no load.
@@ -72,7 +67,6 @@ struct Counts {
 }
 
 impl LoadMeter {
-    /// For a process that has counted nothing yet.
     pub fn new(name: String, run_id: String, process: Arc<Process>, server_state: Arc<ServerState>) -> Self {
         Self {
             name,
@@ -90,7 +84,6 @@ impl LoadMeter {
         }
     }
 
-    /// Whether the next report is due.
     pub fn is_due(&self, now: Moment) -> bool {
         now.since(self.looked) >= LOOK_EVERY
     }

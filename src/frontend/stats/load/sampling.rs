@@ -24,7 +24,6 @@ pub struct RequestSampler {
 }
 
 impl RequestSampler {
-    /// Creates a sampler for a worker that has served no requests yet.
     pub fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let first = distance(&mut random);
@@ -71,7 +70,6 @@ pub fn count_sample(stats: &WorkerStats, database: Database, spec: &CommandSpec,
     stats.samples.count(database, keys.take(KEYS_MAX));
 }
 
-/// Counts requests of a client for its user.
 #[inline(never)]
 pub fn count_for_user(session: &mut Session, stats: &WorkerStats, requests: u64) {
     if let Some(seat) = session.seat_mut() {

@@ -163,7 +163,6 @@ impl<B: Backend> Frontend<B> {
         matches!(&self.requests[whole].answer, Answer::Scatter(scatter) if scatter.missing == 1 && !scatter.info)
     }
 
-    /// Puts a request of a client into the slow log.
     pub(in crate::frontend) fn keep_slow(
         &self,
         id: ClientId,

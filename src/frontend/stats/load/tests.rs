@@ -39,7 +39,7 @@ impl Metered {
         self.side.client_opened(Session::new(id, ReadLevel::Session, self.side.now), None, None)
     }
 
-    /// Sends requests that `;` divides.
+    /// Sends requests that are separated by `;`.
     fn send(&mut self, client: ClientId, requests: &str) {
         self.side.client_data(client, format!("{}\r\n", requests.replace(';', "\r\n")).as_bytes());
     }

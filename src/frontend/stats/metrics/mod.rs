@@ -16,15 +16,12 @@ pub use rows::{PROCESS_COUNTERS, PROCESS_GAUGES, Row, WORKER_COUNTERS, WORKER_GA
 /// The command classes that label metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CommandClass {
-    /// Reads of one shard.
     Read,
-    /// Writes to one shard.
     Write,
     /// Parts of commands over several shards.
     Multi,
     /// Answered by the proxy itself.
     Connection,
-    /// Commands that may block.
     Blocking,
 }
 
@@ -32,7 +29,6 @@ impl CommandClass {
     /// All, in the order of their numbers.
     pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::Multi, Self::Connection, Self::Blocking];
 
-    /// The label.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -44,7 +40,6 @@ impl CommandClass {
     }
 }
 
-/// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// With a reply.
@@ -61,7 +56,6 @@ impl Outcome {
     /// All, in the order of their numbers.
     pub const ALL: [Self; 4] = [Self::Ok, Self::Error, Self::TimedOut, Self::Unknown];
 
-    /// The label.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -83,13 +77,11 @@ impl Counter {
         self.0.store(self.get().wrapping_add(more), Ordering::Relaxed);
     }
 
-    /// Sets the value.
     #[inline]
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// The current value.
     #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -107,7 +99,6 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    /// Records one latency.
     pub fn record(&self, span: Duration) {
         let us = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
         let bucket = BUCKETS_US.iter().position(|b| us <= *b).unwrap_or(BUCKETS_US.len());
@@ -126,10 +117,8 @@ impl Latencies {
     }
 }
 
-/// What a worker counts per shard.
 #[derive(Debug)]
 pub struct ShardStats {
-    /// The shard's label.
     pub name: ShardName,
     /// Requests that failed because of the cluster rather than the client.
     pub failed: Counter,
@@ -137,21 +126,17 @@ pub struct ShardStats {
 }
 
 impl ShardStats {
-    /// Creates zeroed counters.
     pub fn new(name: ShardName) -> Self {
         Self { name, failed: Counter::default(), latencies: Default::default() }
     }
 
-    /// The latencies of one kind of request.
     pub const fn latencies(&self, class: CommandClass, outcome: Outcome) -> &Latencies {
         &self.latencies[class as usize][outcome as usize]
     }
 }
 
-/// What a worker counts per node.
 #[derive(Debug)]
 pub struct NodeStats {
-    /// The node.
     pub name: NodeName,
     /// Connections that were lost or could not be made.
     pub failures: Counter,
@@ -166,18 +151,14 @@ pub struct NodeStats {
 /// Reads that a node answered for a shard.
 #[derive(Debug)]
 pub struct ReadStats {
-    /// The shard.
     pub shard: ShardName,
     /// The node of the replica.
     pub node: NodeName,
-    /// The number of reads.
     pub reads: Counter,
 }
 
-/// What a worker counts per user.
 #[derive(Debug)]
 pub struct UserStats {
-    /// The user.
     pub name: String,
     /// Accepted requests.
     pub requests: Counter,
@@ -187,17 +168,14 @@ pub struct UserStats {
 type Refusals = [Counter; RefusalReason::ALL.len() + 1];
 
 impl WorkerStats {
-    /// The counter of retries after a refusal of this kind.
     pub const fn retries(&self, reason: RefusalReason) -> &Counter {
         &self.retries[reason as usize]
     }
 
-    /// Registers the counters for a shard.
     pub fn add_shard(&self, name: ShardName) -> Arc<ShardStats> {
         add(&self.shards, ShardStats::new(name))
     }
 
-    /// Registers the counters for a node.
     pub fn add_node(&self, name: NodeName) -> Arc<NodeStats> {
         let (failures, up, round_trip_us, in_flight) = Default::default();
         add(&self.nodes, NodeStats { name, failures, up, round_trip_us, in_flight })
@@ -216,22 +194,18 @@ impl WorkerStats {
         known.unwrap_or_else(|| add(&self.users, UserStats { name: name.to_owned(), requests: Counter::default() }))
     }
 
-    /// The counters of all users.
     pub fn users(&self) -> Vec<Arc<UserStats>> {
         read(&self.users)
     }
 
-    /// The counters of all shards.
     pub fn shards(&self) -> Vec<Arc<ShardStats>> {
         read(&self.shards)
     }
 
-    /// The counters of all nodes.
     pub fn nodes(&self) -> Vec<Arc<NodeStats>> {
         read(&self.nodes)
     }
 
-    /// The read counters of all replicas.
     pub fn reads(&self) -> Vec<Arc<ReadStats>> {
         read(&self.reads)
     }

@@ -17,7 +17,6 @@ macro_rules! worker_stats {
         counters { $($counter:ident: $counter_name:literal, $counter_meaning:literal;)* }
         others { $($(#[$doc:meta])* $visible:vis $other:ident: $kind:ty,)* }
     ) => {
-        /// All counters of one worker.
         #[derive(Debug, Default)]
         pub struct WorkerStats {
             $(#[doc = $gauge_meaning] pub $gauge: Counter,)*
@@ -25,7 +24,6 @@ macro_rules! worker_stats {
             $($(#[$doc])* $visible $other: $kind,)*
         }
 
-        /// The per-worker gauges.
         pub const WORKER_GAUGES: &[Row] =
             &[$(($gauge_name, $gauge_meaning, |process| process.sum(|worker| &worker.$gauge)),)*];
         /// The per-worker monotonic counters.
@@ -100,7 +98,6 @@ worker_stats! {
     }
 }
 
-/// The process-wide gauges.
 #[rustfmt::skip]
 pub const PROCESS_GAUGES: &[Row] = &[
     ("catalog_revision", "Catalog revision; with Redis shards, the version of the configuration file",

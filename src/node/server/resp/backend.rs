@@ -61,7 +61,6 @@ pub struct OwnReplicas {
 /// Node-wide statistics for `INFO` and `WAIT`.
 #[derive(Debug)]
 pub struct NodeFacts {
-    /// How long the process has been running.
     pub uptime: Duration,
     /// Connections of all kinds.
     pub connections: u64,
@@ -73,7 +72,6 @@ pub struct NodeFacts {
     pub replicas_acknowledging: usize,
 }
 
-/// The backend's state for one request.
 #[derive(Debug, Default)]
 pub struct OwnRequest {
     /// The shard's ID, which is stable across catalog revisions.
@@ -278,7 +276,6 @@ impl OwnReplicas {
 #[derive(Debug)]
 pub struct Sent {
     pub head: RequestHead,
-    /// Where its answer goes.
     pub ticket: Ticket,
     bytes: Vec<u8>,
     large: Option<Bytes>,
@@ -385,7 +382,6 @@ impl Clients {
         ticket.connection == NO_CONNECTION && self.requests.find(ticket.id).is_some()
     }
 
-    /// Handles a reply.
     pub fn replied(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
         let Some(key) = self.find(ticket) else { return };
         let client = self.requests[key].client;

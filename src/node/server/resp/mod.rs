@@ -31,7 +31,6 @@ const PIPELINE_DEPTH_MAX: u32 = 16_384;
 /// Unread reply bytes above which a client is no longer read.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 
-/// Creates the frontend for plain RESP clients.
 fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock, session: SessionId) -> Clients {
     let stats = Arc::new(WorkerStats::default());
     let constant = ServerStats {

@@ -51,7 +51,6 @@ impl SendQueue {
         self.waiting.len() == 1
     }
 
-    /// The request that is sent next.
     pub fn front(&self) -> Option<RequestKey> {
         self.waiting.front().map(|(request, _)| *request)
     }

@@ -36,7 +36,6 @@ pub struct Sockets {
 }
 
 struct Socket {
-    /// The client's serial number.
     serial: u64,
     stream: Rc<Stream>,
     /// Wakes the task that reads it.
@@ -244,7 +243,6 @@ pub fn tick(node: &mut Node) {
     }
 }
 
-/// Writes to the clients that have replies.
 pub fn flush(node: &mut Node, shared: &SharedNode) {
     let Some(clients) = &mut node.connections.clients else { return };
     let ids = clients.dirty_clients();

@@ -21,10 +21,8 @@ const SOUND_AGAIN: Duration = Duration::from_secs(2);
 /// The node addresses in the proxy's local file.
 pub type Filed = HashMap<NodeName, String>;
 
-/// The address state of a node connection.
 #[derive(Debug, Default)]
 pub struct LinkAddress {
-    /// The address in use.
     addr: String,
     /// Connection attempts since the node was last reached.
     tries: u32,

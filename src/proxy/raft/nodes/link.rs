@@ -18,10 +18,8 @@ use crate::proxy::raft::pacing::Flow;
 use crate::proxy::raft::pubsub::HubLink;
 use crate::topology::{Level, Revision};
 
-/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Not connected.
     Closed,
     /// Our `Hello` is queued or sent, and the node has not answered yet.
     Greeting,
@@ -29,13 +27,11 @@ pub enum Stage {
     Open,
 }
 
-/// One node connection.
 #[derive(Debug)]
 pub struct Link {
     pub stage: Stage,
     /// The failure detector for the node.
     pub health: Health,
-    /// Bytes to send.
     pub outbox: Outbox,
     /// Whether it is busy with bulk data.
     pub flow: Flow,
@@ -71,7 +67,6 @@ pub struct Link {
 }
 
 impl Link {
-    /// A link that has never connected.
     pub fn new(health: Health) -> Self {
         Self {
             stage: Stage::Closed,
@@ -161,9 +156,6 @@ impl Link {
     }
 
     /// Adds a frame to a fragmented message, and returns the message once it is complete.
-    ///
-    /// # Errors
-    /// [`FrameError::Interleaved`] or [`FrameError::MessageTooLong`].
     pub fn gather(&mut self, frame: RawFrame<'_>, bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
         let (kind, pieces) = self.cut.get_or_insert_with(|| (frame.kind, Vec::new()));
         if *kind != frame.kind {

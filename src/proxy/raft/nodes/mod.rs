@@ -31,7 +31,6 @@ use link::{FRAME_BYTES_MAX, Stage};
 /// The minimum rate at which an overloaded node processes a large request. It sends nothing meanwhile.
 const WORK_BYTES_PER_MS: usize = 16 * 1024;
 
-/// Why a node connection was closed.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// The node sent an invalid frame.
@@ -46,14 +45,8 @@ pub enum LinkError {
     /// The node closed the connection with this reason.
     #[error("refused: {0}")]
     Goodbye(String),
-    /// The node belongs to another cluster.
     #[error("it belongs to cluster {theirs}, this proxy to {ours}")]
-    WrongCluster {
-        /// The node's cluster ID.
-        theirs: String,
-        /// The proxy's cluster ID.
-        ours: String,
-    },
+    WrongCluster { theirs: String, ours: String },
     /// Another node answered at the address.
     #[error("node {0} answered at its address")]
     WrongNode(NodeName),
@@ -454,12 +447,10 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// The output buffer for a node.
     pub fn node_output(&self, node: NodeIndex) -> &Outbox {
         &self.backend.links[node.at()].outbox
     }
 
-    /// Records that `count` bytes were sent to a node.
     pub fn node_sent(&mut self, node: NodeIndex, count: usize) {
         let link = &mut self.backend.links[node.at()];
         link.outbox.advance(count);

@@ -75,7 +75,6 @@ impl Frontend<RaftShards> {
         (now.since(since) < PATIENCE + self.backend.round_trip()).then(|| self.clients.postpone(id))
     }
 
-    /// Handles a node's roster.
     pub(super) fn take_roster(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         let roster = serde_json::from_slice(payload).map_err(|_| FrameError::Malformed("roster"))?;
         self.backend.links[node.at()].roster.told = Some((self.now, roster));

@@ -49,7 +49,6 @@ struct HeldReply {
     is_advancing: bool,
 }
 
-/// All replies with blanks.
 #[derive(Debug, Default)]
 pub struct Blanks {
     /// The blanks of the reply that is being written.

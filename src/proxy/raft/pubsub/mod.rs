@@ -23,7 +23,6 @@ use crate::protocol::internal::pubsub::{FromHub, LANES, TopicKind, Topics, check
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// A worker's pub/sub state.
 #[derive(Debug, Default)]
 pub struct Messages {
     /// The subscriptions, each with its start time.
@@ -46,7 +45,6 @@ impl Messages {
         Self { started, ..Self::default() }
     }
 
-    /// Whether the reply that is being written has blanks.
     pub const fn has_blanks(&self) -> bool {
         self.blanks.are_open()
     }
@@ -87,7 +85,6 @@ impl Frontend<RaftShards> {
         may_lose_messages || self.backend.messages.blanks.have_pending_effects()
     }
 
-    /// Handles a pub/sub frame from a node.
     pub(super) fn take_from_hub(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         match FromHub::decode(payload)? {
             FromHub::Batch { feed, position, age, notices } => self.take_batch((node, feed, position), age, notices),

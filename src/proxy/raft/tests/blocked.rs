@@ -19,7 +19,7 @@ impl World {
         self.turn();
     }
 
-    /// A client that waits at node 0, as that node got it.
+    /// A client blocked at node 0, and the request that the node received.
     fn blocked(&mut self, timeout: &str) -> (ClientId, Got) {
         let (client, key) = (self.client(), key_of(0, 1));
         self.send(client, &["BLPOP", &key, timeout]);

@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::errors;
 use crate::topology::WriteId;
 
-/// The name that a request came under.
+/// The write ID of a request.
 fn name(got: &Got) -> WriteId {
     got.identity().expect("a write has a name").id
 }

@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// Draws, the same for the same seed.
+/// A seeded random number generator.
 struct Dice(u64);
 
 impl Dice {

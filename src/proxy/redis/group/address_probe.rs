@@ -25,14 +25,12 @@ use crate::proxy::redis::{NO_LINK, RedisShards};
 /// The grace period for a former leader's last replies, including the errors that unblock its clients.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
-/// The state of probing a server's address.
 #[derive(Debug, Default)]
 pub struct Address {
     /// The current probe connection, if any.
     scout: Option<usize>,
     /// When the next probe may start.
     next: Moment,
-    /// The current backoff between probes.
     pause: Duration,
     /// Which of the resolved addresses was probed last.
     tried: usize,

@@ -82,7 +82,6 @@ pub struct Server {
     pub addr: String,
     pub shard: usize,
     pub sentinel: bool,
-    /// Whether it is in use.
     pub listed: bool,
     /// Its shared connections, by protocol version. The RESP2 one is the primary connection.
     pub lanes: [usize; 2],
@@ -103,11 +102,9 @@ pub struct Server {
     pub silent: bool,
     /// When the primary connection is next attempted.
     pub retry_at: Moment,
-    /// The current reconnect backoff.
     pub backoff: Duration,
     /// The backoff for secondary connections, by protocol version.
     pub pauses: [RetryPause; 2],
-    /// The state of probing its address.
     pub address: Address,
     /// It gets no replica reads before this time.
     pub unfit_until: Moment,
@@ -295,7 +292,6 @@ impl Frontend<RedisShards> {
         self.recheck = true;
     }
 
-    /// Runs the periodic work for all servers.
     pub(super) fn tick_servers(&mut self) {
         for server in 0..self.backend.servers.len() {
             if self.backend.servers[server].listed {
@@ -354,14 +350,12 @@ impl Frontend<RedisShards> {
         self.lane_of(server, false).filter(|_| !it.silent && self.now >= it.unfit_until)
     }
 
-    /// Opens a shared connection.
     pub(super) fn open_lane(&mut self, server: usize, resp3: bool) {
         let usage = if self.backend.servers[server].sentinel { Use::Sentinel } else { Use::Shared };
         let key = self.open_link(server, usage, resp3);
         self.backend.servers[server].lanes[usize::from(resp3)] = key;
     }
 
-    /// Starts connecting to a server.
     pub(super) fn open_link(&mut self, server: usize, usage: Use, resp3: bool) -> usize {
         let key = self.backend.links.insert(Link::new(server, usage, resp3, self.now));
         if resp3 || matches!(usage, Use::Own(_) | Use::Feed) {
@@ -597,7 +591,6 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Closes a connection.
     pub(super) fn give_up_link(&mut self, key: usize, reason: &LinkError) {
         if self.backend.links.get(key).is_some_and(|link| link.stage != Stage::Closed) {
             self.actions.push(Action::Disconnect(NodeIndex(key as u32)));

@@ -15,12 +15,10 @@ use crate::protocol::errors;
 use crate::proxy::raft::LinkError;
 use crate::proxy::redis::RedisShards;
 
-/// The reconnect backoff for one kind of connection.
 #[derive(Debug, Default)]
 pub struct RetryPause {
     until: Moment,
     length: Duration,
-    /// Why the last attempt failed.
     reason: Option<String>,
     /// The trial connection that checks whether it still fails.
     trial: Option<usize>,

@@ -23,7 +23,6 @@ const QUIET: Duration = Duration::from_secs(1);
 const COUNTED_WITHIN: Duration = Duration::from_millis(200);
 
 impl Frontend<RedisShards> {
-    /// Closes connections that are stuck.
     pub(super) fn give_up_stuck(&mut self) {
         let stuck = self.backend.links.iter().filter(|(_, link)| self.is_stuck(link)).map(|(key, _)| key);
         for key in stuck.collect::<Vec<_>>() {

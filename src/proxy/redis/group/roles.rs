@@ -7,15 +7,12 @@
 use crate::protocol::resp::reply_scan::{array_elements, bulk, integer};
 use crate::protocol::resp::request::Span;
 
-/// The role that a server reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerRole {
-    /// A leader.
     Leader {
         /// The number of connected replicas.
         replicas: usize,
     },
-    /// A replica.
     Replica {
         /// Whether it is currently replicating from its leader.
         connected: bool,
@@ -23,7 +20,6 @@ pub enum ServerRole {
 }
 
 impl ServerRole {
-    /// Parses the reply to `ROLE`.
     pub fn parse(reply: &[u8]) -> Option<Self> {
         let mut spans = Vec::new();
         array_elements(reply, &mut spans).ok()??;
@@ -87,7 +83,6 @@ fn texts(reply: &[u8]) -> Option<Vec<&str>> {
 /// What leader discovery knows about one server.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// The index of the server.
     pub server: usize,
     /// Its last reported role, if that is still valid.
     pub role: Option<ServerRole>,
@@ -97,12 +92,9 @@ pub struct Seen {
     pub votes: Option<usize>,
 }
 
-/// The result of leader discovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// This server is the leader.
     Leader(usize),
-    /// No leader is known.
     None,
     /// Several servers claim leadership, and nothing breaks the tie.
     Several(Vec<usize>),

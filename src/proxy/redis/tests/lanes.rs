@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// How many connections were opened to a server since it was last looked.
+/// The number of connections opened to a server since the last call.
 fn connects(world: &mut World, addr: &str) -> usize {
     std::mem::take(&mut world.server(addr).connects)
 }

@@ -62,13 +62,12 @@ struct Server {
     refuses_hello: Option<&'static str>,
     /// What it says to all that comes first on a connection that is opened from now on.
     refuses_connections: Option<&'static str>,
-    /// How many connections were opened to it.
     connects: usize,
     replicas: usize,
     values: BTreeMap<String, String>,
     /// What other databases than number 0 have.
     others: BTreeMap<u32, BTreeMap<String, String>>,
-    /// What it carried out.
+    /// The commands that it executed.
     done: Vec<String>,
     next_id: i64,
     /// What connections were unblocked, by their ids.
@@ -76,9 +75,9 @@ struct Server {
     about: About,
     /// Who leads, if it is a sentinel.
     names: Option<&'static str>,
-    /// The run of the leader, as a sentinel knows it.
+    /// The leader's run ID, as a sentinel knows it.
     names_run: &'static str,
-    /// What it calls its run.
+    /// Its run ID.
     run: &'static str,
     /// A script runs.
     busy: bool,
@@ -193,7 +192,7 @@ impl World {
         self.servers.get_mut(addr).unwrap()
     }
 
-    /// Lets milliseconds pass, and all happen that then does.
+    /// Advances time, and processes the resulting events.
     fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(10) {
             self.now = self.now + Duration::from_millis(ms.min(10));
@@ -359,7 +358,7 @@ impl World {
         self.turn();
     }
 
-    /// What a client has read since it was last looked.
+    /// What a client has received since the last call.
     fn heard(&mut self, client: ClientId) -> String {
         String::from_utf8(self.outputs.remove(&client).unwrap_or_default())
             .unwrap()
