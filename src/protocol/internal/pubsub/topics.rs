@@ -53,11 +53,13 @@ wire_enum! {
     }
 }
 
+type TopicName = Arc<[u8]>;
+
 /// Topics and their subscribers, with a `T` for each subscription.
 #[derive(Debug)]
 pub struct Topics<T, L = u32> {
-    by_name: [BTreeMap<Arc<[u8]>, Listeners<T, L>>; KINDS],
-    by_listener: [BTreeMap<L, BTreeSet<Arc<[u8]>>>; KINDS],
+    by_name: [BTreeMap<TopicName, Listeners<T, L>>; KINDS],
+    by_listener: [BTreeMap<L, BTreeSet<TopicName>>; KINDS],
 }
 
 impl<T, L> Default for Topics<T, L> {
