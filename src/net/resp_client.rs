@@ -98,12 +98,16 @@ impl Transport {
 }
 
 impl Endpoint {
-    /// Connects and runs `talk` on a blocking thread, for async callers.
+    /// Connects and runs `talk` on its own thread, for async callers. A runtime would wait for a `spawn_blocking` task at exit, even after
+    /// its caller has timed out.
     pub async fn run<T: Send + 'static>(
         self,
         talk: impl FnOnce(&mut RespConnection) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        tokio::task::spawn_blocking(move || talk(&mut self.connect()?)).await?
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let work = move || drop(sender.send(self.connect().and_then(|mut connection| talk(&mut connection))));
+        std::thread::Builder::new().name("pontoon-resp".to_owned()).spawn(work)?;
+        receiver.await?
     }
 
     /// Another server with the same credentials and TLS settings.
@@ -182,7 +186,11 @@ impl RespConnection {
         self.read_limited(|input| {
             loop {
                 let had = reply.len();
-                reply.extend_from_slice(input.fill_buf()?);
+                match input.fill_buf() {
+                    // Stopping and continuing the process interrupts a read that has a timeout.
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                    bytes => reply.extend_from_slice(bytes?),
+                }
                 let end = scan.end(&reply).map_err(|_| not_resp())?;
                 input.consume(end.unwrap_or(reply.len()) - had);
                 match end {
