@@ -200,7 +200,10 @@ fn a_missing_newest_segment_is_noticed_whatever_crash_came_while_it_was_made() {
         machine.crash();
         machine.disk().remove(&segment(2)).unwrap();
         let error = refusal(&machine).to_string();
-        assert!(error.starts_with("/log/0000000000000002.log: missing, but /log/0000000000000001.log says"), "{error}");
+        assert!(
+            error.starts_with("/log/0000000000000002.log: missing, but /log/0000000000000001.log records"),
+            "{error}"
+        );
     }
 }
 
