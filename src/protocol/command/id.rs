@@ -100,8 +100,7 @@ impl CommandId {
 
 impl fmt::Debug for CommandId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = self.number().checked_sub(1).and_then(|row| COMMANDS.get(row));
-        f.write_str(row.map_or("foreign", |spec| spec.name))
+        f.write_str(super::by_id(*self).map_or("foreign", |spec| spec.name))
     }
 }
 

@@ -42,7 +42,7 @@ pub fn all() -> impl ExactSizeIterator<Item = &'static CommandSpec> {
 
 /// The command with this ID, unless it is a foreign one.
 pub fn by_id(id: CommandId) -> Option<&'static CommandSpec> {
-    COMMANDS.get(id.number())
+    COMMANDS.get(id.number().checked_sub(1)?)
 }
 
 /// All commands and subcommands, also those that only Redis servers know.
