@@ -6,6 +6,7 @@
 use std::io::Write;
 
 use super::digits::Digits;
+use super::literal::{Literal, is_infinity, parse_hexadecimal, round_off, split_sign};
 
 /// The largest magnitude that is written as an integer; larger ones get an exponent.
 const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
@@ -16,9 +17,7 @@ const TEXT_BYTES_MAX: usize = 32;
 
 /// Parses all of `text`, like Redis's `string2d`. Rejects leading whitespace, overflow, underflow to zero, and NaN.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
-    let scanned = scan(text)?;
-    let whole = scanned.length == text.len() && !scanned.out_of_range;
-    whole.then_some(scanned.value)
+    scan(text).filter(|scanned| !scanned.out_of_range).map(|scanned| scanned.value)
 }
 
 /// Parses a score range bound, for which Redis uses plain `strtod`. It stops at a zero byte and accepts leading whitespace, an empty
@@ -37,11 +36,10 @@ fn scan_c_string(text: &[u8]) -> Option<Scanned> {
     let end = text.iter().position(|byte| *byte == 0).unwrap_or(text.len());
     let text = &text[..end];
     if text.is_empty() {
-        return Some(Scanned { value: 0.0, length: 0, out_of_range: false });
+        return Some(Scanned { value: 0.0, out_of_range: false });
     }
     let blanks = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
-    let scanned = scan(&text[blanks..])?;
-    (scanned.length == text.len() - blanks).then_some(scanned)
+    scan(&text[blanks..])
 }
 
 /// Appends the number as Redis prints it.
@@ -146,90 +144,30 @@ fn write_scientific(digits: &[u8], power: i32, power_digits_min: usize, out: &mu
     write!(out, "e{sign}{:0power_digits_min$}", power.unsigned_abs()).expect("a Vec takes all bytes");
 }
 
-/// A number at the start of a text.
+/// A parsed number.
 struct Scanned {
     value: f64,
-    /// How many bytes it takes.
-    length: usize,
     /// Whether it is too large, or so small that it became zero.
     out_of_range: bool,
 }
 
-/// Reads the longest number that `text` begins with, in any form but `nan`.
+/// Parses all of `text`, in any form but `nan`.
 fn scan(text: &[u8]) -> Option<Scanned> {
-    let negative = text.first() == Some(&b'-');
-    let sign = usize::from(negative || text.first() == Some(&b'+'));
-    let rest = &text[sign..];
-    let is = |word: &[u8]| rest.len() >= word.len() && rest[..word.len()].eq_ignore_ascii_case(word);
-    let infinite = |length| Scanned { value: f64::INFINITY, length, out_of_range: false };
-    let scanned = if is(b"infinity") {
-        infinite(8)
-    } else if is(b"inf") {
-        infinite(3)
-    } else if let Some(hexadecimal) = scan_hexadecimal(rest) {
-        hexadecimal
-    } else {
-        scan_decimal(rest)?
+    let (negative, text) = split_sign(text);
+    let (value, out_of_range) = match text {
+        [b'0', b'x' | b'X', digits @ ..] => {
+            let (bits, power, more) = parse_hexadecimal(digits)?;
+            let value = round(bits, power, more);
+            (value, value.is_infinite() || value == 0.0 && bits != 0)
+        }
+        word if is_infinity(word) => (f64::INFINITY, false),
+        _ => {
+            let literal = Literal::parse(text, u8::is_ascii_digit, b'e')?;
+            let value: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+            (value, value.is_infinite() || value == 0.0 && literal.digits().next().is_some())
+        }
     };
-    let value = if negative { -scanned.value } else { scanned.value };
-    Some(Scanned { value, length: sign + scanned.length, ..scanned })
-}
-
-/// The length of the mantissa, and its numbers of digits before and after the point.
-fn mantissa(text: &[u8], is_digit: fn(&u8) -> bool) -> (usize, usize, usize) {
-    let whole = text.iter().take_while(|byte| is_digit(byte)).count();
-    let fraction = match text.get(whole) {
-        Some(b'.') => text[whole + 1..].iter().take_while(|byte| is_digit(byte)).count(),
-        _ => 0,
-    };
-    let point = usize::from(text.get(whole) == Some(&b'.'));
-    (whole + point + fraction, whole, fraction)
-}
-
-/// The length and value of the exponent at the start of `text`.
-fn exponent(text: &[u8], letter: u8) -> (usize, i64) {
-    const FAR: i64 = 1_000_000;
-    if !text.first().is_some_and(|first| first.eq_ignore_ascii_case(&letter)) {
-        return (0, 0);
-    }
-    let sign = usize::from(matches!(text.get(1), Some(b'-' | b'+')));
-    let digits = text[1 + sign..].iter().take_while(|byte| byte.is_ascii_digit());
-    let count = digits.clone().count();
-    if count == 0 {
-        return (0, 0);
-    }
-    let size = digits.fold(0, |number, digit| (number * 10 + i64::from(digit - b'0')).min(FAR));
-    (1 + sign + count, if text[1] == b'-' { -size } else { size })
-}
-
-fn scan_decimal(text: &[u8]) -> Option<Scanned> {
-    let (length, whole, fraction) = mantissa(text, u8::is_ascii_digit);
-    if whole + fraction == 0 {
-        return None;
-    }
-    let is_zero = text[..length].iter().all(|byte| matches!(byte, b'0' | b'.'));
-    let length = length + exponent(&text[length..], b'e').0;
-    let value: f64 = std::str::from_utf8(&text[..length]).ok()?.parse().ok()?;
-    let out_of_range = value.is_infinite() || value == 0.0 && !is_zero;
-    Some(Scanned { value, length, out_of_range })
-}
-
-fn scan_hexadecimal(text: &[u8]) -> Option<Scanned> {
-    const DIGITS_KEPT: usize = 30;
-    let [b'0', b'x' | b'X', digits @ ..] = text else { return None };
-    let (length, whole, fraction) = mantissa(digits, u8::is_ascii_hexdigit);
-    if whole + fraction == 0 {
-        return None;
-    }
-    let (exponent_length, exponent) = exponent(&digits[length..], b'p');
-    let value = |digit: &u8| char::from(*digit).to_digit(16).map_or(0, u128::from);
-    let significant = digits[..length].iter().filter(|byte| **byte != b'.').skip_while(|byte| **byte == b'0');
-    let kept = significant.clone().take(DIGITS_KEPT).fold(0, |bits, digit| bits << 4 | value(digit));
-    let dropped = significant.skip(DIGITS_KEPT);
-    let power = exponent - fraction as i64 * 4 + dropped.clone().count() as i64 * 4;
-    let rounded = round(kept, power, dropped.clone().any(|digit| *digit != b'0'));
-    let out_of_range = rounded.is_infinite() || rounded == 0.0 && kept != 0;
-    Some(Scanned { value: rounded, length: 2 + length + exponent_length, out_of_range })
+    Some(Scanned { value: if negative { -value } else { value }, out_of_range })
 }
 
 /// Rounds `bits` times two to the `power` to the nearest `f64`. `more` is the sticky bit.
@@ -243,11 +181,7 @@ fn round(bits: u128, power: i64, more: bool) -> f64 {
     let mut mantissa = if last <= power {
         bits.checked_shl((power - last) as u32).unwrap_or(0)
     } else {
-        let drop = (last - power).min(i64::from(u32::MAX)) as u32;
-        let kept = bits.checked_shr(drop).unwrap_or(0);
-        let dropped = bits - kept.checked_shl(drop).unwrap_or(0);
-        let half = 1_u128.checked_shl(drop - 1).unwrap_or(u128::MAX);
-        kept + u128::from(dropped > half || dropped == half && (more || kept & 1 == 1))
+        round_off(bits, (last - power).min(i64::from(u32::MAX)) as u32, more)
     };
     let mut last = last;
     if mantissa >> MANTISSA_BITS == 1 {

@@ -4,6 +4,7 @@
 //! (`strtold`), adding and writing (`%.17Lf` without the zeros at its end) are exact and rounded once, to the nearest,
 //! ties to even, with a mantissa of 64 bits.
 
+use super::literal::{Literal, is_infinity, parse_hexadecimal, round_off, split_sign};
 use super::natural::Natural;
 
 /// The exponent of the last bit of the smallest number.
@@ -105,16 +106,8 @@ fn add(negative: bool, large: (u64, i32), subtract: bool, small: (u64, i32)) -> 
 fn round(negative: bool, bits: u128, exponent: i64, more: bool) -> Option<LongDouble> {
     let excess = i64::from(u128::BITS - bits.leading_zeros()) - 64;
     let drop = excess.max(i64::from(EXPONENT_MIN) - exponent);
-    let (mut mantissa, mut exponent) = if drop <= 0 {
-        // All of it fits.
-        (bits, exponent)
-    } else {
-        let kept = bits.checked_shr(drop as u32).unwrap_or(0);
-        let dropped = bits - kept.checked_shl(drop as u32).unwrap_or(0);
-        let half = 1_u128.checked_shl(drop as u32 - 1).unwrap_or(u128::MAX);
-        let up = dropped > half || dropped == half && (more || kept & 1 == 1);
-        (kept + u128::from(up), exponent + drop)
-    };
+    let (mut mantissa, mut exponent) =
+        if drop <= 0 { (bits, exponent) } else { (round_off(bits, drop as u32, more), exponent + drop) };
     if mantissa >> 64 == 1 {
         (mantissa, exponent) = (mantissa >> 1, exponent + 1);
     }
@@ -131,65 +124,15 @@ pub fn parse_float(text: &[u8]) -> Option<LongDouble> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
     }
-    let (negative, magnitude) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        rest => (false, rest),
-    };
+    let (negative, magnitude) = split_sign(text);
     match magnitude {
-        [b'0', b'x' | b'X', digits @ ..] => parse_hexadecimal(negative, digits),
-        word if word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"infinity") => {
-            Some(LongDouble { negative, magnitude: Infinite })
-        }
+        [b'0', b'x' | b'X', digits @ ..] => match parse_hexadecimal(digits)? {
+            (0, ..) => Some(LongDouble { negative, ..LongDouble::ZERO }),
+            (bits, power, more) => nonzero(round(negative, bits, power, more)),
+        },
+        word if is_infinity(word) => Some(LongDouble { negative, magnitude: Infinite }),
         digits => parse_decimal(negative, digits),
     }
-}
-
-/// A numeric literal: the digits before and after the point, and the exponent.
-struct Literal<'a> {
-    whole: &'a [u8],
-    fraction: &'a [u8],
-    exponent: i64,
-}
-
-impl<'a> Literal<'a> {
-    fn parse(text: &'a [u8], is_digit: fn(&u8) -> bool, exponent_letter: u8) -> Option<Self> {
-        let run = |text: &[u8]| text.iter().take_while(|b| is_digit(b)).count();
-        let (whole, rest) = text.split_at(run(text));
-        let (fraction, rest) = match rest {
-            [b'.', rest @ ..] => rest.split_at(run(rest)),
-            rest => (&[][..], rest),
-        };
-        if whole.is_empty() && fraction.is_empty() {
-            return None;
-        }
-        let exponent = match rest {
-            [] => 0,
-            [letter, exponent @ ..] if letter.eq_ignore_ascii_case(&exponent_letter) => parse_exponent(exponent)?,
-            _ => return None,
-        };
-        Some(Self { whole, fraction, exponent })
-    }
-
-    /// The digits without leading zeros.
-    fn digits(&self) -> impl Iterator<Item = u8> + Clone + use<'a> {
-        self.whole.iter().chain(self.fraction).copied().skip_while(|b| *b == b'0')
-    }
-}
-
-/// Parses an exponent, saturating if it is far out of range.
-fn parse_exponent(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
-    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    const FAR: i64 = 1_000_000;
-    let magnitude = digits.iter().fold(0, |number, digit| (number * 10 + i64::from(digit - b'0')).min(FAR));
-    Some(if negative { -magnitude } else { magnitude })
 }
 
 fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
@@ -222,20 +165,6 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     nonzero(round(negative, top, below as i64 - scale as i64, more || rest))
 }
 
-fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
-    const DIGITS_MAX: usize = 30;
-    let literal = Literal::parse(text, u8::is_ascii_hexdigit, b'p')?;
-    let value = |digit: u8| char::from(digit).to_digit(16).map_or(0, u128::from);
-    let kept = literal.digits().take(DIGITS_MAX).fold(0, |bits, digit| bits << 4 | value(digit));
-    if kept == 0 {
-        return Some(LongDouble { negative, ..LongDouble::ZERO });
-    }
-    let dropped = literal.digits().skip(DIGITS_MAX);
-    let dropped_bits = dropped.clone().count() as i64 * 4;
-    let exponent = literal.exponent - literal.fraction.len() as i64 * 4 + dropped_bits;
-    nonzero(round(negative, kept, exponent, dropped.clone().any(|digit| digit != b'0')))
-}
-
 /// Rejects a non-zero number that underflowed to zero.
 fn nonzero(number: Option<LongDouble>) -> Option<LongDouble> {
     number.filter(|number| !matches!(number.magnitude, Finite { mantissa: 0, .. }))
@@ -266,11 +195,7 @@ fn write_with_fraction(mantissa: u64, places: u32, out: &mut Vec<u8>) {
     let fraction = mantissa - whole.checked_shl(places).unwrap_or(0);
     // Below 2^121, so that more than 121 places leave less than a half.
     let scaled = u128::from(fraction) * SCALE;
-    let kept = scaled.checked_shr(places).unwrap_or(0);
-    let dropped = scaled - kept.checked_shl(places).unwrap_or(0);
-    let half = 1_u128.checked_shl(places - 1).unwrap_or(u128::MAX);
-    let up = dropped > half || dropped == half && kept & 1 == 1;
-    let digits = u128::from(whole) * SCALE + kept + u128::from(up);
+    let digits = u128::from(whole) * SCALE + round_off(scaled, places, false);
     let text = format!("{}.{:017}", digits / SCALE, digits % SCALE);
     out.extend_from_slice(text.trim_end_matches('0').trim_end_matches('.').as_bytes());
 }

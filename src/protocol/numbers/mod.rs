@@ -3,6 +3,7 @@
 
 mod digits;
 mod double;
+mod literal;
 mod long_double;
 mod natural;
 
