@@ -20,6 +20,7 @@
 //! Messages may be lost, duplicated, delayed, or reordered with those of an earlier leader. They are therefore validated when the resulting
 //! log entries are applied, and a move's status is always reported from applied state. A malformed message is an error.
 
+use crate::protocol::wire::Wire;
 use crate::topology::{Epoch, LogTime, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
 
 pub const MOVE_SLOTS_MAX: usize = 64;
@@ -124,45 +125,42 @@ const KIND_NOT_LEADER: u8 = 20;
 
 impl<'a> MoveMessage<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
-        [self.to.0, self.from.0, self.replica.0].iter().for_each(|n| put(out, *n));
+        [self.to.0, self.from.0, self.replica.0].iter().for_each(|n| n.put(out));
         out.push(self.body.kind());
-        put(out, self.id.source.0);
-        put(out, self.id.number);
+        self.id.put(out);
         match &self.body {
             MoveBody::Ask { slots } | MoveBody::Start { slots } | MoveBody::Refuse { slots } => put_slots(out, slots),
             MoveBody::Piece { urgent, sequence, cursor, body } => {
                 out.push(u8::from(*urgent));
-                put(out, *sequence);
-                put_short(out, cursor);
+                sequence.put(out);
+                cursor.put(out);
                 out.extend_from_slice(body);
             }
             MoveBody::Finish { sequence, log_time, seals, body } => {
-                put(out, *sequence);
-                put(out, log_time.0);
+                sequence.put(out);
+                log_time.put(out);
                 out.extend_from_slice(&((seals.len() * size_of::<[u64; 3]>()) as u32).to_le_bytes());
-                for seal in seals {
-                    [seal.version, seal.last_removal_version, seal.digest].iter().for_each(|n| put(out, *n));
-                }
+                seals.iter().for_each(|seal| seal.put(out));
                 out.extend_from_slice(body);
             }
             MoveBody::State { leads, state } => {
                 out.push(u8::from(*leads));
                 if let ImportState::Importing { next, cursor } = state {
-                    put(out, *next);
-                    put_short(out, cursor);
+                    next.put(out);
+                    cursor.as_slice().put(out);
                 }
             }
-            MoveBody::NotLeader { leader } => put(out, leader.map_or(0, ReplicaId::get)),
+            MoveBody::NotLeader { leader } => leader.map_or(0, ReplicaId::get).put(out),
         }
     }
 
     /// Reads one message that fills `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, MalformedMove> {
         let mut rest = bytes;
-        let (to, from) = (ShardId(take_u64(&mut rest)?), ShardId(take_u64(&mut rest)?));
-        let replica = ReplicaId(take_u64(&mut rest)?);
-        let [kind] = take(&mut rest)?;
-        let id = MoveId { source: ShardId(take_u64(&mut rest)?), number: take_u64(&mut rest)? };
+        let (to, from) = (ShardId(take(&mut rest)?), ShardId(take(&mut rest)?));
+        let replica = ReplicaId(take(&mut rest)?);
+        let kind = take(&mut rest)?;
+        let id = take(&mut rest)?;
         let body = take_body(kind, &mut rest)?;
         if !rest.is_empty() {
             return Err(MalformedMove("longer than its kind needs"));
@@ -211,62 +209,44 @@ fn take_body<'a>(kind: u8, rest: &mut &'a [u8]) -> Result<MoveBody<'a>, Malforme
         KIND_START => MoveBody::Start { slots: take_slots(rest)? },
         KIND_REFUSE => MoveBody::Refuse { slots: take_slots(rest)? },
         KIND_PIECE => {
-            let (urgent, sequence, cursor) = (take_bool(rest)?, take_u64(rest)?, take_short(rest)?);
+            let (urgent, sequence, cursor) = (take_bool(rest)?, take(rest)?, take_short(rest)?);
             MoveBody::Piece { urgent, sequence, cursor, body: std::mem::take(rest) }
         }
         KIND_FINISH => {
-            let (sequence, log_time) = (take_u64(rest)?, LogTime(take_u64(rest)?));
+            let (sequence, log_time) = (take(rest)?, LogTime(take(rest)?));
             MoveBody::Finish { sequence, log_time, seals: take_seals(rest)?, body: std::mem::take(rest) }
         }
         KIND_TAKEN => MoveBody::State { leads: take_bool(rest)?, state: ImportState::Taken },
         KIND_REFUSED => MoveBody::State { leads: take_bool(rest)?, state: ImportState::Refused },
         KIND_UNKNOWN => MoveBody::State { leads: take_bool(rest)?, state: ImportState::Unknown },
         KIND_IMPORTING => {
-            let (leads, next, cursor) = (take_bool(rest)?, take_u64(rest)?, take_short(rest)?.to_vec());
+            let (leads, next, cursor) = (take_bool(rest)?, take(rest)?, take_short(rest)?.to_vec());
             MoveBody::State { leads, state: ImportState::Importing { next, cursor } }
         }
-        KIND_NOT_LEADER => MoveBody::NotLeader { leader: Some(ReplicaId(take_u64(rest)?)).filter(|r| r.0 != 0) },
+        KIND_NOT_LEADER => MoveBody::NotLeader { leader: Some(ReplicaId(take(rest)?)).filter(|r| r.0 != 0) },
         _ => return Err(MalformedMove("no such kind")),
     })
 }
 
-fn put(out: &mut Vec<u8>, number: u64) {
-    out.extend_from_slice(&number.to_le_bytes());
-}
-
-fn put_short(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
-}
-
 fn put_slots(out: &mut Vec<u8>, slots: &[SlotEpoch]) {
-    out.extend_from_slice(&(slots.len() as u16).to_le_bytes());
-    for SlotEpoch { slot, epoch } in slots {
-        out.extend_from_slice(&slot.number().to_le_bytes());
-        put(out, epoch.0);
-    }
+    (slots.len() as u16).put(out);
+    slots.iter().for_each(|slot| slot.put(out));
 }
 
-fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], MalformedMove> {
-    let (head, tail) = rest.split_first_chunk().ok_or(MalformedMove("shorter than its kind needs"))?;
-    *rest = tail;
-    Ok(*head)
-}
-
-fn take_u64(rest: &mut &[u8]) -> Result<u64, MalformedMove> {
-    take(rest).map(u64::from_le_bytes)
+fn take<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Result<T, MalformedMove> {
+    T::take(rest).ok_or(MalformedMove("shorter than its kind needs"))
 }
 
 fn take_bool(rest: &mut &[u8]) -> Result<bool, MalformedMove> {
-    match take(rest)? {
-        [0] => Ok(false),
-        [1] => Ok(true),
+    match take::<u8>(rest)? {
+        0 => Ok(false),
+        1 => Ok(true),
         _ => Err(MalformedMove("neither yes nor no")),
     }
 }
 
 fn take_short<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], MalformedMove> {
-    let length = u32::from_le_bytes(take(rest)?) as usize;
+    let length = take::<u32>(rest)? as usize;
     if length > CURSOR_BYTES_MAX {
         return Err(MalformedMove("a part that is too long"));
     }
@@ -278,25 +258,23 @@ fn take_short<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], MalformedMove> {
 fn take_seals(rest: &mut &[u8]) -> Result<Vec<SlotSeal>, MalformedMove> {
     let (mut seals, mut list) = (Vec::new(), take_short(rest)?);
     while !list.is_empty() {
-        let (version, last_removal_version) = (take_u64(&mut list)?, take_u64(&mut list)?);
-        seals.push(SlotSeal { version, last_removal_version, digest: take_u64(&mut list)? });
+        seals.push(take(&mut list)?);
     }
     Ok(seals)
 }
 
-fn take_count(rest: &mut &[u8]) -> Result<usize, MalformedMove> {
-    let count = usize::from(u16::from_le_bytes(take(rest)?));
-    if count > MOVE_SLOTS_MAX { Err(MalformedMove("more slots than a move has")) } else { Ok(count) }
-}
-
 fn take_slots(rest: &mut &[u8]) -> Result<Vec<SlotEpoch>, MalformedMove> {
     let mut slots: Vec<SlotEpoch> = Vec::new();
-    for _ in 0..take_count(rest)? {
-        let slot = Slot::new(u16::from_le_bytes(take(rest)?)).ok_or(MalformedMove("no such slot"))?;
+    let count = usize::from(take::<u16>(rest)?);
+    if count > MOVE_SLOTS_MAX {
+        return Err(MalformedMove("more slots than a move has"));
+    }
+    for _ in 0..count {
+        let slot = Slot::new(take(rest)?).ok_or(MalformedMove("no such slot"))?;
         if slots.last().is_some_and(|before| before.slot >= slot) {
             return Err(MalformedMove("slots out of order"));
         }
-        slots.push(SlotEpoch { slot, epoch: Epoch(take_u64(rest)?) });
+        slots.push(SlotEpoch { slot, epoch: Epoch(take(rest)?) });
     }
     if slots.is_empty() { Err(MalformedMove("no slots")) } else { Ok(slots) }
 }

@@ -1,32 +1,29 @@
 //! Liveness: a proxy's heartbeat, and the replica status with which a node responds.
 
-use super::{FrameError, Kind, PIECE_BYTES_MAX, put_message, u64_at};
+use super::{FrameError, Kind, PIECE_BYTES_MAX, put_message};
+use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::{LogIndex, LogTime, ReplicaId, Revision, ShardId, Term};
 
-/// A proxy's heartbeat, which also requests the node's status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heartbeat {
-    /// Echoed in the response, so that the proxy can measure the round-trip time.
-    pub sequence: u64,
-    /// The revision of the catalog that the proxy has.
-    pub revision: Revision,
-    /// The version of the last status received from this node, or zero if there is none.
-    pub known: u64,
+wire_struct! {
+    /// A proxy's heartbeat, which also requests the node's status.
+    pub struct Heartbeat {
+        /// Echoed in the response, so that the proxy can measure the round-trip time.
+        pub sequence: u64,
+        /// The revision of the catalog that the proxy has.
+        pub revision: Revision,
+        /// The version of the last status received from this node, or zero if there is none.
+        pub known: u64,
+    }
 }
 
 impl Heartbeat {
     /// Appends a whole frame.
     pub fn put(&self, out: &mut Vec<u8>) {
-        put_message(out, Kind::Heartbeat, |out| {
-            out.extend_from_slice(&self.sequence.to_le_bytes());
-            out.extend_from_slice(&self.revision.0.to_le_bytes());
-            out.extend_from_slice(&self.known.to_le_bytes());
-        });
+        put_message(out, Kind::Heartbeat, |out| Wire::put(self, out));
     }
 
     pub fn decode(payload: &[u8]) -> Result<Self, FrameError> {
-        let bytes: &[u8; 24] = payload.try_into().map_err(|_| FrameError::Malformed("heartbeat"))?;
-        Ok(Self { sequence: u64_at(bytes, 0), revision: Revision(u64_at(bytes, 8)), known: u64_at(bytes, 16) })
+        Self::decoded(payload).ok_or(FrameError::Malformed("heartbeat"))
     }
 }
 
@@ -78,15 +75,37 @@ pub struct ReplicaStatus {
     pub log_time: LogTime,
 }
 
-/// The log progress of a replica whose status is otherwise unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
-    pub shard: ShardId,
-    /// The highest index that the replica has applied.
-    pub applied: LogIndex,
-    /// The highest index that it knows to be committed.
-    pub committed: LogIndex,
-    pub log_time: LogTime,
+impl Wire<'_> for ReplicaStatus {
+    fn put(&self, out: &mut Vec<u8>) {
+        let Self { shard, replica, term, leader, applied, committed, log_time, .. } = *self;
+        let numbers =
+            [shard.0, replica.0, term.0, leader.map_or(0, ReplicaId::get), applied.0, committed.0, log_time.0];
+        numbers.iter().for_each(|number| number.put(out));
+        let flags = (0..).zip([self.readable, self.fresh, self.orphan, self.leases]);
+        out.extend_from_slice(&[self.role as u8, flags.map(|(bit, set)| u8::from(set) << bit).sum()]);
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        let (shard, replica, term) = (Wire::take(rest)?, Wire::take(rest)?, Wire::take(rest)?);
+        let leader = Some(ReplicaId::take(rest)?).filter(|leader| leader.0 != 0);
+        let (applied, committed, log_time) = (Wire::take(rest)?, Wire::take(rest)?, Wire::take(rest)?);
+        let (role, flags) =
+            (*[Role::Follower, Role::Leader, Role::Learner].get(usize::from(u8::take(rest)?))?, u8::take(rest)?);
+        let [readable, fresh, orphan, leases] = [1, 2, 4, 8].map(|bit| flags & bit != 0);
+        Some(Self { shard, replica, role, readable, fresh, orphan, leases, term, leader, applied, committed, log_time })
+    }
+}
+
+wire_struct! {
+    /// The log progress of a replica whose status is otherwise unchanged.
+    pub struct Progress {
+        pub shard: ShardId,
+        /// The highest index that the replica has applied.
+        pub applied: LogIndex,
+        /// The highest index that it knows to be committed.
+        pub committed: LogIndex,
+        pub log_time: LogTime,
+    }
 }
 
 impl Progress {
@@ -99,7 +118,6 @@ impl Progress {
 /// Sequence, revision, base, version, and the number of full replica statuses.
 const HEAD_BYTES: usize = 4 * 8 + 4;
 const REPLICA_STATUS_BYTES: usize = 7 * 8 + 2;
-const PROGRESS_BYTES: usize = 4 * 8;
 
 /// The replicas of a node, or what has changed about them since an earlier status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,67 +143,23 @@ impl NodeStatus {
     pub fn put(&self, out: &mut Vec<u8>) {
         put_message(out, Kind::Status, |out| {
             let count = self.replicas.len().min(Self::REPLICAS_MAX);
-            let head = [self.sequence, self.revision.0, self.base, self.version];
-            head.iter().for_each(|n| out.extend_from_slice(&n.to_le_bytes()));
-            out.extend_from_slice(&(count as u32).to_le_bytes());
-            for r in &self.replicas[..count] {
-                let leader = r.leader.map_or(0, ReplicaId::get);
-                let numbers = [r.shard.0, r.replica.0, r.term.0, leader, r.applied.0, r.committed.0, r.log_time.0];
-                numbers.iter().for_each(|n| out.extend_from_slice(&n.to_le_bytes()));
-                let flags = [r.readable, r.fresh, r.orphan, r.leases];
-                let flags = (0..).zip(flags).map(|(bit, set)| u8::from(set) << bit).sum();
-                out.extend_from_slice(&[r.role as u8, flags]);
-            }
-            for p in self.progress.iter().take(Self::REPLICAS_MAX - count) {
-                let numbers = [p.shard.0, p.applied.0, p.committed.0, p.log_time.0];
-                numbers.iter().for_each(|n| out.extend_from_slice(&n.to_le_bytes()));
-            }
+            [self.sequence, self.revision.0, self.base, self.version].iter().for_each(|number| number.put(out));
+            (count as u32).put(out);
+            self.replicas[..count].iter().for_each(|replica| replica.put(out));
+            self.progress.iter().take(Self::REPLICAS_MAX - count).for_each(|progress| progress.put(out));
         });
     }
 
-    pub fn decode(payload: &[u8]) -> Result<Self, FrameError> {
-        let malformed = FrameError::Malformed("status");
-        let (head, rest) = payload.split_first_chunk::<HEAD_BYTES>().ok_or(malformed)?;
-        let count = u32::from_le_bytes([head[32], head[33], head[34], head[35]]) as usize;
-        let (whole, progress) = rest.split_at_checked(count * REPLICA_STATUS_BYTES).ok_or(malformed)?;
-        if progress.len() % PROGRESS_BYTES != 0 {
-            return Err(malformed);
-        }
-        let replicas = whole.chunks_exact(REPLICA_STATUS_BYTES).map(|r| {
-            Ok(ReplicaStatus {
-                shard: ShardId(u64_at(r, 0)),
-                replica: ReplicaId(u64_at(r, 8)),
-                term: Term(u64_at(r, 16)),
-                leader: Some(ReplicaId(u64_at(r, 24))).filter(|r| r.0 != 0),
-                applied: LogIndex(u64_at(r, 32)),
-                committed: LogIndex(u64_at(r, 40)),
-                log_time: LogTime(u64_at(r, 48)),
-                role: match r[56] {
-                    0 => Role::Follower,
-                    1 => Role::Leader,
-                    2 => Role::Learner,
-                    _ => return Err(malformed),
-                },
-                readable: r[57] & 1 != 0,
-                fresh: r[57] & 2 != 0,
-                orphan: r[57] & 4 != 0,
-                leases: r[57] & 8 != 0,
-            })
-        });
-        let progress = progress.chunks_exact(PROGRESS_BYTES).map(|p| Progress {
-            shard: ShardId(u64_at(p, 0)),
-            applied: LogIndex(u64_at(p, 8)),
-            committed: LogIndex(u64_at(p, 16)),
-            log_time: LogTime(u64_at(p, 24)),
-        });
-        Ok(Self {
-            sequence: u64_at(head, 0),
-            revision: Revision(u64_at(head, 8)),
-            base: u64_at(head, 16),
-            version: u64_at(head, 24),
-            replicas: replicas.collect::<Result<_, _>>()?,
-            progress: progress.collect(),
-        })
+    pub fn decode(mut payload: &[u8]) -> Result<Self, FrameError> {
+        Self::take(&mut payload).ok_or(FrameError::Malformed("status"))
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        let (sequence, revision) = (Wire::take(rest)?, Wire::take(rest)?);
+        let (base, version) = (Wire::take(rest)?, Wire::take(rest)?);
+        let replicas = (0..u32::take(rest)?).map(|_| ReplicaStatus::take(rest)).collect::<Option<_>>()?;
+        let progress = Progress::all_in(rest).collect();
+        Progress::fill(rest).then_some(Self { sequence, revision, base, version, replicas, progress })
     }
 }
 
@@ -227,7 +201,7 @@ mod tests {
         assert_eq!(NodeStatus::decode(&out[HEADER_BYTES..]), Ok(status));
         for cut in HEADER_BYTES..out.len() {
             // Without the progress of the others it is a whole status, too.
-            let is_whole = cut == out.len() - PROGRESS_BYTES;
+            let is_whole = cut == out.len() - 4 * size_of::<u64>();
             assert_eq!(NodeStatus::decode(&out[HEADER_BYTES..cut]).is_ok(), is_whole, "cut at {cut}");
         }
         let heartbeat = Heartbeat { sequence: 1, revision: Revision(2), known: 3 };
