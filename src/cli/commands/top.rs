@@ -69,7 +69,7 @@ pub async fn run(args: &TopArgs) -> anyhow::Result<()> {
 
 fn picture(args: &TopArgs, snapshot: &ClusterSnapshot) -> anyhow::Result<String> {
     if args.output.json {
-        return Ok(serde_json::to_string(&snapshot.overview.json())?);
+        return Ok(serde_json::to_string(&snapshot.overview)?);
     }
     let width = terminal::size().map_or(WIDTH_DEFAULT, |(_, columns)| columns);
     Ok(TextSheet::new(width).overview(&snapshot.overview, &args.find).text())

@@ -141,7 +141,7 @@ pub enum NodeChange {
 }
 
 /// Slot -> shard -> replicas.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RoutingTable {
     zone: Option<String>,
     cluster: Option<ClusterId>,
@@ -157,17 +157,7 @@ pub struct RoutingTable {
 impl RoutingTable {
     /// An empty table. Reads prefer replicas in `zone`.
     pub fn new(zone: Option<String>) -> Self {
-        Self {
-            zone,
-            cluster: None,
-            revision: Revision(0),
-            doubts: 0,
-            slots: Slots::new(),
-            shards: Vec::new(),
-            nodes: Vec::new(),
-            by_id: HashMap::new(),
-            by_name: HashMap::new(),
-        }
+        Self { zone, ..Self::default() }
     }
 
     /// The cluster, once a catalog is known.

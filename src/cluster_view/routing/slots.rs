@@ -18,16 +18,18 @@ pub struct Slots {
     changes: u64,
 }
 
-impl Slots {
+impl Default for Slots {
     /// A map with no known owners.
-    pub fn new() -> Self {
+    fn default() -> Self {
         Self {
             owners: vec![(ShardIndex::NONE, Epoch(0)); SLOT_COUNT].into_boxed_slice(),
             changed_at: vec![0; SLOT_COUNT].into_boxed_slice(),
             changes: 0,
         }
     }
+}
 
+impl Slots {
     /// The owner of a slot as far as known.
     pub fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         Some(self.owners[slot.index()].0).filter(|owner| *owner != ShardIndex::NONE)

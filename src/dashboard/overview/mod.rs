@@ -40,10 +40,11 @@ use troubles::Trouble;
 /// A shard with a replica that lags by more entries than this is sorted toward the top.
 const LAG_NOTABLE: u64 = 1000;
 
-/// Everything that the dashboard shows for one poll.
-#[derive(Debug)]
+/// Everything that the dashboard shows for one poll. Its JSON is the body of `/api/cluster`, and the output of `top --json`.
+#[derive(Debug, Serialize)]
 pub struct Overview {
     /// A one-line summary of the cluster.
+    #[serde(skip)]
     pub heading: String,
     /// The time of the poll, in Unix milliseconds.
     pub at_ms: u64,
@@ -55,15 +56,18 @@ pub struct Overview {
     pub troubles: Vec<Trouble>,
     /// The events, newest first.
     pub events: Vec<ClusterEvent>,
+    /// `None` for groups of Redis servers, whose proxies have no nodes to report to.
+    pub load: Option<ClusterLoad>,
     /// The owner of each slot.
     pub slots: SlotMap,
     /// The shards, least healthy first.
+    #[serde(skip)]
     pub shards: Vec<ShardLine>,
     /// The nodes and proxies, least healthy first.
+    #[serde(skip)]
     pub processes: Vec<ProcessLine>,
-    /// `None` for groups of Redis servers, whose proxies have no nodes to report to.
-    pub load: Option<ClusterLoad>,
     /// The remaining notes of `status`.
+    #[serde(skip)]
     pub remarks: Vec<String>,
     /// What `status --json` prints.
     pub status: Box<RawValue>,
@@ -197,23 +201,6 @@ impl Overview {
     /// The highest severity among its problems.
     pub fn severity(&self) -> Severity {
         self.troubles.iter().map(|trouble| trouble.severity).max().unwrap_or_default()
-    }
-
-    /// The body of `/api/cluster`, and the output of `top --json`.
-    pub fn json(&self) -> impl Serialize {
-        #[derive(Serialize)]
-        struct Json<'a> {
-            at_ms: u64,
-            clients: &'a Finding,
-            data: &'a Finding,
-            troubles: &'a [Trouble],
-            events: &'a [ClusterEvent],
-            load: &'a Option<ClusterLoad>,
-            slots: &'a SlotMap,
-            status: &'a RawValue,
-        }
-        let Self { at_ms, clients, data, troubles, events, load, slots, status, .. } = self;
-        Json { at_ms: *at_ms, clients, data, troubles, events, load, slots, status }
     }
 }
 

@@ -102,7 +102,7 @@ impl Site {
             "/edit" => {
                 self.edit(field(query, "command").filter(|it| !it.trim().is_empty()).map(ProposedEdit::Command)).await
             }
-            "/api/cluster" => data(StatusCode::OK, &self.look().await.overview.json()),
+            "/api/cluster" => data(StatusCode::OK, &self.look().await.overview),
             "/api/keys" => {
                 let snapshot = self.look().await;
                 let load = snapshot.overview.load.as_ref();

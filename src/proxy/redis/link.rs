@@ -10,8 +10,9 @@ use crate::frontend::routing::request::RequestKey;
 use crate::net::Moment;
 use crate::protocol::resp::reply_scan::ReplyScan;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Stage {
+    #[default]
     Opening,
     /// Connected, with the handshake in progress.
     Greeting,
@@ -21,9 +22,10 @@ pub enum Stage {
     Closed,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Use {
     /// Shared by the requests of all clients.
+    #[default]
     Shared,
     /// Dedicated to one client, or idle if `None`.
     Own(Option<ClientId>),
@@ -66,7 +68,7 @@ pub struct Expected {
     pub end: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Link {
     pub server: usize,
     pub usage: Use,
@@ -104,27 +106,7 @@ pub struct Link {
 
 impl Link {
     pub fn new(server: usize, usage: Use, resp3: bool, now: Moment) -> Self {
-        Self {
-            server,
-            usage,
-            resp3,
-            stage: Stage::Opening,
-            outbox: Outbox::default(),
-            due: VecDeque::new(),
-            input: Vec::new(),
-            scan: ReplyScan::default(),
-            dirty: false,
-            draining: false,
-            leaving: false,
-            leaves_by: None,
-            queue_error: None,
-            demoted: false,
-            remote_id: 0,
-            run: None,
-            pending: Vec::new(),
-            began: now,
-            heard: now,
-        }
+        Self { server, usage, resp3, began: now, heard: now, ..Self::default() }
     }
 
     /// Appends a request to the output, and expects its replies.

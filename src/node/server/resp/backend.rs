@@ -45,7 +45,7 @@ const NO_REQUEST: u64 = u64::MAX;
 pub type Clients = Frontend<OwnReplicas>;
 
 /// The node state that its clients' requests need.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct OwnReplicas {
     /// A `ShardIndex` is a position in this catalog.
     catalog: Option<Arc<Catalog>>,
@@ -151,14 +151,7 @@ impl Backend for OwnReplicas {
     type AnswerHook = Unsupported;
 
     fn new(_: &Settings, _: Moment) -> Self {
-        Self {
-            catalog: None,
-            level: Level::FIRST,
-            due: Vec::new(),
-            awaiting_facts: Vec::new(),
-            facts: None,
-            waits: OwnWaits::default(),
-        }
+        Self::default()
     }
 
     fn new_client(&self) -> SendQueue {
