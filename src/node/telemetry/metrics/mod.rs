@@ -12,9 +12,10 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::{MetricType, counter::Counter};
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Registry;
 
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource};
@@ -123,26 +124,20 @@ impl MetricsSource for NodeMetrics {
         let published = self.published.load();
         let mut root = Registry::default();
         holdings(root.sub_registry_with_prefix("pontoon_shard"), &published.replicas);
-        families(
-            root.sub_registry_with_prefix("pontoon_queue"),
-            published.queues.gauges(),
-            |family: &Family<Labels, Gauge>, labels, value| {
-                family.get_or_create(labels).set(i64::try_from(value).unwrap_or(i64::MAX));
-            },
-        );
+        families(root.sub_registry_with_prefix("pontoon_queue"), published.queues.gauges(), set_gauge);
         let registry = root.sub_registry_with_prefix("pontoon_node");
         for (name, help, value) in &published.gauges {
-            gauge(registry, name, help, *value);
+            registry.register(*name, *help, ConstGauge::new(signed(*value)));
         }
         security::register_metrics(registry, &self.keyring);
         upgrade::register_metrics(registry);
         // Not every file system reports free space.
         if let Some(free) = published.disk_free_bytes {
-            gauge(registry, "disk_free_bytes", "Free space on the node's disk", free);
+            registry.register("disk_free_bytes", "Free space on the node's disk", ConstGauge::new(signed(free)));
         }
         let balance = self.balance.load();
         for (name, help, value) in BALANCE_GAUGES {
-            gauge(registry, name, help, value(balance.as_deref()));
+            registry.register(*name, *help, ConstGauge::new(signed(value(balance.as_deref()))));
         }
         let mut gauges = Vec::new();
         let mut counters = Vec::new();
@@ -156,15 +151,9 @@ impl MetricsSource for NodeMetrics {
             gauges.extend(replica.gauges.iter().map(|g| (*g, labels.clone())));
             counters.extend(replica.counters.iter().map(|c| (*c, labels.clone())));
         }
-        families(registry, gauges, |family: &Family<Labels, Gauge>, labels, value| {
-            family.get_or_create(labels).set(i64::try_from(value).unwrap_or(i64::MAX));
-        });
-        families(registry, counters, |family: &Family<Labels, Counter>, labels, value| {
-            family.get_or_create(labels).inc_by(value);
-        });
-        let lost = Counter::<u64>::default();
-        lost.inc_by(self.lost_lines.get());
-        registry.register(LOST_LINES.0, LOST_LINES.1, lost);
+        families(registry, gauges, set_gauge);
+        families(registry, counters, Counter::<u64>::inc_by);
+        registry.register(LOST_LINES.0, LOST_LINES.1, ConstCounter::new(self.lost_lines.get()));
         registry.register_collector(Box::new(SyncHistogram(self.sync_times.read())));
         let mut text = String::new();
         // Encoding fails only if the writer does, and writing to a `String` cannot fail.
@@ -195,27 +184,21 @@ fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
         }
     }
     // A database number whose `spread` changed may have keys from before and after, so sum them.
-    families(registry, gauges, |family: &Family<Labels, Gauge>, labels, value| {
-        family.get_or_create(labels).inc_by(i64::try_from(value).unwrap_or(i64::MAX));
-    });
+    families(registry, gauges, |gauge: &Gauge, value| gauge.inc_by(signed(value)));
 }
 
-fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {
-    let gauge: Gauge = Gauge::default();
-    gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
-    registry.register(name, help, gauge);
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+fn set_gauge(gauge: &Gauge, value: u64) -> i64 {
+    gauge.set(signed(value))
 }
 
 /// Registers one family for each name, in the order of the names.
-fn families<M>(registry: &mut Registry, values: Vec<(Metric, Labels)>, set: impl Fn(&Family<Labels, M>, &Labels, u64))
+fn families<M, R>(registry: &mut Registry, values: Vec<(Metric, Labels)>, set: impl Fn(&M, u64) -> R)
 where
-    M: prometheus_client::encoding::EncodeMetric
-        + prometheus_client::metrics::TypedMetric
-        + Default
-        + std::fmt::Debug
-        + Send
-        + Sync
-        + 'static,
+    M: prometheus_client::registry::Metric + TypedMetric + Default,
 {
     let mut made: std::collections::BTreeMap<&str, Family<Labels, M>> = std::collections::BTreeMap::new();
     for ((name, help, value), labels) in values {
@@ -224,7 +207,7 @@ where
             registry.register(name, help, family.clone());
             family
         });
-        set(family, &labels, value);
+        set(&family.get_or_create(&labels), value);
     }
 }
 
