@@ -4,8 +4,9 @@
 //! (`strtold`), adding and writing (`%.17Lf` without the zeros at its end) are exact and rounded once, to the nearest,
 //! ties to even, with a mantissa of 64 bits.
 
+use num_bigint::BigUint;
+
 use super::literal::{Literal, is_infinity, parse_hexadecimal, round_off, split_sign};
-use super::natural::Natural;
 
 /// The exponent of the last bit of the smallest number.
 const EXPONENT_MIN: i32 = -16445;
@@ -149,19 +150,24 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     if !(MAGNITUDE_MIN..=MAGNITUDE_MAX).contains(&magnitude) {
         return None;
     }
-    let mut number = Natural::from_decimal(literal.digits());
+    let mut number = BigUint::from_radix_be(&literal.digits().map(|digit| digit - b'0').collect::<Vec<_>>(), 10)?;
+    let factor = BigUint::from(10_u8).pow(power.unsigned_abs() as u32);
     let (mut scale, mut more) = (0, false);
     if power >= 0 {
-        number.multiply_by_ten_to(power as usize);
+        number *= factor;
     } else {
         // Enough bits before the division that its result has more than a mantissa: ten takes 3.33 bits.
-        const RESULT_BITS: usize = 72;
-        let divisor_bits = power.unsigned_abs() as usize * 10 / 3 + 1;
+        const RESULT_BITS: u64 = 72;
+        let divisor_bits = power.unsigned_abs() * 10 / 3 + 1;
         scale = (divisor_bits + RESULT_BITS).saturating_sub(number.bits());
-        number.shift_left(scale);
-        more = number.divide_by_ten_to(power.unsigned_abs() as usize);
+        number <<= scale;
+        more = &number % &factor != BigUint::ZERO;
+        number /= factor;
     }
-    let (top, below, rest) = number.top();
+    // The four highest 32-bit words are kept, and the others only set the sticky bit.
+    let below = number.bits().div_ceil(32).saturating_sub(4) * 32;
+    let rest = number.trailing_zeros().is_some_and(|zeros| zeros < below);
+    let top = u128::try_from(number >> below).ok()?;
     nonzero(round(negative, top, below as i64 - scale as i64, more || rest))
 }
 
@@ -179,7 +185,7 @@ pub fn format_float(number: LongDouble, out: &mut Vec<u8>) {
     match number.magnitude {
         Infinite => out.extend_from_slice(b"inf"),
         Finite { mantissa, exponent: exponent @ 0.. } => {
-            Natural::of_binary(mantissa, exponent as u32).write_decimal(out);
+            out.extend_from_slice((BigUint::from(mantissa) << exponent).to_string().as_bytes());
         }
         Finite { mantissa, exponent } => write_with_fraction(mantissa, exponent.unsigned_abs(), out),
     }

@@ -5,7 +5,6 @@ mod digits;
 mod double;
 mod literal;
 mod long_double;
-mod natural;
 
 pub use double::{format_double, format_double_in_full, parse_bound, parse_double, parse_weight};
 pub use long_double::{LongDouble, format_float, parse_float};
