@@ -3,6 +3,7 @@
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{SockRef, TcpKeepalive};
 
 /// Descriptors that incoming connections may not use, because files and connections to other nodes need some.
@@ -10,33 +11,24 @@ const RESERVED: u64 = 64;
 
 /// The real limit on macOS, whatever hard limit it reports (setrlimit(2)).
 #[cfg(target_os = "macos")]
-const MOST: libc::rlim_t = 10_240;
+const MOST: u64 = 10_240;
 
 /// Raises the soft descriptor limit to the hard limit, because each client needs a descriptor.
 pub fn raise_limit() {
-    let Some(mut limit) = limits() else { return };
-    limit.rlim_cur = limit.rlim_max;
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
     #[cfg(target_os = "macos")]
     {
-        limit.rlim_cur = limit.rlim_max.min(MOST);
+        limit.current = Some(limit.maximum.map_or(MOST, |most| most.min(MOST)));
     }
-    // SAFETY: the call only reads the struct that it is given.
-    if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) } != 0 {
+    if setrlimit(Resource::Nofile, limit).is_err() {
         tracing::debug!("cannot raise the file descriptor limit");
     }
 }
 
-/// The process's descriptor limit, if the system reports it.
+/// The process's descriptor limit, if it has one.
 pub fn limit() -> Option<u64> {
-    // The integer type differs between systems.
-    #[allow(clippy::unnecessary_cast, reason = "not on all of them")]
-    limits().map(|limit| limit.rlim_cur as u64)
-}
-
-fn limits() -> Option<libc::rlimit> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the call only writes the struct that it is given.
-    (unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0).then_some(limit)
+    getrlimit(Resource::Nofile).current
 }
 
 /// Whether a newly accepted connection got one of the last descriptors below the limit `most`. The lowest free one is always assigned

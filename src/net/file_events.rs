@@ -150,17 +150,13 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 /// Whether every writer of this file goes through this kernel, which then reports its close.
 #[cfg(target_os = "linux")]
 fn reports_closes(path: &Path) -> bool {
-    use std::os::unix::ffi::OsStrExt;
     /// From statfs(2): ext2 to ext4, XFS, Btrfs, F2FS, ZFS, tmpfs, ramfs, overlayfs.
     const LOCAL: [i64; 8] =
         [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0x0102_1994, 0x8584_58f6, 0x794c_7630];
-    let Ok(path) = std::ffi::CString::new(path.as_os_str().as_bytes()) else { return false };
-    let mut system = std::mem::MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: the path is NUL-terminated, the call writes only the given struct, and all zeroes is a valid value of it.
-    let (result, system) = unsafe { (libc::statfs(path.as_ptr(), system.as_mut_ptr()), system.assume_init()) };
+    let Ok(system) = rustix::fs::statfs(path) else { return false };
     #[allow(clippy::unnecessary_cast, reason = "the field's type depends on the architecture")]
     let kind = system.f_type as i64 & 0xffff_ffff;
-    result == 0 && LOCAL.contains(&kind)
+    LOCAL.contains(&kind)
 }
 
 #[cfg(not(target_os = "linux"))]

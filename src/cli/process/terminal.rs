@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Read, Write};
 
+use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -34,17 +35,13 @@ pub enum Keypress {
 
 /// The rows and columns, if standard output is a terminal that reports its size.
 pub fn size() -> Option<(usize, usize)> {
-    // SAFETY: all zeroes is a valid `winsize`, and the call writes only to that struct.
-    let size = unsafe {
-        let mut size: libc::winsize = std::mem::zeroed();
-        (libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size) == 0).then_some(size)
-    };
+    let size = tcgetwinsize(io::stdout()).ok();
     size.map(|size| (usize::from(size.ws_row), usize::from(size.ws_col))).filter(|(rows, columns)| rows * columns > 0)
 }
 
 /// Full-screen mode. Dropping it restores the terminal.
 pub struct FullScreen {
-    modes_before: Option<libc::termios>,
+    modes_before: Option<Termios>,
     keys: mpsc::Receiver<Keypress>,
     resized: Signal,
 }
@@ -85,8 +82,7 @@ impl Drop for FullScreen {
         // The terminal may be gone.
         let _ = write(LEAVE);
         if let Some(modes) = &self.modes_before {
-            // SAFETY: the call only reads the `termios` that it is given.
-            unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, modes) };
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, modes);
         }
     }
 }
@@ -97,18 +93,15 @@ fn write(text: &str) -> io::Result<()> {
 }
 
 /// Disables line buffering and echo. Returns the previous modes.
-fn take_keys() -> Option<libc::termios> {
-    // SAFETY: all zeroes is a valid `termios`, and each call accesses only the one that it is given.
-    unsafe {
-        let mut before: libc::termios = std::mem::zeroed();
-        (libc::tcgetattr(libc::STDIN_FILENO, &raw mut before) == 0).then_some(())?;
-        let mut modes = before;
-        modes.c_lflag &= !(libc::ICANON | libc::ECHO);
-        (modes.c_cc[libc::VMIN], modes.c_cc[libc::VTIME]) = (1, 0);
-        // Disable the suspend and quit keys, which would return to the shell with the terminal in this mode.
-        (modes.c_cc[libc::VSUSP], modes.c_cc[libc::VQUIT]) = (libc::_POSIX_VDISABLE, libc::_POSIX_VDISABLE);
-        (libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &raw const modes) == 0).then_some(before)
-    }
+fn take_keys() -> Option<Termios> {
+    let before = tcgetattr(io::stdin()).ok()?;
+    let mut modes = before.clone();
+    modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
+    let codes = &mut modes.special_codes;
+    (codes[SpecialCodeIndex::VMIN], codes[SpecialCodeIndex::VTIME]) = (1, 0);
+    // Disable the suspend and quit keys, which would return to the shell with the terminal in this mode.
+    (codes[SpecialCodeIndex::VSUSP], codes[SpecialCodeIndex::VQUIT]) = (libc::_POSIX_VDISABLE, libc::_POSIX_VDISABLE);
+    tcsetattr(io::stdin(), OptionalActions::Now, &modes).ok().map(|()| before)
 }
 
 fn read_keys(sender: &mpsc::Sender<Keypress>) {

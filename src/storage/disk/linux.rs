@@ -4,9 +4,11 @@ use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+
+use rustix::fs::{FallocateFlags, OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::io::{Errno, retry_on_intr};
 
 use super::{BlockBuffer, VolumeFile};
 
@@ -26,12 +28,12 @@ pub fn bypass_cache(file: &File) -> io::Result<bool> {
 
 /// Preallocates `len` bytes and sets the length. Returns `false`, and changes nothing, if the file system cannot.
 pub fn reserve(file: &File, len: u64) -> io::Result<bool> {
-    fallocate(file, 0, 0, len)
+    fallocate(file, FallocateFlags::empty(), 0, len)
 }
 
 /// See [`VolumeFile::blank`].
 pub fn blank(file: &File, from: u64, to: u64) -> io::Result<bool> {
-    fallocate(file, libc::FALLOC_FL_ZERO_RANGE, from, to - from)
+    fallocate(file, FallocateFlags::ZERO_RANGE, from, to - from)
 }
 
 /// Preallocates this many bytes if the file system can, without changing the file's length.
@@ -39,7 +41,7 @@ pub fn blank(file: &File, from: u64, to: u64) -> io::Result<bool> {
 /// # Errors
 /// The disk is full, or the quota is exceeded.
 pub fn keep_room(file: &File, bytes: u64) -> io::Result<()> {
-    match fallocate(file, libc::FALLOC_FL_KEEP_SIZE, 0, bytes) {
+    match fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Err(error),
         _ => Ok(()),
     }
@@ -60,33 +62,16 @@ pub fn is_mounted(place: &Path) -> io::Result<bool> {
 }
 
 fn go_past_cache(file: &File, past: bool) -> io::Result<()> {
-    // SAFETY: the descriptor is open for as long as `file`, and the call touches no memory of ours.
-    let flags = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETFL) };
-    if flags == -1 {
-        return Err(io::Error::last_os_error());
-    }
-    let flags = if past { flags | libc::O_DIRECT } else { flags & !libc::O_DIRECT };
-    // SAFETY: as above.
-    match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) } {
-        -1 => Err(io::Error::last_os_error()),
-        _ => Ok(()),
-    }
+    let flags = fcntl_getfl(file)?;
+    Ok(fcntl_setfl(file, if past { flags | OFlags::DIRECT } else { flags - OFlags::DIRECT })?)
 }
 
 /// Returns `false` if the file system does not support the operation.
-fn fallocate(file: &File, mode: libc::c_int, from: u64, len: u64) -> io::Result<bool> {
-    let signed = |number| libc::off_t::try_from(number).map_err(|_| io::Error::from(ErrorKind::FileTooLarge));
-    let (from, len) = (signed(from)?, signed(len)?);
-    loop {
-        // SAFETY: the descriptor is open for as long as `file`, and the call touches no memory of ours.
-        if unsafe { libc::fallocate(file.as_raw_fd(), mode, from, len) } == 0 {
-            return Ok(true);
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EINTR) => {}
-            Some(libc::EOPNOTSUPP) => return Ok(false),
-            _ => return Err(error),
-        }
+fn fallocate(file: &File, mode: FallocateFlags, from: u64, len: u64) -> io::Result<bool> {
+    i64::try_from(from.max(len)).map_err(|_| ErrorKind::FileTooLarge)?;
+    match retry_on_intr(|| rustix::fs::fallocate(file, mode, from, len)) {
+        Ok(()) => Ok(true),
+        Err(Errno::OPNOTSUPP) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }

@@ -1,10 +1,7 @@
 //! The real file system. This is the only place that uses `std::fs` for a node's data.
 
-use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::mem::MaybeUninit;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -57,19 +54,8 @@ impl Volume for System {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        let path = CString::new(path.as_os_str().as_bytes())?;
-        let mut about = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the path is NUL-terminated and outlives the call, which initializes all of `about` on success.
-        let about = unsafe {
-            if libc::statvfs(path.as_ptr(), about.as_mut_ptr()) != 0 {
-                return Err(io::Error::last_os_error());
-            }
-            about.assume_init()
-        };
-        // The field types differ between systems.
-        #[allow(clippy::unnecessary_cast, reason = "not on all of them")]
-        let free = about.f_bavail as u64 * about.f_frsize as u64;
-        Ok(free)
+        let about = rustix::fs::statvfs(path)?;
+        Ok(about.f_bavail * about.f_frsize)
     }
 }
 
