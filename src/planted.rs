@@ -122,6 +122,10 @@ pub enum Bug {
     EpochNotCompared,
     /// The flush of a database in a migrating slot reaches the target as a flush of database 0.
     FlushNotedForFirst,
+    /// Keys that `SWAPDB` brings into a slot get a version that the slot has already used.
+    SwapKeepsVersion,
+    /// `SCAN` uses a shard's page although the previous page ended before that one's start.
+    ScanSkipsSlots,
     /// A blocked client that comes from a snapshot or from another shard waits in database 0.
     WaiterLosesDatabase,
     /// A read that had to wait is answered from database 0.
@@ -214,6 +218,8 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::ReturnForgotten, "return-forgotten"),
     (Bug::EpochNotCompared, "epoch-not-compared"),
     (Bug::FlushNotedForFirst, "flush-noted-for-first"),
+    (Bug::SwapKeepsVersion, "swap-keeps-version"),
+    (Bug::ScanSkipsSlots, "scan-skips-slots"),
     (Bug::WaiterLosesDatabase, "waiter-loses-database"),
     (Bug::WaitingReadLosesDatabase, "waiting-read-loses-database"),
     (Bug::DollarNotFixed, "dollar-not-fixed"),

@@ -70,7 +70,7 @@ pub const NO_LFU: &str = "ERR An LFU maxmemory policy is not selected, access fr
 pub const INVALID_CURSOR: &str = "ERR invalid cursor";
 /// SELECT, MOVE, COPY or SWAPDB of a database that is not there.
 pub const DB_INDEX: &str = "ERR DB index is out of range";
-/// SWAPDB: slot by slot it would show halves of both.
+/// `SWAPDB` below the feature level at which shards execute it.
 pub const SWAPDB_REFUSED: &str = "ERR SWAPDB is not allowed in cluster mode";
 pub const SWAPDB_FIRST: &str = "ERR invalid first DB index";
 pub const SWAPDB_SECOND: &str = "ERR invalid second DB index";

@@ -14,6 +14,7 @@ mod memcached_requests;
 mod support;
 
 mod across;
+mod atomic;
 mod beanstalk;
 mod compare;
 mod dump;

@@ -5,4 +5,5 @@ pub mod masters;
 mod queues;
 pub mod request;
 pub mod route;
+pub mod scan;
 pub mod scatter;

@@ -6,6 +6,7 @@ use std::io::Write;
 
 use super::request::RequestKey;
 use super::route::Place;
+use super::scan::Scan;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::transaction::ReplyPlan;
 use crate::protocol::command::Merge;
@@ -34,6 +35,8 @@ pub struct Scatter {
     pub queued_in: Option<Box<ReplyPlan>>,
     /// For `WATCH`: the keys whose versions the replies contain.
     pub watched: Vec<Box<[u8]>>,
+    /// For `SCAN`: the call whose pages the parts are.
+    pub scan: Option<Box<Scan>>,
 }
 
 impl Scatter {
@@ -48,6 +51,7 @@ impl Scatter {
             info: false,
             queued_in: None,
             watched: Vec::new(),
+            scan: None,
         }
     }
 

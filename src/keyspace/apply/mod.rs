@@ -15,6 +15,7 @@ pub(super) mod keys;
 pub(super) mod pack;
 pub(super) mod prefetch;
 pub(super) mod reach;
+pub(super) mod replace;
 pub(super) mod reply_cache;
 mod transaction;
 pub(super) mod undo;

@@ -263,14 +263,29 @@ impl SlotData {
     pub fn remove_as(&mut self, position: HashPosition, key: FullKey<'_>, removal: Removal) -> Option<Record> {
         let record = self.tables.of(key.database).remove(position, key.bytes)?;
         self.version += 1;
+        self.note_removal(key.database, &record, removal);
+        Some(record)
+    }
+
+    /// Replaces the records of a database in one change. Those of `table` must have the version after the current one, or an earlier one.
+    pub fn replace_table(&mut self, database: Database, table: Table, expired_until_ms: u64) {
+        let old = std::mem::replace(self.tables.of(database), table);
+        self.version += 1;
+        for record in old.records().iter() {
+            let removal = if record.is_expired(expired_until_ms) { Removal::Expiry } else { Removal::Write };
+            self.note_removal(database, record, removal);
+        }
+    }
+
+    #[inline]
+    fn note_removal(&mut self, database: Database, record: &Record, removal: Removal) {
         let version = if removal == Removal::Expiry { record.version + 1 } else { self.version };
         let before = self.last_removal_version;
         self.last_removal_version = before.max(version);
-        if key.database.is_whole() {
+        if database.is_whole() {
             let removals = self.removals.get_or_insert_with(|| Box::new(LastRemovals::new(before)));
-            removals.note(position, version.max(removals.version(position)));
+            removals.note(record.position, version.max(removals.version(record.position)));
         }
-        Some(record)
     }
 
     /// The next record to sweep at `log_time`, because the key or some of its fields have expired.

@@ -4,6 +4,8 @@
 mod databases;
 #[cfg(test)]
 mod histories;
+#[cfg(test)]
+mod swaps;
 
 use super::*;
 use crate::protocol::resp::request::{Args, parse_array, write_array};

@@ -89,6 +89,12 @@ impl TxnCall<'_> {
         }
         self.parts.rewind();
         self.parts.cover(spec.slots(args, self.selection), owner);
+        if spec.id == CommandId::SwapDb
+            && let Some(reply) = self.swap_databases()?
+        {
+            self.parts.advance();
+            return Ok(reply);
+        }
         let mut of_keys = spec.slots(args, self.selection).map(|slot| self.parts.of(slot));
         let first = of_keys.next().unwrap_or(0);
         let is_of_one = of_keys.all(|part| part == first);

@@ -15,6 +15,7 @@ mod execution;
 mod lent;
 mod parts;
 mod prepare;
+mod swap;
 #[cfg(test)]
 mod tests;
 
@@ -225,6 +226,8 @@ impl Apply<'_> {
                 }
             }
             Operation::Put { database, key, value } => self.keys().within(database).put_lent(key, value),
+            Operation::PutDatabase { database, copy } => self.keys().within(database).put_database(copy),
+            Operation::LendDatabase { .. } => {}
             Operation::Remove { database, key } => drop(self.keys().within(database).remove(key)),
             Operation::Event { class, name, database, key } => {
                 self.keys().within(database).notify(class, &String::from_utf8_lossy(name), key);

@@ -73,6 +73,14 @@ impl Apply<'_> {
                 self.operate(operation, &mut reply);
                 OperationAnswer::Reply { reply: &reply }
             }
+            Operation::LendDatabase { database } => match self.lend_database(database, &mut reply) {
+                Ok(()) => OperationAnswer::Lent { value: &reply },
+                Err(bytes) => OperationAnswer::TooLong { bytes },
+            },
+            Operation::PutDatabase { .. } => {
+                self.operate(operation, &mut reply);
+                OperationAnswer::Nothing
+            }
             Operation::Probe { selection, resp3, request } => {
                 let slots: Vec<Slot> = keys_of(request, selection, &mut spans).iter().map(|key| key.slot()).collect();
                 let command = Operation::Command { selection, resp3, seed: 0, request };

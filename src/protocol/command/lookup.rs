@@ -2,6 +2,7 @@
 
 use super::table::COMMANDS;
 use super::table::foreign::FOREIGN;
+use super::table::keys::SWAPDB_WITHOUT_SHARD;
 use super::table::scripting::FLUSH_WITHOUT_FUNCTIONS;
 use super::{CommandGroup, CommandId, CommandSpec};
 use crate::protocol::errors;
@@ -105,6 +106,7 @@ fn resolve_older(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, C
     match lookup(args.name()).filter(|spec| spec.level <= level) {
         Some(spec) if spec.id == CommandId::Function && args.is(1, "flush") => Ok(&FLUSH_WITHOUT_FUNCTIONS),
         Some(_) => Err(CommandError::UnknownSubcommand),
+        None if args.is(0, "swapdb") => checked(&SWAPDB_WITHOUT_SHARD, args),
         None => Err(CommandError::UnknownCommand),
     }
 }
@@ -116,7 +118,9 @@ pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, Comm
         Some(spec) if matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting) => {
             resolve_for_servers(spec, args)
         }
-        Some(spec) if is_left_to_servers(spec.id) || spec.is_of_queues() => resolve_at(args, Level::FIRST),
+        Some(spec) if is_left_to_servers(spec.id) || spec.is_of_queues() || spec.id == CommandId::SwapDb => {
+            resolve_at(args, Level::FIRST)
+        }
         Some(spec) => checked(spec, args),
         None => checked(lookup_foreign(args.name()).ok_or(CommandError::UnknownCommand)?, args),
     }

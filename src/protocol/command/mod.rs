@@ -9,6 +9,7 @@ mod keys;
 pub mod lookup;
 mod slots;
 mod stream_read;
+mod swap;
 mod table;
 mod task_take;
 
@@ -21,6 +22,7 @@ pub use lookup::{
 };
 pub use slots::KeySlots;
 pub use stream_read::StreamRead;
+pub use swap::{SWAP_FROM, swapped_databases};
 pub use task_take::TakeRequest;
 
 use super::resp::request::Args;

@@ -1,13 +1,13 @@
 //! Computes the slots of a request from its keys and database. The proxy and apply share this code so that they always agree.
 
 use super::flags::KeyFlags;
-use super::{CommandId, CommandSpec, KeyFlag, KeyPlace, KeyPositions, KeySpec, Route};
+use super::{CommandId, CommandSpec, KeyFlag, KeyPlace, KeyPositions, KeySpec, Route, swapped_databases};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::home_slot;
 use crate::topology::{Database, Selection, Slot};
 
-/// `MOVE` accesses its key in two databases.
+/// `MOVE` accesses its key in two databases, and `SWAPDB` the home slots of two.
 const MOVED: &[KeySpec] = &[argument(1), argument(1)];
 /// Any key maps to the home slot of a whole database, so the command's name serves as a placeholder for all keys.
 const ALL_OF_IT: &[KeySpec] = &[argument(0)];
@@ -31,7 +31,7 @@ impl CommandSpec {
     #[inline]
     pub fn slots<'a>(&self, args: Args<'a>, selection: Selection) -> KeySlots<'a> {
         let is_plain = !selection.database.is_whole()
-            && !matches!(self.id, CommandId::Copy | CommandId::Move)
+            && !matches!(self.id, CommandId::Copy | CommandId::Move | CommandId::SwapDb)
             && !matches!(self.route, Route::Script | Route::Connection);
         let (keys, [home, later_home]) =
             if is_plain { (self.keys, [None; 2]) } else { self.keys_and_homes(args, selection) };
@@ -64,6 +64,10 @@ impl CommandSpec {
             CommandId::Move => MOVED,
             // Sharded channels are listed as keys only for the benefit of clients.
             _ if self.route == Route::Connection => &[][..],
+            CommandId::SwapDb => match swapped_databases(args, selection) {
+                Ok(Some(databases)) => return (MOVED, databases.map(Database::home)),
+                _ => &[][..],
+            },
             _ if self.is_about_home(selection.database) => ALL_OF_IT,
             _ => self.keys,
         };

@@ -46,7 +46,7 @@ use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Setti
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
-use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, SWAP_FROM, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::pubsub::MESSAGES_FROM;
@@ -251,6 +251,9 @@ impl Backend for RaftShards {
                 Some(frontend.refuse_without_owner(client))
             }
             CommandId::Sync => frontend.take_sync(client, spec),
+            CommandId::SwapDb if frontend.backend.offers(SWAP_FROM).is_none() => {
+                Some(frontend.refuse_without_owner(client))
+            }
             CommandId::Cluster => frontend.await_roster(client),
             CommandId::Config | CommandId::Info => frontend.await_memory(client, spec, args),
             // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
@@ -280,7 +283,7 @@ impl Backend for RaftShards {
     }
 
     fn parts_answered(frontend: &mut RaftFrontend, whole: RequestKey) {
-        if !frontend.start_next_round(whole) {
+        if !frontend.continue_scan(whole) && !frontend.start_next_round(whole) {
             frontend.finish_parts(whole);
         }
     }

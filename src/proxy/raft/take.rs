@@ -3,12 +3,35 @@
 use super::RaftShards;
 use crate::frontend::routing::cross_shard::Destination;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::route::Place;
+use crate::frontend::routing::scan::{CursorRanges, parse_cursor};
 use crate::frontend::{ClientId, Frontend, ShardMap, Taken};
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::errors;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Args;
-use crate::topology::Slot;
+use crate::topology::slot::{CURSOR_SLOT_SHIFT, Slot};
+
+/// A range is a run of slots with the same owner.
+impl CursorRanges for RaftShards {
+    const POSITION_BITS: u32 = CURSOR_SLOT_SHIFT;
+    const READ_LEVEL: Option<ReadLevel> = None;
+
+    fn page_at(&self, cursor: u64) -> Option<(Place, u64)> {
+        Some((self.place_of(Slot::of_cursor(cursor)?)?, cursor))
+    }
+
+    fn next_range(&self, cursor: u64) -> Option<u64> {
+        let first = Slot::of_cursor(cursor)?;
+        let mut later = (first.number()..).map_while(Slot::new);
+        later.find(|slot| self.owner(*slot) != self.owner(first)).map(Slot::cursor)
+    }
+
+    fn resume_at(&self, _: u64, returned: u64) -> Option<u64> {
+        Some(returned)
+    }
+}
 
 impl Frontend<RaftShards> {
     /// Accepts a blocking command.
@@ -42,15 +65,12 @@ impl Frontend<RaftShards> {
     }
 
     /// Accepts a scan. The cursor's upper bits are the slot at which it continues.
-    pub(super) fn take_cursor(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
-        let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse::<u64>().ok());
-        let Some(slot) = cursor.and_then(Slot::of_cursor) else {
-            return self.reject(id, errors::INVALID_CURSOR);
-        };
-        let Some(place) = self.backend.place_of(slot) else { return self.refuse_without_owner(id) };
-        let request = self.prepare(id, spec, args.bytes(), None);
-        self.launch(request, place);
-        Taken::Yes
+    pub(super) fn take_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        match parse_cursor(args.get(1)).filter(|cursor| Slot::of_cursor(*cursor).is_some()) {
+            Some(cursor) if self.backend.page_at(cursor).is_some() => self.take_scan(id, spec, args, cursor),
+            Some(_) => self.refuse_without_owner(id),
+            None => self.reject(id, errors::INVALID_CURSOR),
+        }
     }
 
     /// Appends a request to its queue, and dispatches it if possible.

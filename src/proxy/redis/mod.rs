@@ -35,12 +35,11 @@ mod tests;
 mod unnamed;
 mod waits;
 
-use bytes::Bytes;
 use slab::Slab;
 
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
-use crate::frontend::capabilities::{AnswerHook, ExternalServers, FanOut, Subscribers, Supported, Unsupported};
+use crate::frontend::capabilities::{ExternalServers, FanOut, Subscribers, Supported, Unsupported};
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::routing::scatter::Cut;
@@ -149,7 +148,7 @@ impl Backend for RedisShards {
     type Subscribers = Supported;
     type PubSub = Unsupported;
     type ExternalServers = Supported;
-    type AnswerHook = Supported;
+    type AnswerHook = Unsupported;
 
     fn new(settings: &Settings, _: Moment) -> Self {
         Self {
@@ -223,6 +222,13 @@ impl Backend for RedisShards {
             return frontend.launch_aside(key);
         }
         frontend.dispatch(key);
+    }
+
+    fn parts_answered(frontend: &mut RedisFrontend, whole: RequestKey) {
+        if !frontend.continue_scan(whole) {
+            let merged = frontend.merge_parts(whole, |_| true);
+            frontend.answer_with(whole, merged.bytes);
+        }
     }
 
     fn end_wait(frontend: &mut RedisFrontend, client: ClientId, how: CancelHow) {
@@ -316,15 +322,6 @@ impl ExternalServers<RedisShards> for Supported {
     fn session_changed(self, frontend: &mut RedisFrontend, client: ClientId) {
         frontend.settle_own(client);
         frontend.mark_aside(client);
-    }
-}
-
-impl AnswerHook<RedisShards> for Supported {
-    /// Only scan replies are rewritten, to tag their cursor.
-    fn answered(self, frontend: &mut RedisFrontend, page: RequestKey, body: &[u8], _: Option<Bytes>) {
-        let group = frontend.backend.shards[frontend.requests[page].shard.at()].group;
-        let reply = frontend.retag(group, body);
-        frontend.answer_with(page, reply);
     }
 }
 

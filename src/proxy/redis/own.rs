@@ -1,5 +1,4 @@
-//! Replies that need more than forwarding: scan cursors, and requests on a dedicated connection (`WATCH`, transactions with watched keys,
-//! blocking commands).
+//! Requests on a dedicated connection: `WATCH`, transactions with watched keys, and blocking commands.
 //!
 //! Servers tie watches and blocking to a connection, so such a client gets a dedicated connection to the shard's leader. It is taken on
 //! demand, from the idle pool if possible, and returned as soon as nothing is watched. Requests on it and on the shared lane never overtake
@@ -16,7 +15,7 @@ use crate::protocol::command::{CommandId, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::reply_scan::{array_elements, is_error};
+use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 use crate::proxy::raft::LinkError;
 use crate::topology::Slot;
@@ -53,26 +52,6 @@ impl Frontend<RedisShards> {
         if !self.clients[client].backend.watching {
             self.release_own(client);
         }
-    }
-
-    /// Rewrites a scan reply so that its cursor includes the shard to continue on.
-    pub(super) fn retag(&self, shard: usize, body: &[u8]) -> Vec<u8> {
-        let (mut spans, mut out) = (Vec::new(), Vec::new());
-        let elements = array_elements(body, &mut spans).ok().flatten();
-        let [cursor, keys] = &spans[..] else { return body.to_vec() };
-        let cursor = &body[cursor.start as usize..cursor.end as usize];
-        let digits = cursor.split(|byte| *byte == b'\n').nth(1).and_then(|line| line.strip_suffix(b"\r"));
-        let own = digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse::<u64>().ok());
-        let mut writer = ReplyWriter::new(&mut out, false);
-        match own.filter(|_| elements.is_some()).and_then(|own| self.next_cursor(shard, own)) {
-            Some(next) => {
-                writer.array(2);
-                writer.bulk(next.to_string().as_bytes());
-                writer.raw(&body[keys.start as usize..keys.end as usize]);
-            }
-            None => writer.error(errors::UNEXPECTED_REPLY),
-        }
-        out
     }
 
     /// After slots change groups, fails the watches on moved keys, because changes to them can no longer be detected.

@@ -4,16 +4,16 @@
 use super::link::AnswerTo;
 use super::{RedisShards, Request};
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::capabilities::Supported;
-use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::route::Place;
+use crate::frontend::routing::scan::{CursorRanges, parse_cursor};
 use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::{ClientId, Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::split;
-use crate::protocol::resp::request::{Args, write_array};
+use crate::protocol::resp::request::Args;
 
 /// The low bits of a cursor hold the server's cursor, and the bits above hold the shard. The result stays below 2^53 for any number of
 /// shards, because some clients parse cursors as floating-point numbers.
@@ -131,41 +131,46 @@ impl Frontend<RedisShards> {
     }
 
     /// Accepts a scan. The cursor's upper bits select the shard, and the rest is valid only on that shard's leader.
-    fn take_cursor(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
-        let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse::<u64>().ok());
-        let Some(cursor) = cursor else {
-            return self.reject(id, errors::INVALID_CURSOR);
-        };
-        let (order, place) = (&self.backend.order, (cursor >> CURSOR_BITS) as usize);
-        let shard = if cursor == 0 { order.first().copied() } else { place.checked_sub(1) };
-        let Some(shard) = shard.filter(|shard| order.contains(shard)) else {
-            let text = if order.is_empty() { errors::NO_OWNER } else { errors::INVALID_CURSOR };
-            return self.reject(id, text);
-        };
-        let servers_own = (cursor & ((1 << CURSOR_BITS) - 1)).to_string();
-        let mut command = Vec::new();
-        let words: Vec<&[u8]> = [args.name(), servers_own.as_bytes()].into_iter().chain(args.from(2)).collect();
-        write_array(&mut command, words.into_iter());
-        let request = self.prepare(id, spec, &command, None);
-        let it = &mut self.requests[request];
-        (it.answer, it.level) = (Answer::Backend(Supported), ReadLevel::Strong);
-        self.launch(request, place_of(shard));
-        Taken::Yes
+    fn take_cursor(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        match parse_cursor(args.get(1)) {
+            Some(cursor) if self.backend.page_at(cursor).is_some() => self.take_scan(id, spec, args, cursor),
+            Some(_) if self.backend.order.is_empty() => self.reject(id, errors::NO_OWNER),
+            _ => self.reject(id, errors::INVALID_CURSOR),
+        }
+    }
+}
+
+/// Each shard is one range.
+impl CursorRanges for RedisShards {
+    const POSITION_BITS: u32 = CURSOR_BITS;
+    const READ_LEVEL: Option<ReadLevel> = Some(ReadLevel::Strong);
+
+    fn page_at(&self, cursor: u64) -> Option<(Place, u64)> {
+        Some((place_of(self.order[self.rank_of(cursor)?]), cursor & ((1 << CURSOR_BITS) - 1)))
     }
 
-    /// Converts a server's cursor to the client's next cursor, which is 0 after the last shard. `None` if the server's cursor is too large.
-    pub(super) fn next_cursor(&self, shard: usize, servers_own: u64) -> Option<u64> {
-        if servers_own >> CURSOR_BITS != 0 {
-            return None;
-        }
-        let tagged = |shard: usize, own: u64| (shard as u64 + 1) << CURSOR_BITS | own;
-        if servers_own != 0 {
-            return Some(tagged(shard, servers_own));
-        }
-        let order = &self.backend.order;
-        let next = order.iter().position(|other| *other == shard).and_then(|at| order.get(at + 1));
-        Some(next.map_or(0, |next| tagged(*next, 0)))
+    fn next_range(&self, cursor: u64) -> Option<u64> {
+        self.order.get(self.rank_of(cursor)? + 1).map(|shard| tagged(*shard, 0))
     }
+
+    fn resume_at(&self, start: u64, returned: u64) -> Option<u64> {
+        match returned {
+            0 => Some(self.next_range(start).unwrap_or(0)),
+            _ if returned >> CURSOR_BITS == 0 => Some(tagged(self.order[self.rank_of(start)?], returned)),
+            _ => None,
+        }
+    }
+}
+
+impl RedisShards {
+    /// The position in `order` of the shard that a cursor selects.
+    fn rank_of(&self, cursor: u64) -> Option<usize> {
+        self.order.iter().position(|shard| cursor == 0 || tagged(*shard, 0) >> CURSOR_BITS == cursor >> CURSOR_BITS)
+    }
+}
+
+const fn tagged(shard: usize, servers_own: u64) -> u64 {
+    (shard as u64 + 1) << CURSOR_BITS | servers_own
 }
 
 /// The destination of a request without keys.

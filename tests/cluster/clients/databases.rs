@@ -1,8 +1,9 @@
-//! `SELECT` while the cluster is unreachable. `tests/oracle/redis_cli.rs` tests databases through `redis-cli`.
+//! `SELECT` while the cluster is unreachable, `SWAPDB`, and `SCAN` over several shards. `tests/oracle/redis_cli.rs` tests databases through `redis-cli`.
 
 use std::io::{Read, Write};
 
-use crate::support::Cluster;
+use crate::support::resp::Client;
+use crate::support::{Cluster, PATIENCE};
 
 #[test]
 fn nothing_is_taken_behind_a_select_that_could_not_be_answered() {
@@ -20,5 +21,56 @@ fn nothing_is_taken_behind_a_select_that_could_not_be_answered() {
         assert!(heard.starts_with("-UNAVAILABLE") && heard.lines().count() == 1, "{heard}");
     }
     cluster.start_node("n1");
+    cluster.end();
+}
+
+fn client(cluster: &Cluster) -> Client {
+    Client::open(&cluster.proxies[0].address, PATIENCE).unwrap()
+}
+
+#[test]
+fn whole_databases_are_swapped_in_one_shard_and_across_two() {
+    let cluster = Cluster::start(1, &[&[1], &[1]], &[]);
+    let [mut first, mut second, mut blocked] = [(); 3].map(|()| client(&cluster));
+    // The home of database 1 is in the second shard, like that of 2, and that of 3 in the first.
+    for other in [2, 3] {
+        first.ask("FLUSHALL");
+        for (client, number) in [(&mut first, 1), (&mut blocked, 1), (&mut second, other)] {
+            client.ask(&format!("SELECT {number}"));
+        }
+        first.ask("SET a 1 EX 900");
+        second.ask("RPUSH list job");
+        blocked.send("BLPOP list 0");
+        first.ask("WATCH a");
+        assert_eq!(second.ask(&format!("SWAPDB 1 {other}")), "+OK");
+        assert_eq!(blocked.reply(), "*2 $4 list $3 job");
+        assert_eq!(["MULTI", "EXEC", "DBSIZE"].map(|line| first.ask(line)), ["+OK", "*-1", ":0"]);
+        assert!((800..=900).contains(&second.ask("TTL a")[1..].parse::<u32>().unwrap()));
+        for line in ["MULTI", "INCR a", &format!("SWAPDB {other} 1"), "EXISTS a", "SWAPDB 0 1", "SELECT 1", "INCR a"] {
+            second.ask(line);
+        }
+        let reply = second.ask("EXEC");
+        assert!(reply.starts_with("*6 :2 +OK :0 -ERR SWAPDB cannot swap") && reply.ends_with(" +OK :3"), "{reply}");
+        let script = format!("redis.call('swapdb', 1, {other}) return redis.call('exists', 'a')");
+        assert_eq!(first.ask_words(&["EVAL", &script, "0"]), ":0");
+    }
+    first.ask("SETRANGE large 16000000 x");
+    assert!(first.ask("SWAPDB 1 3").starts_with("-ERR SWAPDB moves at most 15 MiB"));
+    assert_eq!(["SWAPDB 1 2", "DBSIZE"].map(|line| first.ask(line)), ["+OK", ":0"]);
+    cluster.end();
+}
+
+#[test]
+fn one_scan_returns_a_small_database_of_many_shards() {
+    let cluster = Cluster::start(1, &[&[1_usize][..]; 6], &[]);
+    let mut client = client(&cluster);
+    let writes = (0..9).map(|number| format!("SET user:{number} v")).chain(["RPUSH list v".to_owned()]);
+    let scans =
+        ["SCAN 0", "SCAN 0 MATCH user:*", "SCAN 0 TYPE list COUNT 1000", "DEL user:0 user:1 user:2 list", "SCAN 0"];
+    let lines: Vec<String> = writes.chain(scans.map(String::from)).collect();
+    let pipeline: Vec<Vec<Vec<u8>>> = lines.iter().map(|line| line.split(' ').map(Vec::from).collect()).collect();
+    let replies = client.exchange(&pipeline);
+    let head = |at: usize| String::from_utf8_lossy(&replies[at]).lines().skip(2).take(2).collect::<Vec<_>>().join(" ");
+    assert_eq!([10, 11, 12, 14].map(head), ["0 *10", "0 *9", "0 *1", "0 *6"]);
     cluster.end();
 }

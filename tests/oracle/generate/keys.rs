@@ -44,6 +44,14 @@ impl Generator {
         }
     }
 
+    pub fn all_keys_command(&mut self) -> Command {
+        match self.random.random_range(0..4) {
+            0 => self.pattern_command(),
+            1 => self.scan(),
+            _ => self.rare(),
+        }
+    }
+
     fn expire(&mut self, key: Vec<u8>) -> Command {
         let (name, milliseconds, absolute) = self.pick(&[
             ("EXPIRE", false, false),

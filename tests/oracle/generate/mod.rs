@@ -17,7 +17,7 @@ mod sorted_sets;
 mod streams;
 mod strings;
 
-pub use databases::DATABASES;
+pub use databases::{ALL_KEYS, DATABASES};
 pub use geo::{DISTANCES, GEO};
 pub use hashes::{FIELD_EXPIRIES, HASHES};
 pub use hyperloglog::HYPERLOGLOGS;
@@ -220,6 +220,13 @@ impl Generator {
             command[0].make_ascii_lowercase();
         }
         command
+    }
+
+    /// At least this many commands. One that has to follow another stays with it.
+    pub fn batch(&mut self, commands: usize) -> Vec<Command> {
+        let mut batch: Vec<Command> = (0..commands).map(|_| self.command()).collect();
+        batch.extend(self.queued.take());
+        batch
     }
 
     /// An argument too few, too many, or of another kind.

@@ -7,6 +7,7 @@ mod inspect;
 mod rename;
 mod scan;
 mod sort;
+mod swap;
 mod whole;
 
 pub use expire::{Conditions, ttl_reply};
@@ -25,5 +26,6 @@ pub const COMMANDS: &[Commands] = &[
     rename::COMMANDS,
     scan::COMMANDS,
     sort::COMMANDS,
+    swap::COMMANDS,
     whole::COMMANDS,
 ];

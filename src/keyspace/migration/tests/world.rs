@@ -342,8 +342,23 @@ impl World {
         });
     }
 
-    /// A flush of what a shard owns.
+    /// Swaps two whole databases, if one shard serves both.
+    fn swap(&mut self) {
+        let tags = [1 + self.draw(TAGS - 1), 1 + self.draw(TAGS - 1)];
+        if let [Some(shard), other] = tags.map(|tag| self.owner(tag_slot(tag)))
+            && other == Some(shard)
+        {
+            self.select(tags[0]);
+            let words = ["SWAPDB".to_owned(), tags[0].to_string(), tags[1].to_string()];
+            assert_eq!([self.write_reference(&words), self.write(shard, None, &words).1], ["+OK\r\n"; 2]);
+        }
+    }
+
+    /// A flush of what a shard owns, or a swap.
     fn flush(&mut self) {
+        if self.reference.level() == Level::NEWEST && self.draw(2) == 0 {
+            return self.swap();
+        }
         let (shard, tag) = (self.any_shard(), self.draw(TAGS));
         let (selection, command) = (self.select(tag), if self.draw(4) == 0 { "FLUSHALL" } else { "FLUSHDB" });
         let owned = SlotRuns::of(self.leader(shard).owned().iter());

@@ -1,6 +1,15 @@
 //! Generic commands on keys of any type.
 
 use super::*;
+use crate::protocol::command::SWAP_FROM;
+
+#[rustfmt::skip]
+const SWAPDB: CommandSpec = command("swapdb", 3).flags(&[Write, Fast]).categories(&[Keyspace, Dangerous])
+    .docs(CommandGroup::Server, "4.0.0", "O(N)", "Exchanges two databases that are not spread.");
+
+/// `SWAPDB` where no shard of Pontoon executes it: at an earlier feature level, and in front of Redis servers.
+pub(in crate::protocol::command) static SWAPDB_WITHOUT_SHARD: CommandSpec =
+    CommandSpec { id: CommandId::SwapDb, ..SWAPDB };
 
 #[rustfmt::skip]
 pub(super) const KEYS: &[CommandSpec] = &[
@@ -96,8 +105,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
     command("scan", -2).flags(&[Read]).cursor().categories(&[Keyspace])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .docs(CommandGroup::Generic, "2.8.0", "O(1)", "Goes over all keys, some at a time."),
-    command("swapdb", 3).flags(&[Write, Fast]).categories(&[Keyspace, Dangerous])
-        .docs(CommandGroup::Server, "4.0.0", "O(N)", "Exchanges two databases; refused."),
+    SWAPDB.one_shard().level(SWAP_FROM),
     command("touch", -2).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro]).through(-1, 1)]).split(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])

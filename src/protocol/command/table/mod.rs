@@ -10,7 +10,7 @@ pub(super) mod foreign;
 mod geo;
 mod hashes;
 mod hyperloglog;
-mod keys;
+pub(super) mod keys;
 mod lists;
 mod messages;
 mod numbered;

@@ -22,6 +22,10 @@ wire_enum! {
         /// Sets a key to a value from `Lend`.
         Put { database: Database, key: &'a [u8], value: &'a [u8] } = 5,
         Remove { database: Database, key: &'a [u8] } = 6,
+        /// Returns a copy of all keys of a whole database.
+        LendDatabase { database: Database } = 9,
+        /// Replaces all keys of a whole database with a copy from `LendDatabase`.
+        PutDatabase { database: Database, copy: &'a [u8] } = 10,
         /// Raises a keyspace event.
         Event { class: EventClass, name: &'a [u8], database: Database, key: &'a [u8] } = 7,
         /// Publishes a script's message.

@@ -9,6 +9,7 @@ mod moves;
 mod node_addresses;
 mod pipelines;
 mod retries;
+mod scans;
 mod server_state;
 mod stories;
 mod swaps;

@@ -73,8 +73,9 @@ fn a_scan_goes_over_all_groups() {
     let client = world.client();
     world.send(client, &format!("SET {a} 1\nSET {b} 1"));
     world.heard(client);
+    // Each server returns its key with a cursor, and then an empty page. The second call continues into the next group.
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
-    for _ in 0..4 {
+    for _ in 0..3 {
         let page = world.asks(client, &format!("SCAN {cursor} COUNT 5"));
         let words: Vec<&str> = page.split(' ').collect();
         cursor = words[2].to_owned();

@@ -1,0 +1,105 @@
+//! Replaces all keys of a whole database with those of another, for `SWAPDB`.
+//!
+//! Versions and clocks belong to a slot, so each key gets a new record: `WATCH` then sees a change for exactly the keys that are in either
+//! database, and expiries keep their meaning. Blocked clients stay with their database number. As in Redis, no keyspace events are raised.
+//! Clients that cache keys are told to drop them, as after a flush.
+
+use std::sync::Arc;
+
+use crate::keyspace::commands::tasks::SlotClocks;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::store::slot_time::{AGREEING_MS, shifted};
+use crate::keyspace::store::table::Table;
+use crate::keyspace::value::Value;
+use crate::keyspace::{KeyWriter, Store};
+use crate::planted::{self, Bug};
+use crate::protocol::wire::{Wire, wire_struct};
+use crate::topology::Database;
+
+wire_struct! {
+    /// The clocks of the slot that keys come from.
+    pub struct Origin {
+        pub clocks: SlotClocks,
+        /// How far the wall clock was ahead of that slot's time.
+        pub distance_ms: i64,
+    }
+}
+
+/// A copy-on-write copy of a whole database.
+#[derive(Debug)]
+pub struct Contents {
+    pub origin: Origin,
+    table: Table,
+    expired_until_ms: u64,
+}
+
+impl Contents {
+    /// The keys that have not expired, with their values and expiries.
+    pub fn keys(&self) -> impl Iterator<Item = (&[u8], Value, Option<ExpireAt>)> {
+        let live = self.table.records().iter().filter(|record| !record.is_expired(self.expired_until_ms));
+        live.map(|record| (record.key.as_bytes(), record.value.clone(), record.expire_at))
+    }
+}
+
+impl Store {
+    pub(in crate::keyspace) fn contents(&self, database: Database) -> Contents {
+        let home = FullKey::new(database, b"");
+        let (time, clocks) = (self.time_of(Some(home), self.log_time()), self.slot_clocks(home, self.log_time()));
+        let table = self.slot(home.slot()).and_then(|data| data.table(database)).cloned().unwrap_or_default();
+        Contents { origin: Origin { clocks, distance_ms: time.distance_ms }, table, expired_until_ms: time.now_ms }
+    }
+}
+
+impl KeyWriter<'_> {
+    /// Replaces the keys of the selected database, which must be whole. It is fastest if `keys` are in hash order.
+    pub(in crate::keyspace) fn replace_database<'k>(
+        &mut self,
+        origin: Origin,
+        keys: impl Iterator<Item = (&'k [u8], Value, Option<ExpireAt>)>,
+    ) {
+        let home = self.selected(b"");
+        let (slot, database) = (home.slot(), home.database);
+        let Some(old) = self.slots()[slot.index()].clone() else { return };
+        self.entry.journal.keep_slot(slot, &old);
+        let here = self.time_of(Some(home), self.log_time());
+        let by_duration_ms = here.present_ms().cast_signed().saturating_sub(origin.clocks.elapsed_ms.cast_signed());
+        let by_date_ms = origin.distance_ms.saturating_sub(here.distance_ms);
+        let by_ms = if by_date_ms.abs_diff(by_duration_ms) < AGREEING_MS { by_date_ms } else { by_duration_ms };
+        let (mut table, mut version) = (Table::default(), old.version() + 1);
+        if planted::is(Bug::SwapKeepsVersion) {
+            version = old.version();
+        }
+        for (key, mut value, expire_at) in keys {
+            if by_ms != 0 {
+                value.shift_expiries(by_ms);
+            }
+            // A key that was live at the source must be live here.
+            let expire_at = expire_at.and_then(|at| Some(shifted(at, by_ms)).max(ExpireAt::new(here.now_ms + 1)));
+            let key = self.selected(key);
+            self.put_moved(key, value, origin.clocks, |it, value| {
+                let record = Record::new(it.position(key.bytes), key.bytes, value, expire_at, version);
+                record.touch(it.log_time().get());
+                table.take_over(record);
+            });
+            self.state.blocking.note_ready(key);
+            self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
+        }
+        table.fit();
+        if table.sums().keys + old.sums(database).keys > 0 {
+            self.state.recorder.flushed();
+        }
+        self.state.blocking.note_flushed(slot, |it| it == database);
+        if self.state.moves.is_tracking(slot) {
+            for record in old.table(database).iter().flat_map(|table| table.records().iter()) {
+                let key = FullKey::new(database, record.key.as_bytes());
+                self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
+            }
+        }
+        if let Some(mut data) = self.state.store.take_out(slot) {
+            Arc::make_mut(&mut data).replace_table(database, table, here.now_ms);
+            self.state.store.install(slot, data);
+        }
+        self.state.garbage.discard_slots([old]);
+    }
+}
