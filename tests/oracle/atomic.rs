@@ -122,7 +122,7 @@ impl Sides {
         // Without their hash tag, the keys of SORT and of its patterns are in different shards.
         let untagged = |word: &Vec<u8>| word.strip_prefix(b"{x}").unwrap_or(word).to_vec();
         let sent = batch.iter().map(|command| command.iter().map(untagged).collect::<Command>());
-        let requests = if in_script {
+        let requests: Vec<Command> = if in_script {
             let keys: Command = (0..generator.pick(&[0, 1, 3])).map(|_| generator.key()).collect();
             let calls = sent.flat_map(|command| std::iter::once(command.len().to_string().into()).chain(command));
             let head = ["EVAL".into(), SCRIPT.into(), keys.len().to_string().into()];

@@ -6,6 +6,8 @@ use crate::keyspace::*;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{LockName, Operation, OperationAnswer, SlotList, TxnStep};
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::script::{CallHead, Sha};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Level, LogTime, Selection, SessionId, ShardId, Spread, Term, WriteId};
 
@@ -60,7 +62,9 @@ fn lend(keyspace: &mut Keyspace, database: Database) -> (u64, Option<Vec<u8>>) {
 fn keys_change_places_and_keep_their_expiries_although_the_clocks_of_the_slots_differ() {
     for swap in SWAPS {
         let mut k = shard();
-        k.store.change(TWO.database.slot(b""), TWO.database, |data| data.shift_ms = -40_000);
+        let mut data = std::sync::Arc::unwrap_or_clone(k.store.take_out(TWO.database.slot(b"")).unwrap());
+        data.shift_ms = -40_000;
+        k.store.install(TWO.database.slot(b""), data);
         for line in ["SET a one PX 5000", "SET gone v PX 1", "HSETEX h PX 7000 FIELDS 1 f v", "TASK.PUT q job"] {
             run(&mut k, ONE, line);
         }
@@ -125,10 +129,10 @@ fn blocked_clients_stay_with_their_database_and_caches_are_dropped() {
 fn a_script_can_swap_and_is_undone_if_it_is_stopped() {
     let call = |keyspace: &mut Keyspace, source: &str| {
         let (eval, mut spans, mut request) = (request(&format!("EVAL {source} 0")), Vec::new(), Vec::new());
-        crate::protocol::resp::request::parse_array(&eval, &mut spans).unwrap();
-        let (sha, source) = (crate::protocol::script::Sha::of(source.as_bytes()), Some(source.as_bytes()));
-        let head = crate::protocol::script::CallHead { sha, source, ..Default::default() };
-        head.write(crate::protocol::resp::request::Args::new(&eval, &spans), &mut request);
+        parse_array(&eval, &mut spans).unwrap();
+        let (sha, source) = (Sha::of(source.as_bytes()), Some(source.as_bytes()));
+        let head = CallHead { sha, source, ..Default::default() };
+        head.write(Args::new(&eval, &spans), &mut request);
         let (time, request, mut out) = (keyspace.log_time(), &request, Vec::new());
         let entry = Entry::Write { seen: 0, selection: ONE, time, seed: 0, resp3: false, identity: None, request };
         keyspace.apply(&entry, &mut out).unwrap();

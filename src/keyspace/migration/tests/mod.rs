@@ -275,3 +275,18 @@ fn whatever_happens_to_moves_no_key_is_lost_doubled_or_changed() {
     }
     assert!(finished > 5 * seeds && undone > seeds, "{finished} moves ended well, {undone} were undone");
 }
+
+#[test]
+fn databases_can_be_swapped_while_their_slots_move() {
+    let mut finished = 0;
+    for seed in 0..8 {
+        let mut world = world::World::with_clocks_apart(seed, 2);
+        for _ in 0..120 {
+            (0..10).for_each(|_| world.step());
+            world.swap();
+        }
+        world.settle();
+        finished += world.finished;
+    }
+    assert!(finished > 8, "only {finished} moves ended well");
+}

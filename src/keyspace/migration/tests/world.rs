@@ -343,7 +343,7 @@ impl World {
     }
 
     /// Swaps two whole databases, if one shard serves both.
-    fn swap(&mut self) {
+    pub fn swap(&mut self) {
         let tags = [1 + self.draw(TAGS - 1), 1 + self.draw(TAGS - 1)];
         if let [Some(shard), other] = tags.map(|tag| self.owner(tag_slot(tag)))
             && other == Some(shard)
@@ -354,11 +354,8 @@ impl World {
         }
     }
 
-    /// A flush of what a shard owns, or a swap.
+    /// A flush of what a shard owns.
     fn flush(&mut self) {
-        if self.reference.level() == Level::NEWEST && self.draw(2) == 0 {
-            return self.swap();
-        }
         let (shard, tag) = (self.any_shard(), self.draw(TAGS));
         let (selection, command) = (self.select(tag), if self.draw(4) == 0 { "FLUSHALL" } else { "FLUSHDB" });
         let owned = SlotRuns::of(self.leader(shard).owned().iter());

@@ -253,8 +253,9 @@ mod tests {
             for spec in std::iter::once(spec).chain(spec.subcommands) {
                 assert!(!spec.summary.is_empty() && !spec.since.is_empty(), "{}", spec.name);
                 let to_one_shard = matches!(spec.route, Route::OneShard | Route::Split(_));
-                let has_own_way =
-                    spec.route == Route::Script || spec.group == CommandGroup::PubSub || spec.id == CommandId::Migrate;
+                let has_own_way = spec.route == Route::Script
+                    || spec.group == CommandGroup::PubSub
+                    || matches!(spec.id, CommandId::Migrate | CommandId::SwapDb);
                 assert!(has_own_way || to_one_shard != spec.keys.is_empty(), "{}", spec.name);
             }
         }

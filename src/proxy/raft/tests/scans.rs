@@ -143,7 +143,9 @@ fn a_pipelined_write_waits_for_the_last_page() {
     let (mut w, c) = world();
     w.send_raw(c, format!("SCAN 0\r\nDEL {}\r\n", key_of(1, 1)).as_bytes());
     assert_eq!(w.only(), 0);
-    data([5, 9000]).serve(&mut w);
+    data([5, 9000]).answer(&mut w, 0);
+    assert_eq!(w.nodes[1].got.iter().map(Got::is_write).collect::<Vec<_>>(), [false]);
+    data([5, 9000]).answer(&mut w, 1);
     assert_eq!(page(&mut w, c), (0, vec![5, 9000]));
-    assert_eq!(w.resumed, [c]);
+    assert!(w.take(1).is_write());
 }
