@@ -146,6 +146,10 @@ pub enum Bug {
     WritePassesSentRead,
     /// Entries that leave the log window are dropped although a member lacks them.
     SpoolUnused,
+    /// A function's changes to its library's tables outlive the call.
+    LibraryStateKept,
+    /// Running a library's body is charged only where it is not cached.
+    CachedLibraryFree,
     /// Writers keep their speed while a member catches up and the spool fills.
     WritersNotSlowed,
     /// A leader's replacement is promoted before the leader has transferred its leadership.
@@ -226,6 +230,8 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::ReadBeforeWriteUnlogged, "read-before-write-unlogged"),
     (Bug::WritePassesSentRead, "write-passes-sent-read"),
     (Bug::SpoolUnused, "spool-unused"),
+    (Bug::LibraryStateKept, "library-state-kept"),
+    (Bug::CachedLibraryFree, "cached-library-free"),
     (Bug::WritersNotSlowed, "writers-not-slowed"),
     (Bug::LeaderLeavesThroughFourVoters, "leader-leaves-through-four-voters"),
     (Bug::FollowerReadWithoutMajority, "follower-read-without-majority"),

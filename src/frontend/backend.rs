@@ -60,6 +60,11 @@ pub trait ShardMap {
         Spread::ALL
     }
 
+    /// The step limit of scripts, unless it is the default.
+    fn script_steps(&self) -> Option<u32> {
+        None
+    }
+
     /// Whether the shards support databases other than 0. `None` if not known yet.
     fn has_databases(&self) -> Option<bool> {
         Some(false)

@@ -108,6 +108,11 @@ impl StepMeter {
         }
     }
 
+    /// Starts with memory that is already in use.
+    pub fn holding(self, bytes: usize) -> Self {
+        Self { memory_bytes: bytes.min(self.memory_bytes_max), ..self }
+    }
+
     /// Deducts steps for work that cannot fail. The next `charge` detects an exceeded budget.
     #[inline]
     pub fn spend(&self, steps: usize) {

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod bytecode;
+mod checkpoint;
 mod compiler;
 mod library;
 mod machine;

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::checkpoint::Checkpoint;
 use super::library::{self, LibraryState};
 use super::machine::{Callable, Coroutine, LoadedChunk, LuaClosure, NativeCode, Upvalue};
 use super::meter::{MemoryArea, RunEnd, StepMeter, price, size};
@@ -52,18 +53,9 @@ pub struct Lua {
     /// The globals of all functions whose environment `setfenv` has not changed.
     pub(super) environment: LuaTable,
     pub(super) library: LibraryState,
-    pub(super) sealed: SealedArenas,
+    pub(super) checkpoint: Checkpoint,
     /// Empty between uses.
     pub(super) scratch: Vec<u8>,
-}
-
-/// The prefix of each arena that persists across runs. Scripts cannot modify it.
-#[derive(Default)]
-pub struct SealedArenas {
-    strings: usize,
-    pub tables: u32,
-    functions: usize,
-    globals: TableContents,
 }
 
 pub fn cut_back<T>(arena: &mut Vec<T>, len: usize) {
@@ -94,7 +86,7 @@ impl Lua {
             raised: LuaValue::Nil,
             environment: LuaTable::default(),
             library: LibraryState::default(),
-            sealed: SealedArenas::default(),
+            checkpoint: Checkpoint::default(),
             scratch: Vec::new(),
         };
         library::install(&mut lua).expect("no limits hold yet");
@@ -110,40 +102,22 @@ impl Lua {
     pub fn guard(&mut self, table: LuaTable) {
         self.tables[table.0 as usize].metatable = Some(self.library.guard);
     }
-
-    /// Ends the setup, during which no code may be loaded. Everything created so far becomes permanent, and its tables become read-only.
-    pub fn seal(&mut self) {
-        assert!(self.chunks.is_empty(), "closures do not outlive a run");
-        self.sealed = SealedArenas {
-            strings: self.strings.len(),
-            tables: self.tables.len() as u32,
-            functions: self.functions.len(),
-            globals: self.contents(self.globals()).clone(),
-        };
-    }
 }
 
 impl Lua {
     /// Starts a run, discarding all state of the previous one. `seed` seeds `math.random`.
     pub fn begin(&mut self, limits: LuaLimits, seed: i32) {
         self.end();
-        self.meter = StepMeter::new(limits);
+        self.meter = StepMeter::new(limits).holding(self.checkpoint.memory_bytes);
         self.library.reset(seed);
     }
 
     /// Drops everything that the run has created.
     pub fn end(&mut self) {
-        assert!(self.sealed.tables > 0, "`seal` comes before the first run");
-        self.strings.truncate(self.sealed.strings);
-        cut_back(&mut self.tables, self.sealed.tables as usize);
-        cut_back(&mut self.functions, self.sealed.functions);
-        cut_back(&mut self.captures, 0);
-        cut_back(&mut self.upvalues, 0);
-        cut_back(&mut self.chunks, 0);
+        self.return_to_checkpoint();
         cut_back(&mut self.threads, 0);
         cut_back(&mut self.scratch, 0);
         self.thread.reset();
-        self.tables[0].restore(&self.sealed.globals);
         (self.depth, self.raised, self.environment) = (0, LuaValue::Nil, self.globals());
     }
 
@@ -335,11 +309,6 @@ impl Lua {
     pub fn set_field(&mut self, table: LuaTable, name: &str, value: LuaValue) -> LuaResult<()> {
         let key = self.string(name.as_bytes())?;
         self.set(table, key, value)
-    }
-
-    #[inline]
-    pub(super) fn check_writable(&mut self, table: LuaTable) -> LuaResult<()> {
-        if table.0 < self.sealed.tables { Err(self.fault("Attempt to modify a readonly table")) } else { Ok(()) }
     }
 
     fn put(&mut self, table: LuaTable, key: LuaValue, value: LuaValue) -> LuaResult<()> {

@@ -47,6 +47,11 @@ impl TableContents {
         Self { id: id.0, ..Self::default() }
     }
 
+    /// The accounted size.
+    pub fn size_bytes(&self) -> usize {
+        size::TABLE + self.array.len() * size::VALUE + self.nodes.len() * size::TABLE_NODE
+    }
+
     /// Resets the table to an earlier copy of itself, without allocating.
     pub fn restore(&mut self, copy: &Self) {
         self.array.clone_from(&copy.array);

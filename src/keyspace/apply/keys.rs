@@ -10,6 +10,7 @@ use super::context::{Caller, EntryState, Scope};
 use super::events::EventClass;
 use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::commands::keys::SlotHolds;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
@@ -275,9 +276,10 @@ impl KeyWriter<'_> {
             record.into_iter().for_each(|record| self.state.garbage.discard(record.into_value()));
             self.notify_expired(self.selected(key), expire_at);
         } else {
-            self.edit_collection(key, |hash: &mut Hash| {
+            let removed = self.edit_collection(key, |hash: &mut Hash| {
                 (Changed::Yes, hash.remove_expired(now_ms, EXPIRED_FIELDS_MAX))
             });
+            meter::spend(removed * meter::BUILD_STEPS);
             self.notify(EventClass::Hash, "hexpired", key);
         }
         self.scope.writer = writer;

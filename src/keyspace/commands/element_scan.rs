@@ -6,6 +6,7 @@
 
 use super::keys::scan_number;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::keyspace::commands::meter;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
@@ -77,6 +78,7 @@ impl<'a> ScanOptions<'a> {
                 next = position;
                 break;
             }
+            meter::charge(meter::ITEM_STEPS)?;
             (visited, last) = (visited + 1, Some(position));
             if matcher.matches(name(&element)) {
                 found.push(element);

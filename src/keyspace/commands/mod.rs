@@ -10,6 +10,7 @@ pub(super) mod hyperloglog;
 pub(super) mod keys;
 pub(super) mod lists;
 pub(super) mod memcached;
+pub(super) mod meter;
 pub(super) mod sets;
 pub(super) mod sorted_sets;
 pub(super) mod streams;

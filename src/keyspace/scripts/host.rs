@@ -12,6 +12,7 @@ use super::api::{self, ApiFunction, raise};
 use super::convert::{error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
+use super::work::{self, CommandPrices, PricedCommand};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
@@ -43,6 +44,15 @@ pub enum StateAccess<'a> {
 
 /// Appends the reply to a command, or returns false if it has not arrived yet.
 pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> bool + 'a;
+
+impl StateAccess<'_> {
+    const fn keyspace(&self) -> &Keyspace {
+        match self {
+            Self::Logged(apply) => apply.state,
+            Self::Reading(keyspace) | Self::Remote(keyspace, _) => keyspace,
+        }
+    }
+}
 
 /// Reusable buffers for one command and its reply.
 #[derive(Debug, Default)]
@@ -77,6 +87,7 @@ pub struct ScriptHost<'a> {
     pub has_read: bool,
     has_written: bool,
     has_used_keys: bool,
+    prices: CommandPrices,
     /// The time that `TIME` returns, fixed at its first call.
     pub time_us: Option<u64>,
 }
@@ -131,15 +142,13 @@ impl<'a> ScriptHost<'a> {
             has_read: false,
             has_written: false,
             has_used_keys: false,
+            prices: CommandPrices::default(),
             time_us,
         }
     }
 
     pub const fn keyspace(&self) -> &Keyspace {
-        match &self.state {
-            StateAccess::Logged(apply) => apply.state,
-            StateAccess::Reading(keyspace) | StateAccess::Remote(keyspace, _) => keyspace,
-        }
+        self.state.keyspace()
     }
 
     /// The feature level that determines the available commands. At least 1, since a read may precede the first entry of that level.
@@ -335,16 +344,14 @@ impl<'a> ScriptHost<'a> {
         if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all(self.seen()) {
             return Err(self.halt(lua, ScriptStop::AllKeys));
         }
-        lua.charge(prices::of_command(keyspace, database, spec, args))?;
-        let (bytes_before, kept_before) = (keyspace.usage().bytes, self.undo_steps());
-        let (done, matched) =
-            glob::metered((lua.steps_left() + 1) * MATCHED_BYTES, || uncaught(|| self.carry_out(spec, args, out)));
+        let (level, bytes_before, kept_before) = (keyspace.level(), keyspace.usage().bytes, self.undo_steps());
+        let command = PricedCommand { database, spec, args };
+        lua.charge(self.prices.before(self.state.keyspace(), command))?;
+        let (done, worked) = work::metered(level, lua.steps_left(), || uncaught(|| self.carry_out(spec, args, out)));
         done.map_err(|stop| self.halt(lua, stop))?;
         self.has_used_keys |= !spec.keys.is_empty();
-        let keyspace = self.keyspace();
         let kept = (self.undo_steps() - kept_before) as u64 * KEPT_KEY_STEPS;
-        let changed = prices::of_change(keyspace, database, spec, args, bytes_before, out);
-        lua.charge(matched / MATCHED_BYTES + kept + changed)
+        lua.charge(worked + kept + self.prices.after(self.state.keyspace(), command, bytes_before, out))
     }
 
     /// The ownership counter by which the script's keys are judged.

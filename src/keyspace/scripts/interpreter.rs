@@ -1,6 +1,7 @@
 //! Runs a script, a function or a library body, from bytecode to reply.
 //!
 //! Each thread reuses one interpreter, because creating one takes ten times as long as a short script. No state carries over between runs.
+//! From feature level 2 on, a function runs in its library's interpreter instead (`loaded`).
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -11,7 +12,9 @@ use super::convert::{ResultWriter, error_of, strings};
 use super::fault::caught;
 use super::host::ScriptHost;
 use super::library::run_body;
+use super::loaded::with_library;
 use super::prices::MEMORY_BYTES_MAX;
+use super::work::WORK_PRICED_FROM;
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -21,7 +24,7 @@ thread_local! {
     static INTERPRETER: RefCell<(Lua, LibraryTables)> = RefCell::new(interpreter());
 }
 
-fn interpreter() -> (Lua, LibraryTables) {
+pub fn interpreter() -> (Lua, LibraryTables) {
     let mut lua = Lua::new();
     let tables = api::install(&mut lua).expect("no limits hold before the first run");
     lua.seal();
@@ -34,17 +37,24 @@ fn with_run<R>(
     run: impl FnOnce(&mut Lua, LibraryTables) -> R,
 ) -> Result<R, ScriptStop> {
     INTERPRETER.with_borrow_mut(|(lua, tables)| {
-        let result = caught(|| {
-            lua.begin(LuaLimits { steps: *steps_left, memory_bytes: MEMORY_BYTES_MAX }, seed as i32);
-            let result = run(lua, *tables);
-            *steps_left = lua.steps_left();
-            lua.end();
-            result
-        });
+        let result = run_in(lua, steps_left, seed, |lua| run(lua, *tables));
         if result.is_none() {
-            ((*lua, *tables), *steps_left) = (interpreter(), 0);
+            (*lua, *tables) = interpreter();
         }
         result.ok_or(ScriptStop::Fault)
+    })
+}
+
+/// Returns `None` after a panic, when the interpreter must be replaced.
+fn run_in<R>(lua: &mut Lua, steps_left: &mut u64, seed: u64, run: impl FnOnce(&mut Lua) -> R) -> Option<R> {
+    let steps = std::mem::take(steps_left);
+    caught(|| {
+        lua.begin(LuaLimits { steps, memory_bytes: MEMORY_BYTES_MAX }, seed as i32);
+        let result = run(lua);
+        let left = lua.steps_left();
+        lua.end();
+        *steps_left = left;
+        result
     })
 }
 
@@ -56,14 +66,33 @@ pub fn run_call(
     steps_left: &mut u64,
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
-    with_run(steps_left, host.seeds.next(), |lua, tables| {
-        let written = match result_of(lua, tables, host, code, args) {
-            Ok(value) => ResultWriter { lua, out, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0),
-            Err(LuaFailure::Error { value, place }) => write_error(lua, &host.head, value, place, out),
-            Err(failure) => return Err(host.stop.unwrap_or_else(|| stop_of(&failure))),
-        };
-        written.map_err(|raised| stop_of(&lua.failure(raised)))
+    let (seed, head) = (host.seeds.next(), host.head);
+    if !head.function.is_empty() && host.keyspace().level() >= WORK_PRICED_FROM {
+        return with_library(head.sha, code, |lua, callbacks| {
+            run_in(lua, steps_left, seed, |lua| {
+                let result = call_function(lua, host, callbacks.get(head.function).copied(), args);
+                write_result(lua, host, result, out)
+            })
+        })?;
+    }
+    with_run(steps_left, seed, |lua, tables| {
+        let result = result_of(lua, tables, host, code, args);
+        write_result(lua, host, result, out)
     })?
+}
+
+fn write_result(
+    lua: &mut Lua,
+    host: &ScriptHost<'_>,
+    result: Result<LuaValue, LuaFailure>,
+    out: &mut Vec<u8>,
+) -> Result<(), ScriptStop> {
+    let written = match result {
+        Ok(value) => ResultWriter { lua, out, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0),
+        Err(LuaFailure::Error { value, place }) => write_error(lua, &host.head, value, place, out),
+        Err(failure) => return Err(host.stop.unwrap_or_else(|| stop_of(&failure))),
+    };
+    written.map_err(|raised| stop_of(&lua.failure(raised)))
 }
 
 const fn stop_of(failure: &LuaFailure) -> ScriptStop {
@@ -87,8 +116,17 @@ fn result_of(
         return lua.run(host, script, &[]);
     }
     let found = run_body(lua, tables, code)?.into_iter().find(|it| lua.bytes(it.name) == host.head.function);
-    let called = match found {
-        Some(function) => keys_and_arguments(lua, args).map(|arguments| (function.callback, arguments)),
+    call_function(lua, host, found.map(|function| function.callback), args)
+}
+
+fn call_function(
+    lua: &mut Lua,
+    host: &mut ScriptHost<'_>,
+    callback: Option<LuaValue>,
+    args: Args<'_>,
+) -> Result<LuaValue, LuaFailure> {
+    let called = match callback {
+        Some(callback) => keys_and_arguments(lua, args).map(|arguments| (callback, arguments)),
         None => Err(api::raise(lua, NO_FUNCTION)),
     };
     let (function, arguments) = called.map_err(|raised| lua.failure(raised))?;

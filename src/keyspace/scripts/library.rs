@@ -1,7 +1,7 @@
 //! Runs library bodies, and implements `redis.register_function`.
 //!
-//! No Lua state outlives a run, because snapshots would not contain it. So the body runs when the library is loaded, and again before each
-//! call of one of its functions.
+//! No Lua state outlives a run, because snapshots would not contain it. So each call of a function starts from the state that the body
+//! leaves: at feature level 1 the body runs again, and later its state is cached (`loaded`).
 
 use std::sync::Arc;
 

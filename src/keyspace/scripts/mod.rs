@@ -1,20 +1,23 @@
 //! Lua scripts and functions in a shard (docs/internals/scripts.md).
 //!
 //! A call that may write is logged, and runs on every replica at apply. It is deterministic: it sees only the entry and the state, and is
-//! limited by a step budget, never by a clock (`prices`). A read-only call runs on one replica, like any read.
+//! limited by a step budget, never by a clock (`budget`, `prices`, `work`). A read-only call runs on one replica, like any read.
 //!
 //! As in Redis, a script that raises an error keeps its earlier writes. A script that is [stopped](ScriptStop) is rolled back, together
 //! with the rest of its transaction (`undo`).
 //!
 //! `interpreter` runs one call. `api`, `host` and `library` implement the `redis` table, and `convert` translates between RESP and Lua.
 //! `registry` stores loaded scripts and libraries, and `shared` those that proxies received by `EVAL`. `sources` and `state` are per shard.
+//! `loaded` keeps the libraries whose bodies have run.
 
 mod api;
+mod budget;
 mod convert;
 mod fault;
 mod host;
 mod interpreter;
 mod library;
+mod loaded;
 mod prices;
 mod registry;
 mod shared;
@@ -22,13 +25,16 @@ mod sources;
 mod state;
 #[cfg(test)]
 mod tests;
+mod work;
+#[cfg(test)]
+mod work_tests;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use budget::Budget;
 pub use fault::is_panic_caught;
 pub use registry::library_sources;
 pub use sources::SourceKind;
@@ -37,16 +43,18 @@ pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
 use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
+use self::work::WORK_PRICED_FROM;
 use super::apply::{Read, ReadAt};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::Bytecode;
+use crate::planted::{self, Bug};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::internal::txn::NEEDS_LOCKS;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
-use crate::topology::{Database, Slot};
+use crate::topology::{Database, Level, Slot};
 
 /// Why a script was aborted. `pcall` cannot catch this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +80,7 @@ pub enum ScriptStop {
 impl ScriptStop {
     pub const fn error(self) -> &'static str {
         match self {
-            Self::Steps => "ERR Script ran for too long and was stopped; it has changed nothing",
+            Self::Steps => super::commands::meter::CUT_SHORT,
             Self::Memory => "ERR Script used more than 64 MiB of memory and was stopped; it has changed nothing",
             Self::Fault => "ERR Script met a fault of the interpreter and was stopped; it has changed nothing",
             Self::AllKeys => {
@@ -133,22 +141,6 @@ pub struct Scripts {
     counts: Cell<ScriptCounts>,
 }
 
-/// The step budget of the entry being applied.
-#[derive(Debug, Default)]
-pub struct Budget {
-    steps_left: u64,
-    /// The sources for which the transaction has been charged compilation, whether or not their bytecode was cached.
-    paid: BTreeSet<Sha>,
-    stop: Option<ScriptStop>,
-}
-
-impl Budget {
-    /// Whether a script of this entry was stopped, so that the rest of the entry can be skipped.
-    pub const fn is_stopped(&self) -> bool {
-        self.stop.is_some()
-    }
-}
-
 impl Scripts {
     /// Applies [`Entry::Source`](super::Entry::Source).
     pub fn add_source(&mut self, replaces_all: bool, source: &[u8]) {
@@ -163,7 +155,7 @@ impl Scripts {
         self.keys_read.take()
     }
 
-    fn count(&self, change: impl FnOnce(&mut ScriptCounts)) {
+    pub(in crate::keyspace) fn count(&self, change: impl FnOnce(&mut ScriptCounts)) {
         let mut counts = self.counts.get();
         change(&mut counts);
         self.counts.set(counts);
@@ -176,6 +168,42 @@ impl Scripts {
         }
         self.count(|counts| counts.steps += prices::of_source(source));
         compiled.add(head.sha, kind_of(head), source)
+    }
+
+    /// Gets a call's code ready, and charges `budget` the same whatever is cached. `is_new` is false if the source has been paid for.
+    fn load(
+        &self,
+        head: &CallHead<'_>,
+        (source, is_new): (&[u8], bool),
+        level: Level,
+        budget: &mut Budget,
+    ) -> Result<Result<Arc<Bytecode>, ScriptStop>, ScriptError> {
+        let compiling = if is_new { prices::of_source(source) } else { 0 };
+        let (running, loading) =
+            if level >= WORK_PRICED_FROM { (RUN_STEPS, compiling) } else { (RUN_STEPS + compiling, 0) };
+        let stopped = |stop| {
+            self.count(|counts| counts.over_budget += u64::from(stop == ScriptStop::Steps));
+            Ok(Err(stop))
+        };
+        if running > budget.left(head.steps_max()) || running + loading > budget.left_for_loading() {
+            return stopped(ScriptStop::Steps);
+        }
+        let code = self.code_of(head, source)?;
+        budget.spend(running);
+        budget.spend_on_loading(loading);
+        if level >= WORK_PRICED_FROM && kind_of(head) == SourceKind::Library && budget.note_library(head.sha) {
+            let (was_loaded, left) = (loaded::is_loaded(head.sha), budget.left_for_loading());
+            if planted::is(Bug::CachedLibraryFree) && was_loaded {
+                return Ok(Ok(code));
+            }
+            let steps = loaded::load(head.sha, &code, left);
+            self.count(|counts| counts.steps += if was_loaded { 0 } else { steps.unwrap_or(left) });
+            match steps {
+                Ok(steps) => budget.spend_on_loading(steps),
+                Err(stop) => return stopped(stop),
+            }
+        }
+        Ok(Ok(code))
     }
 }
 
@@ -220,10 +248,11 @@ impl Keyspace {
         let head = CallHead { read_only: true, ..CallHead::of(args).ok_or(NO_SCRIPT)? };
         let known = if head.source.is_none() { self.source_for(&head) } else { None };
         let Some(source) = head.source.or(known.as_deref()) else { return Ok(Read::NoSource) };
-        let (code, start) = (self.scripts.code_of(&head, source)?, out.len());
-        let seed = self.draw() ^ at.clock.get();
-        let host = ScriptHost::new(StateAccess::Reading(self), head, at, seed, self.scripts.buffers.take());
-        let ran = run(host, &code, args, &mut STEPS_MAX.saturating_sub(prices::of_source(source)), out);
+        let (mut budget, start, seed) = (Budget::default(), out.len(), self.draw() ^ at.clock.get());
+        let ran = self.scripts.load(&head, (source, true), self.level(), &mut budget)?.and_then(|code| {
+            let host = ScriptHost::new(StateAccess::Reading(self), head, at, seed, self.scripts.buffers.take());
+            run(host, &code, args, &mut budget.left(head.steps_max()), out)
+        });
         self.scripts.keys_read.take().put_before(start, out);
         if let Err(stop) = ran {
             out.truncate(start);
@@ -247,7 +276,7 @@ impl Keyspace {
         let Ok(code) = self.scripts.code_of(&head, source).inspect_err(|error| error.write(out)) else { return Ok(()) };
         let mut host = ScriptHost::new(StateAccess::Remote(self, shards), head, at, seed, self.scripts.buffers.take());
         host.time_us = Some(date_us);
-        let allowed = STEPS_MAX.min(*steps_left);
+        let allowed = head.steps_max().min(*steps_left);
         let mut left = allowed;
         let ran = run(host, &code, args, &mut left, out);
         *steps_left -= allowed - left;
@@ -265,7 +294,6 @@ impl Apply<'_> {
         carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
     ) {
         let (start, noticed) = (out.len(), self.recorder.batch().len());
-        self.entry.budget.steps_left = STEPS_MAX;
         self.entry.journal.open();
         carry_out(self, out);
         let stop = std::mem::take(&mut self.entry.budget).stop;
@@ -299,9 +327,10 @@ impl Apply<'_> {
         let carry_out = |apply: &mut Self, out: &mut Vec<u8>| {
             let done = if spec.keys.is_empty() {
                 let mut reply = ReplyWriter::within(out, resp3, apply.scope.reply_end);
-                let (before, mut left) = (apply.entry.budget.steps_left, apply.entry.budget.steps_left);
+                let before = apply.entry.budget.left(STEPS_MAX);
+                let mut left = before;
                 let done = apply.keys().within(Database::HIDDEN).apply_to_registry(spec, args, &mut left, &mut reply);
-                apply.entry.budget.steps_left = left;
+                apply.entry.budget.spend(before - left);
                 apply.scripts.count(|counts| counts.steps += before - left);
                 reply.end(errors::WRITTEN_REPLY_TOO_LONG);
                 done
@@ -330,18 +359,21 @@ impl Apply<'_> {
         let (state, budget) = (&self.state.scripts.state, &mut self.entry.budget);
         let stored = if head.source.is_none() { state.sources.get(&head.sha).cloned() } else { None };
         let source = head.source.or(stored.as_deref()).ok_or(NO_SCRIPT)?;
-        let compiling = if !is_queued || budget.paid.insert(head.sha) { prices::of_source(source) } else { 0 };
-        let Some(mut steps_left) = budget.steps_left.checked_sub(RUN_STEPS + compiling) else {
-            budget.stop = Some(ScriptStop::Steps);
-            self.scripts.count(|counts| counts.over_budget += 1);
-            return Ok(());
+        let is_new = !is_queued || budget.note_source(head.sha);
+        let code = match self.state.scripts.load(&head, (source, is_new), self.state.level(), budget)? {
+            Ok(code) => code,
+            Err(stop) => {
+                budget.stop = Some(stop);
+                return Ok(());
+            }
         };
-        let code = self.scripts.code_of(&head, source)?;
+        let allowed = budget.left(head.steps_max());
+        let mut steps_left = allowed;
         let (reply_end, buffers) = (self.scope.reply_end, self.scripts.buffers.take());
         let host = ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers);
         let ran = run(host, &code, args, &mut steps_left, out);
         let budget = &mut self.entry.budget;
-        budget.steps_left = steps_left;
+        budget.spend(allowed - steps_left);
         budget.stop = ran.err().or((out.len() > reply_end).then_some(ScriptStop::Memory));
         Ok(())
     }

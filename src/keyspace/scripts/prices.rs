@@ -4,7 +4,8 @@
 //! changing them requires a new feature level.
 //!
 //! Every command is charged for its arguments, its reply, and the data that it adds. Any further work is charged in advance. A command that
-//! is neither `fast` nor listed here is charged for the full contents of its keys.
+//! is neither `fast` nor listed here is charged for the full contents of its keys. These are the prices of feature level 1, and estimates of
+//! the worst case. From level 2 on, a script pays for the work that is actually done (`work`).
 
 use super::super::value::{Collection, Stream, Value};
 use crate::keyspace::Store;
@@ -16,8 +17,8 @@ use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, SLOT_COUNT};
 
-/// The step budget of one entry or one read.
-pub const STEPS_MAX: u64 = 15_000_000;
+/// The step budget of one entry or one read, unless its calls carry another.
+pub const STEPS_MAX: u64 = crate::topology::config::SCRIPT_STEPS_DEFAULT;
 /// The memory limit of one run.
 pub const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// The cost of starting a run.
@@ -27,11 +28,11 @@ pub const CALL_STEPS: u64 = 30;
 /// The cost of converting a value or iterating over an item.
 pub const ITEM_STEPS: u64 = 4;
 /// The cost of looking up an item.
-const SEARCH_STEPS: u64 = 20;
+pub const SEARCH_STEPS: u64 = 20;
 /// The cost of inserting or removing a collection item.
 const BUILD_STEPS: u64 = 40;
 /// The cost of computing a geo member's distance or formatting its coordinates.
-const PLACE_STEPS: u64 = 100;
+pub const PLACE_STEPS: u64 = 100;
 /// The cost of reading or writing all registers of a HyperLogLog.
 const REGISTERS_STEPS: u64 = 5000;
 /// The maximum number of digits that `INCRBYFLOAT` accepts.
@@ -58,7 +59,7 @@ pub const fn of_stored_bytes(bytes: u64) -> u64 {
 
 /// What a command does beyond reading its arguments and writing its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Work {
+pub enum Work {
     /// Negligible work.
     Little,
     /// It computes with long numbers.
@@ -135,7 +136,13 @@ static WORK: [Option<Work>; CommandId::COUNT] = {
     work
 };
 
-/// The cost charged before a command runs.
+impl Work {
+    pub fn of(spec: &CommandSpec) -> Self {
+        WORK[spec.id.number()].unwrap_or(if spec.flags.has(Flag::Fast) { Self::Little } else { Self::Combines })
+    }
+}
+
+/// The worst-case cost of a command, charged before it runs.
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let values = || {
         let records = spec.key_positions(args).filter_map(|at| store.record(FullKey::new(database, args.get(at))));
@@ -148,8 +155,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
     let number = |at: usize| args.from(at).next().and_then(parse_i64);
     let (count, slots) = (args.len() as u64, if database.is_whole() { 1 } else { SLOT_COUNT as u64 });
     let keys = || store.keys_of(database).all;
-    let unlisted = if spec.flags.has(Flag::Fast) { Work::Little } else { Work::Combines };
-    let work = match WORK[spec.id.number()].unwrap_or(unlisted) {
+    let work = match Work::of(spec) {
         Work::Little => 0,
         Work::Arithmetic => {
             let stored = values().next().map_or(0, |value| match value {
@@ -232,6 +238,6 @@ fn digits(text: &[u8]) -> u64 {
     (text.len() + exponent.fold(0, |sum, digit| (sum * 10 + usize::from(digit - b'0')).min(DIGITS_MAX))) as u64
 }
 
-fn items(value: &Value) -> u64 {
+pub fn items(value: &Value) -> u64 {
     if matches!(value, Value::String(_)) { 1 } else { value.stream_size() }
 }

@@ -13,10 +13,10 @@ use crate::protocol::script::{
 };
 use crate::topology::{Epoch, Level, LogIndex, LogTime, Selection};
 
-const NOW: u64 = 1_000_000;
+pub(super) const NOW: u64 = 1_000_000;
 const FOREIGN: &str = "-ERR Script attempted to access a non local key";
 
-fn of_all_slots() -> Keyspace {
+pub(super) fn of_all_slots() -> Keyspace {
     let mut keyspace = whole();
     keyspace.rise(Level(1));
     keyspace
@@ -36,12 +36,12 @@ fn request(words: &[&str]) -> Vec<u8> {
     bytes
 }
 
-fn head(source: &str) -> CallHead<'_> {
+pub(super) fn head(source: &str) -> CallHead<'_> {
     let (source, flags) = (source.as_bytes(), ScriptFlags::of_script(source.as_bytes()).unwrap_or_default());
     CallHead { sha: Sha::of(source), flags, source: Some(source), ..CallHead::default() }
 }
 
-fn call(head: CallHead<'_>) -> Vec<u8> {
+pub(super) fn call(head: CallHead<'_>) -> Vec<u8> {
     let (asked, mut spans, mut call) = (request(&["EVAL", "", "1", "{t}k", "argument"]), Vec::new(), Vec::new());
     parse_array(&asked, &mut spans).unwrap();
     head.write(Args::new(&asked, &spans), &mut call);
@@ -55,19 +55,19 @@ fn log_bytes(keyspace: &mut Keyspace, request: &[u8], resp3: bool) -> Vec<u8> {
     out
 }
 
-fn shown(reply: &[u8]) -> String {
+pub(super) fn shown(reply: &[u8]) -> String {
     String::from_utf8_lossy(reply).replace("\r\n", " ").trim_end().to_owned()
 }
 
-fn log(keyspace: &mut Keyspace, request: &[u8]) -> String {
+pub(super) fn log(keyspace: &mut Keyspace, request: &[u8]) -> String {
     shown(&log_bytes(keyspace, request, false))
 }
 
-fn eval(keyspace: &mut Keyspace, source: &str) -> String {
+pub(super) fn eval(keyspace: &mut Keyspace, source: &str) -> String {
     log(keyspace, &call(head(source)))
 }
 
-fn exec(keyspace: &mut Keyspace, requests: &[Vec<u8>]) -> String {
+pub(super) fn exec(keyspace: &mut Keyspace, requests: &[Vec<u8>]) -> String {
     let (time, selection, mut body, mut out) = (LogTime(NOW), Selection::DEFAULT, Vec::new(), Vec::new());
     transaction::put(&mut body, std::iter::empty(), &requests.concat());
     let entry = Entry::Exec { time, seed: 1, resp3: false, identity: None, seen: 0, selection, body: &body };
@@ -75,7 +75,7 @@ fn exec(keyspace: &mut Keyspace, requests: &[Vec<u8>]) -> String {
     shown(&out)
 }
 
-fn ask(keyspace: &Keyspace, clock: u64, request: &[u8]) -> (Read, Vec<u8>) {
+pub(super) fn ask(keyspace: &Keyspace, clock: u64, request: &[u8]) -> (Read, Vec<u8>) {
     let (mut spans, mut out) = (Vec::new(), Vec::new());
     parse_array(request, &mut spans).unwrap();
     let at = ReadAt { clock: LogTime(clock), resp3: false, selection: Selection::DEFAULT };
@@ -83,7 +83,7 @@ fn ask(keyspace: &Keyspace, clock: u64, request: &[u8]) -> (Read, Vec<u8>) {
 }
 
 #[track_caller]
-fn begins(reply: &str, expected: &str) {
+pub(super) fn begins(reply: &str, expected: &str) {
     assert!(reply.starts_with(expected), "{reply:.300}\nshould begin with\n{expected}");
 }
 
@@ -308,7 +308,7 @@ fn libraries_are_loaded_whole_or_not_at_all() {
     assert_eq!((reply.libraries.len(), reply.sources), (1, vec![&b"return 1"[..]]));
 }
 
-fn at_level_2() -> Keyspace {
+pub(super) fn at_level_2() -> Keyspace {
     let mut keyspace = whole();
     keyspace.rise(Level(2));
     keyspace

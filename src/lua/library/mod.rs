@@ -17,6 +17,8 @@ mod string;
 mod structs;
 mod table;
 
+use std::collections::BTreeMap;
+
 use super::machine::{Callable, METAMETHOD_NAMES, NativeCode};
 use super::value::TYPE_NAMES;
 use super::{Lua, LuaFunction, LuaResult, LuaTable, LuaValue};
@@ -39,12 +41,30 @@ pub struct LibraryState {
     /// The settings of `cjson`, and of each instance from `cjson.new`.
     json: Vec<json::JsonSettings>,
     searches: Vec<search::OpenSearch>,
+    /// How many searches belong to the checkpoint, and the state there of those that the run has advanced.
+    kept_searches: usize,
+    saved_searches: BTreeMap<usize, search::OpenSearch>,
 }
 
 impl LibraryState {
+    pub fn checkpoint(&mut self) {
+        self.kept_searches = self.searches.len();
+        self.saved_searches.clear();
+    }
+
+    fn advance_search(&mut self, index: usize, search: search::OpenSearch) {
+        let before = std::mem::replace(&mut self.searches[index], search);
+        if index < self.kept_searches {
+            self.saved_searches.entry(index).or_insert(before);
+        }
+    }
+
     pub fn reset(&mut self, seed: i32) {
         self.random = math::Rand48::new(seed);
-        super::state::cut_back(&mut self.searches, 0);
+        super::state::cut_back(&mut self.searches, self.kept_searches);
+        while let Some((index, search)) = self.saved_searches.pop_first() {
+            self.searches[index] = search;
+        }
         super::state::cut_back(&mut self.json, 0);
         self.json.push(json::JsonSettings::DEFAULT);
     }

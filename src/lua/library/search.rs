@@ -161,7 +161,7 @@ fn next_match(lua: &mut Lua) -> LuaResult<usize> {
     let index = lua.native_state();
     let (mut search, mut found) = (lua.library.searches[index], PatternMatch::default());
     let is_found = search.next(lua, &mut found)?;
-    lua.library.searches[index] = search;
+    lua.library.advance_search(index, search);
     if is_found { search.give_captures(lua, &found, 1) } else { Ok(0) }
 }
 

@@ -88,6 +88,10 @@ impl Lua {
                     if instruction.op == Opcode::GetUpvalue {
                         registers[a] = *variable
                     } else {
+                        if upvalue < self.checkpoint.upvalues {
+                            meter.spend(price::ALLOCATION);
+                            self.checkpoint.saved_upvalues.entry(upvalue).or_insert(*variable);
+                        }
                         *variable = registers[a]
                     }
                 }
@@ -100,7 +104,7 @@ impl Lua {
                 }
                 Opcode::SetTable => {
                     let table = match registers[a] {
-                        Table(table) if table.0 >= self.sealed.tables => &mut tables[table.0 as usize],
+                        Table(table) if table.0 >= self.checkpoint.tables => &mut tables[table.0 as usize],
                         _ => break instruction,
                     };
                     let is_plain = table.metatable.is_none();

@@ -1,13 +1,15 @@
 //! The wire and log encoding of a script or function call: `EVALSHA head numkeys key... arg...`, or `EVALSHA_RO`. Its keys are therefore
 //! where the command table expects them, and it can be part of a transaction like any other request.
 //!
-//! The head, little endian: `u8 marks | u8 flags | u16 home | SHA | u32 length, function | u32 length, rights | source`.
+//! The head, little endian: `u8 marks | u8 flags | u16 home | SHA | u32 length, function | u32 length, rights | source`. From
+//! feature level 2 on, a bit among the flags announces a `u32` step limit before the source.
 
 use super::{ScriptFlags, Sha};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
+use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 
 /// A source up to this length is included in every call, even in the log. That is cheaper than tracking it.
 pub const SHORT_SOURCE_BYTES_MAX: usize = 256;
@@ -19,6 +21,8 @@ const LACKS_DISK: u8 = 8;
 const MAY_LOCK: u8 = 16;
 const REPORTS_READS: u8 = 32;
 const IS_TRACED: u8 = 128;
+/// In the byte of the flags.
+const HAS_STEPS_LIMIT: u8 = 64;
 const NO_HOME: u16 = u16::MAX;
 const FIXED_BYTES: usize = 32;
 /// No RESP reply starts with this byte.
@@ -63,6 +67,8 @@ pub struct CallHead<'a> {
     pub may_lock: bool,
     /// The leader's verdict.
     pub shortage: Option<Shortage>,
+    /// The cluster's step limit, unless it is the default. The call carries it, so that apply needs no catalog.
+    pub steps_limit: Option<u32>,
     /// The function's name; empty for a script.
     pub function: &'a [u8],
     /// The caller's encoded ACL permissions. Empty means unrestricted.
@@ -81,7 +87,11 @@ impl<'a> CallHead<'a> {
         let (&[marks, flags, low, high], rest) = args.get(1).split_first_chunk()?;
         let (sha, rest) = rest.split_first_chunk()?;
         let (function, rest) = split_sized(rest)?;
-        let (rights, source) = split_sized(rest)?;
+        let (rights, rest) = split_sized(rest)?;
+        let (steps_limit, source) = match flags & HAS_STEPS_LIMIT {
+            0 => (None, rest),
+            _ => rest.split_first_chunk().map(|(steps, rest)| (Some(u32::from_le_bytes(*steps)), rest))?,
+        };
         let shortage = match marks & !(HAS_SOURCE | MAY_MOVE | MAY_LOCK | REPORTS_READS | IS_TRACED) {
             0 => None,
             LACKS_MEMORY => Some(Shortage::Memory),
@@ -90,7 +100,7 @@ impl<'a> CallHead<'a> {
         };
         Some(Self {
             sha: Sha(*sha),
-            flags: ScriptFlags(flags),
+            flags: ScriptFlags(flags & !HAS_STEPS_LIMIT),
             read_only,
             home: Slot::new(u16::from_le_bytes([low, high])),
             may_move: marks & MAY_MOVE != 0,
@@ -98,6 +108,7 @@ impl<'a> CallHead<'a> {
             reports_reads: marks & REPORTS_READS != 0,
             may_lock: marks & MAY_LOCK != 0,
             shortage,
+            steps_limit,
             function,
             rights,
             source: (marks & HAS_SOURCE != 0).then_some(source),
@@ -107,10 +118,12 @@ impl<'a> CallHead<'a> {
     /// Appends a call with this head, and with the keys and arguments of a client's request or of another call.
     pub fn write(&self, args: Args<'_>, out: &mut Vec<u8>) {
         let source = self.source.unwrap_or_default();
+        let limit = self.steps_limit.map(u32::to_le_bytes);
+        let (limit, has_limit) = limit.as_ref().map_or((&[][..], 0), |limit| (limit, HAS_STEPS_LIMIT));
         let mut writer = ReplyWriter::new(out, false);
         writer.array(args.len());
         writer.raw(if self.read_only { b"$10\r\nEVALSHA_RO\r\n" } else { b"$7\r\nEVALSHA\r\n" });
-        writer.bulk_head(FIXED_BYTES + self.function.len() + self.rights.len() + source.len());
+        writer.bulk_head(FIXED_BYTES + self.function.len() + self.rights.len() + limit.len() + source.len());
         let mark = |mark, is_set| if is_set { mark } else { 0 };
         let marks = mark(HAS_SOURCE, self.source.is_some())
             | mark(MAY_MOVE, self.may_move)
@@ -119,15 +132,21 @@ impl<'a> CallHead<'a> {
             | mark(MAY_LOCK, self.may_lock)
             | mark(LACKS_MEMORY, self.shortage == Some(Shortage::Memory))
             | mark(LACKS_DISK, self.shortage == Some(Shortage::Disk));
-        out.extend_from_slice(&[marks, self.flags.0]);
+        out.extend_from_slice(&[marks, self.flags.0 | has_limit]);
         out.extend_from_slice(&self.home.map_or(NO_HOME, Slot::number).to_le_bytes());
         out.extend_from_slice(&self.sha.0);
         for part in [self.function, self.rights] {
             out.extend_from_slice(&(part.len() as u32).to_le_bytes());
             out.extend_from_slice(part);
         }
+        out.extend_from_slice(limit);
         out.extend_from_slice(source);
         out.extend_from_slice(args.bytes_behind(1));
+    }
+
+    /// The step limit of the call, or of all calls in its transaction.
+    pub fn steps_max(&self) -> u64 {
+        self.steps_limit.map_or(SCRIPT_STEPS_DEFAULT, u64::from)
     }
 
     /// What clients call it by: the function's name, or the script's SHA.

@@ -169,6 +169,7 @@ mod tests {
                 may_move: !read_only,
                 may_lock: read_only,
                 shortage: [None, Some(Shortage::Memory), Some(Shortage::Disk)][usize::from(home % 3)],
+                steps_limit: (home % 2 == 0).then_some(home.into()),
                 function: &function,
                 rights: &rights,
                 source: source.as_deref(),

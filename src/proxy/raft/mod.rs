@@ -120,6 +120,10 @@ impl ShardMap for RaftShards {
         self.catalog.as_ref().map_or(Spread::DEFAULT, |(catalog, _)| catalog.spread)
     }
 
+    fn script_steps(&self) -> Option<u32> {
+        self.catalog.as_ref()?.0.script_steps
+    }
+
     fn has_databases(&self) -> Option<bool> {
         self.offers(DATABASES_FROM)
     }

@@ -19,6 +19,7 @@ impl Catalog {
         self.access = wanted.access;
         self.balance = wanted.balance;
         self.spread = wanted.spread;
+        self.script_steps = wanted.script_steps;
         self.accept_nodes(wanted);
         self.accept_memory(wanted.memory);
         let shares = self.shares();

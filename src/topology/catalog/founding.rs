@@ -42,6 +42,7 @@ impl Catalog {
             access: config.access,
             balance: config.balance,
             spread: config.spread,
+            script_steps: config.script_steps,
             level: config.level,
             raised: Revision(0),
             memory: MemoryRecord::of_file(config.memory, Revision(0)),

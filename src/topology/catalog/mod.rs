@@ -171,6 +171,9 @@ pub struct Catalog {
     pub balance: BalanceConfig,
     #[serde(default, skip_serializing_if = "Spread::is_default")]
     pub spread: Spread,
+    /// The step limit of scripts, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script_steps: Option<u32>,
     /// The cluster's feature level. All processes support it, and it determines what may be logged, sent and stored.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
@@ -335,6 +338,7 @@ impl Catalog {
             access,
             balance,
             spread,
+            script_steps,
             level,
             raised,
             memory,
@@ -347,6 +351,7 @@ impl Catalog {
             && (shards, targets, retired) == (&other.shards, &other.targets, &other.retired)
             && (next_shard, next_replica, memory) == (&other.next_shard, &other.next_replica, &other.memory)
             && (spread, level, raised, access) == (&other.spread, &other.level, &other.raised, &other.access)
+            && *script_steps == other.script_steps
     }
 
     /// The JSON of the catalog's log, snapshots and copies.

@@ -16,6 +16,7 @@ pub mod nearest;
 mod parse;
 mod redis;
 mod room;
+mod scripts;
 mod shard;
 mod user;
 
@@ -28,6 +29,7 @@ pub use error::{ConfigError, LineColumn};
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
 pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, SlotRun, listed};
+pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX};
 pub use shard::ShardSettings;
 pub use user::{DEFAULT_USER, UserConfig, UserList};
 
@@ -149,6 +151,8 @@ pub struct ShardsConfig {
     pub memory: MemoryConfig,
     pub balance: BalanceConfig,
     pub spread: Spread,
+    /// The step limit of scripts, unless it is the default.
+    pub script_steps: Option<u32>,
     /// The feature level that a cluster needs to accept the file: that of its newest key.
     pub level: Level,
     /// The first key that this release does not know. Such a file may still [be read](ShardsFile::parse_known) for its addresses, and is
@@ -239,6 +243,7 @@ impl ShardsConfig {
             ("memory", self.memory != other.memory),
             ("balance", self.balance != other.balance),
             ("databases", self.spread != other.spread),
+            ("scripts", self.script_steps != other.script_steps),
         ];
         if let Some((table, _)) = tables.into_iter().find(|(_, differs)| *differs) {
             return Some(format!("[{table}] differs"));

@@ -11,6 +11,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::nearest::nearest;
+use super::scripts::SCRIPT_LIMIT_FROM;
 use super::shard::SHARD_KEYS;
 use super::{
     CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, REPLICAS_MAX, SHARDS_MAX,
@@ -20,7 +21,13 @@ use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
 
 const ROOT_KEYS: Keys = Keys {
     first: &["version", "base", "node", "shard", "catalog", "balance"],
-    later: &[("access", Level(1)), ("databases", DATABASES_FROM), ("memory", Level(1)), ("user", Level(1))],
+    later: &[
+        ("access", Level(1)),
+        ("databases", DATABASES_FROM),
+        ("memory", Level(1)),
+        ("scripts", SCRIPT_LIMIT_FROM),
+        ("user", Level(1)),
+    ],
 };
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
@@ -151,6 +158,7 @@ impl Reader<'_> {
         let memory = self.memory(&root);
         let balance = self.balance(&root);
         let spread = self.spread(&root).unwrap_or_default();
+        let script_steps = self.script_steps(&root);
         Some(ShardsConfig {
             text: text.into(),
             version: version?,
@@ -163,6 +171,7 @@ impl Reader<'_> {
             memory,
             balance,
             spread,
+            script_steps,
             level: self.level,
             beyond: None,
         })

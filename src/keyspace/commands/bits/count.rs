@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
+use crate::keyspace::commands::meter;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
@@ -46,8 +47,10 @@ fn find_bit(bytes: &[u8], range: &Range<u64>, wanted: bool) -> Option<u64> {
     let mut at = range.start;
     while at < range.end {
         if at.is_multiple_of(8) {
-            let rest = &bytes[(at / 8) as usize..];
-            at += rest.iter().take_while(|&&byte| byte == skipped).count() as u64 * 8;
+            let rest = &bytes[(at / 8) as usize..range.end.div_ceil(8) as usize];
+            let in_words = 8 * rest.as_chunks::<8>().0.iter().take_while(|&&word| word == [skipped; 8]).count();
+            meter::spend(meter::of_bytes(in_words));
+            at += (in_words + rest[in_words..].iter().take_while(|&&byte| byte == skipped).count()) as u64 * 8;
             if at >= range.end {
                 return None;
             }
@@ -84,6 +87,7 @@ fn bitcount(call: &mut ReadCall<'_>) -> CommandResult {
         }
         _ => return Err(errors::SYNTAX.into()),
     };
+    meter::charge(meter::of_bytes(((range.end - range.start) / 8) as usize))?;
     let ones = text.with_bytes(|bytes| count_ones(bytes, &range));
     call.reply.integer(ones as i64);
     Ok(())

@@ -2,6 +2,7 @@
 
 use crate::keyspace::apply::call::{CommandResult, Commands, Word, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{INTEGER_TEXT_BYTES_MAX, Text, Value};
 use crate::protocol::errors;
 
@@ -24,6 +25,7 @@ fn bitop(call: &mut WriteCall<'_>) -> CommandResult {
         sources.push(call.text(key)?);
     }
     let length_max = sources.iter().flatten().map(|text| text.len()).max().unwrap_or(0);
+    meter::charge((sources.len() + 2) * meter::of_bytes(length_max))?;
     let mut result = vec![0; length_max];
     for (at, source) in sources.into_iter().enumerate() {
         let mut digits = [0; INTEGER_TEXT_BYTES_MAX];

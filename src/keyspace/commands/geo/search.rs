@@ -10,6 +10,7 @@ use super::query::SearchSyntax::{self, Options, Radius, RadiusByMember};
 use super::query::{GeoQuery, SearchForm};
 use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, collection_of};
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::SortedSet;
 use crate::protocol::command::CommandSpec;
@@ -25,6 +26,11 @@ pub const COMMANDS: Commands = &[
     ("georadiusbymember_ro", Read(|call| search(call, RadiusByMember))),
     ("geosearch", Read(|call| search(call, Options))),
 ];
+
+/// The cost of decoding a member's position and computing its distance.
+const DISTANCE_STEPS: usize = 20;
+/// The cost of formatting a distance or a coordinate.
+const FORMAT_STEPS: usize = 30;
 
 #[derive(Clone, Copy, Debug)]
 struct Found<'a> {
@@ -66,6 +72,7 @@ fn search_or_store(call: &mut WriteCall<'_>, syntax: SearchSyntax) -> CommandRes
     };
     let score = |found: &Found<'_>| if query.stores_distance { in_unit(&query, found) } else { found.score };
     let mut members: Vec<(&[u8], f64)> = found.iter().map(|found| (found.member, score(found))).collect();
+    meter::charge(meter::of_sorting(members.len()) + meter::of_sorted_set(&members))?;
     // Adding zero normalizes -0 to 0, to match the order of a sorted set.
     members.sort_unstable_by(|a, b| (a.1 + 0.0).total_cmp(&(b.1 + 0.0)).then(a.0.cmp(b.0)));
     let result = SortedSet::of_ordered(&members, false);
@@ -82,11 +89,13 @@ fn ranks(set: &SortedSet, query: &GeoQuery) -> impl Iterator<Item = Range<usize>
 fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Vec<Found<'a>> {
     let (Some(set), Some(shape)) = (set, query.shape) else { return Vec::new() };
     let count = query.count.unwrap_or(usize::MAX);
-    let inside = ranks(set, query).flat_map(|ranks| set.range(ranks)).filter_map(|(member, score)| {
+    let examined = ranks(set, query).flat_map(|ranks| set.range(ranks)).take_while(|_| meter::spend(DISTANCE_STEPS));
+    let inside = examined.filter_map(|(member, score)| {
         Some(Found { member, score, distance_m: shape.distance_within(query.centre, GeoPoint::of_score(score))? })
     });
     let mut found: Vec<Found<'a>> = inside.take(if query.takes_any { count } else { usize::MAX }).collect();
     match query.descending {
+        Some(_) if !meter::spend(meter::of_sorting(found.len())) => found.clear(),
         Some(false) => found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m)),
         Some(true) => found.sort_by(|a, b| b.distance_m.total_cmp(&a.distance_m)),
         None => {}
@@ -100,6 +109,10 @@ fn in_unit(query: &GeoQuery, found: &Found<'_>) -> f64 {
 }
 
 fn write_found(reply: &mut ReplyWriter<'_>, query: &GeoQuery, all: &[Found<'_>]) {
+    let numbers = usize::from(query.with_distance) + 2 * usize::from(query.with_point);
+    if !meter::spend(all.len() * numbers * FORMAT_STEPS) {
+        return;
+    }
     reply.array(all.len());
     for found in all {
         if query.details() > 0 {

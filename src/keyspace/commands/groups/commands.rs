@@ -8,6 +8,7 @@ use crate::keyspace::apply::call::{
     integer,
 };
 use crate::keyspace::blocking::AwaitedType;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{NAME_BYTES_MAX, Task, TaskId, TaskState};
 use crate::protocol::errors;
@@ -144,6 +145,7 @@ fn members(call: &mut ReadCall<'_>) -> CommandResult {
     let (round, group) = (call.keyspace.round_of(key, call.clock)?, call.find(key.bytes).map(group_of).transpose()?);
     let now_ms = group.map_or(0, |group| call.keyspace.slot_clocks(key, call.clock).of(group).lease_ms);
     let mut members: Vec<(Task, &[u8])> = group.into_iter().flat_map(|group| group.tasks()).collect();
+    meter::charge(members.len() * meter::BUILD_STEPS)?;
     members.sort_by_key(|(member, _)| member.token);
     call.reply.array(1 + members.len());
     call.reply.integer(round.cast_signed());

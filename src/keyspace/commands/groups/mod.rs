@@ -14,6 +14,7 @@ pub use commands::{COMMANDS, members_max};
 
 use super::tasks::QueueClock;
 use crate::keyspace::apply::call::{ErrorReply, collection_of};
+use crate::keyspace::commands::meter;
 
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::record::Record;
@@ -90,6 +91,7 @@ impl KeyWriter<'_> {
             let clock = clocks.of(group);
             let ended = std::iter::from_fn(|| {
                 let member = group.first(TaskLine::Leases, 0..u128::from(clock.lease_ms) + 1)?;
+                meter::spend(meter::TASK_STEPS);
                 group.remove(&member.id)
             });
             let have_ended = ended.count() > 0;

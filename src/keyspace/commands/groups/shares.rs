@@ -6,6 +6,7 @@
 //! Invariant: shares are revoked only when a round begins. Otherwise the holder might already have confirmed the round.
 
 use super::GroupHead;
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Queue, Task};
 use crate::planted::{self, Bug};
 
@@ -54,7 +55,7 @@ impl MemberShares {
 /// Assigns free shares to members below their quota. When a round begins, also revokes shares from members above their quota.
 pub fn divide(group: &mut Queue, is_new_round: bool) {
     let GroupHead { round, shares } = GroupHead::of(group);
-    if shares == 0 {
+    if shares == 0 || !meter::spend(group.task_count() as usize * meter::TASK_STEPS + usize::from(shares)) {
         return;
     }
     let mut members: Vec<(Task, MemberShares)> =

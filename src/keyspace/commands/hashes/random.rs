@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::super::arguments::sample_count;
 use super::hash_of;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated};
+use crate::keyspace::commands::meter;
 use crate::keyspace::random::Random;
 use crate::keyspace::value::{Field, Hash};
 
@@ -83,6 +84,9 @@ impl<'a> Draw<'a> {
     fn new(hash: &'a Hash, now_ms: u64) -> Option<Self> {
         let count = hash.live_len(now_ms);
         let few = count < hash.len() / LIVE_SHARE_MIN;
+        if few && !meter::spend(hash.len()) {
+            return None;
+        }
         let is_live = |(index, field): (usize, Field<'_>)| (!field.is_expired(now_ms)).then_some(index);
         let live = few.then(|| hash.iter().enumerate().filter_map(is_live).collect());
         (count > 0).then_some(Self { hash, now_ms, live })

@@ -2,6 +2,7 @@
 
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_time::shifted;
@@ -91,7 +92,8 @@ fn put_from(
     let clocks = call.keyspace.slot_clocks(from, call.keyspace.log_time());
     let [from, at] = [from, to].map(|key| call.keyspace.time_of(Some(key), call.keyspace.log_time()).distance_ms);
     let by_ms = from - at;
-    if by_ms != 0 {
+    let shifted_fields = value.next_field_expiry().map_or(0, |_| value.stream_size() as usize);
+    if by_ms != 0 && meter::spend(shifted_fields * 2 * meter::BUILD_STEPS) {
         value.shift_expiries(by_ms);
     }
     call.keyspace.put_moved(to, value, clocks, |keyspace, value| {

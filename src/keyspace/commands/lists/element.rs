@@ -2,9 +2,11 @@
 
 use std::ops::Range;
 
+use super::position::offsets_of;
 use super::range::index_in;
 use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 use crate::protocol::errors;
@@ -39,7 +41,7 @@ fn linsert(call: &mut WriteCall<'_>) -> CommandResult {
     let (pivot, element) = (call.args.get(3), call.args.get(4));
     let length = call.keyspace.edit_present(call.args.get(1), |list: &mut List| {
         // Unlike in Redis, the encoding does not change if nothing is inserted.
-        let Some(index) = list.iter().position(|other| other == pivot) else { return (Changed::No, -1) };
+        let Some(index) = offsets_of(list.iter(), pivot).next() else { return (Changed::No, -1) };
         list.insert(index + usize::from(after), element);
         (Changed::Yes, list.len() as i64)
     })?;
@@ -54,8 +56,13 @@ fn lrem(call: &mut WriteCall<'_>) -> CommandResult {
     let (count, element) = (integer(call.args, 2)?, call.args.get(3));
     let removed = call.keyspace.edit_present(call.args.get(1), |list: &mut List| {
         let runs = runs_of(list, element, count);
-        list.remove_ranges(&runs);
         let removed: usize = runs.iter().map(Range::len).sum();
+        // Many ranges are removed by rebuilding the list.
+        let rebuilding = list.len() * meter::ITEM_STEPS + meter::of_bytes(list.heap_bytes() as usize);
+        if !meter::spend(removed + rebuilding.min(runs.len() * 2 * meter::BUILD_STEPS)) {
+            return (Changed::No, 0);
+        }
+        list.remove_ranges(&runs);
         (Changed::when(removed > 0), removed)
     })?;
     if removed > Some(0) {
@@ -70,17 +77,17 @@ fn runs_of(list: &List, element: &[u8], count: i64) -> Vec<Range<usize>> {
     let wanted = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let mut runs: Vec<Range<usize>> = Vec::new();
     if count >= 0 {
-        let all = list.iter().enumerate().filter(|(_, other)| *other == element);
-        all.take(wanted).for_each(|(at, _)| match runs.last_mut() {
+        offsets_of(list.iter(), element).take(wanted).for_each(|at| match runs.last_mut() {
             Some(run) if run.end == at => run.end += 1,
             _ => runs.push(at..at + 1),
         });
         return runs;
     }
-    let all = list.iter().rev().enumerate().filter(|(_, other)| *other == element);
-    all.take(wanted).map(|(after, _)| list.len() - 1 - after).for_each(|at| match runs.last_mut() {
-        Some(run) if run.start == at + 1 => run.start = at,
-        _ => runs.push(at..at + 1),
+    offsets_of(list.iter().rev(), element).take(wanted).map(|after| list.len() - 1 - after).for_each(|at| {
+        match runs.last_mut() {
+            Some(run) if run.start == at + 1 => run.start = at,
+            _ => runs.push(at..at + 1),
+        }
     });
     runs.reverse();
     runs

@@ -3,6 +3,7 @@
 use super::super::arguments::{count_from, multi_pop};
 use super::end::notify_pop;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 use crate::protocol::errors;
@@ -56,6 +57,9 @@ pub fn pop_many(call: &mut WriteCall<'_>, numkeys_at: usize) -> Result<bool, Err
 /// Pops at most `count` elements, and writes them as an array.
 fn pop_range(list: &mut List, end: End, count: usize, reply: &mut ReplyWriter<'_>) {
     let range = list.end_range(end, count);
+    if !meter::spend(2 * range.len()) {
+        return;
+    }
     reply.array(range.len());
     match end {
         End::Left => list.range(range.clone()).for_each(|element| reply.bulk(element)),

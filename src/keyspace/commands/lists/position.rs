@@ -2,6 +2,7 @@
 
 use super::super::arguments::count_from;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::List;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
@@ -56,10 +57,15 @@ impl Options {
     /// The offset of each requested match from the start of the search.
     fn distances<'l>(self, elements: impl Iterator<Item = &'l [u8]>, wanted: &[u8]) -> Vec<usize> {
         let or_all = |number: usize| if number == 0 { usize::MAX } else { number };
-        let matches = elements.take(or_all(self.elements_max)).enumerate().filter(|(_, element)| *element == wanted);
-        let matches = matches.map(|(distance, _)| distance).skip(self.rank - 1);
+        let matches = offsets_of(elements.take(or_all(self.elements_max)), wanted).skip(self.rank - 1);
         matches.take(or_all(self.count.unwrap_or(1))).collect()
     }
+}
+
+/// The offsets of the elements that equal `wanted`. The search is lazy, so a script pays only for the elements that it passes.
+pub fn offsets_of<'l>(elements: impl Iterator<Item = &'l [u8]>, wanted: &[u8]) -> impl Iterator<Item = usize> {
+    let examined = elements.take_while(move |element| meter::spend_on_comparison(element, wanted));
+    examined.enumerate().filter(move |(_, element)| *element == wanted).map(|(offset, _)| offset)
 }
 
 fn lpos(call: &mut ReadCall<'_>) -> CommandResult {

@@ -3,6 +3,7 @@
 use super::super::arguments::index_range;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 
@@ -31,6 +32,7 @@ fn lrange(call: &mut ReadCall<'_>) -> CommandResult {
         return Ok(());
     };
     let elements = list.range(index_range(start, end, list.len()));
+    meter::charge(elements.len())?;
     call.reply.array(elements.len());
     elements.for_each(|element| call.reply.bulk(element));
     Ok(())
@@ -40,6 +42,9 @@ fn ltrim(call: &mut WriteCall<'_>) -> CommandResult {
     let (start, end) = (integer(call.args, 2)?, integer(call.args, 3)?);
     let trimmed = call.keyspace.edit_present(call.args.get(1), |list: &mut List| {
         let kept = index_range(start, end, list.len());
+        if !meter::spend(meter::of_cutting(list.len() - kept.len(), list.len())) {
+            return (Changed::No, ());
+        }
         list.remove_range(kept.end..list.len());
         list.remove_range(0..kept.start);
         // Redis notifies the key's watchers even if nothing was trimmed.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Collection, ItemOrder, Set, SetEncoding, sort_numbers};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
@@ -23,6 +24,9 @@ pub const COMMANDS: Commands = &[
     ("sdiff", Read(|call| reply(call, diff))),
     ("sintercard", Read(sintercard)),
 ];
+
+/// The cost of merging a member into a union.
+const MERGE_STEPS: usize = 10;
 
 /// The result of an operation: members borrowed from the operands, with their positions.
 #[derive(Debug, Default)]
@@ -85,6 +89,7 @@ fn store(call: &mut WriteCall<'_>, operation: SetFunction, event: &str) -> Comma
     let args = call.args;
     let sets = args.from(2).map(|key| call.collection::<Set>(key)).collect::<Result<Vec<_>, _>>()?;
     let combined = operation(&sets);
+    meter::charge(combined.members.iter().map(|member| meter::ITEM_STEPS + meter::of_bytes(member.1.len())).sum())?;
     let result = Set::of_ordered(combined.members.into_iter(), combined.order, combined.encoding);
     let count = result.len();
     call.store_result(EventClass::Set, event, args.get(1), (count > 0).then(|| result.into_value()));
@@ -98,6 +103,9 @@ pub fn inter<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
 }
 
 pub fn union<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
+    if !meter::spend(sets.iter().flatten().map(|set| of_passing(set, MERGE_STEPS)).sum()) {
+        return Combined::default();
+    }
     let (mut members, mut different, mut seen) = (Vec::new(), 0, BTreeSet::new());
     // Deduplicate whenever the list doubles, to bound memory. Skip sets that are passed more than once.
     for set in sets.iter().flatten().filter(|set| seen.insert(std::ptr::from_ref::<Set>(set))) {
@@ -125,12 +133,18 @@ pub fn union<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
 pub fn diff<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
     let Some((&Some(first), others)) = sets.split_first() else { return Combined::default() };
     let others: Vec<&Set> = others.iter().flatten().copied().collect();
-    if others.iter().any(|other| std::ptr::eq(*other, first)) {
-        return Combined::default();
-    }
     // Mirror Redis's choice between its two algorithms, because it affects the encoding of the stored result.
     let by_lookup = first.len() * (others.len() + 1) / 2;
     let by_removal = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
+    let lookups: usize = if by_lookup <= by_removal {
+        others.iter().map(|set| of_passing(first, meter::of_search(set.len()))).sum()
+    } else {
+        others.iter().map(|set| of_passing(set, meter::of_search(first.len()))).sum()
+    };
+    // The charge comes first, because sets that share memory here may not do so on another replica.
+    if !meter::spend(first.len() + lookups) || others.iter().any(|other| std::ptr::eq(*other, first)) {
+        return Combined::default();
+    }
     if by_lookup <= by_removal {
         let kept = first.positioned().filter(|member| !others.iter().any(|set| set.contains(member.1)));
         return Combined::added(kept.collect(), first.order());
@@ -152,10 +166,16 @@ pub fn diff<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
 fn common<'a>(sets: &[Option<&'a Set>]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
     let mut sets: Vec<&Set> = sets.iter().copied().collect::<Option<_>>().unwrap_or_default();
     sets.sort_by_key(|set| set.len());
-    let smallest = sets.first().copied();
-    sets.retain(|set| smallest.is_some_and(|smallest| !std::ptr::eq(*set, smallest)));
-    let members = smallest.into_iter().flat_map(|set| set.positioned());
-    members.filter(move |member| sets.iter().all(|set| set.contains(member.1)))
+    let members = sets.first().copied().into_iter().flat_map(|set| set.positioned());
+    members.take_while(|_| meter::spend(1)).filter(move |&(_, member)| {
+        let has = |set: &Set| std::ptr::eq(set, sets[0]) || set.contains(member);
+        sets[1..].iter().all(|set| meter::spend(meter::of_lookup(member, set.len())) && has(set))
+    })
+}
+
+/// The cost of reading all members of a set, and spending `steps` on each.
+const fn of_passing(set: &Set, steps: usize) -> usize {
+    set.len() * steps + meter::of_bytes(set.heap_bytes() as usize)
 }
 
 fn sintercard(call: &mut ReadCall<'_>) -> CommandResult {

@@ -6,6 +6,7 @@ use crate::keyspace::apply::call::{
     CommandResult, Commands, Read, ReadCall, Write, WriteCall, check_repeated, collection_of, integer,
 };
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{ItemOrder, Set};
 use crate::protocol::errors;
@@ -47,6 +48,7 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
         call.reply.set(0);
         return Ok(());
     }
+    meter::charge(if count >= size { size } else { count * meter::BUILD_STEPS })?;
     let WriteCall { keyspace, reply, random, .. } = call;
     if count >= size {
         reply.set(size);

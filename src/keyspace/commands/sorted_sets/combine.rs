@@ -4,12 +4,13 @@
 //! Invariant: inputs are processed in order of size, as in Redis, because floating-point sums depend on the order.
 
 use std::cmp::Ordering;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 
 use super::range::{reply_members, store};
 use crate::keyspace::apply::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
 };
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Set, SortedSet, Value};
 use crate::protocol::errors;
@@ -106,6 +107,7 @@ impl<'a> Input<'a> {
 
     fn score(&self, member: &[u8]) -> Option<f64> {
         match self.source {
+            _ if !meter::spend(meter::of_lookup(member, self.len())) => None,
             Source::Absent => None,
             Source::Plain(set) => set.contains(member).then_some(1.0),
             Source::Scored(set) => set.score(member),
@@ -113,12 +115,13 @@ impl<'a> Input<'a> {
     }
 
     /// All members in hash order, each with its position and score.
-    fn members(&self) -> Box<dyn Iterator<Item = Placed<'a>> + 'a> {
-        match self.source {
+    fn members(&self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
+        let members: Box<dyn Iterator<Item = Placed<'a>> + 'a> = match self.source {
             Source::Absent => Box::new(std::iter::empty()),
             Source::Plain(set) => Box::new(set.in_hash_order().map(|(place, member)| (place, member, 1.0))),
             Source::Scored(set) => Box::new(set.iter_from_position(0)),
-        }
+        };
+        members.take_while(|(_, member, _)| meter::spend(1 + meter::of_bytes(member.len())))
     }
 }
 
@@ -201,12 +204,18 @@ impl<'a> Query<'a> {
             Operation::Intersection => self.intersection().collect(),
             Operation::Difference => self.difference(),
         };
+        if !meter::spend(meter::of_sorting(members.len())) {
+            return Vec::new();
+        }
         members.sort_unstable_by(|a, b| a.1.partial_cmp(&b.1).unwrap_or(Ordering::Equal).then(a.0.cmp(b.0)));
         members
     }
 
     /// A k-way merge: all inputs are in hash order, so equal members are adjacent.
     fn union(&self) -> Vec<(&'a [u8], f64)> {
+        if !meter::spend(self.inputs.iter().map(Input::len).sum::<usize>() * meter::of_search(self.inputs.len())) {
+            return Vec::new();
+        }
         let mut rest: Vec<_> = self.inputs.iter().map(Input::members).collect();
         let head = |input: usize, (place, member, score): Placed<'a>| Head {
             place,
@@ -246,8 +255,14 @@ impl<'a> Query<'a> {
 
     fn difference(&self) -> Vec<(&'a [u8], f64)> {
         let (first, others) = self.inputs.split_first().expect("there is at least one key");
-        let left = first.members().filter(|(_, member, _)| others.iter().all(|other| other.score(member).is_none()));
-        left.map(|(_, member, score)| (member, score)).collect()
+        let members = first.members().map(|(_, member, score)| (member, score));
+        // As in Redis: look up the first's members in the others, or theirs in the first, whichever takes fewer lookups.
+        if first.len() * others.len() / 2 <= first.len() + others.iter().map(Input::len).sum::<usize>() {
+            return members.filter(|(member, _)| others.iter().all(|other| other.score(member).is_none())).collect();
+        }
+        let theirs = others.iter().flat_map(Input::members).map(|(_, member, _)| member);
+        let gone: BTreeSet<&[u8]> = theirs.filter(|member| first.score(member).is_some()).collect();
+        members.filter(|(member, _)| meter::spend(meter::of_search(gone.len())) && !gone.contains(member)).collect()
     }
 }
 
@@ -290,8 +305,10 @@ fn combine(call: &mut ReadCall<'_>, operation: Operation) -> CommandResult {
 /// ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE.
 fn combine_and_store(call: &mut WriteCall<'_>, operation: Operation) -> CommandResult {
     let query = Query::parse(call.args, operation, Use::Store, |key| call.find(key))?;
+    let members = query.members();
+    meter::charge(meter::of_sorted_set(&members))?;
     // The result's encoding depends only on its own members: their number and their lengths.
-    let combined = SortedSet::of_ordered(&query.members(), false);
+    let combined = SortedSet::of_ordered(&members, false);
     let event = match operation {
         Operation::Union => "zunionstore",
         Operation::Intersection => "zinterstore",

@@ -4,6 +4,7 @@ use super::super::arguments::{count_from, multi_pop};
 use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, SortedSet};
 use crate::protocol::errors;
@@ -49,6 +50,9 @@ pub fn pop(
     }
     keyspace.edit_collection(key, |set: &mut SortedSet| {
         let count = count.min(set.len());
+        if !meter::spend(count * meter::BUILD_STEPS) {
+            return (Changed::No, ());
+        }
         match form {
             PopForm::Flat => reply.array(count * 2),
             PopForm::Pairs => reply.array(count),

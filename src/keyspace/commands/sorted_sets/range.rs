@@ -7,6 +7,7 @@ use crate::keyspace::apply::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
 };
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Collection, SortedSet};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -105,6 +106,9 @@ pub fn reply_members<'a>(
     members: impl ExactSizeIterator<Item = (&'a [u8], f64)>,
     with_scores: bool,
 ) {
+    if !meter::spend(members.len() * if with_scores { meter::ITEM_STEPS } else { 1 }) {
+        return;
+    }
     let pairs = with_scores && reply.resp3();
     reply.array(if with_scores && !pairs { members.len() * 2 } else { members.len() });
     for (member, score) in members {
@@ -136,11 +140,15 @@ fn zrange(call: &mut ReadCall<'_>, kind: Kind) -> CommandResult {
 
 fn zrangestore(call: &mut WriteCall<'_>) -> CommandResult {
     let query = Query::parse(call.args, ZRANGE, 2, true)?;
-    let stored = call.collection::<SortedSet>(call.args.get(2))?.map(|set| {
-        let members: Vec<(&[u8], f64)> = set.range(query.ranks(set)).collect();
-        SortedSet::of_ordered(&members, false)
-    });
-    store(call, "zrangestore", call.args.get(1), stored.unwrap_or_default());
+    let mut stored = SortedSet::default();
+    if let Some(set) = call.collection::<SortedSet>(call.args.get(2))? {
+        let ranks = query.ranks(set);
+        meter::charge(ranks.len())?;
+        let members: Vec<(&[u8], f64)> = set.range(ranks).collect();
+        meter::charge(meter::of_sorted_set(&members))?;
+        stored = SortedSet::of_ordered(&members, false);
+    }
+    store(call, "zrangestore", call.args.get(1), stored);
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use super::bounds::{Interval, Measure};
 use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::SortedSet;
 
@@ -34,7 +35,10 @@ fn zrem(call: &mut WriteCall<'_>) -> CommandResult {
 fn zremrange(call: &mut WriteCall<'_>, measure: Measure, event: &str) -> CommandResult {
     let interval = Interval::parse(call.args, measure, 2, 3)?;
     let key = call.args.get(1);
-    let ranks = call.collection::<SortedSet>(key)?.map_or(0..0, |set| interval.ranks(set, false));
+    let set = call.collection::<SortedSet>(key)?;
+    let ranks = set.map_or(0..0, |set| interval.ranks(set, false));
+    let member_bytes = set.map_or(0, |set| set.heap_bytes() as usize / set.len());
+    meter::charge(ranks.len() * (meter::BUILD_STEPS + meter::of_bytes(member_bytes)))?;
     call.reply.integer(ranks.len() as i64);
     if !ranks.is_empty() {
         call.edit(key, |set: &mut SortedSet| (Changed::Yes, set.remove_range(ranks)))?;

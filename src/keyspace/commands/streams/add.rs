@@ -4,6 +4,7 @@ use super::arguments::{self, INVALID_ID};
 use super::replies::write_id;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, Stream, StreamHead, StreamId};
 use crate::planted::{self, Bug};
@@ -146,7 +147,7 @@ impl Options {
             Some(0) => whole_blocks(stream, length, excess),
             limit => whole_blocks(stream, length, excess.min(limit.unwrap_or(TRIMMED_MAX))),
         };
-        if count > 0 {
+        if count > 0 && meter::spend(meter::of_cutting(count, length)) {
             stream.trim(count);
         }
         count

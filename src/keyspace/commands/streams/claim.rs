@@ -4,6 +4,7 @@ use super::arguments::{self, group_of, integer_or, unknown_option};
 use super::groups::{Visit, visit};
 use super::replies::{write_entry, write_id};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{LastDelivery, StreamId};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -141,6 +142,9 @@ fn xautoclaim(call: &mut WriteCall<'_>) -> CommandResult {
         let (mut next, mut looks) = (first_from(visit, from), count * LOOKS_PER_CLAIM);
         let (start, mut claimed, mut deleted) = (reply.position(), 0, Vec::new());
         while let Some(id) = next.filter(|_| looks > 0 && claimed + deleted.len() < count) {
+            if !meter::spend(meter::TASK_STEPS) {
+                break;
+            }
             match claim.take(visit, id, reply) {
                 Outcome::Claimed => claimed += 1,
                 Outcome::Deleted => deleted.push(id),

@@ -3,6 +3,7 @@
 use super::arguments::{self, no_group, subcommand_syntax};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -98,6 +99,9 @@ fn xgroup(call: &mut WriteCall<'_>) -> CommandResult {
         }
         (b"CREATE", _) => return Err(subcommand_syntax(args)),
         (b"DESTROY", _) => {
+            if let Some((stream, group)) = call.collection::<Stream>(key)?.zip(group) {
+                meter::charge(2 * (stream.pending_count(group, None) + stream.consumers(group).len()))?;
+            }
             let was_there = change(call, "xgroup-destroy", |stream| stream.remove_group(name).then_some(())).is_some();
             call.reply.integer(was_there.into());
             if was_there {

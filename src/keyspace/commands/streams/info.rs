@@ -2,8 +2,10 @@
 
 use super::arguments::{no_group, subcommand_syntax};
 use super::lag::StreamExtent;
+use super::pending::PENDING_STEPS;
 use super::replies::{write_entries, write_entry, write_id};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -135,6 +137,9 @@ impl<'b> Info<'_, 'b> {
         self.count("pel-count", count);
         self.field("pending").array(count.min(listed_max));
         for (id, delivery) in stream.pending(group, consumer, Stream::ALL).take(listed_max) {
+            if !meter::spend(PENDING_STEPS) {
+                return;
+            }
             self.reply.array(if consumer.is_some() { 3 } else { 4 });
             write_id(self.reply, id);
             if consumer.is_none() {

@@ -3,12 +3,16 @@
 use super::arguments::{self, count_of, group_of};
 use super::replies::write_id;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{ConsumerGroup, Stream};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 
 pub const COMMANDS: Commands = &[("xack", Write(xack)), ("xpending", Read(xpending))];
+
+/// The cost of examining a pending entry, which may take a search.
+pub const PENDING_STEPS: usize = 20;
 
 fn xack(call: &mut WriteCall<'_>) -> CommandResult {
     let args = call.args;
@@ -45,7 +49,7 @@ fn xpending(call: &mut ReadCall<'_>) -> CommandResult {
     let (now_ms, reply) = (call.time.date_ms(), &mut call.reply);
     let (start, mut listed) = (reply.position(), 0);
     let count = if consumer == Some(None) { 0 } else { count };
-    let pending = stream.pending(group, consumer.flatten(), ids);
+    let pending = stream.pending(group, consumer.flatten(), ids).take_while(|_| meter::spend(PENDING_STEPS));
     for (id, delivery) in pending.filter(|(_, delivery)| delivery.is_idle(idle_ms_min, now_ms)).take(count) {
         reply.array(4);
         write_id(reply, id);

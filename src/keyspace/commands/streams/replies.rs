@@ -1,5 +1,6 @@
 //! Writes stream IDs and entries in replies.
 
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{StreamEntry, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;
 
@@ -22,7 +23,7 @@ pub fn write_entries<'a>(reply: &mut ReplyWriter<'_>, entries: impl ExactSizeIte
     reply.array(entries.len());
     for entry in entries {
         write_entry(reply, entry);
-        if reply.is_too_long() {
+        if reply.is_too_long() || !meter::spend(meter::ITEM_STEPS) {
             break;
         }
     }

@@ -30,6 +30,12 @@ pub fn searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> 
     (count as u64).saturating_add(SEARCHES_PER_DELIVERY as u64)
 }
 
+/// Like [`searches`], without the pending entries that a command may or may not examine. It reports those to the meter.
+pub fn certain_searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> u64 {
+    let is_metered = spec.name == "xautoclaim" || spec.name == "xpending" && args.len() > 3;
+    if is_metered { SEARCHES_PER_DELIVERY as u64 } else { searches(spec, args, find) }
+}
+
 /// An upper bound on the deliveries of an XREADGROUP. A key may appear twice, and the second occurrence may redeliver the same entries.
 fn deliveries<'a>(args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> Option<usize> {
     let read = StreamRead::parse(args, true).ok()?;

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
+use crate::keyspace::commands::meter;
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -44,7 +45,7 @@ impl Options {
 
 fn lcs(call: &mut ReadCall<'_>) -> CommandResult {
     let bytes_of = |key| match call.text(key) {
-        Ok(text) => Ok(text.map_or_else(Vec::new, |text| text.with_bytes(<[u8]>::to_vec))),
+        Ok(text) => Ok(text.map(|text| text.as_bytes()).unwrap_or_default()),
         Err(_) => Err(errors::LCS_NOT_STRINGS),
     };
     let a = bytes_of(call.args.get(1))?;
@@ -54,6 +55,7 @@ fn lcs(call: &mut ReadCall<'_>) -> CommandResult {
     if cells.saturating_mul(4) > u64::from(call.keyspace.limits().value_bytes_max) {
         return Err(errors::LCS_TOO_LONG.into());
     }
+    meter::charge(cells as usize / 4)?;
     let table = Table::of(&a, &b);
     if options.indexes {
         reply_indexes(&mut call.reply, &table, options);

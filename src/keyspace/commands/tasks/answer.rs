@@ -5,6 +5,7 @@ use super::ids::QueueIds;
 use super::life::Retry;
 use super::options::{LANE_WITH_DEADLINE, When, milliseconds, within};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, Task, TaskId, TaskLine, TaskState};
 use crate::protocol::errors;
@@ -116,7 +117,7 @@ fn retry(call: &mut WriteCall<'_>) -> CommandResult {
             queue.put_back(Task { tries: 0, token: 0, ..task? }, None, clock);
             Some(())
         };
-        (0..most).map_while(retry_one).count()
+        (0..most).take_while(|_| meter::spend(meter::TASK_STEPS)).map_while(retry_one).count()
     })
 }
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::clock::QueueClock;
 use crate::keyspace::Store;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot, TaskState};
 use crate::protocol::reports::queues::{QueueCounts, QueueReport};
@@ -88,7 +89,8 @@ impl ShownState {
 pub fn oldest_ms(queue: &Queue, clock: QueueClock, priorities: usize) -> u64 {
     let ready = std::iter::successors(queue.first_ready(0), |task| queue.first_ready(task.priority.checked_add(1)?));
     let stretches = [ShownState::Ready, ShownState::Overdue].into_iter().flat_map(|state| state.stretches(clock));
-    let firsts = ready.take(priorities).chain(stretches.filter_map(|(line, keys)| queue.first(line, keys)));
+    let ready = ready.take(priorities).take_while(|_| meter::spend(meter::BUILD_STEPS));
+    let firsts = ready.chain(stretches.filter_map(|(line, keys)| queue.first(line, keys)));
     firsts.map(|task| clock.date_ms.saturating_sub(task.due_ms)).max().unwrap_or(0)
 }
 

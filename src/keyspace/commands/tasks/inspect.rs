@@ -5,6 +5,7 @@ use super::clock::QueueClock;
 use super::ids::QueueIds;
 use super::options::within;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot, TaskState};
 use crate::protocol::errors;
 use crate::protocol::queue_parts::split_part;
@@ -123,6 +124,7 @@ fn list(call: &mut ReadCall<'_>) -> CommandResult {
     if let Some((queue, clock)) = call.queue(args.get(1))? {
         let mut spots = spots_behind(queue, state, clock, last);
         let page: Vec<TaskSpot> = spots.by_ref().take(count as usize).collect();
+        meter::charge(page.len() * meter::BUILD_STEPS)?;
         listed.extend(page.iter().flat_map(|spot| queue.tasks_at(*spot)).map(|task| (time_of(&task, clock), task.id)));
         if let Some(spot) = spots.next().and(page.last()) {
             cursor = format!("{}-{}-{}", spot.line as u8, spot.key, spot.position);

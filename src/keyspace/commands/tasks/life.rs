@@ -5,6 +5,7 @@
 //! - A task has at most one valid fencing token. It stays valid until the worker reports a result, or the task is replaced or taken again.
 
 use super::clock::QueueClock;
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskState};
 use crate::planted::{self, Bug};
 
@@ -109,6 +110,7 @@ impl Queue {
         for (line, now_ms) in Self::timed_lines(clock) {
             while brought < most
                 && let Some(task) = self.first(line, 0..u128::from(now_ms) + 1)
+                && meter::spend(meter::TASK_STEPS)
             {
                 brought += 1;
                 match line {

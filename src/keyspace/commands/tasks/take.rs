@@ -8,6 +8,7 @@ use super::life::PROMOTED_MAX;
 use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{Block, BlockingCommand, Commands, ErrorReply, WriteCall};
 use crate::keyspace::blocking::{AwaitedType, DETACHING_FROM};
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, Task};
@@ -52,7 +53,7 @@ fn take_from(queue: &mut Queue, request: &TakeRequest, clock: QueueClock) -> Vec
     let (mut tasks, mut bytes) = (Vec::new(), 0);
     while tasks.len() < request.count {
         let chance = xxh3_64_with_seed(&clock.number.to_le_bytes(), tasks.len() as u64);
-        let Some(task) = queue.next_to_take(clock, chance) else { break };
+        let Some(task) = queue.next_to_take(clock, chance).filter(|_| meter::spend(meter::TASK_STEPS)) else { break };
         if request.count > 1 {
             bytes += queue.get(&task.id).map_or(0, |(_, data)| data.len());
             if bytes > ANSWER_BYTES_MAX && !tasks.is_empty() {

@@ -105,6 +105,10 @@ impl ShardMap for OwnReplicas {
         self.catalog.as_ref().map_or(Spread::DEFAULT, |catalog| catalog.spread)
     }
 
+    fn script_steps(&self) -> Option<u32> {
+        self.catalog.as_ref()?.script_steps
+    }
+
     fn has_databases(&self) -> Option<bool> {
         Some(self.level >= DATABASES_FROM)
     }

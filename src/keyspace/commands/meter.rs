@@ -1,0 +1,86 @@
+//! Meters the work of a command that a script has called, and cuts the command short once the script's budget is spent.
+//!
+//! A command whose work depends on the data reports it here, before or while it does the work. Outside of [`metered`] that has no effect.
+//! After a cut the reply and the keys may be in any valid state, because the script is stopped and rolled back.
+//!
+//! Invariant: a charge depends only on the request and on the items of values. It never depends on the shape of a tree, or on whether two
+//! values share memory, because those differ on a replica that was loaded from a snapshot. Changing a charge requires a new feature level.
+
+use std::cell::Cell;
+
+use crate::keyspace::apply::call::CommandResult;
+
+/// The cost of copying an item, or of formatting a number.
+pub const ITEM_STEPS: usize = 4;
+/// The cost of inserting an item at an arbitrary position, or of removing one.
+pub const BUILD_STEPS: usize = 40;
+/// The cost of changing the state of a task or of a stream's delivery, which several indexes record.
+pub const TASK_STEPS: usize = 100;
+/// The bytes that are compared, hashed or copied in one step.
+const BYTES_PER_STEP: usize = 64;
+
+/// Clients never see this, since the script is stopped.
+pub const CUT_SHORT: &str = "ERR Script ran for too long and was stopped; it has changed nothing";
+
+thread_local! {
+    /// Inside [`metered`], one more than the steps that remain. So zero means that the budget is exceeded.
+    static LEFT: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Runs a command, and returns the steps that it reported. They exceed `steps_max` if it was cut short.
+pub fn metered<R>(steps_max: u64, command: impl FnOnce() -> R) -> (R, u64) {
+    let given = steps_max.saturating_add(1);
+    LEFT.set(Some(given));
+    let result = command();
+    (result, given - LEFT.take().unwrap_or(0))
+}
+
+/// Reports work. Returns whether the command may continue.
+#[inline]
+pub fn spend(steps: usize) -> bool {
+    let Some(left) = LEFT.get() else { return true };
+    let left = left.saturating_sub(steps as u64);
+    LEFT.set(Some(left));
+    left > 0
+}
+
+/// Like [`spend`], for a command that has not changed anything yet.
+#[inline]
+pub fn charge(steps: usize) -> CommandResult {
+    if spend(steps) { Ok(()) } else { Err(CUT_SHORT.into()) }
+}
+
+/// Reports the comparison of a list's element with the one that is sought. Returns whether the search may continue.
+#[inline]
+pub fn spend_on_comparison(element: &[u8], wanted: &[u8]) -> bool {
+    let start = ..BYTES_PER_STEP;
+    let is_long = wanted.len() > BYTES_PER_STEP && element.len() == wanted.len() && element[start] == wanted[start];
+    spend(if is_long { 1 + of_bytes(wanted.len()) } else { 1 })
+}
+
+pub const fn of_bytes(bytes: usize) -> usize {
+    bytes / BYTES_PER_STEP
+}
+
+/// The cost of looking up a member among `len` members.
+pub const fn of_lookup(member: &[u8], len: usize) -> usize {
+    of_search(len) + of_bytes(member.len())
+}
+
+pub const fn of_search(len: usize) -> usize {
+    2 + (len + 1).ilog2() as usize
+}
+
+pub const fn of_sorting(count: usize) -> usize {
+    count * of_search(count)
+}
+
+/// The cost of removing a range of `count` out of `len` items. A tree visits the shorter of the two parts, and frees whole leaves.
+pub fn of_cutting(count: usize, len: usize) -> usize {
+    count.min(len - count) + count / 16
+}
+
+/// The cost of building a sorted set.
+pub fn of_sorted_set(members: &[(&[u8], f64)]) -> usize {
+    members.iter().map(|(member, _)| BUILD_STEPS + of_bytes(member.len())).sum()
+}
