@@ -54,8 +54,7 @@ impl<B: Backend> Frontend<B> {
         let client = &self.clients[id];
         let (database, in_multi) = (self.next_selection(id).database, client.session.in_multi());
         let is_unplaced = key_count == 0 && !database.is_whole();
-        // The retry of a read that is pipelined after writes would be refused if later writes had overtaken it.
-        let can_send_again = B::RETRIES && !in_multi && (!read_only || client.is_answered());
+        let can_send_again = B::RETRIES && !in_multi;
         let has_source = is_given || !can_send_again || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
         let head = CallHead {
@@ -182,9 +181,12 @@ impl<B: Backend> Frontend<B> {
 }
 
 impl<B: Backend> Request<B> {
-    /// Adds the source to a call, because a replica has refused the call without it, or a coordinator will run it.
+    /// Adds the source to a call, because a replica has refused the call without it, or could not do so in order.
     pub fn attach_source(&mut self) {
         let Answer::Script(ScriptAnswer::Call(callee)) = &self.answer else { return };
+        if callee.source.len() <= SHORT_SOURCE_BYTES_MAX {
+            return;
+        }
         let source = Arc::clone(&callee.source);
         self.rewrite_call(|head, args, out| CallHead { source: Some(&source), ..head }.write(args, out));
     }

@@ -63,7 +63,7 @@ const COSTLY: &[&str] = &[
     "lrem list 0 9", "lpos list none", "linsert list before none x", "lrange list 0 -1", "sinter set set", "sintercard 2 set twin",
     "sunion set twin", "sdiff set twin", "sdiff set few few few few", "sinterstore to set twin", "zunion 2 zset few",
     "zdiff 5 zset few few few few", "zinterstore to 2 zset set", "zrangestore to zset 0 -1", "bitcount bits", "bitpos bits 1",
-    "bitop not to bits", "copy bits to replace; setbit to 0 1", "rename bits to; append to x; rename to bits", "sort list limit 0 1",
+    "bitop not to bits", "copy bits to replace; setbit to 0 1", "rename bits to; append to x; rename to bits", "sort list alpha limit 0 1",
     "sort set by nosort limit 0 1", "dump hash", "hkeys hash", "sscan set 0 count 100000 match none",
     "xpending stream g idle 99999 - + 1", "xautoclaim stream g d 99999 0 count 10000", "copy stream to replace; xgroup destroy to g",
     "geosearch geo fromlonlat 0 0 byradius 100 km count 1", "copy zset to replace; zremrangebyrank to 1 -1",

@@ -105,6 +105,11 @@ impl Frontend<RaftShards> {
             }
             queue.hand(&mut self.requests, key, node, level);
             self.requests[key].backend.handed_at = self.backend.routing.changes();
+            let read = &self.requests[key].backend.read;
+            // A refusal for lack of the source would come after later writes have overtaken this read.
+            if read.after_writes || read.logging == Logging::Yes {
+                self.requests[key].attach_source();
+            }
             self.backpressure.remove(&mut client.backlog, self.requests[key].cost_bytes);
             let log_time = self.backend.routing.shard(queue.shard).log_time;
             let id = self.requests.id(key);

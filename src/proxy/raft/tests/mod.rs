@@ -10,6 +10,7 @@ mod node_addresses;
 mod pipelines;
 mod retries;
 mod server_state;
+mod sources;
 mod stories;
 mod swaps;
 mod transactions;
