@@ -11,6 +11,7 @@ mod pipelines;
 mod retries;
 mod scans;
 mod server_state;
+mod sources;
 mod stories;
 mod swaps;
 mod transactions;
