@@ -79,6 +79,10 @@ pub enum Bug {
     LentKeyExpires,
     /// A cross-shard transaction commits regardless of its watched keys.
     WatchedElsewhereIgnored,
+    /// A run that has used a guessed answer still counts as certain.
+    GuessesTrusted,
+    /// A participant keeps the effects of speculative writes that the coordinator has dropped.
+    DroppedWritesStay,
     /// When asked, a coordinator aborts an attempt whose decision is already in its log.
     AbortedWhileDeciding,
     /// A leader releases the locks of a later term's attempts.
@@ -193,6 +197,8 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::WorkAtLaterTime, "work-at-later-time"),
     (Bug::LentKeyExpires, "lent-key-expires"),
     (Bug::WatchedElsewhereIgnored, "watched-elsewhere-ignored"),
+    (Bug::GuessesTrusted, "guesses-trusted"),
+    (Bug::DroppedWritesStay, "dropped-writes-stay"),
     (Bug::AbortedWhileDeciding, "aborted-while-deciding"),
     (Bug::AbortedByStaleLeader, "aborted-by-stale-leader"),
     (Bug::DecisionForgottenEarly, "decision-forgotten-early"),

@@ -35,14 +35,16 @@ pub fn owner(slot: Slot) -> ShardId {
 
 /// Does what the leaders do, and returns the reply.
 pub fn carry_out(keyspace: &mut Keyspace, bench: &mut ScratchKeyspace, start: ExecutionStart) -> Vec<u8> {
-    let (time, mut execution, mut trials) = (LogTime(wall_ms()), Execution::new(start, &owner), Vec::new());
+    let mut execution = Execution::new(vec![start], keyspace.level(), &owner);
+    let (time, mut trials) = (LogTime(wall_ms()), Vec::new());
     let log = |keyspace: &mut Keyspace, step: TxnStep<'_>| {
         keyspace
             .apply(&Entry::CrossShard { time, step: &step.encoded() }, &mut Vec::new())
             .expect("a step of our own making");
     };
     loop {
-        let reply = execution.run(keyspace, &owner);
+        let reply = execution.run(keyspace, &owner).and_then(|mut replies| replies.pop());
+        let mut tried = (execution.parts().len() - trials.len()) as u32;
         for of in &execution.parts()[trials.len()..] {
             let lock = keyspace.ledger().last_lock() + 1;
             let name = LockName { coordinator: ShardId(1), term: Term(1), attempt: lock, part: 0 };
@@ -55,11 +57,15 @@ pub fn carry_out(keyspace: &mut Keyspace, bench: &mut ScratchKeyspace, start: Ex
             }
             return reply;
         }
-        let mut tried = 0;
         for (part, (_, trial)) in trials.iter_mut().enumerate() {
-            let mut answers = Vec::new();
-            tried += bench.try_all(keyspace, trial, execution.parts()[part].untried(), &mut answers);
-            execution.take_answers(part, &answers);
+            loop {
+                let mut answers = Vec::new();
+                tried += bench.try_all(keyspace, trial, execution.parts()[part].untried(), &mut answers);
+                execution.take_answers(part, None, &answers);
+                if execution.parts()[part].untried().is_empty() {
+                    break;
+                }
+            }
         }
         assert!(tried > 0, "it waits for nothing: {execution:?}");
     }

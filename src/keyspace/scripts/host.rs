@@ -41,8 +41,8 @@ pub enum StateAccess<'a> {
     Remote(&'a Keyspace, &'a mut RemoteCall<'a>),
 }
 
-/// Appends the reply to a command, or returns false if it has not arrived yet.
-pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> bool + 'a;
+/// Appends the reply to a command and returns its cost in steps, unless it has not arrived yet.
+pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> Option<u64> + 'a;
 
 /// Reusable buffers for one command and its reply.
 #[derive(Debug, Default)]
@@ -171,7 +171,8 @@ impl<'a> ScriptHost<'a> {
             reply.clear();
             match self.admit(args) {
                 Ok(spec) if self.is_remote() && (spec.publishes() || spec.route != Route::Connection) => {
-                    self.execute_remotely(spec, args, reply).map_err(|stop| self.halt(lua, stop))?;
+                    let steps = self.execute_remotely(spec, args, reply).map_err(|stop| self.halt(lua, stop))?;
+                    lua.charge(steps)?;
                 }
                 Ok(spec) if spec.publishes() => self.publish(lua, spec, args, reply)?,
                 Ok(spec) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
@@ -365,13 +366,13 @@ impl<'a> ScriptHost<'a> {
         spec: &'static CommandSpec,
         args: Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Result<(), ScriptStop> {
+    ) -> Result<u64, ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
         if spec.is_beyond_locks(at.selection.database) {
             return Err(ScriptStop::AllKeys);
         }
         match &mut self.state {
-            StateAccess::Remote(_, shards) => shards(spec, args, at, out).then_some(()).ok_or(ScriptStop::Waits),
+            StateAccess::Remote(_, shards) => shards(spec, args, at, out).ok_or(ScriptStop::Waits),
             StateAccess::Logged(_) | StateAccess::Reading(_) => Err(ScriptStop::Fault),
         }
     }

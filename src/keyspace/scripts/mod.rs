@@ -163,7 +163,7 @@ impl Scripts {
         self.keys_read.take()
     }
 
-    fn count(&self, change: impl FnOnce(&mut ScriptCounts)) {
+    pub(in crate::keyspace) fn count(&self, change: impl FnOnce(&mut ScriptCounts)) {
         let mut counts = self.counts.get();
         change(&mut counts);
         self.counts.set(counts);

@@ -87,7 +87,6 @@ impl TxnCall<'_> {
             ReplyWriter::new(&mut reply, false).error(&errors::too_large("the key", most));
             return Ok(PendingReply::Ready(reply));
         }
-        self.parts.rewind();
         self.parts.cover(spec.slots(args, self.selection), owner);
         let mut of_keys = spec.slots(args, self.selection).map(|slot| self.parts.of(slot));
         let first = of_keys.next().unwrap_or(0);
@@ -104,7 +103,6 @@ impl TxnCall<'_> {
             _ if spec.name == "smove" => self.move_member()?,
             _ => self.host()?,
         };
-        self.parts.advance();
         Ok(reply)
     }
 

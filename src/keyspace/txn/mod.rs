@@ -4,8 +4,9 @@
 //! A locked slot is closed: it is not read, written, swept, evicted or frozen, and its clock is paused. So the write set applied at commit
 //! has exactly the effect that it had on a copy of the slot in the prepare phase (`prepare`), and no rollback is ever needed.
 //!
-//! The other submodules run on leaders and hold no replicated state. `execution` runs a request as [operations](Operation) on `parts`,
-//! `commands` translates each command into operations, and `lent` copies values between slots.
+//! The other submodules run on leaders and hold no replicated state. `execution` runs each `member` of a group as [operations](Operation)
+//! on `parts`, with `prediction` for missing answers. `commands` translates each command into operations, `scratch` holds a participant's
+//! prepared state, and `lent` copies values between slots.
 //!
 //! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
@@ -13,8 +14,12 @@ mod codec;
 mod commands;
 mod execution;
 mod lent;
+mod member;
+mod part;
 mod parts;
+mod prediction;
 mod prepare;
+mod scratch;
 #[cfg(test)]
 mod tests;
 
@@ -23,8 +28,8 @@ use std::sync::Arc;
 
 pub use codec::{LedgerItems, LedgerLoader};
 pub use execution::{Execution, ExecutionStart};
-pub use parts::AttemptPart;
-pub use prepare::{Prepared, ScratchKeyspace};
+pub use part::AttemptPart;
+pub use scratch::{Prepared, ScratchKeyspace};
 
 use super::apply::Applied;
 use super::apply::context::Scope;

@@ -1,74 +1,40 @@
-//! The operations that a transaction attempt sends to each participant lock, and the answers received.
+//! All parts of a transaction attempt, and the operations that the current run has issued to them.
 //!
-//! A command is re-executed until all the answers that it needs have arrived. Each run issues the same operations in the same order, so
-//! only operations beyond those of the previous run are queued.
+//! A run is *certain* until it uses a guessed answer or passes over a missing one. What it did until then is *settled*: the next run
+//! continues from there. Everything later is speculation, which only serves to find the operations of the next batch.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use super::super::random::Random;
-use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+pub(super) use super::part::Purpose;
+use super::part::{ANSWER_BYTES_MAX, AttemptPart};
+use super::prediction::{Predictor, Subject, reseeded};
+use crate::keyspace::Keyspace;
+use crate::keyspace::random::Random;
+use crate::planted::{self, Bug};
+use crate::protocol::internal::txn::{Operation, OperationAnswer, PREDICTION_FROM, TRAVEL_BYTES_MAX};
+use crate::protocol::resp::request::Span;
+use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
-use crate::topology::{ShardId, Slot};
+use crate::topology::{Level, SLOT_COUNT, ShardId, Slot};
 
-/// One participant of an attempt: slots of one shard that are locked together, with their operations.
-#[derive(Debug)]
-pub struct AttemptPart {
-    pub shard: ShardId,
-    pub slots: Vec<Slot>,
-    /// Whether the write set must be refused when memory or disks are full.
-    pub adds: bool,
-    operations: Vec<u8>,
-    /// The offset of each operation, and whether it belongs to the write set.
-    starts: Vec<(usize, bool)>,
-    /// How many operations must be prepared: all up to the last one whose answer is needed.
-    needed: usize,
-    answers: Vec<u8>,
-    answer_starts: Vec<usize>,
-}
-
-impl AttemptPart {
-    pub const fn answered(&self) -> u32 {
-        self.answer_starts.len() as u32
-    }
-
-    /// The encoded operations that still have to be prepared.
-    pub fn untried(&self) -> &[u8] {
-        let from = self.answer_starts.len();
-        &self.operations[self.start(from)..self.start(self.needed.max(from))]
-    }
-
-    /// Takes the answers to the next operations.
-    pub fn take_answers(&mut self, answers: &[u8]) {
-        let mut rest = answers;
-        while self.answer_starts.len() < self.starts.len() {
-            let start = self.answers.len() + answers.len() - rest.len();
-            if OperationAnswer::take(&mut rest).is_none() {
-                break;
-            }
-            self.answer_starts.push(start);
-        }
-        self.answers.extend_from_slice(answers);
-    }
-
-    /// The write set to apply at commit.
-    pub fn work(&self) -> Vec<u8> {
-        let mut work = Vec::new();
-        for (index, (start, _)) in self.starts.iter().enumerate().filter(|(_, (_, is_work))| *is_work) {
-            work.extend_from_slice(&self.operations[*start..self.start(index + 1)]);
-        }
-        work
-    }
-
-    fn start(&self, index: usize) -> usize {
-        self.starts.get(index).map_or(self.operations.len(), |(start, _)| *start)
-    }
-}
+/// An attempt that discovers more slots than this locks whole shards, so that further keys need no locks.
+const DISCOVERED_SLOTS_MAX: usize = 1024;
+/// The size limit of one operation and of one write set. The margin is for what surrounds a value of the largest size.
+const PART_BYTES_MAX: usize = TRAVEL_BYTES_MAX + (1 << 20);
+/// The size limits of all write sets, which share a log entry, and of all operations.
+const WORK_BYTES_MAX: usize = 2 * TRAVEL_BYTES_MAX;
+const OPERATION_BYTES_MAX: usize = 4 * TRAVEL_BYTES_MAX;
+/// The most operations that one run issues speculatively. It bounds how long the run occupies the node's thread.
+const SPECULATIVE_MAX: usize = 60_000;
 
 /// One operation of one part.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Asked {
-    part: usize,
-    index: usize,
+    pub part: usize,
+    pub index: usize,
+    /// Its position among the operations of all parts.
+    pub position: usize,
 }
 
 /// Why a command has no reply.
@@ -82,71 +48,123 @@ pub(super) enum Halt {
     NoRoom,
 }
 
-/// Whether an operation is needed for its answer, for the write set, or both.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Answer,
-    Work,
-    Both,
-}
-
 /// All parts of an attempt.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub all: Vec<AttemptPart>,
+    /// The coordinator's feature level when the attempt began.
+    pub level: Level,
     /// Whether writes queued from now on must be refused when memory or disks are full.
     pub adds: bool,
+    /// Whether operations queued from now on get a guess in place of a missing answer.
+    pub guesses: bool,
+    /// The step limit of the script that queues operations from now on, if any.
+    pub steps_max: Option<u32>,
     /// The maximum length of a written key.
     pub key_bytes_max: usize,
+    /// Shards that are locked only for a certain need.
+    pub avoided: Vec<ShardId>,
     of_slot: BTreeMap<Slot, usize>,
-    /// The operations that the current command has issued. `at` is the position of the current run among them.
-    journal: Vec<Asked>,
-    at: usize,
-    /// The total size of all operations.
+    declared_slots: usize,
+    /// The parts before this one have been requested, so their slots are fixed.
+    first_open: usize,
+    /// The current run's operations in order, each with the offset of its guess in `guessed`.
+    trail: Vec<(Asked, Option<usize>)>,
+    guessed: Vec<u8>,
+    /// How many of them are settled.
+    settled: usize,
+    is_certain: Cell<bool>,
+    /// The size of the current run's operations, and of the writes among them.
     bytes: usize,
-    seeds: Random,
+    work_bytes: usize,
+    seed: u64,
+    predictor: Option<Box<Predictor>>,
+    /// Scratch space.
+    encoded: Vec<u8>,
+    spans: Vec<Span>,
 }
 
 impl Parts {
-    pub fn new(seed: u64) -> Self {
-        let seeds = Random::new(seed);
-        Self {
+    /// Creates one part for each shard that owns any of the slots.
+    pub fn new(seed: u64, level: Level, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) -> Self {
+        let mut parts = Self {
             all: Vec::new(),
+            level,
             adds: false,
+            guesses: false,
+            steps_max: None,
             key_bytes_max: usize::MAX,
+            avoided: Vec::new(),
             of_slot: BTreeMap::new(),
-            journal: Vec::new(),
-            at: 0,
+            declared_slots: SLOT_COUNT,
+            first_open: 0,
+            trail: Vec::new(),
+            guessed: Vec::new(),
+            settled: 0,
+            is_certain: Cell::new(true),
             bytes: 0,
-            seeds,
+            work_bytes: 0,
+            seed,
+            predictor: (level >= PREDICTION_FROM).then(|| Box::new(Predictor::new(seed))),
+            encoded: Vec::new(),
+            spans: Vec::new(),
+        };
+        parts.cover(slots, owner);
+        parts.declared_slots = parts.of_slot.len();
+        parts
+    }
+
+    pub const fn predicts(&self) -> bool {
+        self.predictor.is_some()
+    }
+
+    /// Ensures that each slot belongs to a part. The slots that a run discovers get one new part per shard.
+    pub fn cover(&mut self, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) {
+        for slot in slots {
+            let part = self.of_slot.get(&slot).copied().unwrap_or_else(|| self.add(slot, owner(slot)));
+            self.all[part].is_guessed &= !self.is_certain.get();
         }
     }
 
-    /// Ensures that each slot belongs to a part. Slots not yet covered get one new part per shard.
-    pub fn cover(&mut self, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) {
-        let first_new = self.all.len();
-        for slot in slots {
-            if self.of_slot.contains_key(&slot) {
-                continue;
-            }
-            let shard = owner(slot);
-            let part =
-                (first_new..self.all.len()).find(|part| self.all[*part].shard == shard).unwrap_or(self.all.len());
-            if part == self.all.len() {
-                self.all.push(AttemptPart {
-                    shard,
-                    slots: Vec::new(),
-                    adds: false,
-                    operations: Vec::new(),
-                    starts: Vec::new(),
-                    needed: 0,
-                    answers: Vec::new(),
-                    answer_starts: Vec::new(),
-                });
-            }
-            self.all[part].slots.push(slot);
-            self.of_slot.insert(slot, part);
+    /// Ensures that every slot of the cluster belongs to a part.
+    pub fn cover_all(&mut self, owner: &dyn Fn(Slot) -> ShardId) {
+        if self.of_slot.len() < SLOT_COUNT {
+            self.cover(Slot::all(), owner);
         }
+        self.all.iter_mut().for_each(|part| part.is_guessed &= !self.is_certain.get());
+    }
+
+    /// Covers the remaining slots of all shards that are not avoided, in case they will be needed.
+    fn cover_ahead(&mut self, owner: &dyn Fn(Slot) -> ShardId) {
+        if self.of_slot.len() == SLOT_COUNT {
+            return;
+        }
+        for slot in Slot::all() {
+            if !self.of_slot.contains_key(&slot) && !self.avoided.contains(&owner(slot)) {
+                self.add(slot, owner(slot));
+            }
+        }
+    }
+
+    fn add(&mut self, slot: Slot, shard: ShardId) -> usize {
+        let part = (self.first_open..self.all.len()).find(|part| self.all[*part].shard == shard);
+        let part = part.unwrap_or(self.all.len());
+        if part == self.all.len() {
+            self.all.push(AttemptPart::new(shard));
+        }
+        self.all[part].slots.push(slot);
+        self.of_slot.insert(slot, part);
+        part
+    }
+
+    /// Whether the run may go on with a command on these slots. Guesses that no answer supports yet lock nothing, since all coordinators
+    /// would guess the same keys.
+    pub fn may_use(&self, mut slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) -> bool {
+        let may_lock = |slot| self.first_open > 0 && (self.avoided.is_empty() || !self.avoided.contains(&owner(slot)));
+        self.is_certain.get()
+            || self.trail.len() - self.settled < SPECULATIVE_MAX
+                && (self.of_slot.len() == SLOT_COUNT
+                    || slots.all(|slot| may_lock(slot) || self.of_slot.contains_key(&slot)))
     }
 
     /// The part of a slot, which must be covered.
@@ -154,50 +172,72 @@ impl Parts {
         self.of_slot[&slot]
     }
 
-    /// Restarts the current command.
-    pub const fn rewind(&mut self) {
-        self.at = 0;
+    /// Random bits for the next operation. They are the same in every run.
+    pub const fn seed(&self) -> u64 {
+        Random::new(self.seed ^ ((self.trail.len() as u64) << 32)).next()
     }
 
-    /// Finishes the current command.
-    pub fn advance(&mut self) {
-        self.journal.clear();
-        self.at = 0;
-    }
-
-    /// Random bits for an operation.
-    pub fn seed(&mut self) -> u64 {
-        self.seeds.next()
-    }
-
-    /// Issues the current command's next operation, unless an earlier run already did.
-    pub fn ask(&mut self, part: usize, purpose: Purpose, operation: Operation<'_>) -> Result<Asked, Halt> {
-        if self.at == self.journal.len() {
-            let of = &mut self.all[part];
-            let (index, start) = (of.starts.len(), of.operations.len());
-            operation.put(&mut of.operations);
-            of.starts.push((start, purpose != Purpose::Answer));
-            of.adds |= self.adds && purpose != Purpose::Answer;
-            if purpose != Purpose::Work {
-                of.needed = index + 1;
+    /// Issues the current run's next operation.
+    pub fn ask(&mut self, part: usize, purpose: Purpose, mut operation: Operation<'_>) -> Result<Asked, Halt> {
+        let asked = Asked { part, index: self.all[part].next_index(), position: self.trail.len() };
+        let mut noted = None;
+        if let Some(predictor) = &mut self.predictor {
+            self.encoded.clear();
+            reseeded(operation, 0).put(&mut self.encoded);
+            let subject = Subject::of(operation, &mut self.spans);
+            let traits = predictor.note(asked, &subject, &self.encoded, purpose != Purpose::Answer);
+            noted = Some((subject, traits));
+        }
+        let seeded = noted.as_ref().map(|(_, traits)| traits.seed());
+        operation = seeded.map_or(operation, |seed| reseeded(operation, seed));
+        self.encoded.clear();
+        operation.put(&mut self.encoded);
+        let issued = self.all[part].issue(&self.encoded, purpose, self.predictor.as_deref_mut());
+        issued.adds = self.adds && purpose != Purpose::Answer;
+        // A write whose answer nobody reads must not be cut short, since it would be committed in full.
+        issued.steps_max = self.steps_max.filter(|_| self.predictor.is_some() && purpose != Purpose::Work);
+        let (is_seen, mut guess) = (issued.is_seen, None);
+        if let Some((predictor, (subject, mut traits))) = self.predictor.as_mut().zip(noted) {
+            let (answer, start, mut steps) = (self.all[part].answer(asked.index), self.guessed.len(), None);
+            let is_answered = answer.is_some();
+            match answer {
+                Some(answer) if !is_seen => predictor.credit_answer(answer),
+                None if self.guesses && purpose != Purpose::Work => {
+                    steps = predictor.guess(operation, &subject, &mut traits, &self.all, &mut self.guessed);
+                    guess = steps.map(|_| start);
+                }
+                _ => {}
             }
-            self.bytes += of.operations.len() - start;
-            self.journal.push(Asked { part, index });
+            let issued = &mut self.all[part].issued[asked.index];
+            (issued.traits, issued.is_seen, issued.steps) = (traits, is_answered, issued.steps.max(steps.unwrap_or(0)));
         }
-        self.at += 1;
-        // A lent value may come back in a write set, so it can count twice.
-        if self.bytes > 2 * TRAVEL_BYTES_MAX || self.all[part].operations.len() > TRAVEL_BYTES_MAX + (1 << 20) {
-            return Err(Halt::TooLong(self.bytes as u64));
-        }
-        match self.all[part].answers.len() {
-            bytes if bytes > 2 * TRAVEL_BYTES_MAX => Err(Halt::TooLong(bytes as u64)),
-            _ => Ok(self.journal[self.at - 1]),
-        }
+        self.trail.push((asked, guess));
+        self.bytes += self.encoded.len();
+        self.work_bytes += if purpose == Purpose::Answer { 0 } else { self.encoded.len() };
+        let of = &self.all[part];
+        let sizes = [
+            (self.encoded.len().max(of.work_bytes()), PART_BYTES_MAX),
+            (self.work_bytes, WORK_BYTES_MAX),
+            (self.bytes, OPERATION_BYTES_MAX),
+            (of.answer_start(asked.index), ANSWER_BYTES_MAX),
+        ];
+        sizes
+            .iter()
+            .find(|(bytes, most)| bytes > most)
+            .map_or(Ok(asked), |(bytes, _)| Err(Halt::TooLong(*bytes as u64)))
     }
 
-    pub fn answer(&self, Asked { part, index }: Asked) -> Result<OperationAnswer<'_>, Halt> {
-        let of = &self.all[part];
-        match of.answer_starts.get(index).and_then(|start| OperationAnswer::take(&mut &of.answers[*start..])) {
+    /// The participant's answer, or else a guess. A guess makes the rest of the run speculative.
+    pub fn answer(&self, asked: Asked) -> Result<OperationAnswer<'_>, Halt> {
+        let guess = || {
+            let guess = &self.guessed[self.trail[asked.position].1?..];
+            if !planted::is(Bug::GuessesTrusted) {
+                self.speculate();
+            }
+            Some(guess)
+        };
+        match self.all[asked.part].answer(asked.index).or_else(guess).and_then(|mut it| OperationAnswer::take(&mut it))
+        {
             Some(OperationAnswer::NoRoom) => Err(Halt::NoRoom),
             answer => answer.ok_or(Halt::Waits),
         }
@@ -210,5 +250,101 @@ impl Parts {
             OperationAnswer::TooLong { bytes } => Err(Halt::TooLong(bytes)),
             _ => Err(Halt::Waits),
         }
+    }
+
+    /// The number of operations that the current run has issued.
+    pub const fn position(&self) -> usize {
+        self.trail.len()
+    }
+
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// What a script pays for the operations from this position on.
+    pub fn steps_since(&self, position: usize) -> u64 {
+        let steps = |(asked, _): &(Asked, _)| u64::from(self.all[asked.part].issued[asked.index].steps);
+        if self.predicts() { self.trail[position..].iter().map(steps).sum() } else { 0 }
+    }
+
+    /// The shortage of a shard to which the operations from this position on add data.
+    pub fn shortage_since(&self, position: usize) -> Option<Shortage> {
+        self.all.iter().find_map(|part| part.shortage)?;
+        self.trail[position..].iter().find_map(|(asked, _)| {
+            let part = &self.all[asked.part];
+            part.shortage.filter(|_| part.issued[asked.index].adds)
+        })
+    }
+
+    pub fn are_locked(&self) -> bool {
+        self.all.iter().all(|part| part.is_locked)
+    }
+
+    pub const fn is_certain(&self) -> bool {
+        self.is_certain.get()
+    }
+
+    /// Makes the rest of the run speculative.
+    pub fn speculate(&self) {
+        self.is_certain.set(false);
+    }
+
+    /// Settles the operations so far if the run is still certain, and returns whether it is.
+    pub const fn settle(&mut self) -> bool {
+        if self.is_certain() {
+            self.settled = self.trail.len();
+        }
+        self.is_certain()
+    }
+
+    /// Takes back the operations from this position on.
+    pub fn back_to(&mut self, position: usize) {
+        for (asked, _) in self.trail.drain(position..).rev() {
+            let part = &mut self.all[asked.part];
+            self.work_bytes -= part.work_bytes();
+            self.bytes -= part.retract();
+            self.work_bytes += part.work_bytes();
+        }
+        self.settled = self.settled.min(position);
+        self.predictor.iter_mut().for_each(|predictor| predictor.back_to(position));
+    }
+
+    /// Begins a run after the settled operations. `request_bytes` is the size of the requests that it executes.
+    pub fn begin_run(&mut self, keyspace: &Keyspace, request_bytes: usize) {
+        self.back_to(self.settled);
+        self.is_certain.set(true);
+        self.key_bytes_max = keyspace.limits().key_bytes_max as usize;
+        self.all.iter_mut().for_each(AttemptPart::begin_round);
+        if let Some(predictor) = &mut self.predictor {
+            predictor.begin_run(keyspace, self.settled, request_bytes);
+        }
+    }
+
+    /// Ends a run. Unless it was the last, queues the next batch for each part.
+    pub fn end_run(&mut self, is_last: bool, owner: &dyn Fn(Slot) -> ShardId) {
+        let settled = self.settled;
+        self.predictor.iter_mut().for_each(|predictor| predictor.end_run(settled));
+        if is_last {
+            return;
+        }
+        // A settled operation may have a guess that nothing used. It must stay valid until the answer arrives.
+        let kept = self.trail[settled..].iter().find_map(|(_, guess)| *guess);
+        self.guessed.truncate(kept.unwrap_or(self.guessed.len()));
+        self.trail[settled..].iter_mut().for_each(|(_, guess)| *guess = None);
+        if let Some(mut predictor) = self.predictor.take() {
+            if predictor.copies.is_collecting() || self.of_slot.len() > self.declared_slots + DISCOVERED_SLOTS_MAX {
+                self.cover_ahead(owner);
+            }
+            predictor.copies.request(&mut self.all, &self.of_slot);
+            self.predictor = Some(predictor);
+        }
+        self.all.iter_mut().for_each(AttemptPart::request_answers);
+        self.first_open = self.all.len();
+    }
+
+    pub fn take_answers(&mut self, part: usize, shortage: Option<Shortage>, answers: &[u8]) {
+        let of = &mut self.all[part];
+        (of.is_locked, of.shortage) = (true, shortage);
+        of.take_answers(part, answers, self.predictor.as_deref_mut());
     }
 }

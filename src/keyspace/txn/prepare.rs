@@ -1,56 +1,16 @@
-//! The prepare phase: runs operations on a scratch copy of the locked slots. The replicated state is not modified, so a leader can do this
-//! without the log and discard the result at any time.
-//!
-//! Slots and values are copy-on-write, so the copy costs only as much as is changed.
+//! The prepare phase: what each operation does on the [scratch copy](super::scratch) of the locked slots, and what it answers.
 
-use std::sync::Arc;
-
+use crate::keyspace::Apply;
 use crate::keyspace::apply::events::{EventClass, Recording};
 use crate::keyspace::commands::keys::SlotHolds;
-use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
-use crate::keyspace::store::slot_time::ShardClock;
-use crate::keyspace::{Apply, Keyspace, Store};
 use crate::protocol::command::resolve;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Selection, Slot};
-
-/// The scratch copy of one lock's slots, after the operations prepared so far.
-#[derive(Clone, Debug)]
-pub struct Prepared {
-    slots: Vec<(Slot, Arc<SlotData>)>,
-    moment: ShardClock,
-    /// How many bytes the slots may still grow. One operation may overshoot, just as one command may exceed the memory limit.
-    room_bytes: i64,
-    /// If set, all further operations get this answer without being run.
-    refusal: Option<OperationAnswer<'static>>,
-}
-
-/// A reusable keyspace for preparing operations. It owns no slots between calls.
-#[derive(Debug, Default)]
-pub struct ScratchKeyspace(Option<Box<Keyspace>>);
-
-impl Store {
-    fn take_all(&mut self) -> Vec<(Slot, Arc<SlotData>)> {
-        let owned: Vec<Slot> = self.owned().iter().collect();
-        owned.into_iter().filter_map(|slot| Some((slot, self.take_out(slot)?))).collect()
-    }
-}
-
-impl Keyspace {
-    /// Copies the slots of a lock, if the lock exists. `room_bytes` is the node's free memory.
-    pub fn trial(&self, lock: u64, room_bytes: u64) -> Option<Prepared> {
-        let lock = self.ledger.locks.get(&lock)?;
-        let slots = lock.slots.iter().map(|slot| Some((*slot, self.slots()[slot.index()].clone()?)));
-        // A full node still accepts commands that free memory, such as `RENAME`.
-        let room_bytes = i64::try_from(room_bytes.max(TRAVEL_BYTES_MAX as u64)).unwrap_or(i64::MAX);
-        Some(Prepared { slots: slots.collect::<Option<_>>()?, moment: lock.moment, room_bytes, refusal: None })
-    }
-}
 
 impl Apply<'_> {
     /// Runs `change`, then restores these slots to their previous state.
@@ -65,7 +25,11 @@ impl Apply<'_> {
     }
 
     /// Appends the answer to an operation, unless the answers would be too long.
-    fn prepare_one(&mut self, operation: Operation<'_>, answers: &mut Vec<u8>) -> Result<(), OperationAnswer<'static>> {
+    pub(super) fn prepare_one(
+        &mut self,
+        operation: Operation<'_>,
+        answers: &mut Vec<u8>,
+    ) -> Result<(), OperationAnswer<'static>> {
         let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
         let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let answer = match operation {
@@ -161,30 +125,6 @@ impl Apply<'_> {
             }
             Ok(())
         })
-    }
-}
-
-impl ScratchKeyspace {
-    /// Prepares operations on copied slots of `state`, appends an answer for each, and returns their number.
-    pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
-        let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
-        scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
-        scratch.set_policy(state.eviction.policy());
-        trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
-        let mut count = 0;
-        for operation in Operation::all_in(operations) {
-            let before = scratch.usage().bytes.cast_signed();
-            trial.refusal = trial.refusal.or((trial.room_bytes < 0).then_some(OperationAnswer::NoRoom));
-            trial.refusal =
-                trial.refusal.or_else(|| scratch.with_context(|apply, _| apply.prepare_one(operation, answers)).err());
-            trial.refusal.iter().for_each(|refusal| refusal.put(answers));
-            trial.room_bytes = trial.room_bytes.saturating_sub(scratch.usage().bytes.cast_signed() - before);
-            count += 1;
-        }
-        trial.slots = scratch.store.take_all();
-        drop(scratch.take_garbage());
-        scratch.recorder.truncate(0);
-        count
     }
 }
 

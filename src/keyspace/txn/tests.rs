@@ -43,7 +43,7 @@ fn log(keyspace: &mut Keyspace, step: TxnStep<'_>) -> (Applied, String) {
 }
 
 /// Requests a lock with the next number, and returns that number.
-fn lock(keyspace: &mut Keyspace, slots: &[Slot]) -> u64 {
+pub(super) fn lock(keyspace: &mut Keyspace, slots: &[Slot]) -> u64 {
     let lock = keyspace.ledger().last_lock() + 1;
     let name = LockName { coordinator: OTHER, term: Term(1), attempt: lock, part: 0 };
     log(keyspace, TxnStep::Lock { lock, name, slots: SlotList::new(slots, &mut Vec::new()) });
@@ -65,28 +65,55 @@ fn exec(keyspace: &mut Keyspace, watched: &[(&str, u64)], lines: &str) -> String
     transaction::put(&mut body, watched, &lines.split("; ").flat_map(request).collect::<Vec<_>>());
     let (body, slots, owner) = (body.into(), vec![slot("a")], |slot: Slot| ShardId(slot.index() as u64));
     let start = ExecutionStart { body, is_transaction: true, selection, resp3: false, slots, seed: 0, date_us: 0 };
-    let (mut execution, mut bench, mut trials) =
-        (Execution::new(start, &owner), ScratchKeyspace::default(), Vec::new());
-    let reply = loop {
-        let (reply, mut tried) = (execution.run(keyspace, &owner), 0);
+    String::from_utf8(execute(keyspace, vec![start], &owner).replies.remove(0)).unwrap()
+}
+
+/// The outcome of an execution.
+pub(super) struct Executed {
+    pub replies: Vec<Vec<u8>>,
+    pub rounds: u32,
+    /// The most messages that one participant answered, one after another.
+    pub round_trips: u32,
+    pub locked_slots: usize,
+}
+
+/// Does what the leaders do, with all shards in one keyspace.
+pub(super) fn execute(
+    keyspace: &mut Keyspace,
+    members: Vec<ExecutionStart>,
+    owner: &dyn Fn(Slot) -> ShardId,
+) -> Executed {
+    let mut execution = Execution::new(members, keyspace.level(), owner);
+    let (mut scratch, mut trials, mut round_trips) = (ScratchKeyspace::default(), Vec::new(), 0);
+    let replies = loop {
+        if let Some(replies) = execution.run(keyspace, owner) {
+            break replies;
+        }
+        assert!(execution.rounds() < 2000, "it makes no progress");
+        let mut longest = 0;
         for part in 0..execution.parts().len() {
-            if part == trials.len() {
-                let number = lock(keyspace, &execution.parts()[part].slots);
-                trials.push((number, keyspace.trial(number, 0).unwrap()));
+            let mut messages = 0;
+            while part == trials.len() || !execution.parts()[part].untried().is_empty() {
+                if part == trials.len() {
+                    let number = lock(keyspace, &execution.parts()[part].slots);
+                    trials.push((number, keyspace.trial(number, 0).unwrap()));
+                }
+                let (mut answers, of) = (Vec::new(), &execution.parts()[part]);
+                let answered =
+                    of.answered() + scratch.try_all(keyspace, &mut trials[part].1, of.untried(), &mut answers);
+                execution.take_answers(part, None, &answers);
+                assert_eq!(execution.parts()[part].answered(), answered, "both sides count alike");
+                messages += 1;
             }
-            let mut answers = Vec::new();
-            tried += bench.try_all(keyspace, &mut trials[part].1, execution.parts()[part].untried(), &mut answers);
-            execution.take_answers(part, &answers);
+            longest = longest.max(messages);
         }
-        if let Some(reply) = reply {
-            break String::from_utf8(reply).unwrap();
-        }
-        assert!(tried > 0, "it waits for nothing");
+        round_trips += longest;
     };
     for (part, (lock, _)) in trials.into_iter().enumerate() {
         log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
     }
-    reply
+    let locked_slots = execution.parts().iter().map(|part| part.slots.len()).sum();
+    Executed { replies, rounds: execution.rounds(), round_trips, locked_slots }
 }
 
 #[test]

@@ -15,9 +15,9 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::{LockDecision, LockName, SlotList, TxnBody, TxnStep};
-use crate::protocol::script::{Shortage, may_have_calls};
+use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
-use crate::topology::{ShardId, Slot};
+use crate::topology::{Level, ShardId, Slot};
 
 /// Operations up to this size are piggybacked on the lock request, which is resent while it waits.
 const FIRST_BYTES_MAX: usize = 16 << 10;
@@ -55,7 +55,6 @@ impl Approach {
 #[derive(Clone, Copy, Debug, Default)]
 struct PartProgress {
     lock: Option<u64>,
-    shortage: Option<Shortage>,
     inquiry: Option<Inquiry>,
 }
 
@@ -95,8 +94,14 @@ pub enum AttemptFate {
 }
 
 impl TxnAttempt {
-    pub fn new(name: LockName, request: TxnRequest, approach: Approach, owner: &dyn Fn(Slot) -> ShardId) -> Self {
-        let execution = Execution::new(request.start.clone(), owner);
+    pub fn new(
+        name: LockName,
+        request: TxnRequest,
+        approach: Approach,
+        level: Level,
+        owner: &dyn Fn(Slot) -> ShardId,
+    ) -> Self {
+        let execution = Execution::new(vec![request.start.clone()], level, owner);
         let (declared, parts) = (execution.parts().len(), Vec::new());
         Self {
             request,
@@ -154,12 +159,13 @@ impl TxnAttempt {
                 return;
             }
             if let Some(reply) = self.reply.take() {
-                return self.decide(reply, actions);
+                return self.decide(&reply, actions);
             }
             if !context.may_run_scripts && may_have_calls(&self.request.start.body) {
                 return;
             }
-            (self.reply, self.has_run) = (self.execution.run(context.keyspace, owner), true);
+            (self.reply, self.has_run) =
+                (self.execution.run(context.keyspace, owner).and_then(|mut it| it.pop()), true);
             self.parts.resize(self.execution.parts().len(), PartProgress::default());
             if self.reply.is_none() && !(0..self.parts.len()).any(|part| self.is_wanting(part)) {
                 // A participant's result has the wrong type. The deadline will end the attempt.
@@ -212,7 +218,7 @@ impl TxnAttempt {
         };
         actions.send(of.shard, to, body);
         self.working_since = self.working_since.or(progress.lock.map(|_| context.now));
-        let sending = time_for(operations.len());
+        let sending = time_for(operations.len()) + self.execution.patience();
         let answer_due = context.now + sending + context.round_trip * 3;
         let silent_since = progress.inquiry.and_then(|before| before.silent_since).or(Some(answer_due));
         let repeat_at = context.repeat_at().min(context.now + REPEAT_MAX) + sending;
@@ -229,8 +235,8 @@ impl TxnAttempt {
                 return AttemptFate::Fails(shard);
             }
             TxnBody::Tried { lock, from, shortage, answers, .. } if from == self.execution.parts()[part].answered() => {
-                *progress = PartProgress { lock: Some(lock), shortage, inquiry: None };
-                self.execution.take_answers(part, answers);
+                *progress = PartProgress { lock: Some(lock), inquiry: None };
+                self.execution.take_answers(part, shortage, answers);
             }
             TxnBody::Refused { .. } => return AttemptFate::Fails(shard),
             _ => {}
@@ -262,11 +268,7 @@ impl TxnAttempt {
         AttemptFate::GoesOn
     }
 
-    fn decide(&mut self, mut reply: Vec<u8>, actions: &mut TxnActions) {
-        let adding = self.execution.parts().iter().zip(&self.parts).filter(|(of, _)| of.adds);
-        if let Some(shortage) = adding.filter_map(|(_, progress)| progress.shortage).next() {
-            reply = self.execution.refuse(shortage);
-        }
+    fn decide(&mut self, reply: &[u8], actions: &mut TxnActions) {
         let mut decisions = Vec::new();
         for (shard, name, lock) in self.locks() {
             let (lock, work) = (lock.expect("all parts are locked"), self.execution.work(name.part as usize));
@@ -278,10 +280,8 @@ impl TxnAttempt {
         }
         let TxnRequest { identity, ticket, deadline, .. } = self.request;
         let (attempt, slot) = (self.name.attempt, self.request.start.slots[0]);
-        actions.log(
-            TxnStep::Decide { attempt, identity, slot, reply: &reply, decisions: &decisions },
-            Some((ticket, deadline)),
-        );
+        actions
+            .log(TxnStep::Decide { attempt, identity, slot, reply, decisions: &decisions }, Some((ticket, deadline)));
         self.is_deciding = true;
     }
 }

@@ -125,7 +125,9 @@ impl Coordinator {
         self.date_us = request.start.date_us + calls_max(&request.start.body) as u64;
         self.last_attempt += 1;
         let name = LockName { coordinator: context.shard, term: context.term, attempt: self.last_attempt, part: 0 };
-        let mut attempt = TxnAttempt::new(name, request, approach, &|slot| owner_of(slot, &self.moved, context));
+        let mut attempt = TxnAttempt::new(name, request, approach, context.keyspace.level(), &|slot| {
+            owner_of(slot, &self.moved, context)
+        });
         let silent = attempt.needs().map(|(shard, _)| shard).find(|shard| self.silent.contains(shard));
         // Start with a shard that is likely to block, since locking the others first would be wasted.
         let contended = attempt.needs().next().filter(|(_, slots)| !own.is_free(slots)).map(|(shard, _)| shard);

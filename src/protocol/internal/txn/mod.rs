@@ -4,11 +4,13 @@
 //! take from one of several keys.
 
 mod by_key;
+mod directive;
 mod message;
 mod operation;
 mod step;
 
 pub use by_key::{Taking, for_one_key, is_nothing, taking};
+pub use directive::{CollectCursor, Directive, PREDICTION_FROM, PrepareReport};
 pub use message::{LockName, SlotList, TxnBody, TxnMessage};
 pub use operation::{Operation, OperationAnswer};
 pub use step::{LockDecision, TxnStep};

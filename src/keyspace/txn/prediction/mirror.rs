@@ -1,0 +1,123 @@
+//! A scratch keyspace at the coordinator, in which operations run on [copies](super::copies) of their keys.
+//!
+//! It lives for one run and is lazy: a copy is loaded when an operation needs it, and the run's writes are repeated only when a prediction
+//! is due.
+
+use std::cell::Cell;
+
+use super::super::part::AttemptPart;
+use super::copies::Copies;
+use super::{ByHash, Subject, Touch};
+use crate::keyspace::Keyspace;
+use crate::keyspace::store::StoreHeader;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::protocol::internal::txn::Operation;
+use crate::protocol::wire::Wire;
+
+/// The mirror makes no further predictions once its values have grown to this size.
+const BYTES_MAX: u64 = 128 << 20;
+/// An operation that takes more steps than this is left to its participant.
+const STEPS_MAX: u32 = 1_000_000;
+
+thread_local! {
+    /// An empty keyspace for the next run, because creating one takes longer than a short transaction.
+    static SPARE: Cell<Option<Box<Keyspace>>> = const { Cell::new(None) };
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Mirror {
+    header: Option<StoreHeader>,
+    keyspace: Option<Box<Keyspace>>,
+    loaded: ByHash<()>,
+    /// How many of the run's touches it reflects.
+    applied: usize,
+}
+
+impl Mirror {
+    pub const fn set_header(&mut self, header: StoreHeader) {
+        self.header = Some(header);
+    }
+
+    pub fn clear(&mut self) {
+        if let Some(mut keyspace) = self.keyspace.take() {
+            drop(keyspace.vacate());
+            SPARE.set(Some(keyspace));
+        }
+        self.loaded.clear();
+        self.applied = 0;
+    }
+
+    /// Called when the run has taken back all but this many touches.
+    pub fn back_to(&mut self, touches: usize) {
+        if self.applied > touches {
+            self.clear();
+        }
+    }
+
+    /// Runs the operation of the last touches after the writes of the others. Appends its answer and returns its cost in steps.
+    pub fn predict(
+        &mut self,
+        operation: Operation<'_>,
+        touches: &[Touch],
+        parts: &[AttemptPart],
+        copies: &Copies,
+        out: &mut Vec<u8>,
+    ) -> Option<u32> {
+        let (mut earlier, start) = (touches[self.applied..].chunk_by(|a, b| a.asked == b.asked), out.len());
+        self.applied = touches.len();
+        earlier.next_back();
+        for touches in earlier.filter(|it| it[0].is_write && it.iter().any(|touch| copies.has(touch.key))) {
+            let asked = touches[0].asked;
+            self.run(Operation::decoded(parts[asked.part].encoded(asked.index))?, copies, out);
+            out.truncate(start);
+        }
+        self.run(operation, copies, out)
+    }
+
+    /// Appends the answer that an operation gets without loading its keys, and changes nothing.
+    pub fn probe(&mut self, operation: Operation<'_>, subject: &Subject<'_>, out: &mut Vec<u8>) -> Option<u32> {
+        let operation = match operation {
+            Operation::Command { selection, resp3, request, .. } => Operation::Probe { selection, resp3, request },
+            other => other,
+        };
+        prepare(self.with_slots(subject)?, operation, out)
+    }
+
+    fn run(&mut self, operation: Operation<'_>, copies: &Copies, out: &mut Vec<u8>) -> Option<u32> {
+        let mut spans = Vec::new();
+        let subject = Subject::of(operation, &mut spans);
+        self.with_slots(&subject)?;
+        let keyspace = self.keyspace.as_deref_mut()?;
+        for &(database, key, _) in &subject.keys {
+            let hash = copies.hash(FullKey::new(database, key));
+            if self.loaded.insert(hash, ()).is_none()
+                && let Some(value) = copies.value(hash)
+            {
+                keyspace.with_keys(database, |keys| keys.put_lent(key, value));
+            }
+        }
+        prepare(keyspace, operation, out)
+    }
+
+    /// The keyspace, owning the slots of these keys.
+    fn with_slots(&mut self, subject: &Subject<'_>) -> Option<&mut Keyspace> {
+        let header = self.header?;
+        let keyspace = self.keyspace.get_or_insert_with(|| {
+            let mut keyspace = SPARE.take().unwrap_or_else(|| Box::new(Keyspace::new(header.seed)));
+            keyspace.store.set_header(header);
+            keyspace
+        });
+        for slot in subject.keys.iter().map(|(database, key, _)| database.slot(key)) {
+            if !keyspace.has(slot) {
+                keyspace.store.install(slot, SlotData::default());
+            }
+        }
+        (keyspace.usage().bytes < BYTES_MAX).then_some(&mut **keyspace)
+    }
+}
+
+fn prepare(keyspace: &mut Keyspace, operation: Operation<'_>, out: &mut Vec<u8>) -> Option<u32> {
+    let steps = keyspace.with_context(|apply, spans| apply.prepare_metered(operation, Some(STEPS_MAX), spans, out));
+    steps.ok().filter(|steps| *steps <= STEPS_MAX)
+}

@@ -1,0 +1,235 @@
+//! The scratch copy of a lock's slots, on which a participant prepares operations. The replicated state is not modified, so a leader can do
+//! this without the log and discard the result at any time.
+//!
+//! Slots and values are copy-on-write, so the copy costs only as much as is changed.
+
+use std::sync::Arc;
+
+use crate::keyspace::store::StoreHeader;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::slot_time::ShardClock;
+use crate::keyspace::{Apply, Keyspace, Store};
+use crate::protocol::command::resolve;
+use crate::protocol::internal::txn::{
+    CollectCursor, Directive, Operation, OperationAnswer, PREDICTION_FROM, PrepareReport, TRAVEL_BYTES_MAX,
+};
+use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::wire::Wire;
+use crate::topology::{Database, Slot};
+
+/// A participant answers once it has done this much work (20 ms at worst) or has this many bytes of answers. The coordinator then resends
+/// the remaining operations.
+const PIECE_STEPS: u64 = 1_000_000;
+const PIECE_BYTES: usize = 1 << 20;
+/// The work of handling an operation or a directive, in addition to its command.
+const HANDLING_STEPS: u64 = 50;
+/// The most keys that one `Collect` visits.
+const COLLECTED_KEYS_MAX: usize = 50_000;
+/// The largest value that `Collect` returns.
+const COLLECTED_BYTES_MAX: usize = 4 << 10;
+
+/// The scratch copy of one lock's slots, after the operations prepared so far.
+#[derive(Clone, Debug)]
+pub struct Prepared {
+    lock: u64,
+    slots: Vec<(Slot, Arc<SlotData>)>,
+    moment: ShardClock,
+    /// How many bytes the slots may grow. One operation may overshoot, just as one command may exceed the memory limit.
+    room_bytes: i64,
+    grown_bytes: i64,
+    /// If set, all further operations get this answer without being run.
+    refusal: Option<OperationAnswer<'static>>,
+}
+
+/// A reusable keyspace for preparing operations. It owns no slots between calls.
+#[derive(Debug, Default)]
+pub struct ScratchKeyspace(Option<Box<Keyspace>>);
+
+impl Keyspace {
+    /// Copies the slots of a lock, if the lock exists. `room_bytes` is the node's free memory.
+    pub fn trial(&self, lock: u64, room_bytes: u64) -> Option<Prepared> {
+        let held = self.ledger.locks.get(&lock)?;
+        let slots = held.slots.iter().map(|slot| Some((*slot, self.slots()[slot.index()].clone()?)));
+        // A full node still accepts commands that free memory, such as `RENAME`.
+        let room_bytes = i64::try_from(room_bytes.max(TRAVEL_BYTES_MAX as u64)).unwrap_or(i64::MAX);
+        let slots = slots.collect::<Option<_>>()?;
+        Some(Prepared { lock, slots, moment: held.moment, room_bytes, grown_bytes: 0, refusal: None })
+    }
+
+    /// Removes everything from a scratch keyspace, and returns its slots.
+    pub(super) fn vacate(&mut self) -> Vec<(Slot, Arc<SlotData>)> {
+        drop(self.take_garbage());
+        self.recorder.truncate(0);
+        let owned: Vec<Slot> = self.owned().iter().collect();
+        owned.into_iter().filter_map(|slot| Some((slot, self.store.take_out(slot)?))).collect()
+    }
+}
+
+impl Apply<'_> {
+    /// Appends the answer to an operation. If it has a step limit, returns the steps that a script pays for it: more than the limit if the
+    /// operation was cut short. `spans` is scratch space.
+    pub(super) fn prepare_metered(
+        &mut self,
+        operation: Operation<'_>,
+        steps_max: Option<u32>,
+        spans: &mut Vec<Span>,
+        answers: &mut Vec<u8>,
+    ) -> Result<u32, OperationAnswer<'static>> {
+        if let Some(steps_max) = steps_max
+            && let Operation::Command { selection, request, .. }
+            | Operation::Probe { selection, request, .. }
+            | Operation::Host { selection, request, .. } = operation
+            && parse_array(request, spans).is_ok()
+            && let Ok(spec) = resolve(Args::new(request, spans))
+        {
+            let (args, mut prepared, start) = (Args::new(request, spans), Ok(()), answers.len());
+            let prepare = |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, answers);
+            let steps = self.priced(selection.database, spec, args, steps_max.into(), answers, prepare);
+            if steps > steps_max.into() {
+                answers.truncate(start);
+                OperationAnswer::NoRoom.put(answers);
+                prepared = Ok(());
+            }
+            return prepared.map(|()| u32::try_from(steps).unwrap_or(u32::MAX));
+        }
+        self.prepare_one(operation, answers).map(|()| 0)
+    }
+}
+
+impl ScratchKeyspace {
+    /// Prepares operations on copied slots of `state`, appends an answer for each, and returns their number. It may stop after the first.
+    pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
+        let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
+        scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
+        scratch.set_policy(state.eviction.policy());
+        trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
+        let is_paced = state.level() >= PREDICTION_FROM;
+        let (mut rest, mut count, mut steps, mut answer) = (operations, 0, 0, Vec::new());
+        while !is_paced || steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
+            let directive = take_if_present::<Directive<'_>>(&mut rest);
+            let steps_max = if let Some(Directive::Meter { steps_max }) = directive { Some(steps_max) } else { None };
+            if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
+                steps += trial.follow(directive, state, scratch, answers);
+            } else if let Some(operation) = Operation::take(&mut rest) {
+                // A buffer of its own, so that the size limit does not depend on the other answers of the piece.
+                answer.clear();
+                let out = if is_paced || steps_max.is_some() { &mut answer } else { &mut *answers };
+                let cost = trial.prepare(operation, steps_max, scratch, out);
+                steps_max.iter().for_each(|_| PrepareReport::Cost { steps: cost }.put(answers));
+                answers.extend_from_slice(&answer);
+                steps += u64::from(cost);
+            } else {
+                break;
+            }
+            (count, steps) = (count + 1, steps + HANDLING_STEPS);
+        }
+        trial.slots = scratch.vacate();
+        count
+    }
+}
+
+/// Takes a `T` from a stream that may continue with something else.
+pub(super) fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
+    let mut after = *rest;
+    T::take(&mut after).inspect(|_| *rest = after)
+}
+
+impl Prepared {
+    /// Appends the answer to an operation, and returns its cost in steps.
+    fn prepare(
+        &mut self,
+        operation: Operation<'_>,
+        steps_max: Option<u32>,
+        scratch: &mut Keyspace,
+        answers: &mut Vec<u8>,
+    ) -> u32 {
+        let before = scratch.usage().bytes.cast_signed();
+        let refusal = self.refusal.or((self.grown_bytes > self.room_bytes).then_some(OperationAnswer::NoRoom));
+        let prepare =
+            || scratch.with_context(|apply, spans| apply.prepare_metered(operation, steps_max, spans, answers));
+        let prepared = refusal.map_or_else(prepare, Err);
+        self.refusal = prepared.err();
+        self.refusal.iter().for_each(|refusal| refusal.put(answers));
+        // An operation that was cut short may have left half of its changes.
+        if prepared.is_ok_and(|cost| steps_max.is_some_and(|most| cost > most)) {
+            self.refusal = Some(OperationAnswer::NoRoom);
+        }
+        self.grown_bytes += scratch.usage().bytes.cast_signed() - before;
+        prepared.unwrap_or(0)
+    }
+
+    /// Appends the answer to a directive, and returns its cost in steps.
+    fn follow(
+        &mut self,
+        directive: Directive<'_>,
+        state: &Keyspace,
+        scratch: &mut Keyspace,
+        answers: &mut Vec<u8>,
+    ) -> u64 {
+        let locked = state.ledger.locks.get(&self.lock).map_or(&[][..], |lock| &lock.slots);
+        match directive {
+            Directive::Reset => {
+                drop(scratch.vacate());
+                let slots = locked.iter().filter_map(|slot| Some((*slot, state.slots()[slot.index()].clone()?)));
+                slots.for_each(|(slot, data)| scratch.store.install(slot, data));
+                (self.grown_bytes, self.refusal) = (0, None);
+                OperationAnswer::Nothing.put(answers);
+                0
+            }
+            Directive::Fetch { database, key, bytes_max } => {
+                let fetched = self.fetch(state, FullKey::new(database, key), bytes_max as usize);
+                match &fetched {
+                    None => OperationAnswer::Nothing.put(answers),
+                    Some(Ok(value)) => OperationAnswer::Lent { value }.put(answers),
+                    Some(Err(bytes)) => OperationAnswer::TooLong { bytes: *bytes }.put(answers),
+                }
+                0
+            }
+            Directive::Collect { database, prefix, from } => {
+                let mut values = Vec::new();
+                let next = self.collect(state, locked, (database, prefix), from, &mut values);
+                PrepareReport::Collected { values: &values, next }.put(answers);
+                PIECE_STEPS / 2
+            }
+            Directive::Meter { .. } => 0,
+        }
+    }
+
+    /// A value as it was when the lock was taken.
+    fn fetch(&self, state: &Store, key: FullKey<'_>, bytes_max: usize) -> Option<Result<Vec<u8>, u64>> {
+        let record = state.live(key, self.moment.time)?;
+        // Spares serializing the start of a value that is far too large.
+        let bytes = record.value.heap_bytes();
+        Some(if bytes > 8 * bytes_max { Err(bytes as u64) } else { state.lend(key, record, bytes_max) })
+    }
+
+    fn collect(
+        &self,
+        state: &Store,
+        locked: &[Slot],
+        (database, prefix): (Database, &[u8]),
+        from: CollectCursor,
+        values: &mut Vec<u8>,
+    ) -> Option<CollectCursor> {
+        let mut visited = 0;
+        for (index, slot) in locked.iter().enumerate().skip(from.slot as usize) {
+            let skipped = if index == from.slot as usize { from.keys as usize } else { 0 };
+            let records = state.slot(*slot).into_iter().flat_map(SlotData::records);
+            for (keys, (of, record)) in records.enumerate().skip(skipped) {
+                if visited == COLLECTED_KEYS_MAX || values.len() >= PIECE_BYTES {
+                    return Some(CollectCursor { slot: index as u32, keys: keys as u32 });
+                }
+                visited += 1;
+                let key = record.key.as_bytes();
+                if of == database
+                    && key.starts_with(prefix)
+                    && let Some(Ok(value)) = self.fetch(state, FullKey::new(database, key), COLLECTED_BYTES_MAX)
+                {
+                    Operation::Put { database, key, value: &value }.put(values);
+                }
+            }
+        }
+        None
+    }
+}
