@@ -149,7 +149,7 @@ pub fn set_repl(lua: &mut Lua) -> LuaResult<()> {
 }
 
 /// `redis.log` writes to the log of each node that runs the script. Its cost does not depend on the node's log level.
-pub fn log(lua: &mut Lua) -> LuaResult<()> {
+pub fn log(lua: &mut Lua, is_muted: bool) -> LuaResult<()> {
     let &[level, _, ..] = lua.arguments() else {
         return Err(raise(lua, "ERR redis.log() requires two arguments or more."));
     };
@@ -168,6 +168,7 @@ pub fn log(lua: &mut Lua) -> LuaResult<()> {
     }
     let text = String::from_utf8_lossy(line.trim_ascii_end());
     match level {
+        _ if is_muted => {}
         3 => tracing::warn!(?text, "a script says"),
         2 => tracing::info!(?text, "a script says"),
         _ => tracing::debug!(?text, "a script says"),

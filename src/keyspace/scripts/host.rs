@@ -2,6 +2,8 @@
 //!
 //! These commands take the same path as standalone ones, so blocked clients, `WATCH` and slot migrations all see their effects.
 
+use std::cell::Cell;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::apply::context::{Caller, Scope};
@@ -90,6 +92,7 @@ pub struct ScriptHost<'a> {
     prices: CommandPrices,
     /// The time that `TIME` returns, fixed at its first call.
     pub time_us: Option<u64>,
+    pub is_muted: Option<&'a Cell<bool>>,
 }
 
 impl LuaHost for ScriptHost<'_> {
@@ -113,7 +116,7 @@ impl LuaHost for ScriptHost<'_> {
             ApiFunction::ErrorReply => api::reply_table(lua, true)?,
             ApiFunction::StatusReply => api::reply_table(lua, false)?,
             ApiFunction::SetRepl => return api::set_repl(lua).map(|()| None),
-            ApiFunction::Log => return api::log(lua).map(|()| None),
+            ApiFunction::Log => return api::log(lua, self.is_muted.is_some_and(Cell::get)).map(|()| None),
             ApiFunction::Breakpoint => false.into(),
             ApiFunction::Debug => return Ok(None),
             ApiFunction::ReplicateCommands => true.into(),
@@ -144,6 +147,7 @@ impl<'a> ScriptHost<'a> {
             has_used_keys: false,
             prices: CommandPrices::default(),
             time_us,
+            is_muted: None,
         }
     }
 

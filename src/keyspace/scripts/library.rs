@@ -52,7 +52,7 @@ impl LuaHost for Loading {
         match ApiFunction::of(id) {
             ApiFunction::RegisterFunction => self.register(lua)?,
             // `redis.log` is the only other function available during loading.
-            _ => api::log(lua)?,
+            _ => api::log(lua, false)?,
         }
         Ok(None)
     }

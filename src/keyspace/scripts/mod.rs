@@ -126,6 +126,8 @@ pub struct RemoteRun<'a> {
     pub seed: u64,
     /// The time that `TIME` returns.
     pub date_us: u64,
+    /// Set while the run repeats an earlier one or speculates, so that `redis.log` writes nothing.
+    pub is_muted: &'a Cell<bool>,
 }
 
 /// A keyspace's scripting state, both replicated and local.
@@ -267,7 +269,7 @@ impl Keyspace {
     /// Runs a call without accessing local keys. `shards` appends each command's reply, or reports that it is not yet available.
     pub(super) fn run_remotely<'a>(
         &'a self,
-        RemoteRun { head, source, at, seed, date_us }: RemoteRun<'a>,
+        RemoteRun { head, source, at, seed, date_us, is_muted }: RemoteRun<'a>,
         args: Args<'_>,
         steps_left: &mut u64,
         shards: &'a mut RemoteCall<'a>,
@@ -275,7 +277,7 @@ impl Keyspace {
     ) -> Result<(), ScriptStop> {
         let Ok(code) = self.scripts.code_of(&head, source).inspect_err(|error| error.write(out)) else { return Ok(()) };
         let mut host = ScriptHost::new(StateAccess::Remote(self, shards), head, at, seed, self.scripts.buffers.take());
-        host.time_us = Some(date_us);
+        (host.time_us, host.is_muted) = (Some(date_us), Some(is_muted));
         let allowed = head.steps_max().min(*steps_left);
         let mut left = allowed;
         let ran = run(host, &code, args, &mut left, out);

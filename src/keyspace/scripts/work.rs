@@ -143,7 +143,6 @@ pub fn metered<R>(level: Level, steps_max: u64, command: impl FnOnce() -> R) -> 
 impl Apply<'_> {
     /// Runs one command of a cross-shard script through `run`, and returns its cost. If that exceeds `steps_max`, the reply is an error and
     /// the command may have run in part, so the script must be stopped.
-    #[allow(dead_code, reason = "participants do not charge yet")]
     pub(in crate::keyspace) fn priced(
         &mut self,
         database: Database,

@@ -3,6 +3,7 @@
 //! Commands that do not depend on each other's replies are issued together. A script cannot be suspended, so it restarts in every run with
 //! the same seed and time. Its settled calls are then answered from the recorded replies.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use super::super::apply::ReadAt;
@@ -73,6 +74,8 @@ struct SettledCalls {
     replies: Vec<u8>,
     /// Where each reply ends, and what the call costs.
     ends: Vec<(usize, u64)>,
+    /// Whether the script has run up to its first call with certainty.
+    has_begun: bool,
     has_written: bool,
 }
 
@@ -305,7 +308,9 @@ impl Member {
         run.parts.steps_max = u32::try_from(head.steps_max()).ok();
         let mut none = SettledCalls::default();
         let settled = if at.next == self.settled.next { &mut self.calls } else { &mut none };
+        let is_muted = &Cell::new(!run.parts.is_certain() || std::mem::replace(&mut settled.has_begun, true));
         let mut calls = ScriptCalls {
+            is_muted,
             has_written: settled.has_written,
             settled,
             made: 0,
@@ -323,6 +328,7 @@ impl Member {
             at: ReadAt { clock: LogTime(0), resp3: self.start.resp3, selection: at.selection },
             seed: Random::new(self.start.seed ^ at.scripts).next(),
             date_us: self.start.date_us + at.scripts,
+            is_muted,
         };
         let ran = keyspace.run_remotely(remote, args, &mut at.steps_left, &mut shards, out);
         run.parts.steps_max = None;
@@ -365,6 +371,8 @@ impl TxnCall<'_> {
 struct ScriptCalls<'a> {
     settled: &'a mut SettledCalls,
     made: usize,
+    /// What follows a call is logged only by the run that settles the call.
+    is_muted: &'a Cell<bool>,
     has_written: bool,
     allows_oom: bool,
     /// Why the last call had no reply.
@@ -385,6 +393,7 @@ impl ScriptCalls<'_> {
         out: &mut Vec<u8>,
     ) -> Result<u64, Halt> {
         self.made += 1;
+        self.is_muted.set(true);
         if let Some(&(end, steps)) = self.settled.ends.get(self.made - 1) {
             let start = self.made.checked_sub(2).map_or(0, |previous| self.settled.ends[previous].0);
             out.extend_from_slice(&self.settled.replies[start..end]);
@@ -414,6 +423,7 @@ impl ScriptCalls<'_> {
             self.settled.replies.extend_from_slice(&out[start..]);
             self.settled.ends.push((self.settled.replies.len(), steps));
             self.settled.has_written = self.has_written;
+            self.is_muted.set(false);
         }
         Ok(steps)
     }

@@ -75,6 +75,7 @@ pub struct AttemptPart {
     /// How many of them have an answer.
     prepared: usize,
     answers: Vec<u8>,
+    /// Whether the participant may still hold effects of dropped operations.
     must_reset: bool,
     /// The items of this round, of which the first `sent` bytes are answered, and the end of each unanswered one.
     outbox: Vec<u8>,
@@ -229,7 +230,7 @@ impl AttemptPart {
     pub(super) fn request_answers(&mut self) {
         let mut unprepared = self.prepared..self.used;
         let Some(last) = unprepared.rfind(|index| self.issued[*index].purpose != Purpose::Work) else { return };
-        if std::mem::take(&mut self.must_reset) {
+        if self.must_reset {
             Directive::Reset.put(&mut self.outbox);
             self.awaited.push_back((self.outbox.len(), Awaited::Repetition));
             for index in 0..self.prepared {
@@ -289,6 +290,6 @@ impl AttemptPart {
         }
         predictor.into_iter().for_each(|predictor| predictor.learn(issued.traits, answer));
         self.answers.extend_from_slice(answer);
-        self.prepared += 1;
+        (self.prepared, self.must_reset) = (self.prepared + 1, false);
     }
 }

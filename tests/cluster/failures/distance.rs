@@ -1,4 +1,4 @@
-//! A cluster whose nodes, proxy and operator are all 200 ms of round trip apart.
+//! A cluster whose nodes, proxy and operator are all a fixed round trip apart.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -13,25 +13,25 @@ use crate::support::{Cluster, config_text, free_ports, program, until};
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 
 /// Passes connections from one port to another, with half a round trip of delay in each direction.
-fn relay(from: u16, to: u16) {
+fn relay(from: u16, to: u16, round_trip: Duration) {
     let listener = TcpListener::bind(("127.0.0.1", from)).unwrap();
     thread::spawn(move || {
         for caller in listener.incoming().flatten() {
             let Ok(node) = TcpStream::connect(("127.0.0.1", to)) else { continue };
             // The first bytes also wait for the round trip that TCP's handshake would take.
-            delay(caller.try_clone().unwrap(), node.try_clone().unwrap(), Instant::now() + ROUND_TRIP);
-            delay(node, caller, Instant::now());
+            delay(caller.try_clone().unwrap(), node.try_clone().unwrap(), Instant::now() + round_trip, round_trip);
+            delay(node, caller, Instant::now(), round_trip);
         }
     });
 }
 
-fn delay(mut from: TcpStream, mut to: TcpStream, open_at: Instant) {
+fn delay(mut from: TcpStream, mut to: TcpStream, open_at: Instant, round_trip: Duration) {
     let (sender, on_way) = mpsc::channel();
     to.set_nodelay(true).unwrap();
     thread::spawn(move || {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
-            if sender.send((Instant::now().max(open_at) + ROUND_TRIP / 2, buffer[..count].to_vec())).is_err() {
+            if sender.send((Instant::now().max(open_at) + round_trip / 2, buffer[..count].to_vec())).is_err() {
                 return;
             }
         }
@@ -52,13 +52,13 @@ fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
     cmd(words[0]).arg(&words[1..]).query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
-/// Shards `a` and `b` on three nodes, each of which is reached through a relay.
-fn start_far() -> Cluster {
+/// Shards on three nodes, each of which is reached through a relay.
+fn start_far(shards: &[&[usize]], round_trip: Duration) -> Cluster {
     let (public, own) = (free_ports(3), free_ports(3));
-    let mut cluster = Cluster::before_init(program(), 0, &config_text(1, &public, &[&[1, 2, 3], &[2, 3, 1]]), &[]);
+    let mut cluster = Cluster::before_init(program(), 0, &config_text(1, &public, shards), &[]);
     for (number, (public, own)) in (1..).zip(public.into_iter().zip(own)) {
         cluster.start_node_with(&format!("n{number}"), &format!("--listen=127.0.0.1:{own}"));
-        relay(public, own);
+        relay(public, own, round_trip);
     }
     cluster.init();
     cluster.start_proxy(&[]);
@@ -67,7 +67,7 @@ fn start_far() -> Cluster {
 
 #[test]
 fn clients_and_operators_are_served_over_long_links() {
-    let cluster = start_far();
+    let cluster = start_far(&[&[1, 2, 3], &[2, 3, 1]], ROUND_TRIP);
     let client = &mut cluster.connect();
     let keys = "k1 k2 k3 k4 k5 k6";
     until("a leader of each shard", || cmd("DBSIZE").exec(client).map_err(|error| error.to_string()));
@@ -98,5 +98,25 @@ fn clients_and_operators_are_served_over_long_links() {
         let info: String = ask(client, "INFO keyspace");
         assert!(info.contains("db0:keys=6,"), "{info}");
     });
+    cluster.end();
+}
+
+#[test]
+fn scripts_with_ten_thousand_calls_on_undeclared_keys_meet_the_deadline() {
+    let cluster = start_far(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]], Duration::from_millis(4));
+    let client = &mut cluster.connect();
+    until("a leader of each shard", || cmd("DBSIZE").exec(client).map_err(|error| error.to_string()));
+    let mut eval = |source: &str| -> u64 {
+        cmd("EVAL").arg(source).arg(1).arg("jobs").query(client).unwrap_or_else(|error| panic!("{source}: {error}"))
+    };
+    let fill = "for i = 1, 10000 do redis.call('HSET', 'job:' .. i, 'next', i + 1) redis.call('ZADD', KEYS[1], i, i) end \
+                return redis.call('ZCARD', KEYS[1])";
+    assert_eq!(eval(fill), 10_000);
+    let walk = "local id, hops = 1, 0 while id do id, hops = redis.call('HGET', 'job:' .. id, 'next'), hops + 1 end return hops";
+    assert_eq!(eval(walk), 10_001);
+    let clean = "local n = 0 for _, id in ipairs(redis.call('ZRANGE', KEYS[1], 0, -1)) do \
+                 if redis.call('HGET', 'job:' .. id, 'next') then n = n + redis.call('DEL', 'job:' .. id, 'log:' .. id) end end return n";
+    assert_eq!(eval(clean), 10_000);
+    assert_eq!(ask::<u64>(client, "DBSIZE"), 1);
     cluster.end();
 }

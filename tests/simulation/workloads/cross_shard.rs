@@ -29,7 +29,8 @@ const READ_COPY: usize = 1;
 
 /// Runs the commands in its arguments.
 const SCRIPT: &str = "local replies = {} for i, line in ipairs(ARGV) do local words = {} \
-        for word in line:gmatch('%S+') do words[#words + 1] = word end replies[i] = redis.call(unpack(words)) end return replies";
+        for word in line:gmatch('%S+') do words[#words + 1] = word end replies[i] = redis.call(unpack(words)) \
+        if tostring(replies[i]):find('^%-?%d*[13579]$') then redis.call('TYPE', words[2]) end end return replies";
 
 type Words = Vec<String>;
 

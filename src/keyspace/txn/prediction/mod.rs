@@ -44,12 +44,15 @@ const GOOD_RUN_OPERATIONS: usize = 64;
 /// After this many poor runs in a row, only every [`RETRY_RUNS`]th run guesses blindly. Wrong guesses of writes cost a `Reset`.
 const POOR_RUNS_MAX: u32 = 12;
 const RETRY_RUNS: u32 = 8;
-/// Limits on the answers of dropped operations: each, and in total.
+/// The size limit of a stored answer, and of each store: answers of dropped operations, examples, and the guesses of a run.
 const REMEMBERED_BYTES_MAX: usize = 4 << 20;
 const MEMORY_BYTES_MAX: usize = 32 << 20;
-/// Limits on the answers that serve as examples for similar operations: the size of each, and their number.
+/// The size limit of an answer that serves as an example for similar operations. A larger one is often a list of IDs, which would cause
+/// many useless operations. So it serves only after this many poor runs, for example in a loop that fails on absent values.
 const EXAMPLE_BYTES_MAX: usize = 2 << 10;
-const EXAMPLES_MAX: usize = 4096;
+const LARGE_EXAMPLES_AFTER_RUNS: u32 = 3;
+/// What an entry of a map counts toward [`MEMORY_BYTES_MAX`].
+const ENTRY_BYTES: usize = 64;
 /// A version that no watched key has.
 const OTHER_VERSION: u64 = (1 << 62) - 1;
 
@@ -130,6 +133,7 @@ pub(super) struct Predictor {
     remembered: ByHash<Remembered>,
     memory: Vec<u8>,
     examples: ByHash<Vec<u8>>,
+    example_bytes: usize,
     mirror: Mirror,
     /// How many blind guesses the current run may still make.
     credit: usize,
@@ -148,6 +152,7 @@ impl Predictor {
             remembered: ByHash::default(),
             memory: Vec::new(),
             examples: ByHash::default(),
+            example_bytes: 0,
             mirror: Mirror::default(),
             credit: 0,
             settled: 0,
@@ -219,8 +224,7 @@ impl Predictor {
         if answer.len() > REMEMBERED_BYTES_MAX {
             return;
         }
-        // The map's entries count as 64 bytes each.
-        if self.memory.len() + 64 * self.remembered.len() > MEMORY_BYTES_MAX {
+        if self.memory.len() + ENTRY_BYTES * self.remembered.len() > MEMORY_BYTES_MAX {
             self.memory.clear();
             self.remembered.clear();
         }
@@ -235,7 +239,8 @@ impl Predictor {
 
     /// Takes a real answer as the example for similar operations.
     pub fn learn(&mut self, traits: OperationTraits, answer: &[u8]) {
-        let Some(shapes) = traits.shapes.filter(|_| answer.len() <= EXAMPLE_BYTES_MAX) else { return };
+        let most = if self.poor_runs < LARGE_EXAMPLES_AFTER_RUNS { EXAMPLE_BYTES_MAX } else { REMEMBERED_BYTES_MAX };
+        let Some(shapes) = traits.shapes.filter(|_| answer.len() <= most) else { return };
         let is_typical = match OperationAnswer::decoded(answer) {
             Some(OperationAnswer::Reply { reply } | OperationAnswer::Hosted { reply, .. }) => !is_error(reply),
             Some(OperationAnswer::Nothing | OperationAnswer::Lent { .. }) => true,
@@ -247,10 +252,13 @@ impl Predictor {
     }
 
     fn set_example(&mut self, shape: u64, answer: &[u8]) {
-        if self.examples.len() >= EXAMPLES_MAX {
-            self.examples.clear();
+        if self.example_bytes + ENTRY_BYTES * self.examples.len() > MEMORY_BYTES_MAX {
+            (self.examples, self.example_bytes) = Default::default();
         }
-        answer.clone_into(self.examples.entry(shape).or_default());
+        let example = self.examples.entry(shape).or_default();
+        self.example_bytes -= example.capacity();
+        answer.clone_into(example);
+        self.example_bytes += example.capacity();
     }
 
     /// Appends a guess of the answer to the operation that was noted last, and returns the steps that the guess took.
@@ -262,6 +270,9 @@ impl Predictor {
         parts: &[AttemptPart],
         out: &mut Vec<u8>,
     ) -> Option<u32> {
+        if out.len() > MEMORY_BYTES_MAX {
+            return None;
+        }
         if self.recall(traits.after_writes, out) {
             return Some(0);
         }

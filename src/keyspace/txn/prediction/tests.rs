@@ -242,7 +242,7 @@ fn a_script_has_the_step_budget_of_one_shard() {
 #[test]
 fn large_values_pass_in_pieces() {
     let mut pair = Pair::new("for i = 1, 24 do r('SETRANGE', '{k}' .. i, 999999, 'x') end");
-    let executed = pair.within(4, "local n = 0 for i = 1, 24 do n = n + #r('GET', '{k}' .. i) end return n");
+    let executed = pair.within(5, "local n = 0 for i = 1, 24 do n = n + #r('GET', '{k}' .. i) end return n");
     assert!(executed.round_trips >= 12, "no message holds them all");
 }
 
