@@ -2,6 +2,8 @@
 //!
 //! These commands take the same path as standalone ones, so blocked clients, `WATCH` and slot migrations all see their effects.
 
+use std::cell::Cell;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::apply::context::{Caller, Scope};
@@ -42,8 +44,8 @@ pub enum StateAccess<'a> {
     Remote(&'a Keyspace, &'a mut RemoteCall<'a>),
 }
 
-/// Appends the reply to a command, or returns false if it has not arrived yet.
-pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> bool + 'a;
+/// Appends the reply to a command and returns its cost in steps, unless it has not arrived yet.
+pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> Option<u64> + 'a;
 
 impl StateAccess<'_> {
     const fn keyspace(&self) -> &Keyspace {
@@ -90,6 +92,7 @@ pub struct ScriptHost<'a> {
     prices: CommandPrices,
     /// The time that `TIME` returns, fixed at its first call.
     pub time_us: Option<u64>,
+    pub is_muted: Option<&'a Cell<bool>>,
 }
 
 impl LuaHost for ScriptHost<'_> {
@@ -113,7 +116,7 @@ impl LuaHost for ScriptHost<'_> {
             ApiFunction::ErrorReply => api::reply_table(lua, true)?,
             ApiFunction::StatusReply => api::reply_table(lua, false)?,
             ApiFunction::SetRepl => return api::set_repl(lua).map(|()| None),
-            ApiFunction::Log => return api::log(lua).map(|()| None),
+            ApiFunction::Log => return api::log(lua, self.is_muted.is_some_and(Cell::get)).map(|()| None),
             ApiFunction::Breakpoint => false.into(),
             ApiFunction::Debug => return Ok(None),
             ApiFunction::ReplicateCommands => true.into(),
@@ -144,6 +147,7 @@ impl<'a> ScriptHost<'a> {
             has_used_keys: false,
             prices: CommandPrices::default(),
             time_us,
+            is_muted: None,
         }
     }
 
@@ -180,7 +184,8 @@ impl<'a> ScriptHost<'a> {
             reply.clear();
             match self.admit(args) {
                 Ok(spec) if self.is_remote() && (spec.publishes() || spec.route != Route::Connection) => {
-                    self.execute_remotely(spec, args, reply).map_err(|stop| self.halt(lua, stop))?;
+                    let steps = self.execute_remotely(spec, args, reply).map_err(|stop| self.halt(lua, stop))?;
+                    lua.charge(steps)?;
                 }
                 Ok(spec) if spec.publishes() => self.publish(lua, spec, args, reply)?,
                 Ok(spec) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
@@ -372,13 +377,13 @@ impl<'a> ScriptHost<'a> {
         spec: &'static CommandSpec,
         args: Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Result<(), ScriptStop> {
+    ) -> Result<u64, ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
         if spec.is_beyond_locks(at.selection.database) {
             return Err(ScriptStop::AllKeys);
         }
         match &mut self.state {
-            StateAccess::Remote(_, shards) => shards(spec, args, at, out).then_some(()).ok_or(ScriptStop::Waits),
+            StateAccess::Remote(_, shards) => shards(spec, args, at, out).ok_or(ScriptStop::Waits),
             StateAccess::Logged(_) | StateAccess::Reading(_) => Err(ScriptStop::Fault),
         }
     }

@@ -87,7 +87,6 @@ impl TxnCall<'_> {
             ReplyWriter::new(&mut reply, false).error(&errors::too_large("the key", most));
             return Ok(PendingReply::Ready(reply));
         }
-        self.parts.rewind();
         self.parts.cover(spec.slots(args, self.selection), owner);
         if spec.id == CommandId::SwapDb
             && let Some(reply) = self.swap_databases()?
@@ -110,7 +109,6 @@ impl TxnCall<'_> {
             _ if spec.name == "smove" => self.move_member()?,
             _ => self.host()?,
         };
-        self.parts.advance();
         Ok(reply)
     }
 
