@@ -73,6 +73,14 @@ pub enum Bug {
     LockedSlotsFreeze,
     /// A retried cross-shard transaction is decided again.
     DecidedWithoutRecord,
+    /// A group commits although one of its members was decided before.
+    GroupDecidedWithoutRecord,
+    /// Two copies of a request join the same group.
+    DuplicateInGroup,
+    /// A deposed leader refuses the members of a group whose decision is in its log as not executed.
+    DecidingGroupRefused,
+    /// A member of a group takes what an earlier member added for a blocked client.
+    GroupOvertakesWaiters,
     /// A lock's write set is applied with the time at which the lock ends.
     WorkAtLaterTime,
     /// A lent value may expire in transit.
@@ -190,6 +198,10 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::LockedSlotsOpen, "locked-slots-open"),
     (Bug::LockedSlotsFreeze, "locked-slots-freeze"),
     (Bug::DecidedWithoutRecord, "decided-without-record"),
+    (Bug::GroupDecidedWithoutRecord, "group-without-record"),
+    (Bug::DuplicateInGroup, "duplicate-in-group"),
+    (Bug::DecidingGroupRefused, "deciding-group-refused"),
+    (Bug::GroupOvertakesWaiters, "group-overtakes-waiters"),
     (Bug::WorkAtLaterTime, "work-at-later-time"),
     (Bug::LentKeyExpires, "lent-key-expires"),
     (Bug::WatchedElsewhereIgnored, "watched-elsewhere-ignored"),

@@ -64,7 +64,7 @@ impl Dependencies {
     /// Inspects an entry after it was applied.
     pub fn after(&mut self, keyspace: &Keyspace, entry: &[u8]) {
         let step = Entry::cross_shard_step(entry).and_then(TxnStep::decoded);
-        let Some(TxnStep::Decide { decisions, .. }) = step else { return };
+        let Some(TxnStep::Decide { decisions, .. } | TxnStep::DecideGroup { decisions, .. }) = step else { return };
         for decision in LockDecision::all_in(decisions) {
             // The ledger does not keep a duplicate decision.
             if let LockDecision::There { shard, lock, .. } = decision

@@ -10,7 +10,7 @@ use super::*;
 use crate::consensus::BIRTH_INDEX;
 use crate::keyspace::{Entry, ExportEndHow, ExportReader, Keyspace, Next, ReadAt, Step, VERSIONS_SKIPPED};
 use crate::protocol::internal::identity::Identity;
-use crate::protocol::internal::txn::{LockDecision, LockName, Operation, SlotList, TxnStep};
+use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, Operation, SlotList, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::protocol::wire::Wire;
 use crate::storage::SimulatedDisk;
@@ -116,7 +116,14 @@ impl World {
         let id = WriteId { session: SessionId(1), sequence: self.now_ms };
         let (identity, slot) = (Identity { id, low: 0, born: LogTime(self.now_ms) }, Slot::of_key(from.as_bytes()));
         let decisions = &[here.encoded(), there.encoded()].concat();
-        self.txn(coordinator, TxnStep::Decide { attempt: 0, identity, slot, reply: b"+OK\r\n", decisions });
+        let reply = &b"+OK\r\n"[..];
+        // Both kinds of commit record take turns.
+        if own % 2 == 0 {
+            let members = &DecidedWrite { identity, slot, reply }.encoded();
+            self.txn(coordinator, TxnStep::DecideGroup { attempt: 0, members, decisions });
+        } else {
+            self.txn(coordinator, TxnStep::Decide { attempt: 0, identity, slot, reply, decisions });
+        }
         self.txn(shard, TxnStep::Finish { lock, work });
         self.txn(coordinator, TxnStep::Forget { decisions: &there.encoded() });
     }

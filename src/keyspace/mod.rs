@@ -68,7 +68,7 @@ pub use store::limits::ValueLimits;
 pub use store::slot_set::SlotSet;
 pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
-pub use txn::{AttemptPart, Execution, ExecutionStart, LockLedger, Prepared, ScratchKeyspace, SlotLock};
+pub use txn::{AttemptPart, AwaitedKeys, Execution, ExecutionStart, LockLedger, Prepared, ScratchKeyspace, SlotLock};
 pub use value::ValueType;
 
 use apply::context::Apply;

@@ -157,6 +157,8 @@ pub enum Cause {
     NoLeader,
     /// It waited for locks.
     Locks,
+    /// It was refused early, because it would have waited for locks beyond its deadline.
+    Shed,
     /// It needed too many round trips between shards.
     RoundTrips,
     /// Another shard that it needs did not answer.
@@ -184,6 +186,7 @@ impl Cause {
         Some(match reason {
             R::NotLeader | R::Dropped | R::NoReplica => Self::NoLeader,
             R::Locked => Self::Locks,
+            R::Shed => Self::Shed,
             R::RoundTrips => Self::RoundTrips,
             R::ShardSilent => Self::SilentShard,
             R::SlotMoving | R::NotOwner => Self::MovingSlot,
@@ -198,6 +201,7 @@ impl Cause {
         match self {
             Self::NoLeader => "its shard had no reachable leader in time",
             Self::Locks => "it waited until its deadline for locks that other transactions held",
+            Self::Shed => "more transactions were waiting for its keys than could run before its deadline",
             Self::RoundTrips => "it needed too many round trips between shards; give its keys one {hash tag}",
             Self::SilentShard => "another shard that has some of its keys did not answer in time",
             Self::MovingSlot => "its slot was still moving to another shard at the deadline",

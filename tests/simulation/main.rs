@@ -81,6 +81,8 @@ struct Report {
     evicted: u64,
     /// Requests over several shards.
     coordinated: u64,
+    /// Those of them that shared a decision.
+    grouped: u64,
     delivered: usize,
     /// Entries that readers of a stream have got.
     consumed: usize,
@@ -297,6 +299,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         clients.operations.iter().filter(fits).count()
     };
     let is_done = |outcome: &Outcome| matches!(outcome, Outcome::Done(_));
+    let (coordinated, grouped) = workloads::cross_shard::decided(world);
     Report {
         trace: world.trace,
         written: count(true, &is_done),
@@ -309,7 +312,8 @@ fn report(world: &World, clients: &Clients) -> Report {
         states_installed: world.invariants.states_installed,
         compared: world.invariants.compared,
         slots_moved: world.invariants.ownerships - edits::used_slots().len(),
-        coordinated: workloads::cross_shard::decided(world),
+        coordinated,
+        grouped,
         evicted: workloads::eviction::evicted_keys(world),
         delivered: clients.listeners.delivered,
         consumed: clients.consumers.received(),
@@ -333,6 +337,7 @@ impl Report {
         self.slots_moved += other.slots_moved;
         self.evicted += other.evicted;
         self.coordinated += other.coordinated;
+        self.grouped += other.grouped;
         self.delivered += other.delivered;
         self.consumed += other.consumed;
         self.worked += other.worked;
@@ -395,7 +400,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.coordinated > 2 * count && total.worked as u64 > count, "{total:?}");
-        assert!(total.awaited as u64 > 5 * count, "{total:?}");
+        assert!(total.awaited as u64 > 5 * count && total.grouped > count, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");
     }

@@ -12,6 +12,7 @@
 mod codec;
 mod commands;
 mod execution;
+mod group;
 mod lent;
 mod parts;
 mod prepare;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 
 pub use codec::{LedgerItems, LedgerLoader};
 pub use execution::{Execution, ExecutionStart};
+pub use group::AwaitedKeys;
 pub use parts::AttemptPart;
 pub use prepare::{Prepared, ScratchKeyspace};
 
@@ -148,6 +150,7 @@ impl Apply<'_> {
             TxnStep::Decide { identity, slot, reply, decisions, .. } => {
                 return Ok(self.decide(identity, slot, reply, decisions, out));
             }
+            TxnStep::DecideGroup { members, decisions, .. } => return Ok(self.decide_group(members, decisions)),
             TxnStep::Finish { lock, work } => {
                 self.state.ledger.take_lock(lock).into_iter().for_each(|lock| self.work(lock.moment, work));
             }
@@ -171,27 +174,38 @@ impl Apply<'_> {
     }
 
     fn decide(&mut self, identity: Identity, slot: Slot, reply: &[u8], decisions: &[u8], out: &mut Vec<u8>) -> Applied {
+        let own = self.take_own_locks(decisions);
+        let mut identity = Some(identity);
+        if planted::is(Bug::DecidedWithoutRecord) {
+            identity = None;
+        }
+        self.once(identity, Some(slot), out, |apply, out| {
+            let Some(own) = own else { return Applied::NotOwner(slot) };
+            apply.commit(own, decisions);
+            out.extend_from_slice(reply);
+            Applied::Reply
+        })
+    }
+
+    /// Releases the coordinator's own locks. Returns their clocks and write sets, or `None` if one was not held.
+    fn take_own_locks<'d>(&mut self, decisions: &'d [u8]) -> Option<Vec<(ShardClock, &'d [u8])>> {
         let mut own = Vec::new();
         for decision in LockDecision::all_in(decisions) {
             if let LockDecision::Here { lock, work } = decision {
                 own.push(self.state.ledger.take_lock(lock).map(|lock| (lock.moment, work)));
             }
         }
-        let mut identity = Some(identity);
-        if planted::is(Bug::DecidedWithoutRecord) {
-            identity = None;
-        }
-        self.once(identity, Some(slot), out, |apply, out| {
-            let Some(own) = own.into_iter().collect::<Option<Vec<_>>>() else { return Applied::NotOwner(slot) };
-            own.into_iter().for_each(|(moment, work)| apply.work(moment, work));
-            for decision in LockDecision::all_in(decisions) {
-                if let LockDecision::There { shard, lock, work } = decision {
-                    apply.state.ledger.add_decision(shard, lock, work);
-                }
+        own.into_iter().collect()
+    }
+
+    /// Applies the coordinator's own write sets, and stores those of the other participants.
+    fn commit(&mut self, own: Vec<(ShardClock, &[u8])>, decisions: &[u8]) {
+        own.into_iter().for_each(|(moment, work)| self.work(moment, work));
+        for decision in LockDecision::all_in(decisions) {
+            if let LockDecision::There { shard, lock, work } = decision {
+                self.state.ledger.add_decision(shard, lock, work);
             }
-            out.extend_from_slice(reply);
-            Applied::Reply
-        })
+        }
     }
 
     /// Applies the write set of a released lock, as of the time when the lock was taken.

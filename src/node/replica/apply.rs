@@ -109,7 +109,10 @@ impl Replica {
             outcome => outcome,
         };
         if let Some(step) = Entry::cross_shard_step(data) {
-            self.txn.applied(step);
+            self.txn.applied(step, outcome == EntryOutcome::Reply, |ticket, reply| {
+                self.counts.writes += 1;
+                turn.answers.reply(ticket, part.index, reply);
+            });
         }
         failpoints::applied(self.log.group(), data, outcome);
         if let Some(before) = audited {

@@ -10,16 +10,19 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::Room;
 use crate::node::txn::{HeldRequest, Listeners, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest};
+use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, TxnKind, WriteKind};
 use crate::protocol::internal::txn::{ACROSS_FROM, NOTHING_CAME, TxnMessage};
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::request::{Args, Span};
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot};
 
 /// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
 const AWAITED_SLOTS_MAX: usize = 256;
+/// A larger transaction is grouped only with those that it conflicts with.
+const LIGHT_BYTES_MAX: usize = 4 << 10;
 
 impl Replica {
     /// Whether a read or write can proceed now. If not, it has been queued behind a lock, or refused.
@@ -101,6 +104,7 @@ impl Replica {
         let context = TxnContext {
             shard: self.log.shard(),
             term: self.log.group().term(),
+            level: self.log.entry_level(),
             keyspace,
             catalog,
             now: turn.now,
@@ -134,6 +138,10 @@ impl Replica {
                 TxnAction::Send(shard, to, body) => {
                     let from = (self.shard(), self.id());
                     catalog.into_iter().for_each(|catalog| self.txn.send(from, shard, to, &body, catalog));
+                }
+                TxnAction::Repeat(ticket, reply) => {
+                    (self.counts.writes, self.counts.repeated) = (self.counts.writes + 1, self.counts.repeated + 1);
+                    turn.answers.reply(ticket, self.log.state_index(), &reply);
                 }
                 TxnAction::Refuse(ticket, reason) => context!(self, turn).refuse(ticket, reason),
                 TxnAction::Elsewhere(ticket, slot, deadline) => {
@@ -182,7 +190,19 @@ pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKin
     let (TxnKind { named, is_transaction }, RequestHead { selection, resp3, .. }) = (kind, *head);
     let start =
         ExecutionStart { body: body.into(), is_transaction, selection, resp3, slots, seed: cx.turn.seed, date_us: 0 };
-    txn.coordinate(TxnRequest { identity: named.identity, ticket, came: cx.turn.now, deadline, start });
+    let mut request = TxnRequest::new(named.identity, ticket, cx.turn.now, deadline, start);
+    request.is_retry = named.retried;
+    request.is_light = body.len() <= LIGHT_BYTES_MAX && !kind.body(body).any_command(cx.turn.spans, may_take_long);
+    txn.coordinate(request);
+}
+
+/// Whether a command may need several round trips, further locks or whole values from other shards.
+fn may_take_long(args: Args<'_>) -> bool {
+    resolve(args).is_ok_and(|spec| match spec.route {
+        Route::OneShard => spec.key_positions(args).count() > 1 || spec.name.starts_with("sort"),
+        Route::Connection | Route::Split(_) => false,
+        Route::EveryShard(_) | Route::Cursor | Route::Script => true,
+    })
 }
 
 /// Registers a listener. A request without a slot or a read removes the client's listeners.

@@ -1,4 +1,4 @@
-//! One attempt at a cross-shard transaction: the prepare phase of two-phase commit, which acquires locks until there is a reply to log.
+//! One attempt at a group of cross-shard transactions: the prepare phase of two-phase commit, which locks until there are replies to log.
 //!
 //! The first attempt requests all locks in parallel and waits for none. After a refusal, the next attempt starts with the shard that
 //! refused, and continues in shard ID order.
@@ -8,16 +8,17 @@
 use std::time::Duration;
 
 use super::super::answers::Ticket;
+use super::queue::Group;
 use super::{Addressee, PATIENCE, TxnActions, TxnContext, time_for};
 use crate::keyspace::{Execution, ExecutionStart};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
-use crate::protocol::internal::txn::{LockDecision, LockName, SlotList, TxnBody, TxnStep};
-use crate::protocol::script::{Shortage, may_have_calls};
+use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotList, TxnBody, TxnStep};
+use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
-use crate::topology::{ShardId, Slot};
+use crate::topology::{Level, ShardId, Slot};
 
 /// Operations up to this size are piggybacked on the lock request, which is resent while it waits.
 const FIRST_BYTES_MAX: usize = 16 << 10;
@@ -36,6 +37,40 @@ pub struct TxnRequest {
     pub deadline: Moment,
     /// The input of the execution. Slots that an attempt discovers are added to it.
     pub start: ExecutionStart,
+    /// Whether an earlier copy of the request may have been decided.
+    pub is_retry: bool,
+    /// Whether it is so quick that it may share a group with requests that it does not conflict with.
+    pub is_light: bool,
+    /// Whether it may have caused a group to fail, so that it joins no other.
+    pub(super) is_alone: bool,
+    /// Its place in the order of arrival.
+    pub(super) number: u64,
+    /// The strategy of a group that it is the first member of.
+    pub(super) approach: Approach,
+}
+
+impl TxnRequest {
+    pub const fn new(
+        identity: Identity,
+        ticket: Ticket,
+        came: Moment,
+        deadline: Moment,
+        start: ExecutionStart,
+    ) -> Self {
+        let approach = Approach::AT_ONCE;
+        Self {
+            identity,
+            ticket,
+            came,
+            deadline,
+            start,
+            is_retry: false,
+            is_light: false,
+            is_alone: false,
+            number: 0,
+            approach,
+        }
+    }
 }
 
 /// The locking strategy of an attempt.
@@ -55,7 +90,6 @@ impl Approach {
 #[derive(Clone, Copy, Debug, Default)]
 struct PartProgress {
     lock: Option<u64>,
-    shortage: Option<Shortage>,
     inquiry: Option<Inquiry>,
 }
 
@@ -71,19 +105,24 @@ struct Inquiry {
 /// The coordinator's state for one attempt.
 #[derive(Debug)]
 pub struct TxnAttempt {
-    pub request: TxnRequest,
+    pub group: Group,
     pub approach: Approach,
+    /// The earliest deadline of its members.
+    pub deadline: Moment,
     /// Whether its commit decision has been proposed. From then on it is never aborted.
     pub is_deciding: bool,
+    /// Whether its members have been answered from an applied `DecideGroup`.
+    pub is_answered: bool,
     name: LockName,
     execution: Execution,
+    has_scripts: bool,
     /// How many parts were known from the start.
     declared: usize,
     parts: Vec<PartProgress>,
     has_run: bool,
     /// When it first sent further operations to a shard whose lock it held.
     working_since: Option<Moment>,
-    reply: Option<Vec<u8>>,
+    replies: Option<Vec<Vec<u8>>>,
 }
 
 /// Whether an attempt can continue.
@@ -95,21 +134,49 @@ pub enum AttemptFate {
 }
 
 impl TxnAttempt {
-    pub fn new(name: LockName, request: TxnRequest, approach: Approach, owner: &dyn Fn(Slot) -> ShardId) -> Self {
-        let execution = Execution::new(request.start.clone(), owner);
-        let (declared, parts) = (execution.parts().len(), Vec::new());
+    /// `group` must not be empty.
+    pub fn new(
+        name: LockName,
+        group: Group,
+        approach: Approach,
+        level: Level,
+        owner: &dyn Fn(Slot) -> ShardId,
+    ) -> Self {
+        let mut starts: Vec<ExecutionStart> = group.members.iter().map(|member| member.start.clone()).collect();
+        starts[0].slots.extend(&group.discovered);
+        let has_scripts = starts.iter().any(|start| may_have_calls(&start.body));
+        let execution = Execution::new(starts, level, owner);
         Self {
-            request,
+            deadline: group.members.iter().map(|member| member.deadline).min().unwrap_or_default(),
+            group,
             approach,
             is_deciding: false,
+            is_answered: false,
             name,
+            declared: execution.parts().len(),
             execution,
-            declared,
-            parts,
+            has_scripts,
+            parts: Vec::new(),
             has_run: false,
             working_since: None,
-            reply: None,
+            replies: None,
         }
+    }
+
+    /// Keeps guessed keys from tying the attempt to a shard that does not answer.
+    pub fn avoid(&mut self, shard: ShardId) {
+        self.execution.avoid(shard);
+    }
+
+    /// The slots that the next attempt should lock from the start.
+    pub fn slots(&self, with_guessed: bool) -> Vec<Slot> {
+        let parts = self.execution.parts().iter().filter(|part| with_guessed || !part.is_guessed);
+        parts.flat_map(|part| &part.slots).copied().collect()
+    }
+
+    /// Whether it needs slots that it did not start with.
+    pub fn has_discovered(&self) -> bool {
+        self.execution.parts().len() > self.declared
     }
 
     /// The shards and slots that it needs so far.
@@ -128,9 +195,9 @@ impl TxnAttempt {
         self.parts.get(part).and_then(|it| it.inquiry).is_some_and(|inquiry| inquiry.patience_ms == u32::MAX)
     }
 
-    /// What the request spent most of its time on, when its deadline has passed.
-    pub fn cause_of_timeout(&self, now: Moment) -> RefusalReason {
-        let is_long = |since: Moment| now.since(since) >= now.since(self.request.came) / 2;
+    /// What a member that arrived at `came` spent most of its time on, when its deadline has passed.
+    pub fn cause_of_timeout(&self, came: Moment, now: Moment) -> RefusalReason {
+        let is_long = |since: Moment| now.since(since) >= now.since(came) / 2;
         let mut silences = self.parts.iter().filter_map(|part| part.inquiry?.silent_since);
         if silences.any(is_long) {
             RefusalReason::ShardSilent
@@ -153,23 +220,23 @@ impl TxnAttempt {
             if self.has_run && self.ask_next(context, actions) {
                 return;
             }
-            if let Some(reply) = self.reply.take() {
-                return self.decide(reply, actions);
+            if let Some(replies) = self.replies.take() {
+                return self.decide(&replies, actions);
             }
-            if !context.may_run_scripts && may_have_calls(&self.request.start.body) {
+            if !context.may_run_scripts && self.has_scripts {
                 return;
             }
-            (self.reply, self.has_run) = (self.execution.run(context.keyspace, owner), true);
+            (self.replies, self.has_run) = (self.execution.run(context.keyspace, owner), true);
             self.parts.resize(self.execution.parts().len(), PartProgress::default());
-            if self.reply.is_none() && !(0..self.parts.len()).any(|part| self.is_wanting(part)) {
-                // A participant's result has the wrong type. The deadline will end the attempt.
+            if self.replies.is_none() && !(0..self.parts.len()).any(|part| self.is_wanting(part)) {
+                // The execution has yielded, and continues at the next tick.
                 return;
             }
         }
     }
 
     fn is_wanting(&self, part: usize) -> bool {
-        self.parts[part].lock.is_none() || self.reply.is_none() && !self.execution.parts()[part].untried().is_empty()
+        self.parts[part].lock.is_none() || self.replies.is_none() && !self.execution.parts()[part].untried().is_empty()
     }
 
     /// Returns whether it sent a request.
@@ -212,7 +279,7 @@ impl TxnAttempt {
         };
         actions.send(of.shard, to, body);
         self.working_since = self.working_since.or(progress.lock.map(|_| context.now));
-        let sending = time_for(operations.len());
+        let sending = time_for(operations.len()) + self.execution.patience();
         let answer_due = context.now + sending + context.round_trip * 3;
         let silent_since = progress.inquiry.and_then(|before| before.silent_since).or(Some(answer_due));
         let repeat_at = context.repeat_at().min(context.now + REPEAT_MAX) + sending;
@@ -229,8 +296,8 @@ impl TxnAttempt {
                 return AttemptFate::Fails(shard);
             }
             TxnBody::Tried { lock, from, shortage, answers, .. } if from == self.execution.parts()[part].answered() => {
-                *progress = PartProgress { lock: Some(lock), shortage, inquiry: None };
-                self.execution.take_answers(part, answers);
+                *progress = PartProgress { lock: Some(lock), inquiry: None };
+                self.execution.take_answers(part, shortage, answers);
             }
             TxnBody::Refused { .. } => return AttemptFate::Fails(shard),
             _ => {}
@@ -262,11 +329,7 @@ impl TxnAttempt {
         AttemptFate::GoesOn
     }
 
-    fn decide(&mut self, mut reply: Vec<u8>, actions: &mut TxnActions) {
-        let adding = self.execution.parts().iter().zip(&self.parts).filter(|(of, _)| of.adds);
-        if let Some(shortage) = adding.filter_map(|(_, progress)| progress.shortage).next() {
-            reply = self.execution.refuse(shortage);
-        }
+    fn decide(&mut self, replies: &[Vec<u8>], actions: &mut TxnActions) {
         let mut decisions = Vec::new();
         for (shard, name, lock) in self.locks() {
             let (lock, work) = (lock.expect("all parts are locked"), self.execution.work(name.part as usize));
@@ -276,12 +339,17 @@ impl TxnAttempt {
                 LockDecision::There { shard, lock, work: &work }.put(&mut decisions);
             }
         }
-        let TxnRequest { identity, ticket, deadline, .. } = self.request;
-        let (attempt, slot) = (self.name.attempt, self.request.start.slots[0]);
-        actions.log(
-            TxnStep::Decide { attempt, identity, slot, reply: &reply, decisions: &decisions },
-            Some((ticket, deadline)),
-        );
+        let (attempt, decisions) = (self.name.attempt, &decisions[..]);
+        if let ([TxnRequest { identity, ticket, deadline, start, .. }], [reply]) = (&self.group.members[..], replies) {
+            let (identity, slot) = (*identity, start.slots[0]);
+            actions.log(TxnStep::Decide { attempt, identity, slot, reply, decisions }, Some((*ticket, *deadline)));
+        } else {
+            let mut members = Vec::new();
+            for (member, reply) in self.group.members.iter().zip(replies) {
+                DecidedWrite { identity: member.identity, slot: member.start.slots[0], reply }.put(&mut members);
+            }
+            actions.log(TxnStep::DecideGroup { attempt, members: &members, decisions }, None);
+        }
         self.is_deciding = true;
     }
 }

@@ -4,22 +4,26 @@
 //! Invariants:
 //! - Only an applied `Decide` commits, and an attempt whose `Decide` is in the log is never aborted.
 //! - A lock is aborted (`Withdraw`) only if the state has no commit decision for it, and none can still be applied.
+//! - A request whose decision is in the log is never refused as not executed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::super::answers::Ticket;
 use super::attempt::{Approach, AttemptFate, TxnAttempt, TxnRequest};
 use super::participant::Participant;
+use super::queue::{Group, Surroundings, TxnQueue};
 use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
+use crate::keyspace::Applied;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::txn::{LockDecision, LockName, TxnBody, TxnMessage, TxnStep};
+use crate::protocol::internal::txn::{DecidedWrite, GROUPS_FROM, LockDecision, LockName, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::script::calls_max;
 use crate::protocol::wire::Wire;
 use crate::topology::{ShardId, Slot, SlotLocation};
 
-/// The most transactions that a shard coordinates concurrently.
-const REQUESTS_MAX: usize = 200_000;
+/// The most attempts that a shard coordinates concurrently.
+const ATTEMPTS_MAX: usize = 200_000;
 /// Limits on the number and total size of a shard's stored commit decisions.
 const DECISIONS_MAX: usize = 10_000;
 const DECISION_BYTES_MAX: usize = 256 << 20;
@@ -29,10 +33,12 @@ const DECISION_BYTES_MAX: usize = 256 << 20;
 pub struct Coordinator {
     pub counts: TxnCounts,
     arrivals: Vec<TxnRequest>,
+    last_arrival: u64,
+    queue: TxnQueue,
     attempts: BTreeMap<u64, TxnAttempt>,
     last_attempt: u64,
-    /// Transactions that restart at the next tick.
-    paused: Vec<(TxnRequest, Approach)>,
+    /// Groups that restart at the next tick.
+    paused: Vec<(Group, Approach)>,
     /// When each unacknowledged commit is resent, by participant and lock.
     unfinished: BTreeMap<(ShardId, u64), Moment>,
     /// Acknowledged decisions, encoded for the next `Forget` entry.
@@ -55,13 +61,35 @@ fn owner_of(slot: Slot, moved: &BTreeMap<Slot, SlotLocation>, context: &TxnConte
     heard.filter(|it| it.epoch > range.epoch).max_by_key(|it| it.epoch).map_or(range.owner, |it| it.owner)
 }
 
+/// Whether a request needs an attempt here. If not, it is answered from the reply cache, refused or redirected.
+fn is_new(request: &TxnRequest, context: &TxnContext<'_>, actions: &mut TxnActions) -> bool {
+    let (ticket, record, mut reply) = (request.ticket, request.start.slots[0], Vec::new());
+    if context.keyspace.owns(record).is_none() {
+        actions.0.push(TxnAction::Elsewhere(ticket, record, request.deadline));
+        return false;
+    }
+    match context.keyspace.known_write(request.identity, &mut reply) {
+        None => return true,
+        Some(Applied::Repeated) => actions.0.push(TxnAction::Repeat(ticket, reply)),
+        Some(Applied::Cancelled) => actions.refuse(ticket, RefusalReason::Cancelled),
+        Some(_) => actions.refuse(ticket, RefusalReason::Forgotten),
+    }
+    false
+}
+
 impl Coordinator {
-    pub const fn has_arrivals(&self) -> bool {
-        !self.arrivals.is_empty()
+    /// Whether [`Self::begin_arrivals`] has something to do.
+    pub fn has_arrivals(&self) -> bool {
+        !self.arrivals.is_empty() || self.queue.has_ready()
+    }
+
+    /// The requests that wait for a place in a group.
+    pub fn waiting(&self) -> usize {
+        self.queue.len()
     }
 
     pub fn is_busy(&self) -> bool {
-        self.has_begun_any() || !self.finished.is_empty()
+        self.has_begun_any() || !self.finished.is_empty() || self.waiting() > 0
     }
 
     /// Whether a transaction is in progress, or a participant has not acknowledged its commit yet.
@@ -70,16 +98,30 @@ impl Coordinator {
     }
 
     pub fn note_heard(&mut self, shard: ShardId) {
-        self.silent.remove(&shard);
+        if self.silent.remove(&shard) {
+            self.queue.wake_uncontended();
+        }
     }
 
-    /// Drops all state except the counters. Transactions whose decision is in the log are answered when it is applied.
+    /// Drops all state except the counters, and refuses the requests.
     pub fn reset(&mut self, actions: &mut TxnActions) {
-        let Self { counts, last_attempt, date_us, arrivals, attempts, paused, .. } = std::mem::take(self);
+        let Self { counts, last_attempt, date_us, arrivals, queue, attempts, paused, .. } = std::mem::take(self);
         *self = Self { counts, last_attempt, date_us, ..Self::default() };
-        let undecided = attempts.into_values().filter(|attempt| !attempt.is_deciding).map(|attempt| attempt.request);
-        let requests = undecided.chain(arrivals).chain(paused.into_iter().map(|(request, _)| request));
-        requests.for_each(|request| actions.refuse(request.ticket, RefusalReason::NotLeader));
+        let mut undecided = arrivals;
+        for TxnAttempt { group: Group { members, .. }, is_deciding, is_answered, .. } in attempts.into_values() {
+            if !is_deciding {
+                undecided.extend(members);
+            } else if members.len() > 1 && !is_answered {
+                // The next leader may commit the group. A single request waits for its own entry instead.
+                let mut reason = RefusalReason::Unknown;
+                if planted::is(Bug::DecidingGroupRefused) {
+                    reason = RefusalReason::NotLeader;
+                }
+                members.iter().for_each(|member| actions.refuse(member.ticket, reason));
+            }
+        }
+        undecided.extend(paused.into_iter().flat_map(|(group, _)| group.members).chain(queue.into_requests()));
+        undecided.into_iter().for_each(|request| actions.refuse(request.ticket, RefusalReason::NotLeader));
     }
 
     /// Takes over the decisions of earlier leaders.
@@ -87,45 +129,77 @@ impl Coordinator {
         self.unfinished = context.keyspace.ledger().decisions().keys().map(|lock| (*lock, context.now)).collect();
     }
 
-    pub fn arrive(&mut self, request: TxnRequest) {
+    pub fn arrive(&mut self, mut request: TxnRequest) {
+        self.last_arrival += 1;
+        request.number = self.last_arrival;
         self.arrivals.push(request);
     }
 
+    /// Queues the arrivals, and begins the groups that need not wait.
     pub fn begin_arrivals(&mut self, context: &TxnContext<'_>, own: &mut Participant, actions: &mut TxnActions) {
         let ledger = context.keyspace.ledger();
         let is_full = ledger.decisions().len() >= DECISIONS_MAX || ledger.decision_bytes() >= DECISION_BYTES_MAX;
+        let mut shed = Vec::new();
         for request in std::mem::take(&mut self.arrivals) {
-            if is_full || self.attempts.len() + self.paused.len() >= REQUESTS_MAX {
+            if request.is_retry && !is_new(&request, context, actions) {
+                continue;
+            }
+            if is_full || self.queue.is_full() || self.attempts.len() + self.paused.len() >= ATTEMPTS_MAX {
                 actions.refuse(request.ticket, RefusalReason::Busy);
+            } else if context.level >= GROUPS_FROM {
+                shed.extend(self.with_queue(context, |queue, around| queue.admit(request, around)));
             } else {
-                self.begin(request, Approach::AT_ONCE, context, own, actions);
+                let group = Group { members: vec![request], ..Group::default() };
+                self.begin(group, Approach::AT_ONCE, context, own, actions);
             }
         }
+        while let Some(group) = self.with_queue(context, |queue, around| queue.next_group(around, &mut shed)) {
+            let approach = group.members[0].approach;
+            self.begin(group, approach, context, own, actions);
+        }
+        self.counts.shed += shed.len() as u64;
+        shed.into_iter().for_each(|request| actions.refuse(request.ticket, RefusalReason::Shed));
+    }
+
+    fn with_queue<R>(
+        &mut self,
+        context: &TxnContext<'_>,
+        work: impl FnOnce(&mut TxnQueue, &Surroundings<'_>) -> R,
+    ) -> R {
+        let owner = &|slot| owner_of(slot, &self.moved, context);
+        work(&mut self.queue, &Surroundings { owner, silent: &self.silent, now: context.now })
     }
 
     fn begin(
         &mut self,
-        mut request: TxnRequest,
+        mut group: Group,
         approach: Approach,
         context: &TxnContext<'_>,
         own: &mut Participant,
         actions: &mut TxnActions,
     ) {
-        let record = request.start.slots[0];
-        if context.now >= request.deadline {
-            let is_silent = approach.first.is_some_and(|shard| self.silent.contains(&shard));
-            let reason = if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked };
-            return actions.refuse(request.ticket, reason);
+        let is_silent = approach.first.is_some_and(|shard| self.silent.contains(&shard));
+        group.members.retain(|request| {
+            let is_late = context.now >= request.deadline;
+            if is_late {
+                actions
+                    .refuse(request.ticket, if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked });
+            }
+            !is_late && is_new(request, context, actions)
+        });
+        if group.members.is_empty() {
+            return self.queue.end(group.id);
         }
-        if context.keyspace.owns(record).is_none() {
-            return actions.0.push(TxnAction::Elsewhere(request.ticket, record, request.deadline));
+        for TxnRequest { start, .. } in &mut group.members {
+            // Rate limiters use the time as a unique member, so each script gets its own microsecond.
+            start.date_us = self.date_us.max(context.date_ms * 1000);
+            self.date_us = start.date_us + calls_max(&start.body) as u64;
         }
-        // Rate limiters use the time as a unique member, so each script gets its own microsecond.
-        request.start.date_us = self.date_us.max(context.date_ms * 1000);
-        self.date_us = request.start.date_us + calls_max(&request.start.body) as u64;
         self.last_attempt += 1;
         let name = LockName { coordinator: context.shard, term: context.term, attempt: self.last_attempt, part: 0 };
-        let mut attempt = TxnAttempt::new(name, request, approach, &|slot| owner_of(slot, &self.moved, context));
+        let owner = &|slot| owner_of(slot, &self.moved, context);
+        let mut attempt = TxnAttempt::new(name, group, approach, context.level, owner);
+        self.silent.iter().for_each(|shard| attempt.avoid(*shard));
         let silent = attempt.needs().map(|(shard, _)| shard).find(|shard| self.silent.contains(shard));
         // Start with a shard that is likely to block, since locking the others first would be wasted.
         let contended = attempt.needs().next().filter(|(_, slots)| !own.is_free(slots)).map(|(shard, _)| shard);
@@ -136,9 +210,8 @@ impl Coordinator {
 
     fn advance(&mut self, number: u64, context: &TxnContext<'_>, own: &mut Participant, actions: &mut TxnActions) {
         let Some(attempt) = self.attempts.get_mut(&number).filter(|attempt| !attempt.is_deciding) else { return };
-        if context.now >= attempt.request.deadline {
-            let attempt = self.give_up(number, actions);
-            return actions.refuse(attempt.request.ticket, attempt.cause_of_timeout(context.now));
+        if context.now >= attempt.deadline {
+            return self.time_out(number, context, actions);
         }
         attempt.advance(context, &|slot| owner_of(slot, &self.moved, context), actions);
         if attempt.is_deciding {
@@ -147,21 +220,58 @@ impl Coordinator {
         }
     }
 
+    /// Aborts an attempt in which a member has run out of time. The others get another.
+    fn time_out(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let mut attempt = self.give_up(number, actions);
+        let (mut group, mut is_slow) = (std::mem::take(&mut attempt.group), false);
+        for late in group.members.extract_if(.., |member| context.now >= member.deadline) {
+            let cause = attempt.cause_of_timeout(late.came, context.now);
+            is_slow |= cause == RefusalReason::RoundTrips;
+            actions.refuse(late.ticket, cause);
+        }
+        group.members.iter_mut().for_each(|member| member.is_alone |= is_slow);
+        self.dissolve(group, attempt.approach, context);
+    }
+
     fn give_up(&mut self, number: u64, actions: &mut TxnActions) -> TxnAttempt {
         let attempt = self.attempts.remove(&number).expect("it was there a moment ago");
         attempt.locks().for_each(|(shard, name, _)| actions.send(shard, Addressee::Leader, TxnBody::Withdraw { name }));
         attempt
     }
 
-    /// Aborts an attempt. Returns its request, including the slots that it discovered, and the strategy for the retry.
-    fn fail(&mut self, number: u64, first: ShardId, actions: &mut TxnActions) -> (TxnRequest, Approach) {
+    /// Aborts an attempt. Returns its group, including the slots that it discovered, and the strategy for the retry.
+    fn fail(&mut self, number: u64, first: ShardId, actions: &mut TxnActions) -> (Group, Approach) {
         let attempt = self.give_up(number, actions);
-        let slots = attempt.needs().flat_map(|(_, slots)| slots).copied().collect();
-        let TxnAttempt { mut request, approach, .. } = attempt;
-        request.start.slots = slots;
+        let slots = attempt.has_discovered().then(|| attempt.slots(!self.silent.contains(&first)));
+        let TxnAttempt { mut group, approach, .. } = attempt;
+        match (slots, &mut group.members[..]) {
+            (Some(slots), [only]) => (only.start.slots, group.discovered) = (slots, Vec::new()),
+            (Some(slots), _) => group.discovered = slots,
+            (None, _) => {}
+        }
         self.counts.restarts += 1;
         // Raise the timeout: with slow links or disks, every lock looks overdue and every shard unresponsive.
-        (request, Approach { first: Some(first), patience: approach.patience + PATIENCE / 2 })
+        (group, Approach { first: Some(first), patience: approach.patience + PATIENCE / 2 })
+    }
+
+    /// Returns a group's members to the queue, where they keep their order.
+    fn dissolve(&mut self, group: Group, approach: Approach, context: &TxnContext<'_>) {
+        self.queue.end(group.id);
+        self.put_back(group.members, approach, context);
+    }
+
+    fn put_back(&mut self, requests: Vec<TxnRequest>, approach: Approach, context: &TxnContext<'_>) {
+        for request in requests {
+            self.with_queue(context, |queue, around| queue.put_back(TxnRequest { approach, ..request }, around));
+        }
+    }
+
+    /// Aborts a group that fails because of an unknown member. Each member is retried alone.
+    fn split(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let mut group = self.give_up(number, actions).group;
+        self.counts.restarts += 1;
+        group.members.iter_mut().for_each(|member| member.is_alone = true);
+        self.dissolve(group, Approach::AT_ONCE, context);
     }
 
     /// Handles a message from a participant.
@@ -175,9 +285,25 @@ impl Coordinator {
         let shard = message.from;
         let name = match message.body {
             TxnBody::Finished { lock } => return self.forget(shard, lock),
-            TxnBody::DiskFull { name } if self.runs(name, context) && !self.attempts[&name.attempt].is_deciding => {
-                let attempt = self.give_up(name.attempt, actions);
-                return actions.refuse(attempt.request.ticket, RefusalReason::DiskFull);
+            TxnBody::DiskFull { name } if self.preparing(name, context).is_some() => {
+                let group = self.give_up(name.attempt, actions).group;
+                group.members.iter().for_each(|member| actions.refuse(member.ticket, RefusalReason::DiskFull));
+                return self.queue.end(group.id);
+            }
+            TxnBody::Awaited { name } if self.preparing(name, context).is_some_and(|group| group.members.len() > 1) => {
+                if planted::is(Bug::GroupOvertakesWaiters) {
+                    return;
+                }
+                return self.split(name.attempt, context, actions);
+            }
+            TxnBody::Stuck { name, slots, moved }
+                if self.preparing(name, context).is_some_and(|group| group.id > 0) =>
+            {
+                if SlotLocation::all_in(moved).filter(|moved| self.learn(*moved)).count() > 0 {
+                    let (group, approach) = self.fail(name.attempt, shard, actions);
+                    return self.dissolve(group, Approach { first: None, ..approach }, context);
+                }
+                return self.isolate(name.attempt, (shard, &slots.iter().collect()), context, own, actions);
             }
             TxnBody::Tried { name, lock, .. } | TxnBody::Ask { name, lock } if !self.runs(name, context) => {
                 return self.answer_about(name, lock, message, context, actions);
@@ -186,24 +312,61 @@ impl Coordinator {
             _ => return,
         };
         let Some(attempt) = self.attempts.get_mut(&name.attempt).filter(|_| name.term == context.term) else { return };
-        let could_wait = attempt.could_wait(name.part as usize);
+        let (could_wait, has_discovered) = (attempt.could_wait(name.part as usize), attempt.has_discovered());
         if attempt.hear(shard, name.part as usize, message.body) == AttemptFate::GoesOn {
             return self.advance(name.attempt, context, own, actions);
         }
-        let mut is_news = false;
-        if let TxnBody::Refused { moved: Some(moved), .. } = message.body
-            && self.moved.get(&moved.slot).is_none_or(|known| known.epoch < moved.epoch)
-        {
-            self.moved.insert(moved.slot, moved);
-            is_news = true;
-        }
-        let (request, approach) = self.fail(name.attempt, shard, actions);
+        let is_news = matches!(message.body, TxnBody::Refused { moved: Some(moved), .. } if self.learn(moved));
+        let (group, approach) = self.fail(name.attempt, shard, actions);
         if could_wait && !is_news {
             // A slot is migrating, or the shard is at capacity.
-            self.paused.push((request, approach));
+            self.paused.push((group, approach));
+        } else if has_discovered && group.id > 0 && group.members.len() == 1 {
+            // Others may be waiting for the slots that it has discovered, and it can join them.
+            self.dissolve(group, approach, context);
         } else {
-            self.begin(request, approach, context, own, actions);
+            self.begin(group, approach, context, own, actions);
         }
+    }
+
+    /// Records a slot's location. Returns whether it is new.
+    fn learn(&mut self, moved: SlotLocation) -> bool {
+        let is_news = self.moved.get(&moved.slot).is_none_or(|known| known.epoch < moved.epoch);
+        if is_news {
+            self.moved.insert(moved.slot, moved);
+        }
+        is_news
+    }
+
+    /// Handles slots that an attempt will not get soon from a shard: only the requests that need one of them keep waiting.
+    fn isolate(
+        &mut self,
+        number: u64,
+        (shard, stuck): (ShardId, &BTreeSet<Slot>),
+        context: &TxnContext<'_>,
+        own: &mut Participant,
+        actions: &mut TxnActions,
+    ) {
+        let is_stuck = |member: &TxnRequest| member.start.slots.iter().any(|slot| stuck.contains(slot));
+        let Group { id, members, .. } = &self.attempts[&number].group;
+        let (count, stuck_count) = (members.len(), members.iter().filter(|member| is_stuck(member)).count());
+        if count > 1 && stuck_count == 0 {
+            return self.split(number, context, actions);
+        }
+        self.queue.note_stuck(*id, stuck);
+        if count > 1 && stuck_count < count {
+            let (mut group, approach) = self.fail(number, shard, actions);
+            group.discovered.clear();
+            let free = group.members.extract_if(.., |member| !is_stuck(member)).collect();
+            self.put_back(free, Approach::AT_ONCE, context);
+            self.begin(group, approach, context, own, actions);
+        }
+    }
+
+    /// The group of an attempt that is running here and can still be aborted.
+    fn preparing(&self, name: LockName, context: &TxnContext<'_>) -> Option<&Group> {
+        let attempt = self.attempts.get(&name.attempt).filter(|_| name.term == context.term)?;
+        (!attempt.is_deciding).then_some(&attempt.group)
     }
 
     fn runs(&self, name: LockName, context: &TxnContext<'_>) -> bool {
@@ -235,16 +398,33 @@ impl Coordinator {
         }
     }
 
-    /// Called when an attempt's `Decide` has been applied, whatever its outcome.
+    /// Answers the members of a group whose `DecideGroup` has committed.
+    pub fn answer_group(&mut self, number: u64, decided: &[u8], mut reply: impl FnMut(Ticket, &[u8])) {
+        let Some(attempt) = self.attempts.get_mut(&number) else { return };
+        attempt.is_answered = true;
+        for (member, decided) in attempt.group.members.iter().zip(DecidedWrite::all_in(decided)) {
+            reply(member.ticket, decided.reply);
+        }
+    }
+
+    /// Called when an attempt's decision has been applied, whatever its outcome.
     pub fn decided(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let Some(attempt) = self.attempts.remove(&number) else { return };
-        self.counts.decided += 1;
-        self.counts.took += context.now.since(attempt.request.came);
         for (shard, name, lock) in attempt.locks().filter(|(shard, ..)| *shard != context.shard) {
             if !lock.is_some_and(|lock| self.tell(shard, lock, Addressee::Leader, context, actions)) {
                 actions.send(shard, Addressee::Leader, TxnBody::Withdraw { name });
             }
         }
+        let TxnAttempt { group, is_answered, .. } = attempt;
+        if group.members.len() > 1 && !is_answered {
+            // A member was not new. The next attempt will leave it out.
+            self.counts.restarts += 1;
+            return self.dissolve(group, Approach::AT_ONCE, context);
+        }
+        self.queue.end(group.id);
+        self.counts.decided += group.members.len() as u64;
+        self.counts.grouped += if is_answered { group.members.len() as u64 } else { 0 };
+        group.members.iter().for_each(|member| self.counts.took += context.now.since(member.came));
     }
 
     /// Sends the commit for a lock, with its write set. Returns `false` if there is no decision for the lock.
@@ -279,12 +459,30 @@ impl Coordinator {
             match attempt.repeat(context, &|slot| owner_of(slot, &self.moved, context), actions) {
                 AttemptFate::GoesOn => self.advance(number, context, own, actions),
                 AttemptFate::Fails(shard) => {
+                    let owner = |slot: &Slot| owner_of(*slot, &self.moved, context);
+                    let members = &attempt.group.members;
+                    let all_need_it =
+                        members.iter().all(|member| member.start.slots.iter().any(|it| owner(it) == shard));
                     self.silent.insert(shard);
-                    again.push(self.fail(number, shard, actions));
+                    if all_need_it {
+                        again.push(self.fail(number, shard, actions));
+                    } else if members.len() > 1 {
+                        self.split(number, context, actions);
+                    } else if attempt.group.id > 0 {
+                        // It needs other shards than the requests that wait for it.
+                        let (group, approach) = self.fail(number, shard, actions);
+                        self.dissolve(group, approach, context);
+                    } else {
+                        again.push(self.fail(number, shard, actions));
+                    }
                 }
             }
         }
-        again.into_iter().for_each(|(request, approach)| self.begin(request, approach, context, own, actions));
+        again.into_iter().for_each(|(group, approach)| self.begin(group, approach, context, own, actions));
+        while let Some(request) = self.queue.pop_expired(context.now) {
+            let is_silent = self.with_queue(context, |_, around| around.needs_silent_shard(&request));
+            actions.refuse(request.ticket, if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked });
+        }
         let due = self.unfinished.iter().filter(|(_, at)| **at <= context.now);
         for (shard, lock) in due.map(|(lock, _)| *lock).collect::<Vec<_>>() {
             if context.is_retired(shard) || !self.tell(shard, lock, Addressee::All, context, actions) {

@@ -11,6 +11,8 @@
 //!   logs Forget                <- Finished --
 //! ```
 //!
+//! Requests that wait for the same slots take these steps together, as a group (`queue`).
+//!
 //! [`TwoPhaseCommit`] does no I/O: it takes the shard's [`Keyspace`], messages and the time, and returns [`TxnAction`]s. Everything that
 //! determines an outcome is replicated (`keyspace/txn/`). The state in this module is lost on a leader change: proxies then retry with the
 //! same write ID, and participants query the new leader.
@@ -19,8 +21,10 @@
 
 mod attempt;
 mod coordinator;
+mod held;
 mod listeners;
 mod participant;
+mod queue;
 mod standstill;
 #[cfg(test)]
 mod tests;
@@ -30,8 +34,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use attempt::TxnRequest;
+pub use held::HeldRequest;
 pub use listeners::Listeners;
-pub use waiting::HeldRequest;
 
 use self::coordinator::Coordinator;
 use self::participant::Participant;
@@ -44,7 +48,7 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::txn::{TxnBody, TxnMessage, TxnStep};
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
-use crate::topology::{Catalog, LogIndex, ReplicaId, ShardId, Slot, Term};
+use crate::topology::{Catalog, Level, LogIndex, ReplicaId, ShardId, Slot, Term};
 
 /// The base interval for resending an unanswered message.
 const REPEAT: Duration = Duration::from_millis(50);
@@ -60,6 +64,8 @@ const fn time_for(bytes: usize) -> Duration {
 pub struct TxnContext<'a> {
     pub shard: ShardId,
     pub term: Term,
+    /// The feature level of the entries that are proposed now.
+    pub level: Level,
     pub keyspace: &'a Keyspace,
     pub catalog: &'a Catalog,
     /// The monotonic clock.
@@ -120,7 +126,9 @@ pub enum TxnAction {
     Freeze(Step<'static>),
     /// Send this [`TxnBody`] to a shard.
     Send(ShardId, Addressee, Vec<u8>),
-    /// Refuse this request, which changed nothing.
+    /// Answer this retry with its cached reply.
+    Repeat(Ticket, Vec<u8>),
+    /// Refuse this request.
     Refuse(Ticket, RefusalReason),
     /// Redirect this request: the slot that stores its outcome is not served here.
     Elsewhere(Ticket, Slot, Moment),
@@ -154,6 +162,10 @@ pub struct TxnCounts {
     pub took: Duration,
     /// Attempts that were aborted and retried.
     pub restarts: u64,
+    /// Transactions that shared their decision with others.
+    pub grouped: u64,
+    /// Transactions refused early, because they could not have met their deadline.
+    pub shed: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -224,7 +236,7 @@ impl TwoPhaseCommit {
 
     /// Requests and attempts that wait for a lock.
     pub fn waiting(&self) -> usize {
-        self.participant.waiting.len()
+        self.participant.waiting.len() + self.coordinator.waiting()
     }
 
     /// Addresses the message of a [`TxnAction::Send`] from this replica to `shard`.
@@ -260,7 +272,7 @@ impl TwoPhaseCommit {
     /// requests until then, because it cannot tell which of them must wait.
     pub fn reset(&mut self, until: Option<LogIndex>, may_have_locks: bool) {
         self.coordinator.reset(&mut self.actions);
-        std::mem::take(&mut self.participant).waiting.refuse_all(&mut self.actions);
+        std::mem::take(&mut self.participant).waiting.held.refuse_all(&mut self.actions);
         self.phase = until.map_or(Phase::Following, |until| Phase::Settling { until });
         self.effects.clear();
         self.standstill = None;
@@ -283,11 +295,17 @@ impl TwoPhaseCommit {
         }
     }
 
-    /// Called when a transaction step has been applied.
-    pub fn applied(&mut self, step: &[u8]) {
+    /// Called when a transaction step has been applied. If it `has_committed` a group, `reply` gets each member's ticket and reply.
+    pub fn applied(&mut self, step: &[u8], has_committed: bool, reply: impl FnMut(Ticket, &[u8])) {
         let effect = match TxnStep::decoded(step).filter(|_| self.phase == Phase::Leading) {
             Some(TxnStep::Lock { lock, .. }) => Effect::Locked(lock),
             Some(TxnStep::Decide { attempt, .. }) => Effect::Decided(attempt),
+            Some(TxnStep::DecideGroup { attempt, members, .. }) => {
+                if has_committed {
+                    self.coordinator.answer_group(attempt, members, reply);
+                }
+                Effect::Decided(attempt)
+            }
             Some(TxnStep::Finish { lock, .. }) => Effect::Finished(lock),
             Some(TxnStep::Forget { .. }) | None => return,
         };

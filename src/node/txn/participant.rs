@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::super::answers::Ticket;
-use super::waiting::{Claim, Claimant, HeldRequest, LockWish, WaitingRoom};
+use super::held::HeldRequest;
+use super::waiting::{Claim, Claimant, LockWish, WaitingRoom};
 use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
-use crate::keyspace::{Keyspace, Prepared, ScratchKeyspace, Step};
+use crate::keyspace::{AwaitedKeys, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
+use crate::protocol::internal::txn::{GROUPS_FROM, LockName, SlotList, TxnBody, TxnMessage, TxnStep};
+use crate::protocol::wire::Wire;
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 
 /// The most locks per shard.
@@ -53,6 +55,9 @@ struct Tried {
     answers: Vec<u8>,
     from: u32,
     on_way_until: Moment,
+    awaited: AwaitedKeys,
+    /// Whether an operation may take what was added for a blocked client.
+    takes_awaited: bool,
 }
 
 /// A shard leader's in-memory state as participant: its lock table and wait queue.
@@ -86,7 +91,7 @@ impl Participant {
 
     /// Whether these slots could be locked at once.
     pub fn is_free(&self, slots: &[Slot]) -> bool {
-        !slots.iter().any(|slot| self.closed.contains_key(slot) || self.waiting.claimed.contains(slot))
+        !slots.iter().any(|slot| self.closed.contains_key(slot) || self.waiting.is_claimed(*slot))
     }
 
     /// Takes over the locks of earlier leaders. Their coordinators are asked at once.
@@ -109,7 +114,7 @@ impl Participant {
         held: impl FnOnce(Vec<Slot>) -> HeldRequest,
         actions: &mut TxnActions,
     ) -> Result<bool, RefusalReason> {
-        let mut is_behind = self.waiting.has_line(ticket, actions);
+        let mut is_behind = self.waiting.held.has_line(ticket, actions);
         if planted::is(Bug::HeldLineOvertaken) {
             is_behind = false;
         }
@@ -122,7 +127,7 @@ impl Participant {
             return Err(RefusalReason::Busy);
         }
         self.has_news |= !is_behind;
-        self.waiting.hold(held(slots));
+        self.waiting.held.hold(held(slots));
         Ok(false)
     }
 
@@ -152,10 +157,18 @@ impl Participant {
 
     /// Drops the freezes that have been applied. From now on the keyspace determines whether their slots are served.
     pub fn end_freezes(&mut self, applied: LogIndex) {
-        for (slots, _) in self.freezes.extract_if(.., |(_, until)| until.is_some_and(|until| until <= applied)) {
-            slots.iter().for_each(|slot| _ = self.closed.remove(slot));
-            self.has_news = true;
+        let is_applied = |(_, until): &mut (_, Option<LogIndex>)| until.is_some_and(|until| until <= applied);
+        for (slots, _) in Vec::from_iter(self.freezes.extract_if(.., is_applied)) {
+            self.open(&slots);
         }
+    }
+
+    fn open(&mut self, slots: &[Slot]) {
+        for slot in slots {
+            self.closed.remove(slot);
+            self.waiting.held.note_open(*slot);
+        }
+        self.has_news = true;
     }
 
     /// Handles a message from a coordinator.
@@ -191,6 +204,9 @@ impl Participant {
         actions: &mut TxnActions,
     ) {
         let (until, to) = (context.now + UNREPEATED_MAX + context.round_trip, Addressee::Replica(asker));
+        if context.level >= GROUPS_FROM {
+            self.report_stuck(name, slots, to, context, actions);
+        }
         if let Some(claim) = self.waiting.claim_of(name) {
             claim.until = until;
             return actions.send(name.coordinator, to, TxnBody::Waiting { name });
@@ -206,6 +222,31 @@ impl Participant {
                 self.waiting.claimed.extend(&slots);
             }
             self.waiting.add(Claim { by: Claimant::Attempt(wish), slots, until });
+        }
+    }
+
+    /// Tells a coordinator which slots it should not expect soon, so that the members of its group that need none of them can go ahead.
+    fn report_stuck(
+        &self,
+        name: LockName,
+        slots: SlotList<'_>,
+        to: Addressee,
+        context: &TxnContext<'_>,
+        actions: &mut TxnActions,
+    ) {
+        let (mut stuck, mut moved) = (Vec::new(), Vec::new());
+        for slot in slots.iter() {
+            if context.keyspace.owns(slot).is_none() {
+                stuck.push(slot);
+                context.keyspace.location(slot).into_iter().for_each(|location| location.put(&mut moved));
+            } else if self.age_of(&[slot], context.now) >= Some(PATIENCE) {
+                stuck.push(slot);
+            }
+        }
+        if !stuck.is_empty() {
+            let mut room = Vec::new();
+            let body = TxnBody::Stuck { name, slots: SlotList::new(&stuck, &mut room), moved: &moved };
+            actions.send(name.coordinator, to, body);
         }
     }
 
@@ -238,8 +279,7 @@ impl Participant {
     pub fn end(&mut self, number: u64) -> bool {
         let Some(lock) = self.locks.remove(&number) else { return false };
         self.by_name.remove(&lock.name);
-        lock.slots.iter().for_each(|slot| _ = self.closed.remove(slot));
-        self.has_news = true;
+        self.open(&lock.slots);
         true
     }
 
@@ -273,7 +313,15 @@ impl Participant {
         let (name, now) = (lock.name, context.now);
         (lock.asker, lock.ask_at) = (asker, now + PATIENCE + context.round_trip * 2);
         if lock.first.is_none() && lock.tried.is_none() && from == 0 {
-            let begin = |trial| Tried { trial, count: 0, answers: Vec::new(), from, on_way_until: now };
+            let begin = |trial| Tried {
+                trial,
+                count: 0,
+                answers: Vec::new(),
+                from,
+                on_way_until: now,
+                awaited: AwaitedKeys::default(),
+                takes_awaited: false,
+            };
             lock.tried = context.keyspace.trial(number, context.room_bytes).map(begin);
         }
         let Some(tried) = &mut lock.tried else {
@@ -283,9 +331,14 @@ impl Participant {
         };
         if from == tried.count && !operations.is_empty() {
             (tried.from, tried.answers) = (from, Vec::new());
+            tried.takes_awaited |=
+                context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace);
             tried.count += self.scratch.try_all(context.keyspace, &mut tried.trial, operations, &mut tried.answers);
         } else if now < tried.on_way_until {
             return actions.send(name.coordinator, asker, TxnBody::Waiting { name });
+        }
+        if tried.takes_awaited {
+            actions.send(name.coordinator, asker, TxnBody::Awaited { name });
         }
         tried.on_way_until = now + time_for(tried.answers.len());
         let (from, shortage, answers) = (tried.from, context.shortage, &tried.answers[..]);
@@ -355,18 +408,13 @@ impl Participant {
         if !std::mem::take(&mut self.has_news) {
             return;
         }
-        let (now, closed, mut claimed) = (context.now, &self.closed, BTreeSet::new());
-        let must_wait = |held: &HeldRequest| {
-            let age = age_of(closed, &held.slots, now).filter(|_| now < held.deadline);
-            // A request that waits for a stuck lock claims no slots, so that the stall does not spread.
-            claimed.extend(held.slots.iter().copied().filter(|_| age.is_some_and(|age| age < PATIENCE)));
-            age.is_some()
-        };
-        self.waiting.resume_lines(must_wait, actions);
+        let (now, mut claimed) = (context.now, BTreeSet::new());
+        self.waiting.held.resume(&self.closed, now, actions);
         for place in self.waiting.places() {
             let claim = self.waiting.at(place);
             let age = self.age_of(&claim.slots, now);
-            let is_next = age.is_none() && !claim.slots.iter().any(|slot| claimed.contains(slot));
+            let is_claimed = |slot: &Slot| claimed.contains(slot) || self.waiting.held.claims(*slot);
+            let is_next = age.is_none() && !claim.slots.iter().any(is_claimed);
             let is_impatient = matches!(&claim.by, Claimant::Attempt(wish) if age >= Some(wish.patience));
             if now < claim.until && !is_next && !is_impatient {
                 claimed.extend(claim.slots.iter().copied().filter(|_| age < Some(PATIENCE)));
@@ -390,12 +438,8 @@ impl Participant {
         self.waiting.claimed = claimed;
     }
 
+    /// The longest time for which one of these slots has been blocked past its expected release. `None` if none is blocked.
     fn age_of(&self, slots: &[Slot], now: Moment) -> Option<Duration> {
-        age_of(&self.closed, slots, now)
+        slots.iter().filter_map(|slot| self.closed.get(slot)).map(|due| now.since(*due)).max()
     }
-}
-
-/// The longest time for which one of these slots has been blocked past its expected release. `None` if none is blocked.
-fn age_of(closed: &BTreeMap<Slot, Moment>, slots: &[Slot], now: Moment) -> Option<Duration> {
-    slots.iter().filter_map(|slot| closed.get(slot)).map(|due| now.since(*due)).max()
 }

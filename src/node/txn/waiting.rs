@@ -3,31 +3,18 @@
 //! Client requests go first, since they take no lock. The others are served in arrival order. A waiter *claims* its slots, so that no later
 //! arrival locks them. Otherwise a transaction that needs two busy slots could starve.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::super::answers::Ticket;
-use super::{TxnAction, TxnActions};
+use super::held::HeldRequests;
 use crate::keyspace::Step;
 use crate::net::Moment;
-use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::txn::LockName;
 use crate::topology::{ReplicaId, Slot};
 
 /// Limits on the number and total size of a shard's waiters.
 const WAITING_MAX: usize = 200_000;
 const WAITING_BYTES_MAX: usize = 256 << 20;
-
-/// A client request that waits for a lock.
-#[derive(Debug)]
-pub struct HeldRequest {
-    pub head: RequestHead,
-    pub body: Vec<u8>,
-    pub ticket: Ticket,
-    pub deadline: Moment,
-    /// The slots that it accesses.
-    pub slots: Vec<Slot>,
-}
 
 /// An attempt's lock request.
 #[derive(Debug)]
@@ -56,67 +43,28 @@ pub struct Claim {
     pub until: Moment,
 }
 
-/// Identifies one client on one connection.
-type Line = (u32, u32, u64);
-
-const fn line_of(ticket: &Ticket) -> Line {
-    (ticket.connection, ticket.connection_generation, ticket.client)
-}
-
 /// The waiters of one shard.
 #[derive(Debug, Default)]
 pub struct WaitingRoom {
-    /// A queue per client: once a request waits, so do its client's later ones (docs/internals/consistency.md: in order, R1).
-    lines: BTreeMap<Line, VecDeque<HeldRequest>>,
-    held: usize,
-    held_bytes: usize,
+    pub held: HeldRequests,
     claims: BTreeMap<u64, Claim>,
     places: BTreeMap<LockName, u64>,
     last_place: u64,
-    /// The slots that waiters have claimed.
+    /// The slots that attempts and migrations have claimed.
     pub claimed: BTreeSet<Slot>,
 }
 
 impl WaitingRoom {
     pub fn len(&self) -> usize {
-        self.held + self.claims.len()
+        self.held.len() + self.claims.len()
     }
 
     pub fn is_full(&self) -> bool {
-        self.len() >= WAITING_MAX || self.held_bytes >= WAITING_BYTES_MAX
+        self.len() >= WAITING_MAX || self.held.bytes() >= WAITING_BYTES_MAX
     }
 
-    /// Whether this client has queued requests. Those of an earlier generation are refused and dropped, since the proxy resends them.
-    pub fn has_line(&mut self, ticket: Ticket, actions: &mut TxnActions) -> bool {
-        let first = self.lines.get(&line_of(&ticket)).and_then(VecDeque::front);
-        let Some(generation) = first.map(|held| held.ticket.generation) else { return false };
-        if generation != ticket.generation {
-            let line = self.lines.remove(&line_of(&ticket)).unwrap_or_default();
-            for held in line {
-                (self.held, self.held_bytes) = (self.held - 1, self.held_bytes - held.body.len());
-                actions.refuse(held.ticket, RefusalReason::Superseded);
-            }
-        }
-        generation == ticket.generation
-    }
-
-    pub fn hold(&mut self, held: HeldRequest) {
-        (self.held, self.held_bytes) = (self.held + 1, self.held_bytes + held.body.len());
-        self.lines.entry(line_of(&held.ticket)).or_default().push_back(held);
-    }
-
-    /// Resumes each client's queue up to its first request that `must_wait`.
-    pub fn resume_lines(&mut self, mut must_wait: impl FnMut(&HeldRequest) -> bool, actions: &mut TxnActions) {
-        self.lines.retain(|_, line| {
-            let free = line.iter().position(&mut must_wait).unwrap_or(line.len());
-            if free > 0 {
-                let resumed: Vec<HeldRequest> = line.drain(..free).collect();
-                self.held -= free;
-                self.held_bytes -= resumed.iter().map(|held| held.body.len()).sum::<usize>();
-                actions.0.push(TxnAction::Resume(resumed));
-            }
-            !line.is_empty()
-        });
+    pub fn is_claimed(&self, slot: Slot) -> bool {
+        self.claimed.contains(&slot) || self.held.claims(slot)
     }
 
     pub fn add(&mut self, claim: Claim) {
@@ -156,10 +104,5 @@ impl WaitingRoom {
             self.places.remove(&wish.name);
         }
         claim
-    }
-
-    /// Refuses all queued requests, to be retried at the new leader.
-    pub fn refuse_all(self, actions: &mut TxnActions) {
-        self.lines.into_values().flatten().for_each(|held| actions.refuse(held.ticket, RefusalReason::NotLeader));
     }
 }

@@ -53,7 +53,7 @@ pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
         R::NotOwner => Some(WaitedFor::MovingSlot),
         R::Loading | R::Behind | R::ExpiryUnsettled | R::NoReplica => Some(WaitedFor::LaggingReplica),
         R::Busy | R::Backpressure => Some(WaitedFor::BusyShard),
-        R::Locked | R::RoundTrips | R::ShardSilent | R::SlotMoving => None,
+        R::Locked | R::RoundTrips | R::ShardSilent | R::SlotMoving | R::Shed => None,
         R::Superseded | R::DeadlinePassed | R::Forgotten | R::Cancelled | R::DiskFull | R::NoSource => None,
     }
 }

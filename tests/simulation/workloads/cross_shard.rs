@@ -191,9 +191,9 @@ pub fn is_over(world: &World) -> bool {
     ledgers.all(|ledger| ledger.locks().is_empty() && ledger.decisions().is_empty())
 }
 
-/// Requests that the nodes which run have decided as coordinators.
-pub fn decided(world: &World) -> u64 {
+/// Requests that the nodes which run have decided as coordinators, and how many of them were in groups.
+pub fn decided(world: &World) -> (u64, u64) {
     let replicas =
         world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.engine.replicas());
-    replicas.map(|replica| replica.txn().counts().decided).sum()
+    replicas.map(|replica| replica.txn().counts()).fold((0, 0), |sum, it| (sum.0 + it.decided, sum.1 + it.grouped))
 }

@@ -48,13 +48,15 @@ pub enum RefusalReason {
     ShardSilent = 19,
     /// The deadline passed while the request's slot was frozen for a move.
     SlotMoving = 20,
+    /// The deadline would pass before the transactions that wait for the same slots are done.
+    Shed = 21,
 }
 
 impl RefusalReason {
     /// The feature level of proxies that can retry any read without reordering it, and know the causes of timeouts.
     pub const BACKPRESSURE_FROM: Level = Level(2);
 
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::NotLeader,
         Self::NotOwner,
         Self::Superseded,
@@ -75,11 +77,15 @@ impl RefusalReason {
         Self::RoundTrips,
         Self::ShardSilent,
         Self::SlotMoving,
+        Self::Shed,
     ];
 
-    /// Whether the request's deadline has passed at the node.
+    /// Whether the request's deadline has passed at the node, or cannot be met.
     pub const fn is_timeout(self) -> bool {
-        matches!(self, Self::DeadlinePassed | Self::Locked | Self::RoundTrips | Self::ShardSilent | Self::SlotMoving)
+        matches!(
+            self,
+            Self::DeadlinePassed | Self::Locked | Self::RoundTrips | Self::ShardSilent | Self::SlotMoving | Self::Shed
+        )
     }
 
     /// The closest reason that a proxy of this feature level knows.
@@ -116,6 +122,7 @@ impl RefusalReason {
             Self::RoundTrips => "round_trips",
             Self::ShardSilent => "shard_silent",
             Self::SlotMoving => "slot_moving",
+            Self::Shed => "shed",
         }
     }
 }

@@ -11,7 +11,7 @@ mod step;
 pub use by_key::{Taking, for_one_key, is_nothing, taking};
 pub use message::{LockName, SlotList, TxnBody, TxnMessage};
 pub use operation::{Operation, OperationAnswer};
-pub use step::{LockDecision, TxnStep};
+pub use step::{DecidedWrite, GROUPS_FROM, LockDecision, TxnStep};
 
 use crate::topology::Level;
 

@@ -1,7 +1,9 @@
 //! Two leaders, and messages that are lost, late or misdirected: each rule with the interleaving that it prevents.
 
+mod groups;
+
 use super::*;
-use crate::keyspace::{Entry, ExecutionStart, Read, ReadAt};
+use crate::keyspace::{Applied, Entry, ExecutionStart, Read, ReadAt};
 use crate::protocol::internal::frame::{REQUEST_HEAD_BYTES, RequestHead};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::transaction;
@@ -25,11 +27,16 @@ struct Leader {
     txn: TwoPhaseCommit,
     /// Entries that are not applied.
     log: Vec<Vec<u8>>,
+    /// The ids of the requests that wait for a `Decide` among them, by its bytes.
+    deciding: BTreeMap<Vec<u8>, u64>,
+    /// The replies, by request id.
+    replies: BTreeMap<u64, String>,
     /// Messages for the other shard.
     sent: Vec<Vec<u8>>,
     /// The ids of requests that have waited.
     resumed: Vec<u64>,
     refused: Vec<RefusalReason>,
+    level: Level,
     /// How many `Freeze` steps were released after waiting.
     freezes: usize,
     is_disk_full: bool,
@@ -64,7 +71,10 @@ impl Leader {
             log,
             sent,
             resumed,
+            deciding: BTreeMap::new(),
+            replies: BTreeMap::new(),
             refused: Vec::new(),
+            level: Level::NEWEST,
             freezes: 0,
             is_disk_full: false,
         };
@@ -73,10 +83,16 @@ impl Leader {
     }
 
     fn key_of(&self, shard: ShardId) -> String {
-        (0..)
-            .map(|it| format!("k{it}"))
-            .find(|key| self.catalog.owner(Slot::of_key(key.as_bytes())).id == shard)
-            .unwrap()
+        self.keys_of(shard).next().unwrap()
+    }
+
+    /// Keys of a shard, each in a slot of its own.
+    fn keys_of(&self, shard: ShardId) -> impl Iterator<Item = String> {
+        let mut slots = std::collections::BTreeSet::new();
+        (0..).map(|it| format!("k{it}")).filter(move |key| {
+            let slot = Slot::of_key(key.as_bytes());
+            self.catalog.owner(slot).id == shard && slots.insert(slot)
+        })
     }
 
     /// The value of its own key.
@@ -92,6 +108,7 @@ impl Leader {
         let context = TxnContext {
             shard: self.shard,
             term: self.term,
+            level: self.level,
             keyspace: &self.keyspace,
             catalog: &self.catalog,
             now: self.now,
@@ -107,11 +124,15 @@ impl Leader {
         let mut own = Vec::new();
         for action in std::mem::take(&mut self.txn.actions.0) {
             match action {
-                TxnAction::Log(step, _) => self.log.push(step),
+                TxnAction::Log(step, waiting) => {
+                    self.deciding.extend(waiting.map(|(ticket, _)| (step.clone(), ticket.id)));
+                    self.log.push(step);
+                }
+                TxnAction::Repeat(ticket, reply) => note_reply(&mut self.replies, ticket.id, &reply),
                 TxnAction::Send(to, _, body) if to == self.shard => own.push(body),
                 TxnAction::Send(.., body) => self.sent.push(body),
                 TxnAction::Resume(line) => self.resumed.extend(line.iter().map(|held| held.ticket.id)),
-                TxnAction::Refuse(_, reason @ RefusalReason::DiskFull) => self.refused.push(reason),
+                TxnAction::Refuse(_, reason) => self.refused.push(reason),
                 TxnAction::Freeze(_) => self.freezes += 1,
                 other => panic!("{other:?}"),
             }
@@ -132,8 +153,11 @@ impl Leader {
 
     fn commit(&mut self) {
         for step in std::mem::take(&mut self.log) {
-            self.keyspace.apply(&Entry::CrossShard { time: TIME, step: &step }, &mut Vec::new()).unwrap();
-            self.txn.applied(&step);
+            let mut out = Vec::new();
+            let applied = self.keyspace.apply(&Entry::CrossShard { time: TIME, step: &step }, &mut out).unwrap();
+            self.deciding.remove(&step).into_iter().for_each(|id| note_reply(&mut self.replies, id, &out));
+            let reply = |ticket: Ticket, reply: &[u8]| note_reply(&mut self.replies, ticket.id, reply);
+            self.txn.applied(&step, applied == Applied::Reply, reply);
         }
         self.with(|txn, context| txn.work(LogIndex(0), context));
     }
@@ -152,16 +176,27 @@ impl Leader {
     /// The same, without beginning it.
     fn arrive(&mut self, amount: u64) {
         let keys = [self.shard, if self.shard == A { B } else { A }].map(|shard| self.key_of(shard));
-        let (requests, mut body) =
-            (keys.each_ref().map(|key| request(&["INCRBY", key, &amount.to_string()])), Vec::new());
-        transaction::put(&mut body, std::iter::empty(), &requests.concat());
-        let (body, slots) = (body.into(), keys.iter().map(|key| Slot::of_key(key.as_bytes())).collect());
+        let lines = keys.map(|key| format!("INCRBY {key} {amount}"));
+        let request = self.transaction(amount, &lines);
+        self.txn.coordinate(request);
+    }
+
+    /// A transaction of commands with one key each. `id` is both its request id and its sequence number.
+    fn transaction(&self, id: u64, lines: &[String]) -> TxnRequest {
+        let commands: Vec<Vec<&str>> = lines.iter().map(|line| line.split(' ').collect()).collect();
+        let (requests, mut body) = (Vec::from_iter(commands.iter().flat_map(|words| request(words))), Vec::new());
+        transaction::put(&mut body, std::iter::empty(), &requests);
+        let (body, slots) = (body.into(), commands.iter().map(|words| Slot::of_key(words[1].as_bytes())).collect());
         let selection = Selection::DEFAULT;
         let start = ExecutionStart { body, is_transaction: true, selection, resp3: false, slots, seed: 0, date_us: 0 };
-        let identity = Identity { id: WriteId { session: SessionId(1), sequence: amount }, low: 0, born: TIME };
-        let deadline = self.now + Duration::from_secs(60);
-        self.txn.coordinate(TxnRequest { identity, ticket: ticket(0, 0), came: self.now, deadline, start });
+        let identity = Identity { id: WriteId { session: SessionId(1), sequence: id }, low: 0, born: TIME };
+        TxnRequest::new(identity, ticket(0, id), self.now, self.now + Duration::from_secs(60), start)
     }
+}
+
+fn note_reply(replies: &mut BTreeMap<u64, String>, id: u64, reply: &[u8]) {
+    let words = Vec::from_iter(std::str::from_utf8(reply).unwrap().lines()).join(" ");
+    assert_eq!(replies.insert(id, words), None, "request {id} is answered twice");
 }
 
 /// Runs until the decision is in the coordinator's log.
@@ -191,6 +226,7 @@ fn settle(a: &mut Leader, b: &mut Leader, count: &str) {
         [&mut *a, &mut *b].into_iter().for_each(|leader| leader.tick(PATIENCE / 10));
     }
     assert_eq!([a.count(), b.count()], [count; 2]);
+    assert!(a.refused.iter().chain(&b.refused).all(|reason| *reason == RefusalReason::DiskFull), "{:?}", a.refused);
     assert!(a.keyspace.ledger().decisions().is_empty() && !a.txn.is_busy() && !b.txn.is_busy());
 }
 

@@ -1,0 +1,376 @@
+//! The coordinator's queue, which turns waiting requests into groups. A group is one attempt: one lock per shard, and one decision.
+//!
+//! A request that shares a slot with a running group waits in that slot's *lane*, and costs nothing there. When the group ends, the head
+//! of the lane forms the next one. Requests without a conflict pass through a lane without a slot, which groups the light ones of a turn.
+//!
+//! Invariants:
+//! - Only requests for the same shards share a lane or a group, so a dead shard delays only the requests that need it.
+//! - A lane with a slot is ready, or a running group holds its slot. No lane is empty.
+//! - A write ID appears at most once in a group.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::attempt::TxnRequest;
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::topology::{ShardId, Slot, WriteId};
+
+/// Limits on the number and total size of the waiting requests.
+const WAITING_MAX: usize = 200_000;
+const WAITING_BYTES_MAX: usize = 256 << 20;
+/// Limits on the number and total size of a group's members. They bound how long one turn of the node takes.
+pub const MEMBERS_MAX: usize = 256;
+const GROUP_BYTES_MAX: usize = 256 << 10;
+/// The most running groups for one set of shards that started without a conflict.
+const UNCONTENDED_MAX: usize = 1024;
+/// Only this many of a request's slots are checked for conflicts. Participants queue the attempts whose conflict goes unnoticed.
+const CHECKED_SLOTS_MAX: usize = 64;
+/// A lane's pace is the median of this many groups, so that one election or slow sync does not shed requests.
+const PACE_GROUPS: usize = 5;
+
+/// Identifies a set of shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct ShardSet(u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LaneKey {
+    shards: ShardSet,
+    /// The contended slot, which all requests in the lane need.
+    slot: Option<Slot>,
+}
+
+/// What the coordinator knows about the cluster.
+pub struct Surroundings<'a> {
+    pub owner: &'a dyn Fn(Slot) -> ShardId,
+    /// The shards that do not answer.
+    pub silent: &'a BTreeSet<ShardId>,
+    pub now: Moment,
+}
+
+impl Surroundings<'_> {
+    fn shards_of(&self, request: &TxnRequest) -> ShardSet {
+        let mut shards = Vec::with_capacity(4);
+        for shard in request.start.slots.iter().map(|slot| (self.owner)(*slot)) {
+            if !shards.contains(&shard) {
+                shards.push(shard);
+            }
+        }
+        ShardSet(shards.iter().fold(0, |set, shard| set ^ xxhash_rust::xxh3::xxh3_64(&shard.get().to_le_bytes())))
+    }
+
+    pub fn needs_silent_shard(&self, request: &TxnRequest) -> bool {
+        !self.silent.is_empty() && request.start.slots.iter().any(|slot| self.silent.contains(&(self.owner)(*slot)))
+    }
+}
+
+/// Requests that are attempted together, over all their attempts.
+#[derive(Debug, Default)]
+pub struct Group {
+    /// Its number in the queue. Zero if it bypassed the queue.
+    pub id: u64,
+    pub members: Vec<TxnRequest>,
+    /// Slots that earlier attempts needed, for members that are not known.
+    pub discovered: Vec<Slot>,
+}
+
+/// A group that is still taking members.
+#[derive(Default)]
+struct Forming {
+    members: Vec<TxnRequest>,
+    writes: BTreeSet<WriteId>,
+    bytes: usize,
+    is_closed: bool,
+}
+
+impl Forming {
+    fn has_room_for(&self, request: &TxnRequest, is_alone: bool) -> bool {
+        let mut is_duplicate = self.writes.contains(&request.identity.id);
+        if planted::is(Bug::DuplicateInGroup) {
+            is_duplicate = false;
+        }
+        let is_full = self.members.len() >= MEMBERS_MAX || self.bytes + request.start.body.len() > GROUP_BYTES_MAX;
+        self.members.is_empty() || !(self.is_closed || is_alone || is_full || is_duplicate)
+    }
+
+    fn add(&mut self, request: TxnRequest, is_alone: bool) {
+        self.writes.insert(request.identity.id);
+        self.bytes += request.start.body.len();
+        self.is_closed = is_alone;
+        self.members.push(request);
+    }
+
+    fn slots(&self) -> Vec<Slot> {
+        let mut slots: Vec<Slot> = self.members.iter().flat_map(checked_slots).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        slots
+    }
+}
+
+fn checked_slots(request: &TxnRequest) -> impl Iterator<Item = Slot> {
+    request.start.slots.iter().copied().take(CHECKED_SLOTS_MAX)
+}
+
+/// How fast a lane moves while it has a backlog.
+#[derive(Debug, Default)]
+struct Pace {
+    /// When the latest group started, and its size.
+    started: Option<(Moment, usize)>,
+    /// For recent groups, the time per member and in total.
+    recent: VecDeque<(Duration, Duration)>,
+    /// The median of `recent`, or zero while there are too few.
+    per_member: Duration,
+    per_group: Duration,
+}
+
+impl Pace {
+    fn note_start(&mut self, members: usize, now: Moment) {
+        let Some((before, members)) = self.started.replace((now, members)) else { return };
+        self.recent.push_back((now.since(before) / members as u32, now.since(before)));
+        if self.recent.len() == PACE_GROUPS {
+            let mut sorted = Vec::from(self.recent.clone());
+            sorted.sort_unstable();
+            (self.per_member, self.per_group) = sorted[PACE_GROUPS / 2];
+            self.recent.pop_front();
+        }
+    }
+
+    /// The time that a request needs behind this many others. It includes a margin, since a member that runs out of time aborts its group.
+    fn time_behind(&self, others: usize) -> Duration {
+        self.per_member * others as u32 * 5 / 4 + self.per_group * 2
+    }
+}
+
+#[derive(Debug, Default)]
+struct Lane {
+    /// By arrival number.
+    requests: BTreeMap<u64, TxnRequest>,
+    pace: Pace,
+}
+
+/// The running group that a slot's lane waits for.
+#[derive(Clone, Copy, Debug)]
+struct Holder {
+    group: u64,
+    /// Whether the group cannot get this slot, because another lock or a migration blocks it for long.
+    is_stuck: bool,
+}
+
+#[derive(Debug)]
+struct Running {
+    lane: LaneKey,
+    /// The slots whose holder it may be.
+    slots: Vec<Slot>,
+}
+
+/// The requests that wait at a coordinator, and the slots that its running groups use.
+#[derive(Debug, Default)]
+pub struct TxnQueue {
+    lanes: BTreeMap<LaneKey, Lane>,
+    /// The lanes that may start a group.
+    ready: BTreeSet<LaneKey>,
+    /// The lane of each request, by deadline and arrival number.
+    deadlines: BTreeMap<(Moment, u64), LaneKey>,
+    bytes: usize,
+    holders: BTreeMap<LaneKey, Holder>,
+    running: BTreeMap<u64, Running>,
+    /// For each set of shards, the number of running groups that started without a conflict.
+    uncontended: BTreeMap<ShardSet, usize>,
+    last_group: u64,
+}
+
+impl TxnQueue {
+    pub fn len(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.len() >= WAITING_MAX || self.bytes >= WAITING_BYTES_MAX
+    }
+
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Queues a new request. Returns it instead if its lane is too slow for its deadline.
+    pub fn admit(&mut self, request: TxnRequest, around: &Surroundings<'_>) -> Option<TxnRequest> {
+        let key = self.lane_for(&request, around);
+        let needed = self.lanes.get(&key).map(|lane| lane.pace.time_behind(lane.requests.len()));
+        // The sender of a retry could only report that the outcome is unknown.
+        if !request.is_retry && around.now + needed.unwrap_or_default() > request.deadline {
+            return Some(request);
+        }
+        self.insert(key, request);
+        None
+    }
+
+    /// Queues the member of a dissolved group, ahead of later arrivals.
+    pub fn put_back(&mut self, request: TxnRequest, around: &Surroundings<'_>) {
+        let key = self.lane_for(&request, around);
+        self.insert(key, request);
+        // The group says nothing about how fast the lane moves.
+        self.lanes.entry(key).and_modify(|lane| lane.pace.started = None);
+    }
+
+    /// Of several contended slots, a stuck one delays the request longest, and the one with the longest lane is likely the hot key.
+    fn lane_for(&self, request: &TxnRequest, around: &Surroundings<'_>) -> LaneKey {
+        let shards = around.shards_of(request);
+        let contended = checked_slots(request).filter_map(|slot| {
+            let key = LaneKey { shards, slot: Some(slot) };
+            let waiting = self.lanes.get(&key).map_or(0, |lane| lane.requests.len());
+            let holder = self.holders.get(&key);
+            (waiting > 0 || holder.is_some()).then(|| (holder.is_some_and(|it| it.is_stuck), waiting, key))
+        });
+        contended.max().map_or(LaneKey { shards, slot: None }, |(.., key)| key)
+    }
+
+    fn insert(&mut self, key: LaneKey, request: TxnRequest) {
+        self.bytes += request.start.body.len();
+        self.deadlines.insert((request.deadline, request.number), key);
+        self.lanes.entry(key).or_default().requests.insert(request.number, request);
+        if key.slot.is_none() {
+            self.ready.insert(key);
+        }
+    }
+
+    fn remove(&mut self, key: LaneKey, number: u64) -> Option<TxnRequest> {
+        let lane = self.lanes.get_mut(&key)?;
+        let request = lane.requests.remove(&number)?;
+        if lane.requests.is_empty() {
+            self.lanes.remove(&key);
+            self.ready.remove(&key);
+        }
+        self.deadlines.remove(&(request.deadline, number));
+        self.bytes -= request.start.body.len();
+        Some(request)
+    }
+
+    /// Removes a request whose deadline has passed, if there is one.
+    pub fn pop_expired(&mut self, now: Moment) -> Option<TxnRequest> {
+        let (&(_, number), &key) = self.deadlines.first_key_value().filter(|((deadline, _), _)| *deadline <= now)?;
+        self.remove(key, number)
+    }
+
+    /// Forms the next group that may start, which runs until [`Self::end`]. Requests with too little time left go to `shed`.
+    pub fn next_group(&mut self, around: &Surroundings<'_>, shed: &mut Vec<TxnRequest>) -> Option<Group> {
+        while let Some(key) = self.ready.pop_first() {
+            if key.slot.is_none() && self.has_enough_uncontended(key, around) {
+                continue;
+            }
+            let mut forming = Forming::default();
+            self.fill(&mut forming, key, around, shed);
+            if key.slot.is_none() && self.lanes.contains_key(&key) {
+                self.ready.insert(key);
+            }
+            if forming.members.is_empty() {
+                continue;
+            }
+            // Other ready lanes would only compete with this group for its locks.
+            for slot in key.slot.map(|_| forming.slots()).unwrap_or_default() {
+                let other = LaneKey { slot: Some(slot), ..key };
+                if self.ready.contains(&other) {
+                    self.fill(&mut forming, other, around, shed);
+                }
+            }
+            return Some(self.start(forming, key, around.now));
+        }
+        None
+    }
+
+    /// One group is enough to find out when a silent shard is back.
+    fn has_enough_uncontended(&self, key: LaneKey, around: &Surroundings<'_>) -> bool {
+        let first = self.lanes.get(&key).and_then(|lane| lane.requests.values().next());
+        let most = if first.is_some_and(|it| around.needs_silent_shard(it)) { 1 } else { UNCONTENDED_MAX };
+        self.uncontended.get(&key.shards).is_some_and(|running| *running >= most)
+    }
+
+    fn fill(&mut self, forming: &mut Forming, key: LaneKey, around: &Surroundings<'_>, shed: &mut Vec<TxnRequest>) {
+        while let Some(lane) = self.lanes.get(&key)
+            && let Some(request) = lane.requests.values().next()
+        {
+            let to = self.lane_for(request, around);
+            let is_stuck = self.holders.get(&to).is_some_and(|holder| holder.is_stuck);
+            let is_misplaced = to != key && (to.shards != key.shards || key.slot.is_none() || is_stuck);
+            let is_late = !request.is_retry && around.now + lane.pace.time_behind(0) > request.deadline;
+            // Without a conflict, a slow member would delay requests that do not have to wait for it.
+            let is_alone = request.is_alone || key.slot.is_none() && !request.is_light;
+            if !is_misplaced && !is_late && !forming.has_room_for(request, is_alone) {
+                return;
+            }
+            let Some(request) = self.remove(key, request.number) else { return };
+            if is_misplaced {
+                self.insert(to, request);
+            } else if is_late {
+                shed.push(request);
+            } else {
+                forming.add(request, is_alone);
+            }
+        }
+    }
+
+    fn start(&mut self, forming: Forming, key: LaneKey, now: Moment) -> Group {
+        self.last_group += 1;
+        let (slots, holder) = (forming.slots(), Holder { group: self.last_group, is_stuck: false });
+        for slot in &slots {
+            self.holders.entry(LaneKey { slot: Some(*slot), ..key }).or_insert(holder);
+        }
+        let mut running = Running { lane: key, slots };
+        if let Some(slot) = key.slot {
+            self.holders.insert(key, holder);
+            running.slots.push(slot);
+            self.lanes.get_mut(&key).into_iter().for_each(|lane| lane.pace.note_start(forming.members.len(), now));
+        } else {
+            *self.uncontended.entry(key.shards).or_default() += 1;
+        }
+        self.running.insert(self.last_group, running);
+        Group { id: self.last_group, members: forming.members, discovered: Vec::new() }
+    }
+
+    /// Notes that a group cannot get these slots for now. Only requests that need one of them keep waiting for the group.
+    pub fn note_stuck(&mut self, group: u64, stuck: &BTreeSet<Slot>) {
+        let Some(running) = self.running.get_mut(&group) else { return };
+        let (lane, before) = (running.lane, std::mem::replace(&mut running.slots, stuck.iter().copied().collect()));
+        self.release(group, lane.shards, before.into_iter().filter(|slot| !stuck.contains(slot)));
+        for slot in stuck {
+            self.holders.insert(LaneKey { slot: Some(*slot), ..lane }, Holder { group, is_stuck: true });
+        }
+    }
+
+    /// Called when a group was decided, refused or dissolved.
+    pub fn end(&mut self, group: u64) {
+        let Some(Running { lane, slots }) = self.running.remove(&group) else { return };
+        self.release(group, lane.shards, slots.into_iter());
+        if lane.slot.is_none() {
+            self.uncontended.entry(lane.shards).and_modify(|running| *running -= 1);
+            self.uncontended.retain(|_, running| *running > 0);
+            self.wake(lane);
+        }
+    }
+
+    fn release(&mut self, group: u64, shards: ShardSet, slots: impl Iterator<Item = Slot>) {
+        for key in slots.map(|slot| LaneKey { shards, slot: Some(slot) }) {
+            if self.holders.get(&key).is_some_and(|holder| holder.group == group) {
+                self.holders.remove(&key);
+                self.wake(key);
+            }
+        }
+    }
+
+    /// Called when a silent shard has answered.
+    pub fn wake_uncontended(&mut self) {
+        for shards in Vec::from_iter(self.uncontended.keys().copied()) {
+            self.wake(LaneKey { shards, slot: None });
+        }
+    }
+
+    fn wake(&mut self, key: LaneKey) {
+        if self.lanes.contains_key(&key) {
+            self.ready.insert(key);
+        }
+    }
+
+    pub fn into_requests(self) -> impl Iterator<Item = TxnRequest> {
+        self.lanes.into_values().flat_map(|lane| lane.requests.into_values())
+    }
+}
