@@ -87,6 +87,10 @@ pub enum Bug {
     LentKeyExpires,
     /// A cross-shard transaction commits regardless of its watched keys.
     WatchedElsewhereIgnored,
+    /// A run that has used a guessed answer still counts as certain.
+    GuessesTrusted,
+    /// A participant keeps the effects of speculative writes that the coordinator has dropped.
+    DroppedWritesStay,
     /// When asked, a coordinator aborts an attempt whose decision is already in its log.
     AbortedWhileDeciding,
     /// A leader releases the locks of a later term's attempts.
@@ -154,6 +158,10 @@ pub enum Bug {
     WritePassesSentRead,
     /// Entries that leave the log window are dropped although a member lacks them.
     SpoolUnused,
+    /// A function's changes to its library's tables outlive the call.
+    LibraryStateKept,
+    /// Running a library's body is charged only where it is not cached.
+    CachedLibraryFree,
     /// Writers keep their speed while a member catches up and the spool fills.
     WritersNotSlowed,
     /// A leader's replacement is promoted before the leader has transferred its leadership.
@@ -205,6 +213,8 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::WorkAtLaterTime, "work-at-later-time"),
     (Bug::LentKeyExpires, "lent-key-expires"),
     (Bug::WatchedElsewhereIgnored, "watched-elsewhere-ignored"),
+    (Bug::GuessesTrusted, "guesses-trusted"),
+    (Bug::DroppedWritesStay, "dropped-writes-stay"),
     (Bug::AbortedWhileDeciding, "aborted-while-deciding"),
     (Bug::AbortedByStaleLeader, "aborted-by-stale-leader"),
     (Bug::DecisionForgottenEarly, "decision-forgotten-early"),
@@ -238,6 +248,8 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::ReadBeforeWriteUnlogged, "read-before-write-unlogged"),
     (Bug::WritePassesSentRead, "write-passes-sent-read"),
     (Bug::SpoolUnused, "spool-unused"),
+    (Bug::LibraryStateKept, "library-state-kept"),
+    (Bug::CachedLibraryFree, "cached-library-free"),
     (Bug::WritersNotSlowed, "writers-not-slowed"),
     (Bug::LeaderLeavesThroughFourVoters, "leader-leaves-through-four-voters"),
     (Bug::FollowerReadWithoutMajority, "follower-read-without-majority"),

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use super::scratch::take_if_present;
 use crate::keyspace::apply::Applied;
 use crate::keyspace::apply::reply_cache::{CacheLookup, CachedAnswer, Reply};
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::internal::identity::Identity;
-use crate::protocol::internal::txn::{DecidedWrite, Operation};
+use crate::protocol::internal::txn::{DecidedWrite, Directive, Operation};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::Database;
@@ -59,7 +60,7 @@ pub struct AwaitedKeys(BTreeSet<(Database, Vec<u8>)>);
 
 impl AwaitedKeys {
     /// Notes the next operations. Returns whether one of them may take what an earlier one added for a blocked client.
-    pub fn are_taken_by(&mut self, operations: &[u8], keyspace: &Keyspace) -> bool {
+    pub fn are_taken_by(&mut self, mut operations: &[u8], keyspace: &Keyspace) -> bool {
         if keyspace.waiter_count() == 0 {
             return false;
         }
@@ -71,10 +72,14 @@ impl AwaitedKeys {
                 self.0.extend(adds.then_some(key));
             }
         };
-        for operation in Operation::all_in(operations) {
+        loop {
+            while take_if_present::<Directive<'_>>(&mut operations).is_some() {}
+            let Some(operation) = Operation::take(&mut operations) else { break };
             match operation {
                 Operation::Command { selection, request, .. } | Operation::Host { selection, request, .. } => {
-                    let Ok(_) = parse_array(request, &mut spans) else { continue };
+                    if parse_array(request, &mut spans).is_err() {
+                        continue;
+                    }
                     let args = Args::new(request, &spans);
                     let Some(spec) = resolve(args).ok().filter(|spec| spec.is_write()) else { continue };
                     let (keys, only_adds) = (spec.full_keys(args, selection), ONLY_ADDING.contains(&spec.name));

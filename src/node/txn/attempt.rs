@@ -106,6 +106,8 @@ struct Inquiry {
 #[derive(Debug)]
 pub struct TxnAttempt {
     pub group: Group,
+    /// Former members that the execution has left for a later group.
+    pub deferred: Vec<TxnRequest>,
     pub approach: Approach,
     /// The earliest deadline of its members.
     pub deadline: Moment,
@@ -149,6 +151,7 @@ impl TxnAttempt {
         Self {
             deadline: group.members.iter().map(|member| member.deadline).min().unwrap_or_default(),
             group,
+            deferred: Vec::new(),
             approach,
             is_deciding: false,
             is_answered: false,
@@ -168,10 +171,12 @@ impl TxnAttempt {
         self.execution.avoid(shard);
     }
 
-    /// The slots that the next attempt should lock from the start.
+    /// The slots that the next attempt should lock from the start. The first member's record slot stays first.
     pub fn slots(&self, with_guessed: bool) -> Vec<Slot> {
         let parts = self.execution.parts().iter().filter(|part| with_guessed || !part.is_guessed);
-        parts.flat_map(|part| &part.slots).copied().collect()
+        let record = self.group.members[0].start.slots[0];
+        let others = parts.flat_map(|part| &part.slots).copied().filter(|slot| *slot != record);
+        std::iter::once(record).chain(others).collect()
     }
 
     /// Whether it needs slots that it did not start with.
@@ -221,7 +226,7 @@ impl TxnAttempt {
                 return;
             }
             if let Some(replies) = self.replies.take() {
-                return self.decide(&replies, actions);
+                return self.decide(replies, actions);
             }
             if !context.may_run_scripts && self.has_scripts {
                 return;
@@ -229,7 +234,7 @@ impl TxnAttempt {
             (self.replies, self.has_run) = (self.execution.run(context.keyspace, owner), true);
             self.parts.resize(self.execution.parts().len(), PartProgress::default());
             if self.replies.is_none() && !(0..self.parts.len()).any(|part| self.is_wanting(part)) {
-                // The execution has yielded, and continues at the next tick.
+                // A participant's result has the wrong type. The deadline will end the attempt.
                 return;
             }
         }
@@ -329,7 +334,10 @@ impl TxnAttempt {
         AttemptFate::GoesOn
     }
 
-    fn decide(&mut self, replies: &[Vec<u8>], actions: &mut TxnActions) {
+    fn decide(&mut self, mut replies: Vec<Vec<u8>>, actions: &mut TxnActions) {
+        let mut are_deferred = replies.iter().map(Vec::is_empty);
+        self.deferred = self.group.members.extract_if(.., |_| are_deferred.next() == Some(true)).collect();
+        replies.retain(|reply| !reply.is_empty());
         let mut decisions = Vec::new();
         for (shard, name, lock) in self.locks() {
             let (lock, work) = (lock.expect("all parts are locked"), self.execution.work(name.part as usize));
@@ -340,12 +348,14 @@ impl TxnAttempt {
             }
         }
         let (attempt, decisions) = (self.name.attempt, &decisions[..]);
-        if let ([TxnRequest { identity, ticket, deadline, start, .. }], [reply]) = (&self.group.members[..], replies) {
+        if let ([TxnRequest { identity, ticket, deadline, start, .. }], [reply]) =
+            (&self.group.members[..], &replies[..])
+        {
             let (identity, slot) = (*identity, start.slots[0]);
             actions.log(TxnStep::Decide { attempt, identity, slot, reply, decisions }, Some((*ticket, *deadline)));
         } else {
             let mut members = Vec::new();
-            for (member, reply) in self.group.members.iter().zip(replies) {
+            for (member, reply) in self.group.members.iter().zip(&replies) {
                 DecidedWrite { identity: member.identity, slot: member.start.slots[0], reply }.put(&mut members);
             }
             actions.log(TxnStep::DecideGroup { attempt, members: &members, decisions }, None);

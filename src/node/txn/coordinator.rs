@@ -217,6 +217,10 @@ impl Coordinator {
         if attempt.is_deciding {
             let here = attempt.locks().filter(|(shard, ..)| *shard == context.shard);
             here.filter_map(|(.., lock)| lock).for_each(|lock| _ = own.end(lock));
+            let group = attempt.group.id;
+            for request in std::mem::take(&mut attempt.deferred) {
+                self.with_queue(context, |queue, around| queue.defer(group, request, around));
+            }
         }
     }
 
@@ -479,6 +483,7 @@ impl Coordinator {
             }
         }
         again.into_iter().for_each(|(group, approach)| self.begin(group, approach, context, own, actions));
+        self.queue.forget_idle_lanes();
         while let Some(request) = self.queue.pop_expired(context.now) {
             let is_silent = self.with_queue(context, |_, around| around.needs_silent_shard(&request));
             actions.refuse(request.ticket, if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked });

@@ -112,11 +112,19 @@ fn checked_slots(request: &TxnRequest) -> impl Iterator<Item = Slot> {
     request.start.slots.iter().copied().take(CHECKED_SLOTS_MAX)
 }
 
-/// How fast a lane moves while it has a backlog.
+/// The latest group of a lane.
+#[derive(Clone, Copy, Debug)]
+struct Started {
+    at: Moment,
+    members: usize,
+    /// Whether it left requests behind. If not, it could have been as large as any.
+    is_limited: bool,
+}
+
+/// How fast a lane moves.
 #[derive(Debug, Default)]
 struct Pace {
-    /// When the latest group started, and its size.
-    started: Option<(Moment, usize)>,
+    started: Option<Started>,
     /// For recent groups, the time per member and in total.
     recent: VecDeque<(Duration, Duration)>,
     /// The median of `recent`, or zero while there are too few.
@@ -125,9 +133,11 @@ struct Pace {
 }
 
 impl Pace {
-    fn note_start(&mut self, members: usize, now: Moment) {
-        let Some((before, members)) = self.started.replace((now, members)) else { return };
-        self.recent.push_back((now.since(before) / members as u32, now.since(before)));
+    fn note_start(&mut self, started: Started) {
+        let Some(before) = self.started.replace(started) else { return };
+        let (took, members) =
+            (started.at.since(before.at), if before.is_limited { before.members } else { MEMBERS_MAX });
+        self.recent.push_back((took / members.max(1) as u32, took));
         if self.recent.len() == PACE_GROUPS {
             let mut sorted = Vec::from(self.recent.clone());
             sorted.sort_unstable();
@@ -140,13 +150,6 @@ impl Pace {
     fn time_behind(&self, others: usize) -> Duration {
         self.per_member * others as u32 * 5 / 4 + self.per_group * 2
     }
-}
-
-#[derive(Debug, Default)]
-struct Lane {
-    /// By arrival number.
-    requests: BTreeMap<u64, TxnRequest>,
-    pace: Pace,
 }
 
 /// The running group that a slot's lane waits for.
@@ -167,7 +170,9 @@ struct Running {
 /// The requests that wait at a coordinator, and the slots that its running groups use.
 #[derive(Debug, Default)]
 pub struct TxnQueue {
-    lanes: BTreeMap<LaneKey, Lane>,
+    /// The requests of each lane, by arrival number.
+    lanes: BTreeMap<LaneKey, BTreeMap<u64, TxnRequest>>,
+    paces: BTreeMap<LaneKey, Pace>,
     /// The lanes that may start a group.
     ready: BTreeSet<LaneKey>,
     /// The lane of each request, by deadline and arrival number.
@@ -196,13 +201,37 @@ impl TxnQueue {
     /// Queues a new request. Returns it instead if its lane is too slow for its deadline.
     pub fn admit(&mut self, request: TxnRequest, around: &Surroundings<'_>) -> Option<TxnRequest> {
         let key = self.lane_for(&request, around);
-        let needed = self.lanes.get(&key).map(|lane| lane.pace.time_behind(lane.requests.len()));
-        // The sender of a retry could only report that the outcome is unknown.
-        if !request.is_retry && around.now + needed.unwrap_or_default() > request.deadline {
+        if self.is_late(&request, key, self.waiting_in(key), around.now) {
             return Some(request);
         }
         self.insert(key, request);
         None
+    }
+
+    fn waiting_in(&self, key: LaneKey) -> usize {
+        self.lanes.get(&key).map_or(0, BTreeMap::len)
+    }
+
+    /// Whether a request would miss its deadline behind this many others. A retry is kept, or its outcome would remain unknown.
+    fn is_late(&self, request: &TxnRequest, key: LaneKey, others: usize, now: Moment) -> bool {
+        let needed = self.paces.get(&key).map(|pace| pace.time_behind(others));
+        !request.is_retry && now < request.deadline && now + needed.unwrap_or_default() > request.deadline
+    }
+
+    /// Queues a request that its group has left for a later one.
+    pub fn defer(&mut self, group: u64, request: TxnRequest, around: &Surroundings<'_>) {
+        let lane = self.running.get(&group).map(|running| running.lane);
+        if let Some(started) = lane.and_then(|lane| self.paces.get_mut(&lane)?.started.as_mut()) {
+            (started.members, started.is_limited) = (started.members.saturating_sub(1), true);
+        }
+        let needs = |lane: &LaneKey| lane.slot.is_some_and(|slot| request.start.slots.contains(&slot));
+        let own = lane.filter(|lane| needs(lane) && self.holders.contains_key(lane));
+        self.insert(own.unwrap_or_else(|| self.lane_for(&request, around)), request);
+    }
+
+    /// Drops the measurements of slots that are no longer contended.
+    pub fn forget_idle_lanes(&mut self) {
+        self.paces.retain(|key, _| self.lanes.contains_key(key) || self.holders.contains_key(key));
     }
 
     /// Queues the member of a dissolved group, ahead of later arrivals.
@@ -210,7 +239,7 @@ impl TxnQueue {
         let key = self.lane_for(&request, around);
         self.insert(key, request);
         // The group says nothing about how fast the lane moves.
-        self.lanes.entry(key).and_modify(|lane| lane.pace.started = None);
+        self.paces.entry(key).and_modify(|pace| pace.started = None);
     }
 
     /// Of several contended slots, a stuck one delays the request longest, and the one with the longest lane is likely the hot key.
@@ -218,7 +247,7 @@ impl TxnQueue {
         let shards = around.shards_of(request);
         let contended = checked_slots(request).filter_map(|slot| {
             let key = LaneKey { shards, slot: Some(slot) };
-            let waiting = self.lanes.get(&key).map_or(0, |lane| lane.requests.len());
+            let waiting = self.waiting_in(key);
             let holder = self.holders.get(&key);
             (waiting > 0 || holder.is_some()).then(|| (holder.is_some_and(|it| it.is_stuck), waiting, key))
         });
@@ -228,7 +257,7 @@ impl TxnQueue {
     fn insert(&mut self, key: LaneKey, request: TxnRequest) {
         self.bytes += request.start.body.len();
         self.deadlines.insert((request.deadline, request.number), key);
-        self.lanes.entry(key).or_default().requests.insert(request.number, request);
+        self.lanes.entry(key).or_default().insert(request.number, request);
         if key.slot.is_none() {
             self.ready.insert(key);
         }
@@ -236,8 +265,8 @@ impl TxnQueue {
 
     fn remove(&mut self, key: LaneKey, number: u64) -> Option<TxnRequest> {
         let lane = self.lanes.get_mut(&key)?;
-        let request = lane.requests.remove(&number)?;
-        if lane.requests.is_empty() {
+        let request = lane.remove(&number)?;
+        if lane.is_empty() {
             self.lanes.remove(&key);
             self.ready.remove(&key);
         }
@@ -280,19 +309,19 @@ impl TxnQueue {
 
     /// One group is enough to find out when a silent shard is back.
     fn has_enough_uncontended(&self, key: LaneKey, around: &Surroundings<'_>) -> bool {
-        let first = self.lanes.get(&key).and_then(|lane| lane.requests.values().next());
+        let first = self.lanes.get(&key).and_then(|lane| lane.values().next());
         let most = if first.is_some_and(|it| around.needs_silent_shard(it)) { 1 } else { UNCONTENDED_MAX };
         self.uncontended.get(&key.shards).is_some_and(|running| *running >= most)
     }
 
     fn fill(&mut self, forming: &mut Forming, key: LaneKey, around: &Surroundings<'_>, shed: &mut Vec<TxnRequest>) {
         while let Some(lane) = self.lanes.get(&key)
-            && let Some(request) = lane.requests.values().next()
+            && let Some(request) = lane.values().next()
         {
             let to = self.lane_for(request, around);
             let is_stuck = self.holders.get(&to).is_some_and(|holder| holder.is_stuck);
             let is_misplaced = to != key && (to.shards != key.shards || key.slot.is_none() || is_stuck);
-            let is_late = !request.is_retry && around.now + lane.pace.time_behind(0) > request.deadline;
+            let is_late = self.is_late(request, key, 0, around.now);
             // Without a conflict, a slow member would delay requests that do not have to wait for it.
             let is_alone = request.is_alone || key.slot.is_none() && !request.is_light;
             if !is_misplaced && !is_late && !forming.has_room_for(request, is_alone) {
@@ -319,7 +348,9 @@ impl TxnQueue {
         if let Some(slot) = key.slot {
             self.holders.insert(key, holder);
             running.slots.push(slot);
-            self.lanes.get_mut(&key).into_iter().for_each(|lane| lane.pace.note_start(forming.members.len(), now));
+            let started =
+                Started { at: now, members: forming.members.len(), is_limited: self.lanes.contains_key(&key) };
+            self.paces.entry(key).or_default().note_start(started);
         } else {
             *self.uncontended.entry(key.shards).or_default() += 1;
         }
@@ -371,6 +402,6 @@ impl TxnQueue {
     }
 
     pub fn into_requests(self) -> impl Iterator<Item = TxnRequest> {
-        self.lanes.into_values().flat_map(|lane| lane.requests.into_values())
+        self.lanes.into_values().flat_map(BTreeMap::into_values)
     }
 }

@@ -242,6 +242,22 @@ fn what_cannot_meet_its_deadline_is_refused_on_arrival_and_the_rest_is_answered(
 }
 
 #[test]
+fn members_with_large_replies_are_spread_over_several_groups_in_order() {
+    let mut pair = Pair::new();
+    let (hot, large) = (pair.of_a[0].clone(), pair.of_b[1].clone());
+    for id in 1..=8 {
+        let second = if id == 1 { format!("SETRANGE {large} 2000000 x") } else { format!("GET {large}") };
+        let request = pair.a.transaction(id, &[format!("INCR {hot}"), second]);
+        pair.a.txn.coordinate(request);
+    }
+    pair.run(30);
+    pair.assert_idle();
+    assert_eq!(pair.answered(), Vec::from_iter(1..=8));
+    assert!(pair.a.replies.iter().all(|(id, reply)| reply.starts_with(&format!("*2 :{id} "))));
+    assert!(pair.b.keyspace.ledger().last_lock() > 3 && pair.a.txn.counts().restarts == 0);
+}
+
+#[test]
 fn a_blocked_client_is_served_before_a_later_member_can_take_its_element() {
     for (second, reply, grouped) in [("LPOP", "*2 :3 $-1", 0), ("TYPE", "*2 :3 +list", 2)] {
         let mut pair = Pair::new();
