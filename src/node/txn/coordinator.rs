@@ -425,7 +425,7 @@ impl Coordinator {
             self.counts.restarts += 1;
             return self.dissolve(group, Approach::AT_ONCE, context);
         }
-        self.queue.end(group.id);
+        self.queue.complete(group.id, group.members.len(), context.now);
         self.counts.decided += group.members.len() as u64;
         self.counts.grouped += if is_answered { group.members.len() as u64 } else { 0 };
         group.members.iter().for_each(|member| self.counts.took += context.now.since(member.came));

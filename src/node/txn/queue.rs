@@ -112,19 +112,9 @@ fn checked_slots(request: &TxnRequest) -> impl Iterator<Item = Slot> {
     request.start.slots.iter().copied().take(CHECKED_SLOTS_MAX)
 }
 
-/// The latest group of a lane.
-#[derive(Clone, Copy, Debug)]
-struct Started {
-    at: Moment,
-    members: usize,
-    /// Whether it left requests behind. If not, it could have been as large as any.
-    is_limited: bool,
-}
-
 /// How fast a lane moves.
 #[derive(Debug, Default)]
 struct Pace {
-    started: Option<Started>,
     /// For recent groups, the time per member and in total.
     recent: VecDeque<(Duration, Duration)>,
     /// The median of `recent`, or zero while there are too few.
@@ -133,10 +123,7 @@ struct Pace {
 }
 
 impl Pace {
-    fn note_start(&mut self, started: Started) {
-        let Some(before) = self.started.replace(started) else { return };
-        let (took, members) =
-            (started.at.since(before.at), if before.is_limited { before.members } else { MEMBERS_MAX });
+    fn note_group(&mut self, took: Duration, members: usize) {
         self.recent.push_back((took / members.max(1) as u32, took));
         if self.recent.len() == PACE_GROUPS {
             let mut sorted = Vec::from(self.recent.clone());
@@ -165,6 +152,9 @@ struct Running {
     lane: LaneKey,
     /// The slots whose holder it may be.
     slots: Vec<Slot>,
+    since: Moment,
+    /// Whether it left requests behind. If not, it could have been as large as any.
+    is_limited: bool,
 }
 
 /// The requests that wait at a coordinator, and the slots that its running groups use.
@@ -220,10 +210,10 @@ impl TxnQueue {
 
     /// Queues a request that its group has left for a later one.
     pub fn defer(&mut self, group: u64, request: TxnRequest, around: &Surroundings<'_>) {
-        let lane = self.running.get(&group).map(|running| running.lane);
-        if let Some(started) = lane.and_then(|lane| self.paces.get_mut(&lane)?.started.as_mut()) {
-            (started.members, started.is_limited) = (started.members.saturating_sub(1), true);
-        }
+        let lane = self.running.get_mut(&group).map(|running| {
+            running.is_limited = true;
+            running.lane
+        });
         let needs = |lane: &LaneKey| lane.slot.is_some_and(|slot| request.start.slots.contains(&slot));
         let own = lane.filter(|lane| needs(lane) && self.holders.contains_key(lane));
         self.insert(own.unwrap_or_else(|| self.lane_for(&request, around)), request);
@@ -236,10 +226,7 @@ impl TxnQueue {
 
     /// Queues the member of a dissolved group, ahead of later arrivals.
     pub fn put_back(&mut self, request: TxnRequest, around: &Surroundings<'_>) {
-        let key = self.lane_for(&request, around);
-        self.insert(key, request);
-        // The group says nothing about how fast the lane moves.
-        self.paces.entry(key).and_modify(|pace| pace.started = None);
+        self.insert(self.lane_for(&request, around), request);
     }
 
     /// Of several contended slots, a stuck one delays the request longest, and the one with the longest lane is likely the hot key.
@@ -344,13 +331,10 @@ impl TxnQueue {
         for slot in &slots {
             self.holders.entry(LaneKey { slot: Some(*slot), ..key }).or_insert(holder);
         }
-        let mut running = Running { lane: key, slots };
+        let mut running = Running { lane: key, slots, since: now, is_limited: self.lanes.contains_key(&key) };
         if let Some(slot) = key.slot {
             self.holders.insert(key, holder);
             running.slots.push(slot);
-            let started =
-                Started { at: now, members: forming.members.len(), is_limited: self.lanes.contains_key(&key) };
-            self.paces.entry(key).or_default().note_start(started);
         } else {
             *self.uncontended.entry(key.shards).or_default() += 1;
         }
@@ -368,7 +352,16 @@ impl TxnQueue {
         }
     }
 
-    /// Called when a group was decided, refused or dissolved.
+    /// Ends a group that was decided with this many members, and notes how long it took.
+    pub fn complete(&mut self, group: u64, members: usize, now: Moment) {
+        if let Some(running) = self.running.get(&group).filter(|running| running.lane.slot.is_some()) {
+            let members = if running.is_limited { members } else { MEMBERS_MAX };
+            self.paces.entry(running.lane).or_default().note_group(now.since(running.since), members);
+        }
+        self.end(group);
+    }
+
+    /// Ends a group, so that the lanes that wait for it can proceed.
     pub fn end(&mut self, group: u64) {
         let Some(Running { lane, slots }) = self.running.remove(&group) else { return };
         self.release(group, lane.shards, slots.into_iter());
