@@ -363,7 +363,7 @@ impl TxnQueue {
 
     /// Ends a group, so that the lanes that wait for it can proceed.
     pub fn end(&mut self, group: u64) {
-        let Some(Running { lane, slots }) = self.running.remove(&group) else { return };
+        let Some(Running { lane, slots, .. }) = self.running.remove(&group) else { return };
         self.release(group, lane.shards, slots.into_iter());
         if lane.slot.is_none() {
             self.uncontended.entry(lane.shards).and_modify(|running| *running -= 1);
