@@ -57,7 +57,8 @@ impl Pair {
 
     /// Locks a key of the participant for a coordinator that never answers.
     fn jam(&mut self, in_b: usize) -> LockName {
-        let name = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
+        // All messages go to the other leader here, which is silent about later terms.
+        let name = LockName { coordinator: ShardId(9), term: Term(9), attempt: 1, part: 0 };
         let mut room = Vec::new();
         let slots = SlotList::new(&[Slot::of_key(self.of_b[in_b].as_bytes())], &mut room);
         self.b.hear(name.coordinator, &[TxnBody::Lock { name, slots, patience_ms: 0, operations: &[] }.encoded()]);
