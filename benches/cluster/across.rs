@@ -61,7 +61,7 @@ impl Exchange {
 
     fn script(source: &str, args: &[&str], lines: usize) -> Self {
         let sha = Sha::of(source.as_bytes()).hex();
-        Self { request: command(&[&["EVALSHA", &String::from_utf8_lossy(&sha)], args].concat()), lines }
+        Self { request: command(&[&["EVALSHA", &*String::from_utf8_lossy(&sha)][..], args].concat()), lines }
     }
 }
 
@@ -251,7 +251,7 @@ fn main() -> ExitCode {
     let (mut crowd, terms_before, mut errors) = (Clients::connect(cluster.proxy_port, CROWD), terms(&cluster), 0);
     for (is_script, is_first) in [(false, true), (false, false), (true, true), (true, false)] {
         let hot = &*of_first[CROWD];
-        let exchanges = Vec::from_iter(of_last[..CROWD].iter().map(|own| {
+        let exchanges = Vec::from_iter(of_last[..CROWD].iter().map(String::as_str).map(|own| {
             let keys = if is_first { [hot, own] } else { [own, hot] };
             match is_script {
                 true => Exchange::script(TWO_INCREMENTS, &["2", keys[0], keys[1]], 3),
