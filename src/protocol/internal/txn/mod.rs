@@ -13,7 +13,7 @@ pub use by_key::{Taking, for_one_key, is_nothing, taking};
 pub use directive::{CollectCursor, Directive, PREDICTION_FROM, PrepareReport};
 pub use message::{LockName, SlotList, TxnBody, TxnMessage};
 pub use operation::{Operation, OperationAnswer};
-pub use step::{LockDecision, TxnStep};
+pub use step::{DecidedWrite, GROUPS_FROM, LockDecision, TxnStep};
 
 use crate::topology::Level;
 
