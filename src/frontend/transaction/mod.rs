@@ -6,6 +6,7 @@
 //!
 //! Invariants: a broken transaction (one whose `EXEC` will abort) holds no requests; a transaction is never sent after a failed `WATCH`.
 
+mod all_keys;
 mod memory;
 mod multi;
 
@@ -128,6 +129,8 @@ pub struct Transaction {
     first_queued: Option<Slot>,
     /// Whether a queued request covers all keys, so that the transaction involves every slot.
     is_about_all: bool,
+    /// Whether a queued `SCAN` or `SORT` may reach slots that are not known in advance.
+    may_reach_others: bool,
     pub(super) scripts: super::scripts::QueuedScripts,
 }
 
@@ -206,7 +209,7 @@ impl Transaction {
         if let Some(queue) = &mut self.queue {
             let count = queue.count;
             *queue = Queue { broken: true, count, ..Queue::default() };
-            self.is_about_all = false;
+            (self.is_about_all, self.may_reach_others) = (false, false);
             self.bytes = self.watched.keys().map(|(_, key)| key.len() + ITEM_BYTES).sum();
         }
     }
@@ -251,7 +254,8 @@ impl Transaction {
         !self.watched.is_empty()
     }
 
-    /// The single shard that owns `slots` and all slots of the transaction, or `None` if there are no slots.
+    /// The single shard that owns `slots` and the transaction's first slot, or `None` if there are no slots. Only `EXEC` checks all of its
+    /// slots: doing so for each queued request would take quadratic time.
     ///
     /// # Errors
     /// The slots span several shards, or a slot's owner is unknown.
@@ -261,7 +265,7 @@ impl Transaction {
         owner: impl Fn(Slot) -> Option<S>,
     ) -> Result<Option<S>, Misplaced> {
         let mut shard = None;
-        for slot in slots.chain(self.slots()) {
+        for slot in slots.chain(self.first_slot()) {
             let owner = owner(slot).ok_or(Misplaced::NoOwner)?;
             if *shard.get_or_insert(owner) != owner {
                 return Err(Misplaced::SeveralShards);
@@ -307,6 +311,7 @@ impl Transaction {
         }
         queue.writes |= spec.is_write() || spec.publishes() || is_call(args.bytes());
         self.is_about_all |= spec.is_about_all_slots(selection.database);
+        self.may_reach_others |= spec.route == Route::Cursor && !selection.database.is_whole() || spec.reads_other_slots(args, selection.database);
         if spec.route == Route::Connection {
             queue.plan.add_here(queue.count - 1, args.bytes());
         } else {

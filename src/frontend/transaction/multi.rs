@@ -118,7 +118,7 @@ impl<B: Backend> Frontend<B> {
         self.write_here(id, |reply| reply.error(error))
     }
 
-    /// The single shard that owns these slots and all slots of the client's transaction.
+    /// The single shard that owns these slots and the first slot of the client's transaction.
     fn shard_with(&mut self, id: ClientId, slots: impl Iterator<Item = Slot>) -> Result<Option<ShardIndex>, Misplaced> {
         let (backend, client) = (&self.backend, &mut self.clients[id]);
         client.session.transaction_mut().shard_with(slots, |slot| backend.owner(slot))
@@ -138,7 +138,7 @@ impl<B: Backend> Frontend<B> {
     ) -> Taken {
         let before = self.next_selection(id);
         let selection = selected(args, before).filter(|_| self.backend.has_databases() == Some(true)).unwrap_or(before);
-        let is_of_all = spec.is_beyond_locks(selection.database);
+        let is_of_all = spec.is_beyond_locks(selection.database) && !self.coordinates_all_keys();
         let is_of_servers = B::ExternalServers::SUPPORT.is_some_and(|it| it.executes(spec));
         if is_of_all && self.backend.shards().nth(1).is_some() || is_of_servers {
             return self.refuse_queued(id, &errors::every_shard_in_multi(spec.name));
@@ -178,8 +178,14 @@ impl<B: Backend> Frontend<B> {
 
     /// Routes the transaction again, because slot ownership may have changed since its requests were queued.
     fn take_exec(&mut self, id: ClientId, spec: &'static CommandSpec) -> Taken {
-        let placed = self.shard_with(id, std::iter::empty());
-        let concerns_shard = self.clients[id].session.transaction_mut().concerns_shard();
+        let coordinates_all_keys = self.coordinates_all_keys();
+        let (backend, transaction) = (&self.backend, self.clients[id].session.transaction_mut());
+        let placed = if transaction.may_reach_others && coordinates_all_keys {
+            Err(Misplaced::SeveralShards)
+        } else {
+            transaction.shard_with(transaction.slots(), |slot| backend.owner(slot))
+        };
+        let concerns_shard = transaction.concerns_shard();
         let shard = match placed {
             Ok(None) if concerns_shard => self.backend.shards().next().ok_or(Misplaced::NoOwner).map(Some),
             placed => placed,
@@ -189,7 +195,7 @@ impl<B: Backend> Frontend<B> {
         let destination = match shard {
             Ok(shard) => Ok(shard.map(|shard| Destination::Shard(Place { shard, slot, many }))),
             Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
-                let Ok(coordinator) = self.find_coordinator(id, slot) else { return Taken::Later };
+                let Ok(coordinator) = self.find_coordinator(id, slot.or_else(|| Slot::all().next())) else { return Taken::Later };
                 coordinator.map(Some).ok_or(Misplaced::NoOwner)
             }
             Err(misplaced) => Err(misplaced),

@@ -37,6 +37,8 @@ pub struct Eviction {
     loaded: Stamp,
     /// Reads not yet reported to the other replicas.
     reads: RefCell<Vec<u8>>,
+    /// Set in a scratch keyspace. Its reads look like logged ones, but no other replica sees them.
+    is_scratch: bool,
     sampler: RefCell<sampling::Sampler>,
     /// What eviction removed since the last `take_evicted`, or `None` if no eviction entry was applied.
     evicted: Option<Holding>,

@@ -36,7 +36,7 @@ impl Eviction {
         };
         record.accessed.set(after);
         let mut reads = self.reads.borrow_mut();
-        if is_news && !is_logged && reads.len() < UNREPORTED_BYTES_MAX {
+        if is_news && (!is_logged || self.is_scratch) && reads.len() < UNREPORTED_BYTES_MAX {
             Address { slot: database.slot(record.key.as_bytes()), database, position: record.position }
                 .encode(&mut reads);
             reads.push(after.counter().unwrap_or(0));
@@ -56,6 +56,21 @@ impl Keyspace {
     /// Takes the reads to report to the other replicas, if any.
     pub fn take_reads(&mut self) -> Option<Vec<u8>> {
         Some(self.eviction.reads.take()).filter(|reads| !reads.is_empty())
+    }
+
+    /// Makes this scratch keyspace collect its reads for `state`, whose slots it copies.
+    pub(in crate::keyspace) fn track_reads_for(&mut self, state: &Self) {
+        self.set_policy(state.eviction.policy);
+        (self.eviction.is_scratch, self.eviction.loaded) = (true, state.eviction.loaded);
+    }
+
+    /// Counts the reads of a scratch keyspace as this replica's own, including those of records that the scratch keyspace has copied.
+    pub(in crate::keyspace) fn adopt_reads(&self, scratch: &mut Self) {
+        let Some(reads) = scratch.take_reads() else { return };
+        self.merge_reads(&reads, self.log_time());
+        let mut unreported = self.eviction.reads.borrow_mut();
+        let room = UNREPORTED_BYTES_MAX.saturating_sub(unreported.len());
+        unreported.extend_from_slice(&reads[..room.min(reads.len())]);
     }
 
     /// Merges reads reported by another replica. They are stamped with the local time, so clocks need not agree.

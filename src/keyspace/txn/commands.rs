@@ -6,14 +6,17 @@
 //! | several, and it works key by key (`DEL`, `MSET`, `BLPOP`, `XREAD`) | a command and a reply for each key |
 //! | several, and it moves an element (`LMOVE`, `SMOVE`) | the element |
 //! | several, any other command | the values go to the part with the largest ones (the host), which returns those that changed |
+//!
+//! `all_keys`, `scan` and `sort` handle the commands that use keys without naming them.
 
 use std::collections::BTreeMap;
 
 use super::parts::{Asked, Halt, Parts, Purpose};
+use crate::keyspace::apply::call::ErrorReply;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::txn::{
-    Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, is_nothing, taking,
+    ALL_KEYS_FROM, Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, is_nothing, taking,
 };
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, integer, is_error, is_null};
@@ -23,6 +26,8 @@ use crate::topology::{Database, Selection, ShardId, Slot};
 
 /// Values up to this length are fetched eagerly, before the host of the command is chosen.
 const SHORT_BYTES_MAX: u32 = 16 << 10;
+/// The timeouts allow extra time for an operation on values of at least this size.
+const HEAVY_BYTES_MIN: u64 = 256 << 10;
 /// The length of the RESP header of a one-element array or map.
 const HEAD_OF_ONE: usize = 4;
 
@@ -37,6 +42,12 @@ pub(super) enum PendingReply {
 }
 
 impl PendingReply {
+    pub fn error(error: &ErrorReply) -> Self {
+        let mut reply = Vec::new();
+        error.write(&mut ReplyWriter::new(&mut reply, false));
+        Self::Ready(reply)
+    }
+
     /// Appends the reply to `out`, if all answers have arrived.
     pub fn write(&self, parts: &Parts, out: &mut Vec<u8>) -> Result<(), Halt> {
         let each = match self {
@@ -74,6 +85,8 @@ pub(super) struct TxnCall<'a> {
     pub args: Args<'a>,
     pub selection: Selection,
     pub resp3: bool,
+    /// Whether a script calls it.
+    pub is_script: bool,
 }
 
 impl TxnCall<'_> {
@@ -83,9 +96,7 @@ impl TxnCall<'_> {
         // Check all keys first, or one key could be written while another is rejected.
         let most = self.parts.key_bytes_max;
         if spec.is_write() && spec.key_positions(args).any(|at| args.get(at).len() > most) {
-            let mut reply = Vec::new();
-            ReplyWriter::new(&mut reply, false).error(&errors::too_large("the key", most));
-            return Ok(PendingReply::Ready(reply));
+            return Ok(PendingReply::error(&errors::too_large("the key", most).into()));
         }
         self.parts.rewind();
         self.parts.cover(spec.slots(args, self.selection), owner);
@@ -96,6 +107,8 @@ impl TxnCall<'_> {
         let by_key: Option<Vec<_>> = taking(spec).filter(|_| !is_of_one).and_then(|_| by_key.collect());
         let reply = match (spec.route, taking(spec), by_key) {
             _ if spec.publishes() => self.publish()?,
+            _ if spec.is_beyond_locks(self.selection.database) => self.over_all_keys(owner)?,
+            _ if self.is_sorted_here() => self.sort(owner)?,
             _ if is_of_one => PendingReply::Of(self.command(first, self.purpose(), args.bytes())?),
             (Route::Split(merge), ..) => self.split(merge)?,
             (_, Some(Taking::Moving), _) => self.move_element()?,
@@ -114,11 +127,11 @@ impl TxnCall<'_> {
     }
 
     /// The part that holds the key at argument `position`.
-    fn part_at(&self, position: usize) -> usize {
+    pub(super) fn part_at(&self, position: usize) -> usize {
         self.parts.of(self.selection.database.slot(self.args.get(position)))
     }
 
-    fn command(&mut self, part: usize, purpose: Purpose, request: &[u8]) -> Result<Asked, Halt> {
+    pub(super) fn command(&mut self, part: usize, purpose: Purpose, request: &[u8]) -> Result<Asked, Halt> {
         let (selection, resp3, seed) = (self.selection, self.resp3, self.parts.seed());
         self.parts.ask(part, purpose, Operation::Command { selection, resp3, seed, request })
     }
@@ -132,7 +145,7 @@ impl TxnCall<'_> {
     }
 
     /// Queues the command `name` for the key at `position`, with `more` as further arguments.
-    fn of_key(&mut self, purpose: Purpose, name: &str, position: usize, more: &[&[u8]]) -> Result<Asked, Halt> {
+    pub(super) fn of_key(&mut self, purpose: Purpose, name: &str, position: usize, more: &[&[u8]]) -> Result<Asked, Halt> {
         let words = [&[name.as_bytes(), self.args.get(position)], more].concat();
         self.command(self.part_at(position), purpose, &request_of(&words))
     }
@@ -229,13 +242,15 @@ impl TxnCall<'_> {
         }
         let mut loans = Vec::new();
         for ((database, key), is_read) in keys {
-            loans.push((database, key, self.borrow(database, key, if is_read { SHORT_BYTES_MAX } else { 0 })?));
+            let lend = Operation::Lend { database, key, bytes_max: if is_read { SHORT_BYTES_MAX } else { 0 } };
+            loans.push((database, key, self.parts.ask(self.parts.of(database.slot(key)), Purpose::Answer, lend)?));
         }
-        let host = self.choose_host(&loans)?;
+        let (host, large_bytes) = self.choose_host(&loans)?;
         loans.retain(|(database, key, _)| self.parts.of(database.slot(key)) != host);
         for (database, key, loan) in &mut loans {
-            if let OperationAnswer::TooLong { .. } = self.parts.answer(*loan)? {
-                *loan = self.borrow(*database, key, TRAVEL_BYTES_MAX as u32)?;
+            if let OperationAnswer::TooLong { bytes } = self.parts.answer(*loan)? {
+                let lend = Operation::Lend { database: *database, key, bytes_max: TRAVEL_BYTES_MAX as u32 };
+                *loan = self.ask_heavy(self.parts.of(database.slot(key)), bytes, lend)?;
             }
         }
         let mut guests = Vec::new();
@@ -248,7 +263,7 @@ impl TxnCall<'_> {
         }
         let (selection, resp3, seed, request) = (self.selection, self.resp3, self.parts.seed(), self.args.bytes());
         let hosted = Operation::Host { selection, resp3, seed, request, guests: &guests };
-        let hosted = self.parts.ask(host, Purpose::Answer, hosted)?;
+        let hosted = self.ask_heavy(host, large_bytes, hosted)?;
         let (reply, changes) = match self.parts.answer(hosted)? {
             OperationAnswer::Hosted { reply, changes } => (reply.to_vec(), changes.to_vec()),
             OperationAnswer::TooLong { bytes } => return Err(Halt::TooLong(bytes)),
@@ -262,20 +277,27 @@ impl TxnCall<'_> {
         Ok(PendingReply::Ready(reply))
     }
 
-    fn borrow(&mut self, database: Database, key: &[u8], bytes_max: u32) -> Result<Asked, Halt> {
-        self.parts.ask(self.parts.of(database.slot(key)), Purpose::Answer, Operation::Lend { database, key, bytes_max })
+    /// Asks for the answer to an operation that processes about `bytes` of values.
+    fn ask_heavy(&mut self, part: usize, bytes: u64, operation: Operation<'_>) -> Result<Asked, Halt> {
+        if bytes < HEAVY_BYTES_MIN || self.parts.level < ALL_KEYS_FROM {
+            return self.parts.ask(part, Purpose::Answer, operation);
+        }
+        let bytes = bytes.min(TRAVEL_BYTES_MAX as u64) as u32;
+        self.parts.ask(part, Purpose::Answer, Operation::Heavy { bytes, operation: &operation.encoded() })
     }
 
-    /// Picks the part with the most bytes not yet fetched. `SORT` runs at its first key, because its patterns refer to keys in that slot.
-    fn choose_host(&self, loans: &[(Database, &[u8], Asked)]) -> Result<usize, Halt> {
+    /// Picks the part with the most bytes not yet fetched, and also returns their total over all parts. `SORT` runs at its first key,
+    /// because its patterns refer to keys in that slot.
+    fn choose_host(&self, loans: &[(Database, &[u8], Asked)]) -> Result<(usize, u64), Halt> {
         let mut unlent: BTreeMap<usize, u64> = BTreeMap::new();
         for (database, key, loan) in loans {
             if let OperationAnswer::TooLong { bytes } = self.parts.answer(*loan)? {
                 *unlent.entry(self.parts.of(database.slot(key))).or_default() += bytes;
             }
         }
-        let largest = unlent.into_iter().max_by_key(|(_, bytes)| *bytes).filter(|_| self.spec.name != "sort");
+        let total = unlent.values().sum();
+        let largest = unlent.into_iter().max_by_key(|(_, bytes)| *bytes).filter(|_| !self.spec.is_sort());
         let first = || self.spec.slots(self.args, self.selection).next().map_or(0, |slot| self.parts.of(slot));
-        Ok(largest.map_or_else(first, |(part, _)| part))
+        Ok((largest.map_or_else(first, |(part, _)| part), total))
     }
 }

@@ -53,6 +53,14 @@ impl Store {
     }
 }
 
+/// Serializes a value that the coordinator has built. It has no expiries, so it needs no clocks.
+pub(super) fn lend_new(value: &Value) -> Vec<u8> {
+    let clocks = SlotClocks { date_ms: 0, elapsed_ms: 0, lease_ms: 0, version: 0 };
+    let mut lent = LentHead { clocks, distance_ms: 0, expire_at: 0, form: value.stream_form(), size: value.stream_size() }.encoded();
+    value.write_stream(StreamPlace::default(), usize::MAX / 2, &mut lent);
+    lent
+}
+
 impl KeyWriter<'_> {
     /// Sets a key of the selected database to a value serialized by `lend`.
     pub(super) fn put_lent(&mut self, key: &[u8], mut lent: &[u8]) {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::scan::ScanStreak;
 use crate::keyspace::apply::events::{EventClass, Recording};
 use crate::keyspace::commands::keys::SlotHolds;
 use crate::keyspace::store::StoreHeader;
@@ -15,6 +16,7 @@ use crate::keyspace::{Apply, Keyspace, Store};
 use crate::protocol::command::resolve;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Selection, Slot};
@@ -28,6 +30,7 @@ pub struct Prepared {
     room_bytes: i64,
     /// If set, all further operations get this answer without being run.
     refusal: Option<OperationAnswer<'static>>,
+    streak: ScanStreak,
 }
 
 /// A reusable keyspace for preparing operations. It owns no slots between calls.
@@ -48,7 +51,8 @@ impl Keyspace {
         let slots = lock.slots.iter().map(|slot| Some((*slot, self.slots()[slot.index()].clone()?)));
         // A full node still accepts commands that free memory, such as `RENAME`.
         let room_bytes = i64::try_from(room_bytes.max(TRAVEL_BYTES_MAX as u64)).unwrap_or(i64::MAX);
-        Some(Prepared { slots: slots.collect::<Option<_>>()?, moment: lock.moment, room_bytes, refusal: None })
+        let (slots, streak) = (slots.collect::<Option<_>>()?, ScanStreak::default());
+        Some(Prepared { slots, moment: lock.moment, room_bytes, refusal: None, streak })
     }
 }
 
@@ -65,7 +69,7 @@ impl Apply<'_> {
     }
 
     /// Appends the answer to an operation, unless the answers would be too long.
-    fn prepare_one(&mut self, operation: Operation<'_>, answers: &mut Vec<u8>) -> Result<(), OperationAnswer<'static>> {
+    fn prepare_one(&mut self, operation: Operation<'_>, streak: &mut ScanStreak, answers: &mut Vec<u8>) -> Result<(), OperationAnswer<'static>> {
         let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
         let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let answer = match operation {
@@ -87,8 +91,11 @@ impl Apply<'_> {
             }),
             Operation::Lend { database, key, bytes_max } => {
                 let key = FullKey::new(database, key);
-                let lent = self.live(key, self.log_time()).map(|record| self.lend(key, record, bytes_max as usize));
-                match lent {
+                let record = self.live(key, self.log_time());
+                if let Some(record) = record.filter(|_| bytes_max > 0) {
+                    self.eviction.note_read(&self.store, database, record, self.log_time(), false);
+                }
+                match record.map(|record| self.lend(key, record, bytes_max as usize)) {
                     None => OperationAnswer::Nothing,
                     Some(Err(bytes)) => OperationAnswer::TooLong { bytes },
                     Some(Ok(value)) => {
@@ -104,7 +111,25 @@ impl Apply<'_> {
                     Err(bytes) => OperationAnswer::TooLong { bytes },
                 }
             }
-            Operation::Put { .. } | Operation::Remove { .. } | Operation::Event { .. } | Operation::Publish { .. } => {
+            Operation::Survey { selection, resp3, seed, request } => {
+                self.operate(Operation::Command { selection, resp3, seed, request }, &mut reply);
+                OperationAnswer::Reply { reply: &reply }
+            }
+            Operation::Scan { database, is_alone, request } if parse_array(request, &mut spans).is_ok() => {
+                match self.scan_part(database, Args::new(request, &spans), is_alone.then_some(streak), &mut changes) {
+                    Ok(next) => OperationAnswer::Scanned { next, keys: &changes },
+                    Err(error) => {
+                        error.write(&mut ReplyWriter::new(&mut reply, false));
+                        OperationAnswer::Reply { reply: &reply }
+                    }
+                }
+            }
+            Operation::Heavy { operation, .. } => match Operation::decoded(operation) {
+                Some(inner @ (Operation::Lend { .. } | Operation::Host { .. })) => return self.prepare_one(inner, streak, answers),
+                _ => OperationAnswer::Nothing,
+            },
+            Operation::Scan { .. } => OperationAnswer::Nothing,
+            Operation::Put { .. } | Operation::Remove { .. } | Operation::Event { .. } | Operation::Publish { .. } | Operation::Flush { .. } => {
                 self.operate(operation, &mut reply);
                 OperationAnswer::Nothing
             }
@@ -169,19 +194,20 @@ impl ScratchKeyspace {
     pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
         let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
         scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
-        scratch.set_policy(state.eviction.policy());
+        scratch.track_reads_for(state);
         trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
         let mut count = 0;
         for operation in Operation::all_in(operations) {
             let before = scratch.usage().bytes.cast_signed();
             trial.refusal = trial.refusal.or((trial.room_bytes < 0).then_some(OperationAnswer::NoRoom));
             trial.refusal =
-                trial.refusal.or_else(|| scratch.with_context(|apply, _| apply.prepare_one(operation, answers)).err());
+                trial.refusal.or_else(|| scratch.with_context(|apply, _| apply.prepare_one(operation, &mut trial.streak, answers)).err());
             trial.refusal.iter().for_each(|refusal| refusal.put(answers));
             trial.room_bytes = trial.room_bytes.saturating_sub(scratch.usage().bytes.cast_signed() - before);
             count += 1;
         }
         trial.slots = scratch.store.take_all();
+        state.adopt_reads(scratch);
         drop(scratch.take_garbage());
         scratch.recorder.truncate(0);
         count

@@ -134,6 +134,8 @@ told_apart! {
     Eval Eval_Ro FCall FCall_Ro Script
     // They wait for entries, or are answered without a shard.
     XGroup XInfo XRead XReadGroup
+    // Their patterns name further keys.
+    Sort Sort_Ro
     // Special undo handling.
     Append
 }

@@ -8,6 +8,7 @@ mod id;
 mod keys;
 pub mod lookup;
 mod slots;
+mod sort_pattern;
 mod stream_read;
 mod table;
 mod task_take;
@@ -20,6 +21,7 @@ pub use lookup::{
     CommandError, all, all_with_foreign, by_id, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign,
 };
 pub use slots::KeySlots;
+pub use sort_pattern::SortPattern;
 pub use stream_read::StreamRead;
 pub use task_take::TakeRequest;
 

@@ -49,7 +49,7 @@ impl CommandSpec {
         matches!(self.route, Route::EveryShard(_)) && !self.is_about_home(database)
     }
 
-    /// Whether it covers all slots, at once or with a cursor. No lock can cover such a command.
+    /// Whether it covers all slots, at once or with a cursor. In a cross-shard transaction, such a command locks every shard.
     pub const fn is_beyond_locks(&self, database: Database) -> bool {
         matches!(self.route, Route::EveryShard(_) | Route::Cursor) && !self.is_about_home(database)
     }

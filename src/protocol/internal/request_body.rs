@@ -85,13 +85,16 @@ impl RequestBody<'_> {
         {
             found = sent.watched().map(|(database, key, _)| database.slot(key)).find(&mut is_it);
         }
-        let is_about_all = found.is_none()
-            && self.any_selected(selection, spans, |args, selection| {
+        let mut is_about_all = false;
+        if found.is_none() {
+            self.any_selected(selection, spans, |args, selection| {
                 let Ok(spec) = resolve(args) else { return false };
-                found = spec.slots(args, selection).find(&mut is_it);
                 // Outside a transaction, such a command is sent with an explicit set of slots.
-                found.is_some() || matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
+                is_about_all |= matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database);
+                found = spec.slots(args, selection).find(&mut is_it);
+                found.is_some()
             });
+        }
         found.or_else(|| is_about_all.then(|| Slot::all().find(is_it)).flatten())
     }
 }
@@ -137,6 +140,7 @@ mod tests {
         };
         assert_eq!(exec(&["GET b", "PING", "SET a 1"]), [c, b, a], "what is watched comes first");
         assert_eq!(exec(&["GET b", "DBSIZE"]).len(), 2 + Slot::all().count());
+        assert_eq!(exec(&["DBSIZE", "GET b"])[..2], [c, b], "named keys precede the other slots");
         let [one, two] = ["db1", "db2"].map(|name| Slot::of_key(name.as_bytes()));
         assert_eq!(exec(&["SELECT 1", "GET b", "DBSIZE", "MOVE a 0"]), [c, one, one, one, a]);
         assert_eq!(slots(RequestBody::Command(&request("COPY a b DB 1 REPLACE DB 2"))), [a, two]);

@@ -1,6 +1,7 @@
 //! What clients see: commands, protocols, users and limits.
 
 mod across;
+mod all_keys;
 mod beanstalk;
 mod blocking;
 mod commands;

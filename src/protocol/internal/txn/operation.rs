@@ -4,8 +4,11 @@
 //! (`work`). On commit, the write set is applied to the real slots, with the same effect as on the copy.
 
 use crate::protocol::internal::pubsub::EventClass;
-use crate::protocol::wire::{Wire, wire_enum};
-use crate::topology::{Database, Selection};
+use crate::protocol::wire::{Wire, wire_enum, wire_struct};
+use crate::topology::{Database, Level, Selection};
+
+/// The feature level that introduces `Survey`, `Scan`, `Flush` and `Heavy`, and with them commands over all keys under locks.
+pub const ALL_KEYS_FROM: Level = Level(2);
 
 wire_enum! {
     pub enum Operation<'a> {
@@ -26,6 +29,14 @@ wire_enum! {
         Event { class: EventClass, name: &'a [u8], database: Database, key: &'a [u8] } = 7,
         /// Publishes a script's message.
         Publish { is_sharded: bool, channel: &'a [u8], body: &'a [u8] } = 8,
+        /// Executes `KEYS`, `DBSIZE` or `RANDOMKEY` on all slots of the lock.
+        Survey { selection: Selection, resp3: bool, seed: u64, request: &'a [u8] } = 16,
+        /// Lists a page of keys for a `SCAN` request. If `is_alone`, it stops at the first slot of another lock instead of skipping it.
+        Scan { database: Database, is_alone: bool, request: &'a [u8] } = 17,
+        /// Empties one database, or all, in these [slots](crate::protocol::internal::coverage).
+        Flush { database: Option<Database>, slots: &'a [u8] } = 18,
+        /// An encoded `Lend` or `Host` that processes about this many bytes of values, so that its answer takes longer than its size suggests.
+        Heavy { bytes: u32, operation: &'a [u8] } = 19,
     }
 }
 
@@ -44,10 +55,29 @@ wire_enum! {
         Hosted { reply: &'a [u8], changes: &'a [u8] } = 5,
         /// Not executed, because earlier operations exceeded the available memory.
         NoRoom = 6,
+        /// A page of [`ScannedKey`]s in cursor order, and the cursor at which it ends: `u64::MAX` after the last slot.
+        Scanned { next: u64, keys: &'a [u8] } = 16,
+    }
+}
+
+wire_struct! {
+    /// A key that a scan has visited.
+    pub struct ScannedKey<'a> {
+        /// The cursor at which a scan begins with this key.
+        pub cursor: u64,
+        /// How many visited keys it stands for: itself, and the unlisted ones before it.
+        pub weight: u32,
+        /// Its name, if it matches.
+        pub key: Option<&'a [u8]>,
     }
 }
 
 impl<'a> Operation<'a> {
+    /// The size of the stored values that these encoded operations are known to process. Timeouts must allow for it.
+    pub fn heavy_bytes(operations: &'a [u8]) -> usize {
+        Self::all_in(operations).map(|it| if let Self::Heavy { bytes, .. } = it { bytes as usize } else { 0 }).sum()
+    }
+
     /// The key that the operation changes or raises an event for.
     pub const fn key(&self) -> Option<(Database, &'a [u8])> {
         match *self {

@@ -10,7 +10,8 @@ mod tests;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use options::{Get, Pattern, SortOptions};
+use options::Get;
+pub use options::SortOptions;
 
 use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
@@ -19,9 +20,11 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Collection, End, List, Value};
+use crate::protocol::command::SortPattern;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_weight;
 use crate::protocol::resp::reply::ReplyWriter;
+use crate::topology::Database;
 
 pub const COMMANDS: Commands = &[("sort", Write(sort)), ("sort_ro", Read(sort_ro))];
 
@@ -36,16 +39,14 @@ fn sort(call: &mut WriteCall<'_>) -> CommandResult {
         SortOptions::parse(*args, keyspace.level(), keyspace.admits_all(), keyspace.selection().database, true)?;
     let record = keyspace.peek(args.get(1));
     record.into_iter().for_each(|record| record.touch(keyspace.log_time().get()));
-    let results = Sorter::new(keyspace, keyspace.caller(), &options).run(record)?;
+    let results = sort_locally(keyspace, keyspace.caller(), &options, record)?;
     let Some(target) = options.store else {
         write_results(reply, &results);
         return Ok(());
     };
-    let mut list = List::default();
-    results.iter().for_each(|result| list.push(End::Right, result.as_deref().unwrap_or_default()));
-    list.settle_encoding();
-    let (target, count) = (args.get(target), list.len());
-    call.store_result(EventClass::List, "sortstore", target, (count > 0).then(|| list.into_value()));
+    let (count, list) = (results.len(), list_of(&results));
+    let target = args.get(target);
+    call.store_result(EventClass::List, "sortstore", target, list);
     call.reply.integer(count as i64);
     Ok(())
 }
@@ -54,12 +55,20 @@ fn sort_ro(call: &mut ReadCall<'_>) -> CommandResult {
     let has_all_slots = call.keyspace.admits_all(call.caller.seen);
     let options = SortOptions::parse(call.args, call.keyspace.level(), has_all_slots, call.selection.database, false)?;
     let record = call.find(call.args.get(1));
-    let results = Sorter::new(call.keyspace, call.caller, &options).run(record)?;
+    let results = sort_locally(call.keyspace, call.caller, &options, record)?;
     write_results(&mut call.reply, &results);
     Ok(())
 }
 
-fn write_results(reply: &mut ReplyWriter<'_>, results: &[Option<Cow<'_, [u8]>>]) {
+/// The value that STORE writes. `None` deletes the destination.
+pub fn list_of(results: &[Option<Cow<'_, [u8]>>]) -> Option<Value> {
+    let mut list = List::default();
+    results.iter().for_each(|result| list.push(End::Right, result.as_deref().unwrap_or_default()));
+    list.settle_encoding();
+    (!results.is_empty()).then(|| list.into_value())
+}
+
+pub fn write_results(reply: &mut ReplyWriter<'_>, results: &[Option<Cow<'_, [u8]>>]) {
     reply.array(results.len());
     for result in results {
         reply.bulk_or_null(result.as_deref());
@@ -76,31 +85,81 @@ enum Weight<'a> {
     Itself,
 }
 
-#[derive(Debug)]
-struct Sorter<'a, 'o> {
-    store: &'a Store,
-    caller: Caller,
-    options: &'o SortOptions<'o>,
-    /// A scratch buffer for the names of other keys.
-    name: Vec<u8>,
+/// Sorts a key of this shard by keys of this shard.
+fn sort_locally<'a>(store: &'a Store, caller: Caller, options: &SortOptions<'_>, record: Option<&'a Record>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
+    let (value, mut name) = (record.map(|record| &record.value), Vec::new());
+    let mut sorter = Sorter::new(options, |pattern, element| look_up(store, options.database, pattern.key(element, &mut name), pattern.field));
+    // A set has no defined order to store or pass to a script, so it is sorted anyway.
+    let needs_order = matches!(value, Some(Value::Set(_))) && (options.store.is_some() || caller.is_script);
+    if options.unsorted && !needs_order {
+        return sorter.results(elements_as_they_are(options, value)?);
+    }
+        let elements: Vec<&[u8]> = match value {
+            None => Vec::new(),
+            Some(Value::List(list)) => list.iter().collect(),
+            Some(Value::Set(set)) => set.iter().collect(),
+            Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).collect(),
+            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+                return Err(errors::WRONG_TYPE.into());
+            }
+        };
+    let sorted = sorter.sort(elements, options.unsorted)?;
+    sorter.results(sorted)
 }
 
-impl<'a, 'o> Sorter<'a, 'o> {
-    const fn new(store: &'a Store, caller: Caller, options: &'o SortOptions<'o>) -> Self {
-        Self { store, caller, options, name: Vec::new() }
+    /// The requested range of elements, in the key's own order.
+    fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>) -> Result<Vec<&'a [u8]>, ErrorReply> {
+        let count = match value {
+            None => 0,
+            Some(Value::List(list)) => list.len(),
+            Some(Value::Set(set)) => set.len(),
+            Some(Value::SortedSet(set)) => set.len(),
+            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+                return Err(errors::WRONG_TYPE.into());
+            }
+        };
+        let range = options.range(count);
+        // Visit only the range. In descending order, it is mirrored from the end.
+        let turned = count - range.end..count - range.start;
+        Ok(match value {
+            Some(Value::List(list)) if options.descending => list.range(turned).rev().collect(),
+            Some(Value::List(list)) => list.range(range).collect(),
+            Some(Value::SortedSet(set)) if options.descending => set.range(turned).rev().map(|m| m.0).collect(),
+            Some(Value::SortedSet(set)) => set.range(range).map(|member| member.0).collect(),
+            Some(Value::Set(set)) => set.in_order().skip(range.start).take(range.len()).collect(),
+            _ => Vec::new(),
+        })
+    }
+
+/// The value of a string, or of a hash's field.
+fn look_up<'a>(store: &'a Store, database: Database, key: &[u8], field: Option<&[u8]>) -> Option<Cow<'a, [u8]>> {
+    let (key, clock) = (FullKey::new(database, key), store.log_time());
+    let (record, now_ms) = (store.live(key, clock)?, store.time_of(Some(key), clock).now_ms);
+    record.touch(clock.get());
+    match (&record.value, field) {
+        (Value::String(text), None) => Some(text.as_bytes()),
+        (Value::Hash(hash), Some(name)) => {
+            let field = hash.get(name).filter(|field| !field.is_expired(now_ms))?;
+            Some(Cow::Borrowed(field.value))
+        }
+        _ => None,
+    }
+}
+
+/// Orders elements and builds the results, wherever the other keys are. `look_up` returns what a pattern refers to for an element.
+#[derive(Debug)]
+pub struct Sorter<'o, F> {
+    options: &'o SortOptions<'o>,
+    look_up: F,
+}
+
+impl<'a, 'o, F: FnMut(&SortPattern<'o>, &[u8]) -> Option<Cow<'a, [u8]>>> Sorter<'o, F> {
+    pub const fn new(options: &'o SortOptions<'o>, look_up: F) -> Self {
+        Self { options, look_up }
     }
 
     /// The results to return or store, with `None` where Redis has a null.
-    fn run(mut self, record: Option<&'a Record>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
-        let value = record.map(|record| &record.value);
-        let is_set = matches!(value, Some(Value::Set(_)));
-        let needs_order = self.options.store.is_some() || self.caller.is_script;
-        let elements = if self.options.unsorted && !(is_set && needs_order) {
-            self.elements_as_they_are(value)?
-        } else {
-            // A set has no defined order to store or pass to a script, so it is sorted anyway.
-            self.sorted(value, self.options.unsorted)?
-        };
+    pub fn results(&mut self, elements: Vec<&'a [u8]>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
         if self.options.get.is_empty() {
             return Ok(elements.into_iter().map(|element| Some(Cow::Borrowed(element))).collect());
         }
@@ -109,7 +168,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
             for get in &self.options.get {
                 let result = match get {
                     Get::Element => Some(Cow::Borrowed(element)),
-                    Get::Of(pattern) => self.look_up(pattern, element),
+                    Get::Of(pattern) => (self.look_up)(pattern, element),
                     Get::Nothing => None,
                 };
                 bytes += RESULT_FRAME_BYTES + result.as_ref().map_or(0, |result| result.len());
@@ -122,41 +181,8 @@ impl<'a, 'o> Sorter<'a, 'o> {
         Ok(results)
     }
 
-    /// The requested range of elements, in the key's own order.
-    fn elements_as_they_are(&self, value: Option<&'a Value>) -> Result<Vec<&'a [u8]>, ErrorReply> {
-        let count = match value {
-            None => 0,
-            Some(Value::List(list)) => list.len(),
-            Some(Value::Set(set)) => set.len(),
-            Some(Value::SortedSet(set)) => set.len(),
-            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
-                return Err(errors::WRONG_TYPE.into());
-            }
-        };
-        let range = self.options.range(count);
-        // Visit only the range. In descending order, it is mirrored from the end.
-        let turned = count - range.end..count - range.start;
-        Ok(match value {
-            Some(Value::List(list)) if self.options.descending => list.range(turned).rev().collect(),
-            Some(Value::List(list)) => list.range(range).collect(),
-            Some(Value::SortedSet(set)) if self.options.descending => set.range(turned).rev().map(|m| m.0).collect(),
-            Some(Value::SortedSet(set)) => set.range(range).map(|member| member.0).collect(),
-            Some(Value::Set(set)) => set.in_order().skip(range.start).take(range.len()).collect(),
-            _ => Vec::new(),
-        })
-    }
-
     /// The requested range of elements, sorted. `plain` sorts by their own bytes, regardless of the options.
-    fn sorted(&mut self, value: Option<&'a Value>, plain: bool) -> Result<Vec<&'a [u8]>, ErrorReply> {
-        let elements: Vec<&[u8]> = match value {
-            None => Vec::new(),
-            Some(Value::List(list)) => list.iter().collect(),
-            Some(Value::Set(set)) => set.iter().collect(),
-            Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).collect(),
-            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
-                return Err(errors::WRONG_TYPE.into());
-            }
-        };
+    pub fn sort(&mut self, elements: Vec<&'a [u8]>, plain: bool) -> Result<Vec<&'a [u8]>, ErrorReply> {
         let mut weighed = Vec::with_capacity(elements.len());
         for element in elements {
             weighed.push((if plain { Weight::Itself } else { self.weight(element)? }, element));
@@ -169,7 +195,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
 
     fn weight(&mut self, element: &'a [u8]) -> Result<Weight<'a>, ErrorReply> {
         let other = match &self.options.by {
-            Some(pattern) => self.look_up(pattern, element),
+            Some(pattern) => (self.look_up)(pattern, element),
             None if self.options.alpha => return Ok(Weight::Itself),
             None => Some(Cow::Borrowed(element)),
         };
@@ -180,20 +206,6 @@ impl<'a, 'o> Sorter<'a, 'o> {
         number.map(Weight::Number).ok_or_else(|| errors::SORT_SCORES.into())
     }
 
-    /// The value of the key that `pattern` forms for `element`.
-    fn look_up(&mut self, pattern: &Pattern<'_>, element: &[u8]) -> Option<Cow<'a, [u8]>> {
-        let key = FullKey::new(self.options.database, pattern.key(element, &mut self.name));
-        let clock = self.store.log_time();
-        let (record, now_ms) = (self.store.live(key, clock)?, self.store.time_of(Some(key), clock).now_ms);
-        match (&record.value, pattern.field) {
-            (Value::String(text), None) => Some(text.as_bytes()),
-            (Value::Hash(hash), Some(name)) => {
-                let field = hash.get(name).filter(|field| !field.is_expired(now_ms))?;
-                Some(Cow::Borrowed(field.value))
-            }
-            _ => None,
-        }
-    }
 }
 
 fn compare((weight, element): &(Weight<'_>, &[u8]), (other, other_element): &(Weight<'_>, &[u8])) -> Ordering {

@@ -1,11 +1,12 @@
-//! The options of SORT, and the patterns that name other keys.
+//! The options of SORT.
 //!
-//! Invariant: the shard that owns the sorted key owns every key that a pattern can form: they share a slot, or the shard has all slots.
+//! Invariant: a shard accepts only patterns for which it owns every key: they share the sorted key's slot, or the shard has all slots.
 
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::protocol::command::SortPattern;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
-use crate::topology::{Database, Level, Slot, hash_tag};
+use crate::topology::{Database, Level, Slot};
 
 #[derive(Debug, Default)]
 pub struct SortOptions<'a> {
@@ -17,16 +18,17 @@ pub struct SortOptions<'a> {
     /// Do not sort, and keep the key's own order.
     pub unsorted: bool,
     /// By other keys.
-    pub by: Option<Pattern<'a>>,
+    pub by: Option<SortPattern<'a>>,
     /// What to return for each element. If empty, the element itself.
     pub get: Vec<Get<'a>>,
     /// The argument position of the destination key.
     pub store: Option<usize>,
-    limit: Option<(i64, i64)>,
+    /// The offset and the count.
+    pub limit: Option<(i64, i64)>,
 }
 
 impl<'a> SortOptions<'a> {
-    /// Parses the arguments. Only SORT may store, not SORT_RO. `has_all_slots` tells whether this shard serves every slot.
+    /// Parses the arguments. Only SORT may store, not SORT_RO. `has_all_slots` tells whether keys of every slot can be read.
     pub fn parse(
         args: Args<'a>,
         level: Level,
@@ -36,7 +38,7 @@ impl<'a> SortOptions<'a> {
     ) -> Result<Self, ErrorReply> {
         let slot = Slot::of_key(args.get(1));
         let has_all_keys = database.is_whole() || !level.is_first() && has_all_slots;
-        let may_leave = |pattern: &Pattern<'_>| !has_all_keys && pattern.slot() != Some(slot);
+        let may_leave = |pattern: &SortPattern<'_>| !has_all_keys && pattern.slot() != Some(slot);
         let (mut options, mut at) = (Self { database, ..Self::default() }, 2);
         while at < args.len() {
             let left = args.len() - at - 1;
@@ -54,7 +56,7 @@ impl<'a> SortOptions<'a> {
                 }
                 b"BY" if left >= 1 => {
                     at += 1;
-                    match Pattern::parse(args.get(at)) {
+                    match SortPattern::parse(args.get(at)) {
                         Some(pattern) if may_leave(&pattern) => return Err(errors::SORT_BY_SLOTS.into()),
                         Some(pattern) => options.by = Some(pattern),
                         // As in Redis, one constant pattern disables sorting, regardless of other options.
@@ -78,6 +80,10 @@ impl<'a> SortOptions<'a> {
         Ok(options)
     }
 
+    pub fn get_patterns(&self) -> impl Iterator<Item = &SortPattern<'a>> {
+        self.get.iter().filter_map(|get| if let Get::Of(pattern) = get { Some(pattern) } else { None })
+    }
+
     /// The range that LIMIT selects from `count` elements.
     pub fn range(&self, count: usize) -> std::ops::Range<usize> {
         let Some((start, wanted)) = self.limit else { return 0..count };
@@ -92,102 +98,24 @@ impl<'a> SortOptions<'a> {
 pub enum Get<'a> {
     Element,
     /// The value of another key.
-    Of(Pattern<'a>),
+    Of(SortPattern<'a>),
     /// A constant pattern, for which Redis returns nothing.
     Nothing,
 }
 
 impl<'a> Get<'a> {
     fn parse(text: &'a [u8]) -> Self {
-        match until_zero(text) {
-            b"#" => Self::Element,
-            _ => Pattern::parse(text).map_or(Self::Nothing, Self::Of),
+        // Redis compares it as a C string.
+        match text {
+            [b'#'] | [b'#', 0, ..] => Self::Element,
+            _ => SortPattern::parse(text).map_or(Self::Nothing, Self::Of),
         }
     }
-}
-
-/// A key name with a placeholder for the element, and optionally a hash field.
-#[derive(Debug)]
-pub struct Pattern<'a> {
-    before: &'a [u8],
-    after: &'a [u8],
-    /// The field to read from the hash at that key.
-    pub field: Option<&'a [u8]>,
-}
-
-impl<'a> Pattern<'a> {
-    /// Returns `None` if there is no `*` placeholder.
-    fn parse(text: &'a [u8]) -> Option<Self> {
-        let visible = until_zero(text);
-        let star = memchr::memchr(b'*', visible)?;
-        let (before, rest) = (&text[..star], &text[star + 1..]);
-        let arrow = visible[star + 1..].windows(2).position(|pair| pair == b"->");
-        // A trailing `->` is part of the key name.
-        match arrow.filter(|arrow| star + 1 + arrow + 2 < visible.len()) {
-            Some(arrow) => Some(Self { before, after: &rest[..arrow], field: Some(&rest[arrow + 2..]) }),
-            None => Some(Self { before, after: rest, field: None }),
-        }
-    }
-
-    /// The slot of all keys that the pattern can form, if its hash tag does not depend on the element.
-    fn slot(&self) -> Option<Slot> {
-        (hash_tag(self.before).len() < self.before.len()).then(|| Slot::of_key(self.before))
-    }
-
-    /// Builds the key for `element` in the buffer `room`.
-    pub fn key<'k>(&self, element: &[u8], room: &'k mut Vec<u8>) -> &'k [u8] {
-        room.clear();
-        [self.before, element, self.after].into_iter().for_each(|part| room.extend_from_slice(part));
-        room
-    }
-}
-
-/// Truncates at the first zero byte, like a C string.
-fn until_zero(text: &[u8]) -> &[u8] {
-    &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn patterns_name_a_key_and_maybe_a_field() {
-        let parts = |text: &'static str| {
-            let pattern = Pattern::parse(text.as_bytes())?;
-            let key = String::from_utf8(pattern.key(b"E", &mut Vec::new()).to_vec()).unwrap();
-            Some((key, pattern.field.map(|field| String::from_utf8(field.to_vec()).unwrap())))
-        };
-        let of = |key: &str, field: Option<&str>| Some((key.to_owned(), field.map(str::to_owned)));
-        assert_eq!(parts("w_*"), of("w_E", None));
-        assert_eq!(parts("*"), of("E", None));
-        assert_eq!(parts("a*b*c"), of("aEb*c", None));
-        assert_eq!(parts("h_*->f"), of("h_E", Some("f")));
-        assert_eq!(parts("h_*x->f->g"), of("h_Ex", Some("f->g")));
-        assert_eq!(parts("h_*->"), of("h_E->", None));
-        assert_eq!(parts("h->*"), of("h->E", None));
-        assert_eq!(parts("constant"), None);
-        assert_eq!(parts("zero\0*"), None);
-    }
-
-    #[test]
-    fn a_pattern_has_a_slot_if_a_tag_is_closed_before_the_element() {
-        let slot = |text: &str| Pattern::parse(text.as_bytes()).unwrap().slot();
-        let tagged = Some(Slot::of_key(b"t"));
-        for (text, expected) in [
-            ("{t}w_*", tagged),
-            ("a{t}*->f", tagged),
-            ("{t}{*}", tagged),
-            ("w_*", None),
-            ("*{t}", None),
-            ("{*}", None),
-            ("{t*}", None),
-            ("{}{t}*", None),
-            ("t*", None),
-        ] {
-            assert_eq!(slot(text), expected, "{text}");
-        }
-    }
 
     #[test]
     fn a_limit_is_clamped_to_the_length() {

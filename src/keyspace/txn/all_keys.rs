@@ -1,0 +1,99 @@
+//! Commands over all keys in a cross-shard transaction: `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
+//!
+//! The attempt locks every slot of the cluster, and each part runs the command on its own slots. A slot is in exactly one part and cannot
+//! move while it is locked, so each is covered once (docs/internals/consistency.md: each slot once, R15).
+
+use super::commands::{PendingReply, TxnCall};
+use super::parts::{Asked, Halt, Purpose};
+use crate::keyspace::Apply;
+use crate::keyspace::apply::call::NOT_OF_A_SHARD;
+use crate::keyspace::commands::keys::{check_flush, flushed_by};
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandId, Merge};
+use crate::protocol::internal::coverage::{self, SlotRuns};
+use crate::protocol::internal::txn::Operation;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::{elements, integer, is_error, is_null};
+use crate::protocol::resp::request::request_of;
+use crate::topology::{Database, ShardId, Slot};
+
+impl TxnCall<'_> {
+    pub(super) fn over_all_keys(&mut self, owner: &dyn Fn(Slot) -> ShardId) -> Result<PendingReply, Halt> {
+        self.parts.cover_all(owner);
+        match self.spec.id {
+            CommandId::DbSize => Ok(PendingReply::Merged(Merge::Sum, self.survey(self.args.bytes())?)),
+            CommandId::Keys => self.keys(),
+            CommandId::RandomKey => self.random_key(),
+            CommandId::Scan => self.scan(),
+            CommandId::FlushDb => self.flush(Some(self.selection.database)),
+            CommandId::FlushAll => self.flush(None),
+            _ => Ok(PendingReply::error(&NOT_OF_A_SHARD.into())),
+        }
+    }
+
+    /// Sends a read-only request to every part.
+    fn survey(&mut self, request: &[u8]) -> Result<Vec<Asked>, Halt> {
+        let (selection, resp3, seed) = (self.selection, self.resp3, self.parts.seed());
+        self.ask_all(Operation::Survey { selection, resp3, seed, request })
+    }
+
+    pub(super) fn ask_all(&mut self, operation: Operation<'_>) -> Result<Vec<Asked>, Halt> {
+        (0..self.parts.all.len()).map(|part| self.parts.ask(part, Purpose::Answer, operation)).collect()
+    }
+
+    fn keys(&mut self) -> Result<PendingReply, Halt> {
+        let (mut keys, mut reply) = (Vec::new(), Vec::new());
+        for asked in self.survey(self.args.bytes())? {
+            match self.parts.reply(asked)? {
+                error if is_error(error) => return Ok(PendingReply::Of(asked)),
+                found => keys.extend(elements(found)),
+            }
+        }
+        let mut writer = ReplyWriter::new(&mut reply, self.resp3);
+        writer.array(keys.len());
+        keys.into_iter().for_each(|key| writer.raw(key));
+        Ok(PendingReply::Ready(reply))
+    }
+
+    /// Each part draws a key. One of these is chosen in proportion to the size of its part, so that all keys are equally likely.
+    fn random_key(&mut self) -> Result<PendingReply, Halt> {
+        let (drawn, sizes) = (self.survey(self.args.bytes())?, self.survey(&request_of(&[b"DBSIZE"]))?);
+        let (mut total, mut candidates) = (0, Vec::new());
+        for (key, size) in drawn.iter().zip(sizes) {
+            let size = integer(self.parts.reply(size)?).map_or(0, i64::unsigned_abs);
+            // The size includes expired keys, and a part may have no others.
+            total += if is_null(self.parts.reply(*key)?) { 0 } else { size };
+            candidates.push((total, *key));
+        }
+        let rank = self.parts.seed() % total.max(1);
+        let chosen = candidates.into_iter().find(|(end, _)| rank < *end);
+        Ok(PendingReply::Of(chosen.map_or(drawn[0], |(_, key)| key)))
+    }
+
+    fn flush(&mut self, database: Option<Database>) -> Result<PendingReply, Halt> {
+        if let Err(error) = check_flush(self.args) {
+            return Ok(PendingReply::error(&error));
+        }
+        for part in 0..self.parts.all.len() {
+            let (mut sorted, mut slots) = (self.parts.all[part].slots.clone(), Vec::new());
+            sorted.sort_unstable();
+            coverage::put(&mut slots, &SlotRuns::of(sorted));
+            self.parts.ask(part, Purpose::Work, Operation::Flush { database, slots: &slots })?;
+        }
+        Ok(PendingReply::Ready(b"+OK\r\n".into()))
+    }
+}
+
+impl Apply<'_> {
+    /// Executes [`Operation::Flush`]. The shard's other slots belong to other parts, whose write sets may have been applied already.
+    pub(super) fn flush_slots(&mut self, database: Option<Database>, slots: &[u8]) {
+        let Ok((mut slots, _)) = coverage::split(slots) else { return };
+        if planted::is(Bug::FlushBeyondLock) {
+            slots = SlotRuns::all();
+        }
+        let occupied: Vec<Slot> =
+            slots.slots().filter(|slot| self.occupied().contains(*slot) && self.admits(*slot)).collect();
+        let command = if database.is_some() { CommandId::FlushDb } else { CommandId::FlushAll };
+        self.keys().clear(occupied, flushed_by(command, database.unwrap_or_default()));
+    }
+}

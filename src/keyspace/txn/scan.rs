@@ -1,0 +1,147 @@
+//! `SCAN` in a cross-shard transaction. Its cursors are those of an ordinary `SCAN`: `slot << 32 | position`.
+//!
+//! The part that holds the cursor's slot scans first. Most pages end within its slots, and are complete. Otherwise every part lists its
+//! next keys with their cursors, and the coordinator merges these lists until `COUNT` is used up.
+
+use super::commands::{PendingReply, TxnCall};
+use super::parts::{Asked, Halt, Purpose};
+use crate::keyspace::Store;
+use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::commands::element_scan::{ScanOptions, begin_page};
+use crate::keyspace::commands::keys::scan_number;
+use crate::keyspace::store::record::{HashPosition, Record};
+use crate::keyspace::store::table::at_or_after;
+use crate::protocol::internal::txn::{Operation, OperationAnswer, ScannedKey};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+use crate::protocol::wire::Wire;
+use crate::protocol::{errors, glob};
+use crate::topology::{Database, Level, Slot};
+
+/// The cursor after the last slot.
+const END: u64 = u64::MAX;
+/// A part lists about this many of the keys that do not match, so that a huge `COUNT` does not make a huge answer.
+const UNMATCHED_MAX: u64 = 4096;
+/// The number of consecutive pages that have the requested size.
+const EXACT_PAGES: u32 = 8;
+/// Later pages grow up to this size, which a script can still pass to `unpack`.
+const GROWN_COUNT_MAX: u64 = 1000;
+
+/// Recognizes a script that scans page after page. Each page costs it a round trip while all shards are locked, so the pages grow.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ScanStreak {
+    next: u64,
+    pages: u32,
+}
+
+impl ScanStreak {
+    fn page_size(&mut self, cursor: u64, count: u64) -> u64 {
+        self.pages = if cursor == self.next { self.pages + 1 } else { 1 };
+        let factor = 2_u64.saturating_pow(self.pages.saturating_sub(EXACT_PAGES));
+        count.saturating_mul(factor).min(GROWN_COUNT_MAX).max(count)
+    }
+}
+
+fn parse(args: Args<'_>, level: Level) -> Result<(u64, ScanOptions<'_>), ErrorReply> {
+    Ok((scan_number(args.get(1)).ok_or(errors::INVALID_CURSOR)?, ScanOptions::parse(args, level)?))
+}
+
+impl TxnCall<'_> {
+    pub(super) fn scan(&mut self) -> Result<PendingReply, Halt> {
+        let (cursor, options) = match parse(self.args, self.parts.level) {
+            Ok(parsed) => parsed,
+            Err(error) => return Ok(PendingReply::error(&error)),
+        };
+        let (database, request) = (self.selection.database, self.args.bytes());
+        let first = Slot::of_cursor(cursor).map_or(0, |slot| self.parts.of(slot));
+        let alone = self.parts.ask(first, Purpose::Answer, Operation::Scan { database, is_alone: true, request })?;
+        if let OperationAnswer::Scanned { next, .. } = self.parts.answer(alone)?
+            && Slot::of_cursor(next).is_some_and(|slot| self.parts.of(slot) != first)
+        {
+            let each = self.ask_all(Operation::Scan { database, is_alone: false, request })?;
+            return self.merge_pages(&each, options.count);
+        }
+        self.merge_pages(&[alone], u64::MAX)
+    }
+
+    fn merge_pages(&self, each: &[Asked], count: u64) -> Result<PendingReply, Halt> {
+        let (mut end, mut listed) = (END, Vec::new());
+        for asked in each {
+            let OperationAnswer::Scanned { next, keys } = self.parts.answer(*asked)? else {
+                return self.parts.reply(*asked).map(|_| PendingReply::Of(*asked));
+            };
+            end = end.min(next);
+            listed.extend(ScannedKey::all_in(keys));
+        }
+        listed.sort_by_key(|it| it.cursor);
+        let (mut visited, mut last, mut found) = (0_u64, None, Vec::new());
+        for ScannedKey { cursor, weight, key } in listed {
+            if cursor >= end || visited >= count && last != Some(cursor) {
+                end = end.min(cursor);
+                break;
+            }
+            (visited, last) = (visited.saturating_add(weight.into()), Some(cursor));
+            found.extend(key);
+        }
+        let mut reply = Vec::new();
+        let mut writer = ReplyWriter::new(&mut reply, self.resp3);
+        begin_page(&mut writer, if end == END { 0 } else { end }, found.len());
+        found.into_iter().for_each(|key| writer.bulk(key));
+        Ok(PendingReply::Ready(reply))
+    }
+}
+
+impl Store {
+    /// Prepares [`Operation::Scan`]: appends the page's [`ScannedKey`]s, and returns the cursor after them. A part that scans alone passes
+    /// its `streak`.
+    pub(super) fn scan_part(
+        &self,
+        database: Database,
+        args: Args<'_>,
+        mut streak: Option<&mut ScanStreak>,
+        keys: &mut Vec<u8>,
+    ) -> Result<u64, ErrorReply> {
+        let (from, options) = parse(args, self.level())?;
+        let Some(first) = Slot::of_cursor(from) else { return Ok(END) };
+        let (count, end, stride) = match &mut streak {
+            Some(streak) => (streak.page_size(from, options.count), self.owned().next_out(first.index()), u64::MAX),
+            None => (options.count, None, options.count.div_ceil(UNMATCHED_MAX)),
+        };
+        let end = end.map_or(END, Slot::cursor);
+        let matcher = glob::Matcher::at_level(options.pattern, self.level());
+        let matches = |record: &Record| {
+            options.type_name.is_none_or(|name| record.value.type_name().as_bytes().eq_ignore_ascii_case(name))
+                && matcher.matches(record.key.as_bytes())
+        };
+        let (mut visited, mut weight, mut last, mut next) = (0, 0, None, end);
+        for (cursor, record, is_live) in self.records_from(database, first, from).take_while(|it| it.0 < end) {
+            if visited >= count && last != Some(cursor) {
+                next = cursor;
+                break;
+            }
+            (visited, weight, last) = (visited + 1, weight + 1, Some(cursor));
+            let key = (is_live && matches(record)).then(|| record.key.as_bytes());
+            if key.is_some() || u64::from(weight) >= stride {
+                ScannedKey { cursor, weight: std::mem::take(&mut weight), key }.put(keys);
+            }
+        }
+        matcher.finish()?;
+        streak.into_iter().for_each(|streak| streak.next = next);
+        Ok(next)
+    }
+
+    /// The records from the cursor `from` on, which is in the slot `first`. Each comes with its cursor, and whether it is unexpired.
+    fn records_from(&self, database: Database, first: Slot, from: u64) -> impl Iterator<Item = (u64, &Record, bool)> {
+        let occupied = self.occupied();
+        let slots = std::iter::successors(occupied.next_in(first.index()), |slot| occupied.next_in(slot.index() + 1));
+        let tables = slots.filter_map(move |slot| {
+            let data = self.slot(slot)?;
+            Some((slot, data.table(database)?, data.expired_until_ms(database, self.log_time())))
+        });
+        tables.flat_map(move |(slot, table, now_ms)| {
+            let start = HashPosition(from.saturating_sub(slot.cursor()) as u32);
+            let records = table.records().range_from(at_or_after(start));
+            records.map(move |record| (slot.cursor() | u64::from(record.position.0), record, !record.is_expired(now_ms)))
+        })
+    }
+}
