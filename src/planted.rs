@@ -77,6 +77,8 @@ pub enum Bug {
     WorkAtLaterTime,
     /// A lent value may expire in transit.
     LentKeyExpires,
+    /// A flush in a write set empties the whole shard, not only the slots of its lock.
+    FlushBeyondLock,
     /// A cross-shard transaction commits regardless of its watched keys.
     WatchedElsewhereIgnored,
     /// When asked, a coordinator aborts an attempt whose decision is already in its log.
@@ -192,6 +194,7 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::DecidedWithoutRecord, "decided-without-record"),
     (Bug::WorkAtLaterTime, "work-at-later-time"),
     (Bug::LentKeyExpires, "lent-key-expires"),
+    (Bug::FlushBeyondLock, "flush-beyond-lock"),
     (Bug::WatchedElsewhereIgnored, "watched-elsewhere-ignored"),
     (Bug::AbortedWhileDeciding, "aborted-while-deciding"),
     (Bug::AbortedByStaleLeader, "aborted-by-stale-leader"),

@@ -138,6 +138,7 @@ impl<B: Backend> Frontend<B> {
         large: Option<Bytes>,
     ) -> Taken {
         match spec.route {
+            Route::OneShard if spec.is_sort() => self.take_sort(id, spec, args, large),
             Route::OneShard if !spec.may_wait(args) => self.take_one_shard(id, spec, args, large),
             Route::Split(merge) => self.take_split(id, spec, args, merge, large),
             Route::Script => self.take_scripting(id, spec, args),

@@ -2,7 +2,7 @@
 
 mod arguments;
 pub(super) mod bits;
-mod element_scan;
+pub(super) mod element_scan;
 pub(super) mod geo;
 pub(super) mod groups;
 pub(super) mod hashes;

@@ -17,6 +17,7 @@ use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
 use crate::protocol::internal::pubsub::check_channel;
+use crate::protocol::internal::txn::ALL_KEYS_FROM;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
@@ -329,7 +330,11 @@ impl<'a> ScriptHost<'a> {
 
     fn execute(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
         let (keyspace, database) = (self.keyspace(), self.at.selection.database);
-        // `RANDOMKEY` may return any key of this shard. Other keyspace-wide commands would silently cover only some of the keys.
+        let needs_all = spec.is_beyond_locks(database) || spec.reads_other_slots(args, database);
+        if needs_all && self.head.may_lock && keyspace.level() >= ALL_KEYS_FROM && !keyspace.admits_all(self.seen()) {
+            return Err(self.halt(lua, ScriptStop::NeedsLocks));
+        }
+        // Without locks, `RANDOMKEY` returns any key of this shard. Other keyspace-wide commands would silently cover only some of the keys.
         let is_about_all =
             matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && spec.id != CommandId::RandomKey;
         if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all(self.seen()) {
@@ -367,7 +372,7 @@ impl<'a> ScriptHost<'a> {
         out: &mut Vec<u8>,
     ) -> Result<(), ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
-        if spec.is_beyond_locks(at.selection.database) {
+        if spec.is_beyond_locks(at.selection.database) && self.level() < ALL_KEYS_FROM {
             return Err(ScriptStop::AllKeys);
         }
         match &mut self.state {

@@ -9,12 +9,17 @@
 //!
 //! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
+mod all_keys;
+#[cfg(test)]
+mod all_keys_tests;
 mod codec;
 mod commands;
 mod execution;
 mod lent;
 mod parts;
 mod prepare;
+mod scan;
+mod sort;
 #[cfg(test)]
 mod tests;
 
@@ -230,6 +235,8 @@ impl Apply<'_> {
                 self.keys().within(database).notify(class, &String::from_utf8_lossy(name), key);
             }
             Operation::Publish { is_sharded, channel, body } => self.state.recorder.publish(is_sharded, channel, body),
+            Operation::Flush { database, slots } => self.flush_slots(database, slots),
+            Operation::Survey { .. } | Operation::Scan { .. } | Operation::Heavy { .. } => {}
             Operation::Probe { .. } | Operation::Version { .. } | Operation::Lend { .. } | Operation::Host { .. } => {}
         }
     }

@@ -6,7 +6,7 @@ mod hold;
 mod inspect;
 mod rename;
 mod scan;
-mod sort;
+pub mod sort;
 mod whole;
 
 pub use expire::{Conditions, ttl_reply};

@@ -10,7 +10,7 @@ mod step;
 
 pub use by_key::{Taking, for_one_key, is_nothing, taking};
 pub use message::{LockName, SlotList, TxnBody, TxnMessage};
-pub use operation::{Operation, OperationAnswer};
+pub use operation::{ALL_KEYS_FROM, Operation, OperationAnswer, ScannedKey};
 pub use step::{LockDecision, TxnStep};
 
 use crate::topology::Level;

@@ -7,6 +7,7 @@
 //! that has overtaken the reply is found in the table of recent changes.
 
 use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,6 +29,8 @@ use crate::topology::{ShardId, WriteId};
 
 /// The number of hash buckets for recent changes. A collision during a read causes a spurious invalidation.
 const RECENT_CHANGES: usize = 4096;
+/// Flushes of different shards that follow each other within this time count as one.
+const SAME_FLUSH: Duration = Duration::from_secs(1);
 /// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
@@ -54,6 +57,8 @@ pub struct TrackedKeys {
     items: usize,
     recent: Vec<RecentChange>,
     flushed: Option<Moment>,
+    /// The shards that have reported the latest flush.
+    flushed_shards: BTreeSet<ShardId>,
     /// The last answered write of a `NOLOOP` client, and that client's serial number.
     own_write: Option<(WriteId, u64)>,
     /// The ID of the last tracked request that was answered.
@@ -94,6 +99,16 @@ impl TrackedKeys {
 
     fn clear(&mut self) {
         (self.readers, self.items) = (HashMap::new(), 0);
+    }
+
+    /// Records a shard's flush. Returns whether another shard has just reported the same one, and no key has been read since.
+    fn repeats_flush(&mut self, shard: ShardId, now: Moment) -> bool {
+        let is_recent = self.flushed.is_some_and(|at| now.since(at) < SAME_FLUSH);
+        let is_same = is_recent && self.flushed_shards.insert(shard);
+        if !is_same {
+            self.flushed_shards = BTreeSet::from([shard]);
+        }
+        is_same && self.readers.is_empty()
     }
 
     fn note_change(&mut self, key: &[u8], (node, shard, position): BatchSource, now: Moment) {
@@ -220,7 +235,10 @@ impl Frontend<RaftShards> {
                     self.tell_readers(key, spared);
                     changes.extend(has_prefixes.then_some((key, spared)));
                 }
-                Notice::Flushed => self.invalidate_all(),
+                Notice::Flushed => {
+                    let is_repeat = tracked.repeats_flush(source.1, self.now);
+                    self.invalidate_all_for(!is_repeat);
+                }
                 _ => {}
             }
         }
@@ -262,10 +280,15 @@ impl Frontend<RaftShards> {
     }
 
     pub(super) fn invalidate_all(&mut self) {
+        self.invalidate_all_for(true);
+    }
+
+    /// Clients in broadcast mode are always notified, because the worker does not know what they have read.
+    fn invalidate_all_for(&mut self, tells_readers: bool) {
         let messages = &mut self.backend.messages;
         messages.tracked.clear();
         messages.tracked.flushed = Some(self.now);
-        let all = messages.topics.all(TopicKind::Reads).chain(messages.topics.all(TopicKind::Prefix));
+        let all = messages.topics.all(TopicKind::Reads).filter(|_| tells_readers).chain(messages.topics.all(TopicKind::Prefix));
         let ids: BTreeSet<ClientId> = all.flat_map(|(_, clients)| clients.keys().copied()).collect();
         ids.into_iter().for_each(|id| self.tell_tracker(id, Invalidation::All));
         self.count_listeners();
