@@ -311,7 +311,8 @@ impl Transaction {
         }
         queue.writes |= spec.is_write() || spec.publishes() || is_call(args.bytes());
         self.is_about_all |= spec.is_about_all_slots(selection.database);
-        self.may_reach_others |= spec.route == Route::Cursor && !selection.database.is_whole() || spec.reads_other_slots(args, selection.database);
+        self.may_reach_others |= spec.route == Route::Cursor && !selection.database.is_whole()
+            || spec.reads_other_slots(args, selection.database);
         if spec.route == Route::Connection {
             queue.plan.add_here(queue.count - 1, args.bytes());
         } else {

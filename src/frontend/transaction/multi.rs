@@ -195,7 +195,9 @@ impl<B: Backend> Frontend<B> {
         let destination = match shard {
             Ok(shard) => Ok(shard.map(|shard| Destination::Shard(Place { shard, slot, many }))),
             Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
-                let Ok(coordinator) = self.find_coordinator(id, slot.or_else(|| Slot::all().next())) else { return Taken::Later };
+                let Ok(coordinator) = self.find_coordinator(id, slot.or_else(|| Slot::all().next())) else {
+                    return Taken::Later;
+                };
                 coordinator.map(Some).ok_or(Misplaced::NoOwner)
             }
             Err(misplaced) => Err(misplaced),

@@ -46,7 +46,8 @@ fn call(source: &str, read_only: bool) -> Vec<u8> {
     let (asked, mut spans, mut call) = (request("EVAL - 1 a"), Vec::new(), Vec::new());
     parse_array(&asked, &mut spans).unwrap();
     let (sha, source) = (Sha::of(source.as_bytes()), Some(source.as_bytes()));
-    CallHead { sha, source, read_only, may_lock: true, ..CallHead::default() }.write(Args::new(&asked, &spans), &mut call);
+    CallHead { sha, source, read_only, may_lock: true, ..CallHead::default() }
+        .write(Args::new(&asked, &spans), &mut call);
     call
 }
 
@@ -65,33 +66,38 @@ struct Outcome {
 
 fn coordinate(keyspace: &mut Keyspace, owner: Owner, body: Vec<u8>, is_transaction: bool) -> Outcome {
     let log = |keyspace: &mut Keyspace, step: TxnStep<'_>| {
-        keyspace.apply(&Entry::CrossShard { time: keyspace.log_time(), step: &step.encoded() }, &mut Vec::new()).unwrap();
+        keyspace
+            .apply(&Entry::CrossShard { time: keyspace.log_time(), step: &step.encoded() }, &mut Vec::new())
+            .unwrap();
     };
     let (body, selection, slots) = (body.into(), Selection::DEFAULT, vec![Slot::of_key(b"a")]);
     let start = ExecutionStart { body, is_transaction, selection, resp3: false, slots, seed: 7, date_us: 0 };
-    let mut execution = Execution::new(vec![start], Level::NEWEST, &owner);
+    let mut execution = Execution::new(start, &owner);
     let (mut scratch, mut trials, mut heavy_bytes) = (ScratchKeyspace::default(), Vec::new(), 0);
     for rounds in 0..1000 {
-        if let Some(mut replies) = execution.run(keyspace, &owner) {
-            for (part, (lock, _)) in trials.into_iter().enumerate() {
-                log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
-            }
-            return Outcome { reply: String::from_utf8(replies.remove(0)).unwrap(), rounds, heavy_bytes };
-        }
+        let reply = execution.run(keyspace, &owner);
         for part in 0..execution.parts().len() {
             if part == trials.len() {
                 let lock = keyspace.ledger().last_lock() + 1;
                 let name = LockName { coordinator: ShardId(0), term: Term(1), attempt: lock, part: 0 };
-                log(keyspace, TxnStep::Lock { lock, name, slots: SlotList::new(&execution.parts()[part].slots, &mut Vec::new()) });
+                log(
+                    keyspace,
+                    TxnStep::Lock { lock, name, slots: SlotList::new(&execution.parts()[part].slots, &mut Vec::new()) },
+                );
                 trials.push((lock, keyspace.trial(lock, u64::MAX).unwrap()));
-                execution.take_answers(part, None, &[]);
             }
             while !execution.parts()[part].untried().is_empty() {
                 let (operations, mut answers) = (execution.parts()[part].untried(), Vec::new());
                 heavy_bytes += Operation::heavy_bytes(operations);
                 scratch.try_all(keyspace, &mut trials[part].1, operations, &mut answers);
-                execution.take_answers(part, None, &answers);
+                execution.take_answers(part, &answers);
             }
+        }
+        if let Some(reply) = reply {
+            for (part, (lock, _)) in trials.into_iter().enumerate() {
+                log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
+            }
+            return Outcome { reply: String::from_utf8(reply).unwrap(), rounds, heavy_bytes };
         }
     }
     panic!("the request does not end");
@@ -190,7 +196,8 @@ fn a_script_asks_for_locks_unless_its_shard_has_all_keys() {
         let (request, mut spans, mut out) = (call(&format!("redis.pcall({command})"), !writes), Vec::new(), Vec::new());
         let (time, selection) = (LogTime(NOW), Selection::DEFAULT);
         if writes {
-            let entry = Entry::Write { time, seed: 1, resp3: false, identity: None, seen: 0, selection, request: &request };
+            let entry =
+                Entry::Write { time, seed: 1, resp3: false, identity: None, seen: 0, selection, request: &request };
             keyspace.apply(&entry, &mut out).unwrap();
         } else {
             parse_array(&request, &mut spans).unwrap();

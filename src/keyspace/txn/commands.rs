@@ -145,7 +145,13 @@ impl TxnCall<'_> {
     }
 
     /// Queues the command `name` for the key at `position`, with `more` as further arguments.
-    pub(super) fn of_key(&mut self, purpose: Purpose, name: &str, position: usize, more: &[&[u8]]) -> Result<Asked, Halt> {
+    pub(super) fn of_key(
+        &mut self,
+        purpose: Purpose,
+        name: &str,
+        position: usize,
+        more: &[&[u8]],
+    ) -> Result<Asked, Halt> {
         let words = [&[name.as_bytes(), self.args.get(position)], more].concat();
         self.command(self.part_at(position), purpose, &request_of(&words))
     }

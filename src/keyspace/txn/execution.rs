@@ -17,7 +17,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::{self, next_request, selected};
-use crate::protocol::internal::txn::{ACROSS_FROM, Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::internal::txn::{ACROSS_FROM, ALL_KEYS_FROM, Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
@@ -165,6 +165,7 @@ impl Execution {
     /// interpreter.
     pub fn run(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> Option<Vec<u8>> {
         self.parts.key_bytes_max = keyspace.limits().key_bytes_max as usize;
+        self.parts.level = keyspace.level().max(ACROSS_FROM);
         let carried_out = self.carry_out(keyspace, owner);
         let mut reply = Vec::new();
         match self.check_watched().and(carried_out).and_then(|()| self.write_replies(&mut reply)) {
@@ -245,7 +246,7 @@ impl Execution {
         // By the time its locks are applied, the shard has reached that feature level.
         match resolve_at(args, keyspace.level().max(ACROSS_FROM)) {
             Err(error) => error.write(args, &mut reply),
-            Ok(spec) if spec.is_beyond_locks(self.selection.database) => {
+            Ok(spec) if spec.is_beyond_locks(self.selection.database) && self.parts.level < ALL_KEYS_FROM => {
                 return Err(Interruption::Error(errors::every_shard_in_multi(spec.name)));
             }
             Ok(spec) if spec.route == Route::Script && !spec.keys.is_empty() => {
@@ -256,7 +257,8 @@ impl Execution {
             Ok(spec) => {
                 self.parts.adds = spec.flags.has(Flag::DenyOom);
                 let (selection, resp3) = (self.selection, self.start.resp3);
-                return Ok(TxnCall { parts: &mut self.parts, spec, args, selection, resp3 }.carry_out(owner)?);
+                return Ok(TxnCall { parts: &mut self.parts, spec, args, selection, resp3, is_script: false }
+                    .carry_out(owner)?);
             }
         }
         Ok(PendingReply::Ready(reply))
@@ -283,7 +285,14 @@ impl Execution {
                 write_array(&mut request, args.from(0));
                 let args =
                     if parse_array(&request, &mut spans).is_ok() { Args::new(&request, &spans) } else { return false };
-                let mut call = TxnCall { parts: &mut *parts, spec, args, selection: at.selection, resp3: at.resp3 };
+                let mut call = TxnCall {
+                    parts: &mut *parts,
+                    spec,
+                    args,
+                    selection: at.selection,
+                    resp3: at.resp3,
+                    is_script: true,
+                };
                 // A script that has already written is not stopped halfway by the memory limit.
                 let is_exempt = script.has_written || head.flags.has(ScriptFlags::ALLOW_OOM);
                 call.parts.adds = spec.flags.has(Flag::DenyOom) && !is_exempt;

@@ -56,7 +56,9 @@ impl Store {
 /// Serializes a value that the coordinator has built. It has no expiries, so it needs no clocks.
 pub(super) fn lend_new(value: &Value) -> Vec<u8> {
     let clocks = SlotClocks { date_ms: 0, elapsed_ms: 0, lease_ms: 0, version: 0 };
-    let mut lent = LentHead { clocks, distance_ms: 0, expire_at: 0, form: value.stream_form(), size: value.stream_size() }.encoded();
+    let mut lent =
+        LentHead { clocks, distance_ms: 0, expire_at: 0, form: value.stream_form(), size: value.stream_size() }
+            .encoded();
     value.write_stream(StreamPlace::default(), usize::MAX / 2, &mut lent);
     lent
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::super::random::Random;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::wire::Wire;
-use crate::topology::{ShardId, Slot};
+use crate::topology::{Level, ShardId, Slot};
 
 /// One participant of an attempt: slots of one shard that are locked together, with their operations.
 #[derive(Debug)]
@@ -98,6 +98,7 @@ pub(super) struct Parts {
     pub adds: bool,
     /// The maximum length of a written key.
     pub key_bytes_max: usize,
+    pub level: Level,
     of_slot: BTreeMap<Slot, usize>,
     /// The operations that the current command has issued. `at` is the position of the current run among them.
     journal: Vec<Asked>,
@@ -114,6 +115,7 @@ impl Parts {
             all: Vec::new(),
             adds: false,
             key_bytes_max: usize::MAX,
+            level: Level::FIRST,
             of_slot: BTreeMap::new(),
             journal: Vec::new(),
             at: 0,
@@ -146,6 +148,12 @@ impl Parts {
             }
             self.all[part].slots.push(slot);
             self.of_slot.insert(slot, part);
+        }
+    }
+
+    pub fn cover_all(&mut self, owner: &dyn Fn(Slot) -> ShardId) {
+        if self.of_slot.len() < Slot::all().len() {
+            self.cover(Slot::all(), owner);
         }
     }
 

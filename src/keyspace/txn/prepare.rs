@@ -69,7 +69,12 @@ impl Apply<'_> {
     }
 
     /// Appends the answer to an operation, unless the answers would be too long.
-    fn prepare_one(&mut self, operation: Operation<'_>, streak: &mut ScanStreak, answers: &mut Vec<u8>) -> Result<(), OperationAnswer<'static>> {
+    fn prepare_one(
+        &mut self,
+        operation: Operation<'_>,
+        streak: &mut ScanStreak,
+        answers: &mut Vec<u8>,
+    ) -> Result<(), OperationAnswer<'static>> {
         let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
         let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let answer = match operation {
@@ -125,11 +130,17 @@ impl Apply<'_> {
                 }
             }
             Operation::Heavy { operation, .. } => match Operation::decoded(operation) {
-                Some(inner @ (Operation::Lend { .. } | Operation::Host { .. })) => return self.prepare_one(inner, streak, answers),
+                Some(inner @ (Operation::Lend { .. } | Operation::Host { .. })) => {
+                    return self.prepare_one(inner, streak, answers);
+                }
                 _ => OperationAnswer::Nothing,
             },
             Operation::Scan { .. } => OperationAnswer::Nothing,
-            Operation::Put { .. } | Operation::Remove { .. } | Operation::Event { .. } | Operation::Publish { .. } | Operation::Flush { .. } => {
+            Operation::Put { .. }
+            | Operation::Remove { .. }
+            | Operation::Event { .. }
+            | Operation::Publish { .. }
+            | Operation::Flush { .. } => {
                 self.operate(operation, &mut reply);
                 OperationAnswer::Nothing
             }
@@ -200,8 +211,9 @@ impl ScratchKeyspace {
         for operation in Operation::all_in(operations) {
             let before = scratch.usage().bytes.cast_signed();
             trial.refusal = trial.refusal.or((trial.room_bytes < 0).then_some(OperationAnswer::NoRoom));
-            trial.refusal =
-                trial.refusal.or_else(|| scratch.with_context(|apply, _| apply.prepare_one(operation, &mut trial.streak, answers)).err());
+            trial.refusal = trial.refusal.or_else(|| {
+                scratch.with_context(|apply, _| apply.prepare_one(operation, &mut trial.streak, answers)).err()
+            });
             trial.refusal.iter().for_each(|refusal| refusal.put(answers));
             trial.room_bytes = trial.room_bytes.saturating_sub(scratch.usage().bytes.cast_signed() - before);
             count += 1;

@@ -141,7 +141,8 @@ impl Store {
         tables.flat_map(move |(slot, table, now_ms)| {
             let start = HashPosition(from.saturating_sub(slot.cursor()) as u32);
             let records = table.records().range_from(at_or_after(start));
-            records.map(move |record| (slot.cursor() | u64::from(record.position.0), record, !record.is_expired(now_ms)))
+            records
+                .map(move |record| (slot.cursor() | u64::from(record.position.0), record, !record.is_expired(now_ms)))
         })
     }
 }

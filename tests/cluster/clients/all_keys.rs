@@ -26,7 +26,10 @@ fn three_shards_have_one_set_of_keys() {
     assert_eq!(ask::<Vec<String>>(client, "SORT_RO list BY w* GET n*"), ["three", "two", "one"]);
     let sort = ["list", "BY", "w*", "STORE", "sorted"];
     assert_eq!(redis::pipe().atomic().cmd("SORT").arg(&sort).query::<(i64,)>(client).unwrap(), (3,));
-    assert_eq!(eval::<Vec<i64>>(client, "EVAL", "return redis.call('sort', 'sorted', 'by', '_', 'get', 'w*')"), [10, 20, 30]);
+    assert_eq!(
+        eval::<Vec<i64>>(client, "EVAL", "return redis.call('sort', 'sorted', 'by', '_', 'get', 'w*')"),
+        [10, 20, 30]
+    );
     let ((cursor, keys),): ((u64, Vec<String>),) = redis::pipe().atomic().cmd("SCAN").arg(0).query(client).unwrap();
     assert_eq!((cursor, keys.len()), (0, 8));
     assert_eq!(eval::<i64>(client, "EVAL_RO", "return #redis.call('keys', '[nw]*')"), 6);
@@ -34,10 +37,13 @@ fn three_shards_have_one_set_of_keys() {
     counts_are_atomic(&cluster);
 
     ask::<()>(client, "SELECT 1");
-    let script = "redis.call('select', 0) redis.call('flushdb') redis.call('set', 'last', 1) return redis.call('dbsize')";
+    let script =
+        "redis.call('select', 0) redis.call('flushdb') redis.call('set', 'last', 1) return redis.call('dbsize')";
     assert_eq!(eval::<i64>(client, "EVAL", script), 1);
     ask::<()>(client, "SELECT 0");
-    for script in ["return redis.call('randomkey')", "return (redis.call('randomkey'))", "return redis.pcall('randomkey')"] {
+    for script in
+        ["return redis.call('randomkey')", "return (redis.call('randomkey'))", "return redis.pcall('randomkey')"]
+    {
         assert_eq!(eval::<String>(client, "EVAL_RO", script), "last");
     }
 
@@ -64,7 +70,8 @@ fn counts_are_atomic(cluster: &Cluster) {
             }
         });
         for _ in 0..10 {
-            let (size, tokens): (i64, Vec<String>) = redis::pipe().atomic().cmd("DBSIZE").keys("token:*").query(client).unwrap();
+            let (size, tokens): (i64, Vec<String>) =
+                redis::pipe().atomic().cmd("DBSIZE").keys("token:*").query(client).unwrap();
             assert_eq!((size, tokens.len()), (9, 1));
         }
     });

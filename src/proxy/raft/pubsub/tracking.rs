@@ -288,7 +288,11 @@ impl Frontend<RaftShards> {
         let messages = &mut self.backend.messages;
         messages.tracked.clear();
         messages.tracked.flushed = Some(self.now);
-        let all = messages.topics.all(TopicKind::Reads).filter(|_| tells_readers).chain(messages.topics.all(TopicKind::Prefix));
+        let all = messages
+            .topics
+            .all(TopicKind::Reads)
+            .filter(|_| tells_readers)
+            .chain(messages.topics.all(TopicKind::Prefix));
         let ids: BTreeSet<ClientId> = all.flat_map(|(_, clients)| clients.keys().copied()).collect();
         ids.into_iter().for_each(|id| self.tell_tracker(id, Invalidation::All));
         self.count_listeners();

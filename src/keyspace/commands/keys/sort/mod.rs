@@ -86,50 +86,57 @@ enum Weight<'a> {
 }
 
 /// Sorts a key of this shard by keys of this shard.
-fn sort_locally<'a>(store: &'a Store, caller: Caller, options: &SortOptions<'_>, record: Option<&'a Record>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
+fn sort_locally<'a>(
+    store: &'a Store,
+    caller: Caller,
+    options: &SortOptions<'_>,
+    record: Option<&'a Record>,
+) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
     let (value, mut name) = (record.map(|record| &record.value), Vec::new());
-    let mut sorter = Sorter::new(options, |pattern, element| look_up(store, options.database, pattern.key(element, &mut name), pattern.field));
+    let mut sorter = Sorter::new(options, |pattern, element| {
+        look_up(store, options.database, pattern.key(element, &mut name), pattern.field)
+    });
     // A set has no defined order to store or pass to a script, so it is sorted anyway.
     let needs_order = matches!(value, Some(Value::Set(_))) && (options.store.is_some() || caller.is_script);
     if options.unsorted && !needs_order {
         return sorter.results(elements_as_they_are(options, value)?);
     }
-        let elements: Vec<&[u8]> = match value {
-            None => Vec::new(),
-            Some(Value::List(list)) => list.iter().collect(),
-            Some(Value::Set(set)) => set.iter().collect(),
-            Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).collect(),
-            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
-                return Err(errors::WRONG_TYPE.into());
-            }
-        };
+    let elements: Vec<&[u8]> = match value {
+        None => Vec::new(),
+        Some(Value::List(list)) => list.iter().collect(),
+        Some(Value::Set(set)) => set.iter().collect(),
+        Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).collect(),
+        Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+            return Err(errors::WRONG_TYPE.into());
+        }
+    };
     let sorted = sorter.sort(elements, options.unsorted)?;
     sorter.results(sorted)
 }
 
-    /// The requested range of elements, in the key's own order.
-    fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>) -> Result<Vec<&'a [u8]>, ErrorReply> {
-        let count = match value {
-            None => 0,
-            Some(Value::List(list)) => list.len(),
-            Some(Value::Set(set)) => set.len(),
-            Some(Value::SortedSet(set)) => set.len(),
-            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
-                return Err(errors::WRONG_TYPE.into());
-            }
-        };
-        let range = options.range(count);
-        // Visit only the range. In descending order, it is mirrored from the end.
-        let turned = count - range.end..count - range.start;
-        Ok(match value {
-            Some(Value::List(list)) if options.descending => list.range(turned).rev().collect(),
-            Some(Value::List(list)) => list.range(range).collect(),
-            Some(Value::SortedSet(set)) if options.descending => set.range(turned).rev().map(|m| m.0).collect(),
-            Some(Value::SortedSet(set)) => set.range(range).map(|member| member.0).collect(),
-            Some(Value::Set(set)) => set.in_order().skip(range.start).take(range.len()).collect(),
-            _ => Vec::new(),
-        })
-    }
+/// The requested range of elements, in the key's own order.
+fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>) -> Result<Vec<&'a [u8]>, ErrorReply> {
+    let count = match value {
+        None => 0,
+        Some(Value::List(list)) => list.len(),
+        Some(Value::Set(set)) => set.len(),
+        Some(Value::SortedSet(set)) => set.len(),
+        Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+            return Err(errors::WRONG_TYPE.into());
+        }
+    };
+    let range = options.range(count);
+    // Visit only the range. In descending order, it is mirrored from the end.
+    let turned = count - range.end..count - range.start;
+    Ok(match value {
+        Some(Value::List(list)) if options.descending => list.range(turned).rev().collect(),
+        Some(Value::List(list)) => list.range(range).collect(),
+        Some(Value::SortedSet(set)) if options.descending => set.range(turned).rev().map(|m| m.0).collect(),
+        Some(Value::SortedSet(set)) => set.range(range).map(|member| member.0).collect(),
+        Some(Value::Set(set)) => set.in_order().skip(range.start).take(range.len()).collect(),
+        _ => Vec::new(),
+    })
+}
 
 /// The value of a string, or of a hash's field.
 fn look_up<'a>(store: &'a Store, database: Database, key: &[u8], field: Option<&[u8]>) -> Option<Cow<'a, [u8]>> {
@@ -205,7 +212,6 @@ impl<'a, 'o, F: FnMut(&SortPattern<'o>, &[u8]) -> Option<Cow<'a, [u8]>>> Sorter<
         let number = other.map_or(Some(0.0), |text| parse_weight(&text));
         number.map(Weight::Number).ok_or_else(|| errors::SORT_SCORES.into())
     }
-
 }
 
 fn compare((weight, element): &(Weight<'_>, &[u8]), (other, other_element): &(Weight<'_>, &[u8])) -> Ordering {
