@@ -2,6 +2,7 @@
 //! runs the same commands without locks gives the expected replies.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::super::tests::{apply, read, tick, whole};
 use super::super::{Entry, ReadAt};
@@ -61,7 +62,7 @@ fn body_of(lines: &str) -> Vec<u8> {
 struct Outcome {
     reply: String,
     rounds: usize,
-    heavy_bytes: usize,
+    patience: Duration,
 }
 
 fn coordinate(keyspace: &mut Keyspace, owner: Owner, body: Vec<u8>, is_transaction: bool) -> Outcome {
@@ -72,10 +73,10 @@ fn coordinate(keyspace: &mut Keyspace, owner: Owner, body: Vec<u8>, is_transacti
     };
     let (body, selection, slots) = (body.into(), Selection::DEFAULT, vec![Slot::of_key(b"a")]);
     let start = ExecutionStart { body, is_transaction, selection, resp3: false, slots, seed: 7, date_us: 0 };
-    let mut execution = Execution::new(start, &owner);
-    let (mut scratch, mut trials, mut heavy_bytes) = (ScratchKeyspace::default(), Vec::new(), 0);
+    let mut execution = Execution::new(vec![start], Level::NEWEST, &owner);
+    let (mut scratch, mut trials, mut patience) = (ScratchKeyspace::default(), Vec::new(), Duration::ZERO);
     for rounds in 0..1000 {
-        let reply = execution.run(keyspace, &owner);
+        let replies = execution.run(keyspace, &owner);
         for part in 0..execution.parts().len() {
             if part == trials.len() {
                 let lock = keyspace.ledger().last_lock() + 1;
@@ -85,19 +86,20 @@ fn coordinate(keyspace: &mut Keyspace, owner: Owner, body: Vec<u8>, is_transacti
                     TxnStep::Lock { lock, name, slots: SlotList::new(&execution.parts()[part].slots, &mut Vec::new()) },
                 );
                 trials.push((lock, keyspace.trial(lock, u64::MAX).unwrap()));
+                execution.take_answers(part, None, &[]);
             }
             while !execution.parts()[part].untried().is_empty() {
                 let (operations, mut answers) = (execution.parts()[part].untried(), Vec::new());
-                heavy_bytes += Operation::heavy_bytes(operations);
+                patience = patience.max(execution.patience());
                 scratch.try_all(keyspace, &mut trials[part].1, operations, &mut answers);
-                execution.take_answers(part, &answers);
+                execution.take_answers(part, None, &answers);
             }
         }
-        if let Some(reply) = reply {
+        if let Some(mut replies) = replies {
             for (part, (lock, _)) in trials.into_iter().enumerate() {
                 log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
             }
-            return Outcome { reply: String::from_utf8(reply).unwrap(), rounds, heavy_bytes };
+            return Outcome { reply: String::from_utf8(replies.remove(0)).unwrap(), rounds, patience };
         }
     }
     panic!("the request does not end");
@@ -225,6 +227,16 @@ fn sort_finds_its_weights_and_values_in_any_shard() {
 }
 
 #[test]
+fn sort_refuses_too_many_lookups_before_it_makes_any() {
+    let mut keyspace = filled(&format!("RPUSH a{}", " 1".repeat(2001)));
+    let mut sort =
+        |limit| coordinate(&mut keyspace, by_range, request(&format!("SORT a{limit}{}", " GET *".repeat(100))), false);
+    let refused = sort("");
+    assert!(refused.reply.starts_with("-ERR SORT would look up more than") && refused.rounds == 1, "{}", refused.reply);
+    assert!(sort(" LIMIT 0 5").reply.starts_with("*500\r\n"));
+}
+
+#[test]
 fn a_script_gets_an_unsorted_set_in_a_defined_order() {
     let mut keyspace = filled("SADD s d b c a");
     let script = "return table.concat(redis.call('sort', 's', 'by', 'nosort'))";
@@ -232,12 +244,31 @@ fn a_script_gets_an_unsorted_set_in_a_defined_order() {
 }
 
 #[test]
-fn work_on_large_values_is_announced() {
+fn participants_get_more_time_for_large_values() {
     let mut keyspace = filled("SET a v; SETRANGE b 3000000 v");
-    let mut heavy_bytes = |line| coordinate(&mut keyspace, by_range, request(line), false).heavy_bytes;
-    assert_eq!(heavy_bytes("RENAME a c"), 0);
-    assert!(heavy_bytes("RENAME b a") >= 3_000_000);
+    let mut patience_ms = |line| coordinate(&mut keyspace, by_range, request(line), false).patience.as_millis();
+    assert_eq!(patience_ms("RENAME a c"), 0);
+    assert!(patience_ms("RENAME b a") > 150);
     assert_eq!(read(&keyspace, NOW, "STRLEN a"), ":3000001\r\n");
+}
+
+#[test]
+fn a_transaction_over_50000_keys_takes_one_batch() {
+    let (mut keyspace, lines) = (numbered(1), Vec::from_iter((0..50_000).map(|number| format!("INCR n:{number}"))));
+    let outcome = coordinate(&mut keyspace, by_range, body_of(&lines.join("; ")), true);
+    assert!(outcome.reply == format!("*50000\r\n{}", ":1\r\n".repeat(50_000)), "{:.200}", outcome.reply);
+    assert_eq!((outcome.rounds, &read(&keyspace, NOW, "DBSIZE")[..]), (1, ":50001\r\n"));
+}
+
+#[test]
+fn sets_of_300000_members_are_combined_and_renamed() {
+    let members = |from: usize| (from..from + 300_000).fold(String::new(), |all, it| all + &format!(" member:{it}"));
+    let mut keyspace = filled(&format!("SADD a{}; SADD b{}", members(0), members(100_000)));
+    for (line, start) in [("SINTER a b", "*200000"), ("SUNIONSTORE c a b", ":400000"), ("RENAME c b", "+OK")] {
+        let reply = coordinate(&mut keyspace, by_range, request(line), false).reply;
+        assert_eq!(reply.lines().next(), Some(start), "{line}");
+    }
+    assert_eq!(read(&keyspace, NOW, "SCARD b"), ":400000\r\n");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::keyspace::apply::call::ErrorReply;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::txn::{
-    ALL_KEYS_FROM, Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, is_nothing, taking,
+    Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, is_nothing, taking,
 };
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, integer, is_error, is_null};
@@ -26,8 +26,6 @@ use crate::topology::{Database, Selection, ShardId, Slot};
 
 /// Values up to this length are fetched eagerly, before the host of the command is chosen.
 const SHORT_BYTES_MAX: u32 = 16 << 10;
-/// The timeouts allow extra time for an operation on values of at least this size.
-const HEAVY_BYTES_MIN: u64 = 256 << 10;
 /// The length of the RESP header of a one-element array or map.
 const HEAD_OF_ONE: usize = 4;
 
@@ -98,7 +96,6 @@ impl TxnCall<'_> {
         if spec.is_write() && spec.key_positions(args).any(|at| args.get(at).len() > most) {
             return Ok(PendingReply::error(&errors::too_large("the key", most).into()));
         }
-        self.parts.rewind();
         self.parts.cover(spec.slots(args, self.selection), owner);
         let mut of_keys = spec.slots(args, self.selection).map(|slot| self.parts.of(slot));
         let first = of_keys.next().unwrap_or(0);
@@ -117,7 +114,6 @@ impl TxnCall<'_> {
             _ if spec.name == "smove" => self.move_member()?,
             _ => self.host()?,
         };
-        self.parts.advance();
         Ok(reply)
     }
 
@@ -248,15 +244,14 @@ impl TxnCall<'_> {
         }
         let mut loans = Vec::new();
         for ((database, key), is_read) in keys {
-            let lend = Operation::Lend { database, key, bytes_max: if is_read { SHORT_BYTES_MAX } else { 0 } };
-            loans.push((database, key, self.parts.ask(self.parts.of(database.slot(key)), Purpose::Answer, lend)?));
+            loans.push((database, key, self.borrow(database, key, if is_read { SHORT_BYTES_MAX } else { 0 })?));
         }
         let (host, large_bytes) = self.choose_host(&loans)?;
+        self.parts.large_bytes = self.parts.large_bytes.max(large_bytes);
         loans.retain(|(database, key, _)| self.parts.of(database.slot(key)) != host);
         for (database, key, loan) in &mut loans {
-            if let OperationAnswer::TooLong { bytes } = self.parts.answer(*loan)? {
-                let lend = Operation::Lend { database: *database, key, bytes_max: TRAVEL_BYTES_MAX as u32 };
-                *loan = self.ask_heavy(self.parts.of(database.slot(key)), bytes, lend)?;
+            if let OperationAnswer::TooLong { .. } = self.parts.answer(*loan)? {
+                *loan = self.borrow(*database, key, TRAVEL_BYTES_MAX as u32)?;
             }
         }
         let mut guests = Vec::new();
@@ -269,7 +264,7 @@ impl TxnCall<'_> {
         }
         let (selection, resp3, seed, request) = (self.selection, self.resp3, self.parts.seed(), self.args.bytes());
         let hosted = Operation::Host { selection, resp3, seed, request, guests: &guests };
-        let hosted = self.ask_heavy(host, large_bytes, hosted)?;
+        let hosted = self.parts.ask(host, Purpose::Answer, hosted)?;
         let (reply, changes) = match self.parts.answer(hosted)? {
             OperationAnswer::Hosted { reply, changes } => (reply.to_vec(), changes.to_vec()),
             OperationAnswer::TooLong { bytes } => return Err(Halt::TooLong(bytes)),
@@ -283,13 +278,8 @@ impl TxnCall<'_> {
         Ok(PendingReply::Ready(reply))
     }
 
-    /// Asks for the answer to an operation that processes about `bytes` of values.
-    fn ask_heavy(&mut self, part: usize, bytes: u64, operation: Operation<'_>) -> Result<Asked, Halt> {
-        if bytes < HEAVY_BYTES_MIN || self.parts.level < ALL_KEYS_FROM {
-            return self.parts.ask(part, Purpose::Answer, operation);
-        }
-        let bytes = bytes.min(TRAVEL_BYTES_MAX as u64) as u32;
-        self.parts.ask(part, Purpose::Answer, Operation::Heavy { bytes, operation: &operation.encoded() })
+    fn borrow(&mut self, database: Database, key: &[u8], bytes_max: u32) -> Result<Asked, Halt> {
+        self.parts.ask(self.parts.of(database.slot(key)), Purpose::Answer, Operation::Lend { database, key, bytes_max })
     }
 
     /// Picks the part with the most bytes not yet fetched, and also returns their total over all parts. `SORT` runs at its first key,

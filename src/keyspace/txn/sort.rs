@@ -19,6 +19,11 @@ use crate::protocol::resp::reply_scan::{bulk, elements, is_error};
 use crate::protocol::resp::request::request_of;
 use crate::topology::{ShardId, Slot};
 
+/// The most lookups of one `SORT`. More would occupy the coordinator's thread for long enough to cause an election.
+const LOOKUPS_MAX: usize = 200_000;
+const TOO_MANY_LOOKUPS: &str =
+    "ERR SORT would look up more than 200000 keys across shards; give the keys one {hash tag}";
+
 /// What patterns refer to, by key and hash field. A missing key or one of another type has no entry.
 type Fetched<'a> = BTreeMap<(Vec<u8>, Option<&'a [u8]>), Vec<u8>>;
 
@@ -51,6 +56,11 @@ impl<'a> TxnCall<'a> {
             return Ok(PendingReply::Of(source));
         }
         let mut chosen: Vec<&[u8]> = elements(&source_reply).into_iter().filter_map(bulk).collect();
+        let (weighed, returned) =
+            if by.is_some() { (chosen.len(), options.range(chosen.len()).len()) } else { (0, chosen.len()) };
+        if weighed + returned * options.get_patterns().count() > LOOKUPS_MAX {
+            return Ok(PendingReply::error(&TOO_MANY_LOOKUPS.into()));
+        }
         let weights = self.fetch(by.into_iter(), &chosen, owner)?;
         if by.is_some() {
             match Sorter::new(&options, |pattern, element| look_up(&weights, pattern, element)).sort(chosen, false) {
@@ -108,7 +118,11 @@ impl<'a> TxnCall<'a> {
             }
         }
         let database = self.selection.database;
-        self.parts.cover(wanted.keys().map(|(key, _)| database.slot(key)), owner);
+        let slots = || wanted.keys().map(|(key, _)| database.slot(key));
+        if !self.parts.may_use(slots(), owner) {
+            return Err(Halt::Waits);
+        }
+        self.parts.cover(slots(), owner);
         let mut each = Vec::with_capacity(wanted.len());
         for (key, field) in wanted.keys() {
             let request = match field {

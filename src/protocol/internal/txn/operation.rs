@@ -7,7 +7,7 @@ use crate::protocol::internal::pubsub::EventClass;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::{Database, Level, Selection};
 
-/// The feature level that introduces `Survey`, `Scan`, `Flush` and `Heavy`, and with them commands over all keys under locks.
+/// The feature level that introduces `Survey`, `Scan` and `Flush`, and with them commands over all keys under locks.
 pub const ALL_KEYS_FROM: Level = Level(2);
 
 wire_enum! {
@@ -35,8 +35,6 @@ wire_enum! {
         Scan { database: Database, is_alone: bool, request: &'a [u8] } = 17,
         /// Empties one database, or all, in these [slots](crate::protocol::internal::coverage).
         Flush { database: Option<Database>, slots: &'a [u8] } = 18,
-        /// An encoded `Lend` or `Host` that processes about this many bytes of values, so that its answer takes longer than its size suggests.
-        Heavy { bytes: u32, operation: &'a [u8] } = 19,
     }
 }
 
@@ -73,11 +71,6 @@ wire_struct! {
 }
 
 impl<'a> Operation<'a> {
-    /// The size of the stored values that these encoded operations are known to process. Timeouts must allow for it.
-    pub fn heavy_bytes(operations: &'a [u8]) -> usize {
-        Self::all_in(operations).map(|it| if let Self::Heavy { bytes, .. } = it { bytes as usize } else { 0 }).sum()
-    }
-
     /// The key that the operation changes or raises an event for.
     pub const fn key(&self) -> Option<(Database, &'a [u8])> {
         match *self {
