@@ -85,6 +85,8 @@ pub enum Bug {
     WorkAtLaterTime,
     /// A lent value may expire in transit.
     LentKeyExpires,
+    /// A flush in a write set empties the whole shard, not only the slots of its lock.
+    FlushBeyondLock,
     /// A cross-shard transaction commits regardless of its watched keys.
     WatchedElsewhereIgnored,
     /// A run that has used a guessed answer still counts as certain.
@@ -216,6 +218,7 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::GroupOvertakesWaiters, "group-overtakes-waiters"),
     (Bug::WorkAtLaterTime, "work-at-later-time"),
     (Bug::LentKeyExpires, "lent-key-expires"),
+    (Bug::FlushBeyondLock, "flush-beyond-lock"),
     (Bug::WatchedElsewhereIgnored, "watched-elsewhere-ignored"),
     (Bug::GuessesTrusted, "guesses-trusted"),
     (Bug::DroppedWritesStay, "dropped-writes-stay"),

@@ -28,6 +28,8 @@ const GROUP_ROUNDS_MAX: u32 = 16;
 /// The time to allow for each step and each operation of a run, with a margin for a busy machine.
 const STEP_TIME: Duration = Duration::from_nanos(100);
 const OPERATION_TIME: Duration = Duration::from_micros(20);
+/// The time to allow for each byte of large values that a participant copies or combines.
+const BYTE_TIME: Duration = Duration::from_nanos(60);
 const PATIENCE_MAX: Duration = Duration::from_secs(2);
 
 /// One request to execute.
@@ -126,8 +128,9 @@ impl Execution {
             }
         }
         let is_done = self.replies.len() == self.members.len() && self.parts.are_locked();
-        let [steps, operations] = [steps, self.parts.position() as u64].map(|it| u32::try_from(it).unwrap_or(u32::MAX));
-        self.patience = (STEP_TIME * steps + OPERATION_TIME * operations).min(PATIENCE_MAX);
+        let [steps, operations, bytes] = [steps, self.parts.position() as u64, self.parts.large_bytes]
+            .map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+        self.patience = (STEP_TIME * steps + OPERATION_TIME * operations + BYTE_TIME * bytes).min(PATIENCE_MAX);
         self.parts.end_run(is_done, owner);
         self.rounds += u32::from(!is_done);
         is_done.then(|| std::mem::take(&mut self.replies))

@@ -18,7 +18,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::{self, next_request, selected};
-use crate::protocol::internal::txn::{ACROSS_FROM, Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::internal::txn::{ACROSS_FROM, ALL_KEYS_FROM, Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
@@ -254,7 +254,7 @@ impl Member {
         // By the time its locks are applied, the shard has reached that feature level.
         match resolve_at(args, run.keyspace.level().max(ACROSS_FROM)) {
             Err(error) => error.write(args, &mut reply),
-            Ok(spec) if spec.is_beyond_locks(at.selection.database) => {
+            Ok(spec) if spec.is_beyond_locks(at.selection.database) && run.parts.level < ALL_KEYS_FROM => {
                 return Err(Interruption::Error(errors::every_shard_in_multi(spec.name)));
             }
             Ok(spec) if spec.route == Route::Script && !spec.keys.is_empty() => {
@@ -275,7 +275,7 @@ impl Member {
         run: &mut Run<'_>,
     ) -> Result<PendingReply, Halt> {
         let (position, resp3, owner) = (run.parts.position(), self.start.resp3, run.owner);
-        let mut call = TxnCall { parts: &mut *run.parts, spec, args, selection, resp3 };
+        let mut call = TxnCall { parts: &mut *run.parts, spec, args, selection, resp3, is_script: false };
         if !call.may_begin(owner) {
             return Err(Halt::Waits);
         }
@@ -404,7 +404,8 @@ impl ScriptCalls<'_> {
         write_array(&mut self.request, args.from(0));
         parse_array(&self.request, &mut self.spans).map_err(|_| Halt::Waits)?;
         let (args, position, start) = (Args::new(&self.request, &self.spans), run.parts.position(), out.len());
-        let mut call = TxnCall { parts: &mut *run.parts, spec, args, selection: at.selection, resp3: at.resp3 };
+        let mut call =
+            TxnCall { parts: &mut *run.parts, spec, args, selection: at.selection, resp3: at.resp3, is_script: true };
         if !call.may_begin(run.owner) {
             return Err(Halt::Waits);
         }

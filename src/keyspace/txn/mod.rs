@@ -10,6 +10,9 @@
 //!
 //! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
+mod all_keys;
+#[cfg(test)]
+mod all_keys_tests;
 mod codec;
 mod commands;
 mod execution;
@@ -21,7 +24,9 @@ mod parts;
 mod prediction;
 mod prepare;
 mod swap;
+mod scan;
 mod scratch;
+mod sort;
 #[cfg(test)]
 mod tests;
 
@@ -252,6 +257,8 @@ impl Apply<'_> {
                 self.keys().within(database).notify(class, &String::from_utf8_lossy(name), key);
             }
             Operation::Publish { is_sharded, channel, body } => self.state.recorder.publish(is_sharded, channel, body),
+            Operation::Flush { database, slots } => self.flush_slots(database, slots),
+            Operation::Survey { .. } | Operation::Scan { .. } => {}
             Operation::Probe { .. } | Operation::Version { .. } | Operation::Lend { .. } | Operation::Host { .. } => {}
         }
     }

@@ -62,6 +62,8 @@ pub(super) struct Parts {
     pub steps_max: Option<u32>,
     /// The maximum length of a written key.
     pub key_bytes_max: usize,
+    /// The most bytes of large values that one command has worked on.
+    pub large_bytes: u64,
     /// Shards that are locked only for a certain need.
     pub avoided: Vec<ShardId>,
     of_slot: BTreeMap<Slot, usize>,
@@ -94,6 +96,7 @@ impl Parts {
             guesses: false,
             steps_max: None,
             key_bytes_max: usize::MAX,
+            large_bytes: 0,
             avoided: Vec::new(),
             of_slot: BTreeMap::new(),
             declared_slots: SLOT_COUNT,

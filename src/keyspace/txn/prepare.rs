@@ -1,5 +1,6 @@
 //! The prepare phase: what each operation does on the [scratch copy](super::scratch) of the locked slots, and what it answers.
 
+use super::scan::ScanStreak;
 use crate::keyspace::Apply;
 use crate::keyspace::apply::events::{EventClass, Recording};
 use crate::keyspace::commands::keys::SlotHolds;
@@ -8,6 +9,7 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::command::resolve;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Selection, Slot};
@@ -28,6 +30,7 @@ impl Apply<'_> {
     pub(super) fn prepare_one(
         &mut self,
         operation: Operation<'_>,
+        streak: &mut ScanStreak,
         answers: &mut Vec<u8>,
     ) -> Result<(), OperationAnswer<'static>> {
         let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
@@ -59,8 +62,11 @@ impl Apply<'_> {
             }),
             Operation::Lend { database, key, bytes_max } => {
                 let key = FullKey::new(database, key);
-                let lent = self.live(key, self.log_time()).map(|record| self.lend(key, record, bytes_max as usize));
-                match lent {
+                let record = self.live(key, self.log_time());
+                if let Some(record) = record.filter(|_| bytes_max > 0) {
+                    self.eviction.note_read(&self.store, database, record, self.log_time(), false);
+                }
+                match record.map(|record| self.lend(key, record, bytes_max as usize)) {
                     None => OperationAnswer::Nothing,
                     Some(Err(bytes)) => OperationAnswer::TooLong { bytes },
                     Some(Ok(value)) => {
@@ -76,7 +82,25 @@ impl Apply<'_> {
                     Err(bytes) => OperationAnswer::TooLong { bytes },
                 }
             }
-            Operation::Put { .. } | Operation::Remove { .. } | Operation::Event { .. } | Operation::Publish { .. } => {
+            Operation::Survey { selection, resp3, seed, request } => {
+                self.operate(Operation::Command { selection, resp3, seed, request }, &mut reply);
+                OperationAnswer::Reply { reply: &reply }
+            }
+            Operation::Scan { database, is_alone, request } if parse_array(request, &mut spans).is_ok() => {
+                match self.scan_part(database, Args::new(request, &spans), is_alone.then_some(streak), &mut changes) {
+                    Ok(next) => OperationAnswer::Scanned { next, keys: &changes },
+                    Err(error) => {
+                        error.write(&mut ReplyWriter::new(&mut reply, false));
+                        OperationAnswer::Reply { reply: &reply }
+                    }
+                }
+            }
+            Operation::Scan { .. } => OperationAnswer::Nothing,
+            Operation::Put { .. }
+            | Operation::Remove { .. }
+            | Operation::Event { .. }
+            | Operation::Publish { .. }
+            | Operation::Flush { .. } => {
                 self.operate(operation, &mut reply);
                 OperationAnswer::Nothing
             }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::scan::ScanStreak;
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
@@ -40,6 +41,7 @@ pub struct Prepared {
     grown_bytes: i64,
     /// If set, all further operations get this answer without being run.
     refusal: Option<OperationAnswer<'static>>,
+    streak: ScanStreak,
 }
 
 /// A reusable keyspace for preparing operations. It owns no slots between calls.
@@ -54,7 +56,15 @@ impl Keyspace {
         // A full node still accepts commands that free memory, such as `RENAME`.
         let room_bytes = i64::try_from(room_bytes.max(TRAVEL_BYTES_MAX as u64)).unwrap_or(i64::MAX);
         let slots = slots.collect::<Option<_>>()?;
-        Some(Prepared { lock, slots, moment: held.moment, room_bytes, grown_bytes: 0, refusal: None })
+        Some(Prepared {
+            lock,
+            slots,
+            moment: held.moment,
+            room_bytes,
+            grown_bytes: 0,
+            refusal: None,
+            streak: ScanStreak::default(),
+        })
     }
 
     /// Removes everything from a scratch keyspace, and returns its slots.
@@ -73,18 +83,20 @@ impl Apply<'_> {
         &mut self,
         operation: Operation<'_>,
         steps_max: Option<u32>,
+        streak: &mut ScanStreak,
         spans: &mut Vec<Span>,
         answers: &mut Vec<u8>,
     ) -> Result<u32, OperationAnswer<'static>> {
         if let Some(steps_max) = steps_max
             && let Operation::Command { selection, request, .. }
             | Operation::Probe { selection, request, .. }
+            | Operation::Survey { selection, request, .. }
             | Operation::Host { selection, request, .. } = operation
             && parse_array(request, spans).is_ok()
             && let Ok(spec) = resolve(Args::new(request, spans))
         {
             let (args, mut prepared, start) = (Args::new(request, spans), Ok(()), answers.len());
-            let prepare = |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, answers);
+            let prepare = |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, streak, answers);
             let steps = self.priced(selection.database, spec, args, steps_max.into(), answers, prepare);
             if steps > steps_max.into() {
                 answers.truncate(start);
@@ -93,7 +105,7 @@ impl Apply<'_> {
             }
             return prepared.map(|()| u32::try_from(steps).unwrap_or(u32::MAX));
         }
-        self.prepare_one(operation, answers).map(|()| 0)
+        self.prepare_one(operation, streak, answers).map(|()| 0)
     }
 }
 
@@ -102,7 +114,7 @@ impl ScratchKeyspace {
     pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
         let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
         scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
-        scratch.set_policy(state.eviction.policy());
+        scratch.track_reads_for(state);
         trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
         let is_paced = state.level() >= PREDICTION_FROM;
         let (mut rest, mut count, mut steps, mut answer) = (operations, 0, 0, Vec::new());
@@ -124,6 +136,7 @@ impl ScratchKeyspace {
             }
             (count, steps) = (count + 1, steps + HANDLING_STEPS);
         }
+        state.adopt_reads(scratch);
         trial.slots = scratch.vacate();
         count
     }
@@ -146,8 +159,11 @@ impl Prepared {
     ) -> u32 {
         let before = scratch.usage().bytes.cast_signed();
         let refusal = self.refusal.or((self.grown_bytes > self.room_bytes).then_some(OperationAnswer::NoRoom));
-        let prepare =
-            || scratch.with_context(|apply, spans| apply.prepare_metered(operation, steps_max, spans, answers));
+        let prepare = || {
+            scratch.with_context(|apply, spans| {
+                apply.prepare_metered(operation, steps_max, &mut self.streak, spans, answers)
+            })
+        };
         let prepared = refusal.map_or_else(prepare, Err);
         self.refusal = prepared.err();
         self.refusal.iter().for_each(|refusal| refusal.put(answers));
@@ -173,7 +189,7 @@ impl Prepared {
                 drop(scratch.vacate());
                 let slots = locked.iter().filter_map(|slot| Some((*slot, state.slots()[slot.index()].clone()?)));
                 slots.for_each(|(slot, data)| scratch.store.install(slot, data));
-                (self.grown_bytes, self.refusal) = (0, None);
+                (self.grown_bytes, self.refusal, self.streak) = (0, None, ScanStreak::default());
                 OperationAnswer::Nothing.put(answers);
                 0
             }

@@ -8,6 +8,7 @@ mod id;
 mod keys;
 pub mod lookup;
 mod slots;
+mod sort_pattern;
 mod stream_read;
 mod swap;
 mod table;
@@ -21,6 +22,7 @@ pub use lookup::{
     CommandError, all, all_with_foreign, by_id, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign,
 };
 pub use slots::KeySlots;
+pub use sort_pattern::SortPattern;
 pub use stream_read::StreamRead;
 pub use swap::{SWAP_FROM, swapped_databases};
 pub use task_take::TakeRequest;
