@@ -99,6 +99,12 @@ pub enum Bug {
     HeldLineOvertaken,
     /// A proxy sends a cross-shard transaction before its client's earlier requests are answered.
     TxnOvertakes,
+    /// A write is executed although the script call before it has strayed.
+    GuardIgnored,
+    /// A proxy delivers the reply to a read that was executed before the rerun of an earlier script call.
+    ReadPassesStray,
+    /// A script call that may stray is in flight together with its client's requests to another shard.
+    StrayBesideOtherShard,
     /// After a cross-shard transaction, `session` reads use the minimum read indexes from before it.
     FirstReadsWeak,
     /// A cross-shard blocking pop times out while its pop is in flight.
@@ -203,6 +209,9 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::UnknownShardRetired, "unknown-shard-retired"),
     (Bug::HeldLineOvertaken, "held-line-overtaken"),
     (Bug::TxnOvertakes, "across-overtakes"),
+    (Bug::GuardIgnored, "guard-ignored"),
+    (Bug::ReadPassesStray, "read-passes-stray"),
+    (Bug::StrayBesideOtherShard, "stray-beside-other-shard"),
     (Bug::FirstReadsWeak, "first-reads-weak"),
     (Bug::PopTimedOutEarly, "pop-timed-out-early"),
     (Bug::DebtsUntold, "debts-untold"),

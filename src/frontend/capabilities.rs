@@ -12,6 +12,7 @@ use super::connection::subscriptions::Redirected;
 use super::routing::request::{Request, RequestKey};
 use super::routing::scatter::Cut;
 use super::{Backend, Frontend};
+use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::ClientId;
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandSpec, Merge};
@@ -63,6 +64,9 @@ pub trait CrossShard<B: Backend>: Capability {
 
     fn has_several_shards(self, backend: &B) -> bool;
 
+    /// Whether all unanswered requests of a client are for this shard.
+    fn uses_only(self, frontend: &mut Frontend<B>, client: ClientId, shard: ShardIndex) -> bool;
+
     /// Dispatches a cross-shard command or transaction to its coordinator.
     fn launch(self, frontend: &mut Frontend<B>, request: RequestKey);
 }
@@ -71,6 +75,7 @@ pub trait CrossShard<B: Backend>: Capability {
 impl<B: Backend> CrossShard<B> for Unsupported {
     fn is_available(self, _: &B) -> Option<bool> { match self {} }
     fn has_several_shards(self, _: &B) -> bool { match self {} }
+    fn uses_only(self, _: &mut Frontend<B>, _: ClientId, _: ShardIndex) -> bool { match self {} }
     fn launch(self, _: &mut Frontend<B>, _: RequestKey) { match self {} }
 }
 

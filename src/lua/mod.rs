@@ -12,6 +12,7 @@
 
 mod bytecode;
 mod compiler;
+mod flow;
 mod library;
 mod machine;
 mod meter;
@@ -25,6 +26,7 @@ mod value;
 
 pub use bytecode::Bytecode;
 pub use compiler::{SOURCE_BYTES_MAX, SyntaxError, compile};
+pub use flow::{CallArgument, HostCall, host_calls};
 pub use meter::LuaLimits;
 pub use numbers::format_general;
 pub use state::{Lua, LuaFailure, LuaHost};

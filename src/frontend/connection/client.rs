@@ -51,6 +51,8 @@ pub struct Client<B: Backend> {
     pub first: RequestKey,
     /// The newest unanswered request.
     pub last: RequestKey,
+    /// The newest unanswered request that [may stray](crate::frontend::routing::request::Request::may_stray).
+    pub last_unproven: RequestKey,
     /// How many requests are not answered, and how many may be.
     pub window: Window,
     /// The bytes of those requests.
@@ -91,6 +93,7 @@ impl<B: Backend> Client<B> {
             output: Outbox::default(),
             first: RequestKey::NONE,
             last: RequestKey::NONE,
+            last_unproven: RequestKey::NONE,
             window: Window::new(u32::MAX),
             in_flight_bytes: 0,
             backlog: Backlog::default(),
@@ -142,6 +145,9 @@ impl<B: Backend> Client<B> {
         let request = &requests[self.first];
         self.window.in_flight -= 1;
         self.in_flight_bytes -= request.cost_bytes;
+        if self.first == self.last_unproven {
+            self.last_unproven = RequestKey::NONE;
+        }
         self.first = request.next;
         if self.first.some().is_none() {
             self.last = RequestKey::NONE;

@@ -79,17 +79,22 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Retries a script under locks. It had no effect, because it accessed undeclared keys that its shard could not serve. It fails instead
-    /// if other requests of its client may have overtaken it.
-    #[cold]
-    pub(in crate::frontend) fn send_under_locks(&mut self, cross_shard: B::CrossShard, key: RequestKey) {
-        let request = &self.requests[key];
-        if let Answer::Script(ScriptAnswer::Call(callee)) = &request.answer
+    /// Counts a call that had no effect, because it accessed undeclared keys that its shard could not serve.
+    pub fn count_stray(&self, key: RequestKey) {
+        if let Answer::Script(ScriptAnswer::Call(callee)) = &self.requests[key].answer
             && callee.note_straying()
         {
             tracing::info!(script = %callee.name(), "a script uses keys that it does not declare; with a {{hash tag}} it would be quicker");
         }
         self.stats.straying_calls.add(1);
+    }
+
+    /// Reruns a call that strayed although it was not expected to: at feature level 1, the cluster's only shard has begun to split. It
+    /// fails instead if other requests of its client may have overtaken it.
+    #[cold]
+    pub(in crate::frontend) fn send_under_locks(&mut self, cross_shard: B::CrossShard, key: RequestKey) {
+        self.count_stray(key);
+        let request = &self.requests[key];
         let (client, is_transaction) = (&self.clients[request.client], matches!(request.answer, Answer::Exec(_)));
         let mut earlier = std::iter::successors(client.first.some(), |it| self.requests[*it].next.some());
         let is_alone =

@@ -1,5 +1,6 @@
 //! From a parsed request to the shards that execute it.
 
+mod chain;
 pub mod cross_shard;
 pub mod masters;
 mod queues;

@@ -63,6 +63,9 @@ impl<B: Backend> Frontend<B> {
         {
             return Taken::Later;
         }
+        if self.clients[id].last_unproven.some().is_some() && self.waits_behind_unproven(id, spec, args) {
+            return Taken::Later;
+        }
         let session = &mut self.clients[id].session;
         session.note(spec, self.now);
         let is_transactional = spec.group == CommandGroup::Transactions || session.transaction().is_some();

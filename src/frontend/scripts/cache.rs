@@ -6,16 +6,19 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use super::proof::KeyScope;
+use crate::keyspace::SourceKind;
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, ShareOutcome};
 
 /// Beyond either limit, the least recently used half is evicted. Some applications embed their data in their scripts.
 const SCRIPTS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
-/// With several shards, this many initial calls of a script are not pipelined.
-const PROBATION_CALLS: u32 = 64;
-const STRAYS: u32 = u32::MAX;
+/// After this many strays in a row, calls go straight to a coordinator.
+const STRAYS_MIN: u32 = 4;
+/// One in this many of those calls is still tried on its shard first.
+const TRIED_EVERY: u32 = 32;
 
 /// A script or a function, with all that a call of it needs.
 #[derive(Debug)]
@@ -33,16 +36,15 @@ pub struct Callee {
     shared_ms: AtomicU64,
     /// Whether the registry may evict it unless it is told of its use.
     is_evictable: AtomicBool,
-    /// Whether it concatenates strings, as a script that builds key names does.
-    joins_strings: bool,
-    /// The number of calls still to run unpipelined, to see whether it uses only declared keys; or [`STRAYS`].
-    probation: AtomicU32,
+    /// Analyzed at the first call, once for all functions of a library.
+    scope: Arc<OnceLock<KeyScope>>,
+    /// The number of calls since the last one that needed no locks.
+    strays: AtomicU32,
+    has_strayed: AtomicBool,
 }
 
 impl Callee {
     pub(super) fn new(sha: Sha, source: Arc<[u8]>, flags: ScriptFlags, function: Vec<u8>) -> Self {
-        let (joins_strings, probation) =
-            (memchr::memmem::find(&source, b"..").is_some(), AtomicU32::new(PROBATION_CALLS));
         Self {
             sha,
             source,
@@ -52,9 +54,14 @@ impl Callee {
             used_ms: AtomicU64::new(0),
             shared_ms: AtomicU64::new(0),
             is_evictable: AtomicBool::new(false),
-            joins_strings,
-            probation,
+            scope: Arc::default(),
+            strays: AtomicU32::new(0),
+            has_strayed: AtomicBool::new(false),
         }
+    }
+
+    pub(super) fn sharing_scope(self, scope: &Arc<OnceLock<KeyScope>>) -> Self {
+        Self { scope: Arc::clone(scope), ..self }
     }
 
     /// The name by which clients call it.
@@ -63,24 +70,28 @@ impl Callee {
             .into()
     }
 
-    /// Whether the next call may access undeclared keys on other shards. Scripts whose keys have a hash tag rarely do.
-    pub(super) fn may_stray(&self, is_tagged: impl FnOnce() -> bool) -> bool {
-        let left = self.probation.load(Relaxed);
-        if left != 0 && left != STRAYS {
-            // Two workers may count the same call.
-            let _ = self.probation.compare_exchange(left, left - 1, Relaxed, Relaxed);
-        }
-        left != 0 || self.joins_strings && !is_tagged()
+    pub(super) fn scope(&self) -> KeyScope {
+        let kind = if self.function.is_empty() { SourceKind::Script } else { SourceKind::Library };
+        *self.scope.get_or_init(|| KeyScope::of(kind, &self.source))
     }
 
-    /// Whether a call has accessed undeclared keys on other shards.
-    pub(super) fn strays(&self) -> bool {
-        self.probation.load(Relaxed) == STRAYS
+    /// Whether the next call is so likely to stray that it should take locks from the start.
+    pub(super) fn expects_stray(&self) -> bool {
+        let strays = self.strays.load(Relaxed);
+        strays >= STRAYS_MIN && !strays.is_multiple_of(TRIED_EVERY)
     }
 
-    /// Records such an access. Returns whether it was the first.
+    /// Records that a call needs locks. Returns whether it is the first.
     pub fn note_straying(&self) -> bool {
-        self.probation.swap(STRAYS, Relaxed) != STRAYS
+        self.strays.fetch_add(1, Relaxed);
+        !self.has_strayed.swap(true, Relaxed)
+    }
+
+    /// Records that a call needed no locks.
+    pub fn note_staying(&self) {
+        if self.strays.load(Relaxed) != 0 {
+            self.strays.store(0, Relaxed);
+        }
     }
 
     pub(super) fn note_given(&self, date_ms: u64) {

@@ -2,10 +2,10 @@
 //!
 //! A call without keys goes to the slot that its SHA would have as a key. If the first key that it accesses is on another shard, it has had
 //! no effect, and is forwarded there, once. To preserve request order, it is its client's only request in flight.
-//! The same applies to a call that may access undeclared keys on other shards, because it would be retried under locks.
 
 use std::sync::Arc;
 
+use super::proof::are_tagged;
 use super::{Callee, NotSent, ScriptAnswer};
 use crate::frontend::capabilities::Capabilities;
 use crate::frontend::connection::subscriptions::TrackingMode;
@@ -14,16 +14,26 @@ use crate::frontend::routing::request::{Answer, Request, RequestKey};
 use crate::frontend::{Backend, ClientId, Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
+use crate::protocol::internal::txn::GUARDS_FROM;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::protocol::script::{
     CallHead, KEYS_READ_FROM, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha,
 };
-use crate::topology::Slot;
-use crate::topology::slot::hash_tag;
+use crate::topology::{Database, Slot};
 
 /// A function is resolved when its call is queued, but libraries change only at `EXEC`.
 const CALL_AFTER_CHANGE: &str = "ERR FCALL cannot follow a change of functions in the same transaction";
+/// A larger call is always tried on its shard first, where fewer size limits apply.
+const COORDINATED_BYTES_MAX: usize = 64 << 10;
+
+/// What a call is expected to access.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Forecast {
+    Stays,
+    MayStray,
+    Strays,
+}
 
 impl<B: Backend> Frontend<B> {
     pub(super) fn take_call(
@@ -58,13 +68,15 @@ impl<B: Backend> Frontend<B> {
         let can_send_again = B::RETRIES && !in_multi && (!read_only || client.is_answered());
         let has_source = is_given || !can_send_again || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
+        let forecast = self.forecast(&callee, database, args, key_count);
+        let may_stray = forecast != Forecast::Stays;
         let head = CallHead {
             sha: callee.sha,
             flags,
             read_only,
             // In a transaction, it runs on the shard of the other requests.
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
-            may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
+            may_move: is_unplaced && !in_multi && may_stray && self.backend.forwards_calls(),
             is_traced: !in_multi && self.server_state.is_monitored(),
             reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
                 && self.backend.offered_level() >= KEYS_READ_FROM,
@@ -74,15 +86,34 @@ impl<B: Backend> Frontend<B> {
             rights: user.as_ref().map_or(&[], |user| &user.script_rights),
             source: has_source.then_some(&callee.source),
         };
-        let is_tagged = || args.from(3).take(key_count).all(|name| hash_tag(name).len() < name.len());
-        let is_parted = head.may_lock && !database.is_whole() && self.backend.forwards_calls();
-        let goes_alone = head.may_move || is_parted && (in_multi || callee.may_stray(is_tagged)) || callee.strays();
         if !in_multi {
-            return Ok(self.send_call(id, spec, args, (&head, goes_alone), &callee));
+            return Ok(self.send_call(id, spec, args, (&head, forecast), &callee));
         }
-        self.clients[id].session.transaction_mut().scripts.goes_alone |= goes_alone;
+        self.clients[id].session.transaction_mut().scripts.may_stray |= may_stray;
         self.share_script(id, spec, &callee);
         Ok(self.queue_call(id, spec, args, head))
+    }
+
+    fn forecast(&self, callee: &Callee, database: Database, args: Args<'_>, key_count: usize) -> Forecast {
+        let has_guards = self.backend.coordinates() == Some(true) && self.backend.offered_level() >= GUARDS_FROM;
+        let has_others = self.backend.forwards_calls();
+        let keys = || args.from(3).take(key_count);
+        // Without guards, a cluster of one shard would lose its pipelining for the sake of a rare reshard.
+        if !has_guards && !has_others || callee.scope().proves(database, keys()) {
+            return Forecast::Stays;
+        }
+        // The same script may also be called with keys that keep it in one slot.
+        let is_usual = || !database.is_whole() && key_count > 0 && !are_tagged(keys());
+        if has_guards
+            && has_others
+            && callee.expects_stray()
+            && args.bytes().len() <= COORDINATED_BYTES_MAX
+            && is_usual()
+        {
+            Forecast::Strays
+        } else {
+            Forecast::MayStray
+        }
     }
 
     fn named_script(&mut self, id: ClientId, sha: Sha) -> Result<Arc<Callee>, NotSent> {
@@ -133,13 +164,13 @@ impl<B: Backend> Frontend<B> {
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
-        (head, goes_alone): (&CallHead<'_>, bool),
+        (head, forecast): (&CallHead<'_>, Forecast),
         callee: &Arc<Callee>,
     ) -> Taken {
         if self.pause.holds(self.now, || !head.read_only) {
             return self.clients.postpone(id);
         }
-        if goes_alone && self.clients.must_drain(id) {
+        if head.may_move && self.clients.must_drain(id) {
             return Taken::Later;
         }
         let destination = match head.home {
@@ -149,9 +180,18 @@ impl<B: Backend> Frontend<B> {
             None => self.find_destination(id, spec, args),
         };
         let destination = match destination {
+            Ok(Destination::Shard(place)) if forecast == Forecast::Strays => {
+                let Ok(coordinator) = self.find_coordinator(id, place.slot) else { return Taken::Later };
+                callee.note_straying();
+                coordinator.unwrap_or(Destination::Shard(place))
+            }
             Ok(destination) => destination,
             Err(taken) => return taken,
         };
+        let may_stray = forecast != Forecast::Stays;
+        if self.waits_for_chain(id, Some(destination), may_stray) {
+            return Taken::Later;
+        }
         self.share_script(id, spec, callee);
         let request_key = self.claim_whole(id, spec, args.bytes().len());
         self.set_write(request_key, !head.read_only);
@@ -160,7 +200,10 @@ impl<B: Backend> Frontend<B> {
         head.write(args, &mut call);
         request.fill_with(call);
         request.answer = Answer::Script(ScriptAnswer::Call(Arc::clone(callee)));
-        if goes_alone {
+        if may_stray {
+            self.mark_unproven(request_key, destination);
+        }
+        if head.may_move {
             self.await_answer(request_key);
         }
         self.launch_to(request_key, destination);

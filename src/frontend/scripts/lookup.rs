@@ -183,8 +183,9 @@ impl RegistryView {
         self.functions.clear();
         for library in reply.libraries.iter().filter_map(|bytes| LibraryRecord::read(bytes)) {
             let (sha, source) = (Sha::of(library.source), Arc::<[u8]>::from(library.source));
+            let scope = Arc::default();
             for function in library.functions {
-                let callee = Callee::new(sha, Arc::clone(&source), function.flags, function.name);
+                let callee = Callee::new(sha, Arc::clone(&source), function.flags, function.name).sharing_scope(&scope);
                 self.functions.insert(callee.function.to_ascii_lowercase(), Arc::new(callee));
             }
         }

@@ -7,6 +7,7 @@
 mod cache;
 mod calls;
 mod lookup;
+mod proof;
 mod registry;
 mod sharing;
 
@@ -246,6 +247,6 @@ pub struct QueuedScripts {
     changes_functions: bool,
     /// Whether it changes libraries or flushes scripts.
     pub changes_registry: bool,
-    /// Whether one of its scripts may be retried under locks, so that it must be its client's only request in flight.
-    pub goes_alone: bool,
+    /// Whether one of its scripts may access undeclared keys.
+    pub may_stray: bool,
 }

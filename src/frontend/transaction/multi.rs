@@ -222,14 +222,17 @@ impl<B: Backend> Frontend<B> {
     ) -> Taken {
         let transaction = self.clients[id].session.transaction_mut();
         let many = matches!(destination, Some(Destination::Shard(Place { many: true, .. })));
-        let (is_guarded, goes_alone) = (transaction.watches(), transaction.scripts.goes_alone);
+        let (is_guarded, may_stray) = (transaction.watches(), transaction.scripts.may_stray);
         let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
         let has_messages = transaction.plan().is_some_and(|plan| plan.any_here(is_of_messages));
         let slots = if many { transaction.slots().collect() } else { Vec::new() };
         if many && B::must_wait_for(self, id, slots.into_iter()) {
             return self.clients.postpone(id);
         }
-        if (has_messages || goes_alone || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.clients.must_drain(id) {
+        if (has_messages || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.clients.must_drain(id) {
+            return Taken::Later;
+        }
+        if self.waits_for_chain(id, destination, may_stray) {
             return Taken::Later;
         }
         let transaction = self.clients[id].session.take_transaction();
@@ -255,12 +258,15 @@ impl<B: Backend> Frontend<B> {
             }
             return self.write_here(id, |out| out.raw(&reply));
         };
-        let is_awaited = !plan.is_shards_alone() || goes_alone || B::HAS_EXTERNAL_SERVERS && is_guarded;
+        let is_awaited = !plan.is_shards_alone() || B::HAS_EXTERNAL_SERVERS && is_guarded;
         let request_key = self.claim_whole(id, spec, body.len());
         let request = &mut self.requests[request_key];
         (request.write, request.class, request.answer) = (true, CommandClass::Write, Answer::Exec(Box::new(plan)));
         request.selection = selection;
         B::fill_transaction(request, body);
+        if may_stray {
+            self.mark_unproven(request_key, destination);
+        }
         if is_awaited {
             self.await_answer(request_key);
         }

@@ -239,6 +239,10 @@ impl Apply<'_> {
             Entry::Reject { transaction, identity, parts, .. } => {
                 Ok(self.apply_reject(identity, transaction, parts, out))
             }
+            Entry::Guard { after, slot, identity, .. } => {
+                self.apply_guard(identity, after, slot);
+                Ok(Applied::Nothing)
+            }
             Entry::Block { seed, resp3, identity, link, request, .. } => {
                 self.apply_block((identity, link), seed, resp3, request, spans, out)
             }

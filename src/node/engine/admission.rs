@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn what_is_let_in_can_be_applied_and_what_is_kept_out_cannot() {
         let id = WriteId { session: SessionId(1), sequence: 1 };
-        let named = Named { identity: Identity { id, low: 1, born: LogTime(0) }, retried: false };
+        let named = Named { identity: Identity { id, low: 1, born: LogTime(0) }, retried: false, after: None };
         let (wait, plain) = (WriteKind::Block(named), WriteKind::Command(Some(named)));
         for (kind, body, expected) in [
             (wait, &b"*3\r\n$5\r\nBLPOP\r\n$1\r\nk\r\n$1\r\n0\r\n"[..], true),

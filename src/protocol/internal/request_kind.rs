@@ -74,6 +74,9 @@ pub struct Named {
     pub identity: Identity,
     /// Whether an earlier attempt may have been accepted.
     pub retried: bool,
+    /// The guard of a command or transaction: it is [skipped](super::txn::SKIPPED) unless the session's write with this sequence number
+    /// has taken effect. Requires feature level 2.
+    pub after: Option<u64>,
 }
 
 impl RequestKind {

@@ -28,6 +28,9 @@ impl Frontend<RaftShards> {
             return self.ask_again(key, node, request);
         }
         self.came_back(key);
+        if self.requeue_if_void(key, body) {
+            return;
+        }
         if self.clients[self.requests[key].client].session.listens() {
             self.track(key, node, head);
         }
@@ -59,6 +62,9 @@ impl Frontend<RaftShards> {
         self.count_answer(key, outcome);
         self.note_if_slow(key, body.len(), original_request);
         let client = &mut self.clients[client_id];
+        if self.requests[key].backend.holds {
+            client.backend.queues.iter_mut().for_each(|queue| queue.pace.progress = self.now);
+        }
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.remove(&mut self.requests, key);

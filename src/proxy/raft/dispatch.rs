@@ -8,6 +8,7 @@ use super::blocked::sender_of_abandoned;
 use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
+use super::straying::Turn;
 use super::{RaftShards, Request, delay};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::routing::request::{RequestKey, State};
@@ -103,6 +104,12 @@ impl Frontend<RaftShards> {
             {
                 return;
             }
+            let after = match queue.turn_of(&self.requests, key, self.backend.offered) {
+                Turn::Free => None,
+                Turn::After(sequence) => Some(sequence),
+                Turn::Later => return,
+            };
+            self.requests[key].backend.is_guarded |= after.is_some();
             queue.hand(&mut self.requests, key, node, level);
             self.requests[key].backend.handed_at = self.backend.routing.changes();
             self.backpressure.remove(&mut client.backlog, self.requests[key].cost_bytes);
@@ -110,6 +117,7 @@ impl Frontend<RaftShards> {
             let id = self.requests.id(key);
             let request = &mut self.requests[key];
             let named = request.name(self.settings.session, &mut self.backend.names, log_time);
+            let named = named.map(|named| Named { after, ..named });
             let sender = if client_id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
             let head = head(id, sender, request, named, queue, &self.backend.routing, self.now);
             request.backend.refused = None;

@@ -23,6 +23,7 @@ mod read_order;
 mod recut;
 mod request;
 mod reroute;
+mod straying;
 mod take;
 #[cfg(test)]
 mod tests;
@@ -383,6 +384,10 @@ impl CrossShard<RaftShards> for Supported {
     /// A shard counts even before it owns slots.
     fn has_several_shards(self, backend: &RaftShards) -> bool {
         backend.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
+    }
+
+    fn uses_only(self, frontend: &mut RaftFrontend, client: ClientId, shard: ShardIndex) -> bool {
+        frontend.uses_only_queue(client, shard)
     }
 
     fn launch(self, frontend: &mut RaftFrontend, request: RequestKey) {

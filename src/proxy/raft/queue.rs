@@ -24,6 +24,7 @@
 use super::delay::Delay;
 use super::pacing::QueuePace;
 use super::read_order::{SentReads, decide_logging};
+use super::straying::Chain;
 use super::{Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::routing::request::{RequestKey, State};
@@ -68,6 +69,7 @@ pub struct RequestQueue {
     pub delay: Option<Box<Delay>>,
     /// Progress, for deadlines and backoff.
     pub pace: QueuePace,
+    pub chain: Chain,
     sent_reads: Option<Box<SentReads>>,
     first: RequestKey,
     last: RequestKey,
@@ -93,6 +95,7 @@ impl RequestQueue {
             not_before: Moment::default(),
             delay: None,
             pace: QueuePace::default(),
+            chain: Chain::new(),
             sent_reads: None,
             first: RequestKey::NONE,
             last: RequestKey::NONE,
@@ -178,6 +181,7 @@ impl RequestQueue {
         request.backend.node = node;
         request.backend.read.after_writes = !request.write && self.follows_writes();
         request.backend.read.strong = !request.write && (level == ReadLevel::Strong || self.handed_strong > 0);
+        self.chain.note_handed(request);
         self.node = node;
         self.handed += 1;
         self.handed_writes += u32::from(request.write);
@@ -237,6 +241,7 @@ impl RequestQueue {
     }
 
     fn came_back(&mut self, request: &Request) {
+        self.chain.note_back(request);
         self.handed -= 1;
         self.handed_writes -= u32::from(request.write);
         if request.backend.read.after_writes {
@@ -252,6 +257,7 @@ impl RequestQueue {
     pub fn reopen(&mut self, requests: &mut Requests, generation: u32) -> usize {
         debug_assert!(self.closed && self.handed == 0);
         self.closed = false;
+        self.chain.note_reopened();
         self.generation = generation;
         let mut refused = 0;
         let mut at = self.first;

@@ -77,6 +77,8 @@ impl PendingKind {
 pub struct ReadState {
     /// Whether it was dispatched behind unanswered writes.
     pub after_writes: bool,
+    /// Whether it was dispatched behind a request that [may have no effect](super::straying).
+    pub behind_chain: bool,
     /// Whether it was dispatched as a `strong` read.
     pub strong: bool,
     /// Whether it goes through the log.
@@ -116,6 +118,8 @@ pub struct RaftRequest {
     pub hands: u8,
     /// Whether an earlier attempt has an unknown outcome, so that it may have taken effect.
     pub maybe_taken: bool,
+    /// Whether an attempt was [guarded](super::straying) by an earlier write, so that its shard may have skipped it.
+    pub is_guarded: bool,
     /// The reason for the last refusal.
     pub refused: Option<RefusalReason>,
     /// Whether it has followed its slot to another shard.
@@ -143,6 +147,7 @@ impl Default for RaftRequest {
             identity: None,
             hands: 0,
             maybe_taken: false,
+            is_guarded: false,
             refused: None,
             has_moved: false,
             cover: None,
@@ -173,7 +178,7 @@ impl Request {
             identity.born = log_time;
         }
         it.hands = it.hands.saturating_add(1);
-        Some(Named { identity: *identity, retried: it.maybe_taken })
+        Some(Named { identity: *identity, retried: it.maybe_taken, after: None })
     }
 
     /// The kind that is sent to the node. `named` is the write ID, which every write has.

@@ -89,6 +89,11 @@ impl Frontend<RaftShards> {
         slots.any(|slot| misplaced.binary_search_by_key(&slot, |(slot, _)| *slot).is_ok())
     }
 
+    pub(super) fn has_misplaced(&mut self, client_id: ClientId) -> bool {
+        self.look_through(client_id);
+        !self.clients[client_id].backend.misplaced.is_empty()
+    }
+
     /// Whether the client may have misplaced requests.
     pub(super) fn may_be_misplaced(&self, client_id: ClientId) -> bool {
         let client = &self.clients[client_id];
@@ -213,18 +218,20 @@ impl Frontend<RaftShards> {
 
     /// Serializes a queue if one of its requests now spans shards, or must first be checked for an earlier execution. The requests then run
     /// one at a time from the first, and nothing else of the client is dispatched, rerouted or accepted. Later requests may touch any of
-    /// their slots, and those slots now have different owners.
+    /// their slots, and those slots now have different owners. The same applies if a queue with a script call that may stray is divided.
     fn hold_if_unsure(&mut self, client_id: ClientId, shard: ShardIndex) {
         let client = &mut self.clients[client_id];
         let at = client.backend.queue_at(shard);
         let Some(first) = client.backend.queues[at].first().filter(|_| client.backend.held == 0) else { return };
-        let (mut next, mut is_unsure) = (Some(first), false);
-        while let Some(key) = next {
-            next = self.requests[key].backend.next_in_queue.some();
-            is_unsure |= self.requests[key].backend.many
-                && matches!(self.place_of(key), Place::Record(_) | Place::CrossShard(_));
-        }
-        if is_unsure {
+        let keys = || std::iter::successors(Some(first), |key| self.requests[*key].backend.next_in_queue.some());
+        let is_unsure = keys().any(|key| {
+            self.requests[key].backend.many && matches!(self.place_of(key), Place::Record(_) | Place::CrossShard(_))
+        });
+        let is_divided = || match self.place_of(first) {
+            Place::Shard(to) => keys().any(|key| !matches!(self.place_of(key), Place::Shard(other) if other == to)),
+            _ => true,
+        };
+        if is_unsure || keys().any(|key| self.requests[key].may_stray) && is_divided() {
             self.hold(first);
         }
     }

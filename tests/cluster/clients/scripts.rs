@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use pontoon::keyspace::Random;
 use pontoon::protocol::script::Sha;
 use redis::cmd;
 
@@ -134,6 +135,49 @@ fn scripts_find_their_shard_and_do_without_the_other() {
     until("the shared script", || {
         cmd("EVALSHA").arg(&sha).arg(1).arg(key).exec(&mut other).map_err(|it| it.to_string())
     });
+    cluster.end();
+}
+
+/// The clients share their slots, so calls also meet the locks of each other's reruns on their own shard.
+#[test]
+fn pipelines_keep_their_order_whichever_calls_stray() {
+    const COUNT: &str = "return redis.call('incr', ARGV[1])";
+    const LOOK: &str = "return tonumber(redis.call('get', ARGV[1]) or 0)";
+    let cluster = Cluster::start(1, &[&[1], &[1]], &[]);
+    let address = &cluster.proxies[0].address;
+    let (count, sha) = long(COUNT);
+    let functions = format!(
+        "#!lua name=lib\nredis.register_function('count', function(_, ARGV) {COUNT} end) \
+         redis.register_function{{function_name = 'look', callback = function(_, ARGV) {LOOK} end, flags = {{'no-writes'}}}}"
+    );
+    talk(address, &[(&["SCRIPT", "LOAD", &count], "$40|"), (&["FUNCTION", "LOAD", &functions], "$3|lib")]);
+    let converse = |seed: u64| {
+        let keys: Vec<String> = (0..8).map(|tag| format!("{{{tag}}}{seed}")).collect();
+        let (mut random, mut counts, mut conversation) = (Random::new(seed), [0; 8], Vec::new());
+        for turn in 0..200 {
+            let own = turn / 25;
+            let (used, form) = (if random.below(4) == 0 { random.below(8) } else { own }, random.below(8));
+            let [own, key] = [own, used].map(|at| keys[at].as_str());
+            counts[used] += u32::from(form < 6);
+            let (request, mut reply) = match form {
+                0 | 1 => (vec!["EVALSHA", &sha, "1", own, key], String::new()),
+                2 => (vec!["FCALL", "count", "1", own, key], String::new()),
+                3 => (vec!["EVAL", INCR, "1", key], String::new()),
+                4 => (vec!["INCR", key], String::new()),
+                5 => {
+                    conversation.push((vec!["MULTI"], "+OK".to_owned()));
+                    conversation.push((vec!["EVAL", COUNT, "1", own, key], "+QUEUED".to_owned()));
+                    (vec!["EXEC"], "*1|".to_owned())
+                }
+                6 => (vec!["EVAL_RO", LOOK, "1", own, key], String::new()),
+                _ => (vec!["FCALL_RO", "look", "1", own, key], String::new()),
+            };
+            reply += &format!(":{}", counts[used]);
+            conversation.push((request, reply));
+        }
+        talk(address, &Vec::from_iter(conversation.iter().map(|(words, reply)| (&words[..], &reply[..]))));
+    };
+    std::thread::scope(|scope| (0..4).for_each(|seed| drop(scope.spawn(move || converse(seed)))));
     cluster.end();
 }
 

@@ -163,13 +163,8 @@ impl FarCluster {
     fn end(mut self) {
         let report = judge(&mut self.world, &mut self.clients);
         let judged = &self.clients.operations[self.first_judged..];
-        // A script that strays to another shard within a pipeline is refused at once, and has changed nothing.
-        let is_refused_late = |it: &&crate::clients::Operation| match it.outcome {
-            Some(Outcome::Done(_)) => false,
-            Some(Outcome::NotApplied) => it.end_us - it.start_us >= self.world.deadline_us,
-            _ => true,
-        };
-        let (distance, failed) = (self.world.distance, Vec::from_iter(judged.iter().filter(is_refused_late)));
+        let has_failed = |it: &&crate::clients::Operation| !matches!(it.outcome, Some(Outcome::Done(_)));
+        let (distance, failed) = (self.world.distance, Vec::from_iter(judged.iter().filter(has_failed)));
         assert!(failed.is_empty(), "{distance:?}: {failed:#?}");
         assert!(judged.len() > 30 && report.coordinated > 0, "{distance:?}: {report:?}");
         assert!(report.delivered > 0 && report.consumed > 0, "{distance:?}: {report:?}");

@@ -138,10 +138,6 @@ fn together(commands: Vec<Words>, random: &mut Random) -> (Vec<u8>, usize) {
 
 /// What the answer would be for one plain key.
 pub fn outcome(action: &Action, key: &Key, answer: Answer) -> Outcome {
-    // A call that had never needed another shard was in a pipeline.
-    if matches!(&answer, Answer::Error(text) if text.contains("non local key")) {
-        return Outcome::NotApplied;
-    }
     let reply = match workload::outcome(action, answer) {
         Outcome::Done(reply) => reply,
         other => return other,

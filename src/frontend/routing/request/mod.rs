@@ -113,6 +113,8 @@ pub struct Request<B: Backend> {
     /// The slot of its first key, where it has keys.
     pub slot: Option<Slot>,
     pub write: bool,
+    /// Whether it runs a script that may access undeclared keys, and would then be rerun under locks.
+    pub may_stray: bool,
     pub resp3: bool,
     /// The client's database.
     pub selection: Selection,
@@ -145,6 +147,7 @@ impl<B: Backend> Request<B> {
             shard: ShardIndex(0),
             slot: None,
             write: false,
+            may_stray: false,
             resp3: false,
             selection: Selection::DEFAULT,
             level: ReadLevel::Session,
@@ -249,6 +252,7 @@ impl<B: Backend> Requests<B> {
         request.next = RequestKey::NONE;
         request.slot = None;
         request.write = false;
+        request.may_stray = false;
         request.delivery = Delivery::default();
         request.born = born;
         request.deadline = deadline;

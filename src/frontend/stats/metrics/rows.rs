@@ -51,6 +51,8 @@ worker_stats! {
         answered_here: "answered_here", "Requests that needed no shard";
         cross_slot: "cross_slot", "Requests refused because their keys span shards";
         straying_calls: "straying_calls", "Script calls stopped for accessing undeclared keys";
+        unproven_calls: "unproven_calls", "Script calls and transactions that might access undeclared keys, which limits pipelining";
+        repeated_behind_strays: "requests_repeated_behind_scripts", "Pipelined requests sent again because an earlier script call had no effect";
         reroutes: "rerouted_requests", "Requests rerouted because their slots moved to another shard";
         logged_reads: "logged_reads", "Reads sent through the log because a write to their key was pipelined behind them";
         moves_learned: "slot_moves_learned", "Refusals that first revealed a slot's new owner";

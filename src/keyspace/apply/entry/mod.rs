@@ -20,6 +20,7 @@
 //! | 20 cross-shard | a [two-phase commit step](crate::protocol::internal::txn::TxnStep); from level 1 on |
 //! | 21 queue | a [step for queues](crate::keyspace::QueueStep); from level 1 on |
 //! | 22 detach | `u32` [connection](WaiterLink), or nothing for all; from level 2 on |
+//! | 23 guard | `u64 sequence number`, `u16 slot`, identity; from level 2 on |
 //! | 32 to 40 | [slot migration steps](crate::keyspace::migration::Step) |
 //!
 //! A client's entry records the [ownership](crate::keyspace::Keyspace::ownership) counter that the leader had seen when it proposed the
@@ -50,6 +51,7 @@ const KIND_SCRIPT_SUM: u8 = 18;
 const KIND_CROSS_SHARD: u8 = 20;
 const KIND_QUEUE: u8 = 21;
 const KIND_DETACH: u8 = 22;
+const KIND_GUARD: u8 = 23;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -99,6 +101,9 @@ pub enum Entry<'a> {
     /// apply, R6). The error is cached under the write ID, so that a retry cannot execute after the writes that followed the request.
     /// `identity` is that of part zero, and [`put_rejected`] writes the `parts`.
     Reject { time: LogTime, transaction: bool, identity: Identity, parts: &'a [u8] },
+    /// Directly precedes the write with this `identity`, whose first key is in `slot`. Unless the session's write `after` has taken effect,
+    /// it caches [`SKIPPED`](crate::protocol::internal::txn::SKIPPED) as the write's reply, so that the write is never executed.
+    Guard { time: LogTime, after: u64, slot: Slot, identity: Identity },
     /// Only advances log time, so that reads can see keys expire.
     Tick { time: LogTime },
     /// Sets how far the wall clock is ahead of log time, which is used to convert absolute times.
@@ -187,6 +192,7 @@ impl<'a> Entry<'a> {
             | Self::Exec { time, .. }
             | Self::Split { time, .. }
             | Self::Reject { time, .. }
+            | Self::Guard { time, .. }
             | Self::Tick { time }
             | Self::Clock { time, .. }
             | Self::Sweep { time, .. }
@@ -238,6 +244,7 @@ impl<'a> Entry<'a> {
             | Self::Sweep { .. }
             | Self::Evict { .. }
             | Self::Reject { .. }
+            | Self::Guard { .. }
             | Self::Cancel { .. }
             | Self::Detach { .. }
             | Self::Source { .. }
@@ -256,6 +263,7 @@ impl<'a> Entry<'a> {
             Self::Exec { .. } => KIND_EXEC,
             Self::Split { .. } => KIND_SPLIT,
             Self::Reject { .. } => KIND_REJECT,
+            Self::Guard { .. } => KIND_GUARD,
             Self::Tick { .. } => KIND_TICK,
             Self::Clock { .. } => KIND_CLOCK,
             Self::Sweep { .. } => KIND_SWEEP,
@@ -293,6 +301,11 @@ impl<'a> Entry<'a> {
                 out.push(u8::from(*transaction));
                 identity.encode(out);
                 out.extend_from_slice(parts);
+            }
+            Self::Guard { after, slot, identity, .. } => {
+                out.extend_from_slice(&after.to_le_bytes());
+                out.extend_from_slice(&slot.number().to_le_bytes());
+                identity.encode(out);
             }
             Self::Move { step, .. } => step.encode(out),
             Self::Tick { .. } => {}
@@ -368,6 +381,16 @@ impl<'a> Entry<'a> {
                 }
                 let identity = Identity::decode(&identity);
                 Ok(Self::Reject { time, transaction: transaction == 1, identity, parts })
+            }
+            KIND_GUARD => {
+                let (after, rest) = take(rest)?;
+                let (number, rest) = take(rest)?;
+                let slot = Slot::new(u16::from_le_bytes(number)).ok_or(EntryError::Malformed("no such slot"))?;
+                let (identity, rest) = take::<IDENTITY_BYTES>(rest)?;
+                end(
+                    rest,
+                    Self::Guard { time, after: u64::from_le_bytes(after), slot, identity: Identity::decode(&identity) },
+                )
             }
             KIND_FIRST..=KIND_LAST => Ok(Self::Move { time, step: Step::decode(*kind, rest)? }),
             KIND_CROSS_SHARD => Ok(Self::CrossShard { time, step: rest }),

@@ -154,3 +154,12 @@ fn bad_entries_are_errors() {
     assert!(Entry::decode(&[1, 16, 0, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0]).is_err());
     assert!(Entry::decode(&[1, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 1, 0, 0, 0]).is_err());
 }
+
+#[test]
+fn a_guard_reads_back_only_if_it_is_whole() {
+    let identity = Identity { id: WriteId { session: SessionId(77), sequence: 3 }, low: 1, born: LogTime(5) };
+    let (guard, mut bytes) = (Entry::Guard { time: LogTime(6), after: 2, slot: Slot::of_key(b"k"), identity }, vec![]);
+    guard.encode(Level::NEWEST, &mut bytes);
+    assert_eq!(Entry::decode(&bytes), Ok(guard));
+    assert!((0..bytes.len()).all(|cut| Entry::decode(&bytes[..cut]).is_err()));
+}

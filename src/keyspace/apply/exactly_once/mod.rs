@@ -15,10 +15,12 @@ use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
 use crate::keyspace::Apply;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::random::Random;
+use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::errors;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::split::{self, SplitPart};
+use crate::protocol::internal::txn::{SKIPPED, had_no_effect};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::{LogTime, Selection, Slot, WriteId};
@@ -105,6 +107,21 @@ impl Apply<'_> {
             }
         }
         Ok(all)
+    }
+
+    /// Skips a new write unless the write before it has taken effect. Without a cached reply, that one was refused, or its slot has moved.
+    pub(super) fn apply_guard(&mut self, identity: Identity, after: u64, slot: Slot) {
+        let earlier = self.reply_cache.answer(WriteId { sequence: after, ..identity.id });
+        if planted::is(Bug::GuardIgnored) {
+            return;
+        }
+        if matches!(earlier, Some(CachedAnswer::Reply(reply)) if !had_no_effect(reply)) {
+            return;
+        }
+        self.once(Some(identity), Some(slot), &mut Vec::new(), |_, out| {
+            out.extend_from_slice(SKIPPED);
+            Applied::Reply
+        });
     }
 
     /// Caches an out-of-memory error as the reply to each part that has no reply yet.

@@ -1,11 +1,12 @@
 //! The interleavings of a write with itself: it comes again at once, after others, over a snapshot, in parts.
 
 use crate::keyspace::tests::whole;
-use crate::keyspace::{Applied, Entry, Keyspace, Loader, put_rejected};
+use crate::keyspace::{Applied, CachedAnswer, Entry, Keyspace, Loader, Reply, put_rejected};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::split::put_ordinal;
 use crate::protocol::internal::transaction;
+use crate::protocol::internal::txn::NEEDS_LOCKS;
 use crate::protocol::resp::request::write_array;
 use crate::topology::{Database, Epoch, LogTime, Selection, SessionId, Slot, WriteId};
 
@@ -381,4 +382,21 @@ fn r9_a_write_rejected_for_memory_is_not_executed_after_later_writes() {
         Applied::NotOwner(slot)
     );
     assert_eq!(none.reply_cache_usage().replies, 0);
+}
+
+#[test]
+fn a_guarded_write_is_skipped_for_good_unless_the_one_before_it_has_taken_effect() {
+    let mut k = whole();
+    let guarded = |k: &mut Keyspace, sequence, after| {
+        apply(k, &Entry::Guard { time: NOW, after, slot: Slot::of_key(b"a"), identity: identity(sequence) });
+        write(k, sequence, "INCR a").1
+    };
+    write(&mut k, 1, "INCR a");
+    assert_eq!(guarded(&mut k, 2, 1), ":2\r\n");
+    let strayed = CachedAnswer::Reply(Reply::new(NEEDS_LOCKS));
+    k.reply_cache.keep(identity(3).id, None, strayed, NOW);
+    assert_eq!([guarded(&mut k, 4, 3), guarded(&mut k, 5, 4), guarded(&mut k, 7, 6)], ["@@"; 3]);
+    assert_eq!(write(&mut k, 4, "INCR a").1, "@@", "a late copy without its guard");
+    assert_eq!(guarded(&mut k, 2, 6), ":2\r\n", "a retry of a write that was executed");
+    assert_eq!(guarded(&mut k, 8, 2), ":3\r\n");
 }

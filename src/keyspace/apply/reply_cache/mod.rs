@@ -149,7 +149,11 @@ impl ReplyCache {
 
     /// Whether an answer is cached for this write ID.
     pub fn has(&self, id: WriteId) -> bool {
-        self.find(id.session).is_some_and(|session| session.find(id.sequence).is_some())
+        self.answer(id).is_some()
+    }
+
+    pub fn answer(&self, id: WriteId) -> Option<&CachedAnswer> {
+        self.find(id.session)?.find(id.sequence)
     }
 
     /// Caches an answer, evicting others if the cache is full.

@@ -348,7 +348,7 @@ impl Nodes {
         let kind = match sequence {
             Some(sequence) => {
                 let identity = Identity { id: name(sequence), low: 1, born: wall };
-                RequestKind::Write(WriteKind::Command(Some(Named { identity, retried: false })))
+                RequestKind::Write(WriteKind::Command(Some(Named { identity, retried: false, after: None })))
             }
             None => RequestKind::Read(ReadKind::default()),
         };

@@ -71,7 +71,7 @@ fn a_command_that_adds_is_refused_while_memory_is_full_though_it_is_split() {
             write_array(&mut body, words.into_iter().map(str::as_bytes));
         }
         let id = WriteId { session: SessionId(1), sequence: trio.next_id * 10 };
-        let named = Named { identity: Identity { id, low: 0, born: trio.wall() }, retried: false };
+        let named = Named { identity: Identity { id, low: 0, born: trio.wall() }, retried: false, after: None };
         let set = |head: &mut RequestHead| head.kind = RequestKind::Write(WriteKind::Split(named));
         let asked = trio.ask_body(0, &body, Slot::of_key(b"a"), set);
         trio.exchange();

@@ -293,7 +293,7 @@ impl Trio {
 
     fn write_named(&mut self, node: usize, sequence: u64, born: LogTime, words: &[&str]) -> u64 {
         let id = WriteId { session: SessionId(1), sequence };
-        let named = Named { identity: Identity { id, low: sequence, born }, retried: false };
+        let named = Named { identity: Identity { id, low: sequence, born }, retried: false, after: None };
         self.ask(node, words, |head| head.kind = RequestKind::Write(WriteKind::Command(Some(named))))
     }
 

@@ -12,7 +12,7 @@ impl Trio {
         self.ask(0, &["BLPOP", "l", "0"], |head| {
             let id = WriteId { session: SessionId(2), sequence: 1 };
             let identity = Identity { id, low: 1, born: LogTime(1_000_000) };
-            head.kind = RequestKind::Write(WriteKind::Block(Named { identity, retried: false }));
+            head.kind = RequestKind::Write(WriteKind::Block(Named { identity, retried: false, after: None }));
         })
     }
 }

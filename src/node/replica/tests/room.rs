@@ -34,7 +34,7 @@ fn while_all_disks_are_nearly_full_only_deletions_go_on() {
     trio.disks_have([7, 7, 7]);
     assert_eq!(trio.outcome(0, DEL), Err(RefusalReason::DiskFull));
     let id = WriteId { session: SessionId(1), sequence: 1 };
-    let named = Named { identity: Identity { id, low: 1, born: trio.wall() }, retried: true };
+    let named = Named { identity: Identity { id, low: 1, born: trio.wall() }, retried: true, after: None };
     let again = trio.ask(0, SET, |head| head.kind = RequestKind::Write(WriteKind::Command(Some(named))));
     assert_eq!(trio.refusal(again), Some(RefusalReason::Busy), "it may have been taken");
     let read = trio.read(0, ReadLevel::Strong);

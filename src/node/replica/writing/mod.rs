@@ -18,7 +18,9 @@ use crate::node::engine::{Room, ShardRoom};
 use crate::planted::{self, Bug};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::request_kind::{Named, WriteKind};
+use crate::protocol::internal::txn::GUARDS_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
@@ -80,6 +82,9 @@ impl Admission {
                 return cx.refuse(ticket, RefusalReason::Busy);
             }
         }
+        if guard_of(kind).is_some() && cx.log.entry_level() < GUARDS_FROM {
+            return cx.refuse(ticket, RefusalReason::Busy);
+        }
         if self.room.room < Room::Enough
             && let Some(reason) = self.lacks_room_for(kind, body, cx.log, cx.turn.spans)
         {
@@ -136,6 +141,7 @@ impl Admission {
             cx.turn.answers.reply(ticket, cx.log.state_index(), b"+OK\r\n");
             return cx.proposals.add(&entry, body.len(), cx.log.entry_level(), |_| None);
         }
+        propose_guard(kind, head.slot, time, cx);
         let waiting =
             |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(self.memory.carry(bytes, growth)) });
         cx.proposals.add(&entry, body.len(), cx.log.entry_level(), waiting);
@@ -164,6 +170,19 @@ impl Admission {
             _ if !may_be_taken => Some(RefusalReason::DiskFull),
             ShardRoom { room, .. } => (room == Room::Nothing).then_some(RefusalReason::Busy),
         }
+    }
+}
+
+#[inline]
+fn guard_of(kind: &WriteKind) -> Option<(Identity, u64)> {
+    kind.named().and_then(|named| Some((named.identity, named.after?)))
+}
+
+/// Adds a write's guard, if it has one. The write's own entry must come next.
+#[inline]
+fn propose_guard(kind: &WriteKind, slot: Option<Slot>, time: LogTime, cx: &mut Context<'_, '_>) {
+    if let Some(((identity, after), slot)) = guard_of(kind).zip(slot) {
+        cx.proposals.pack(&Entry::Guard { time, after, slot, identity }, cx.log.entry_level(), |_| None);
     }
 }
 
@@ -210,7 +229,9 @@ fn reject(&Incoming { head, body, ticket, deadline }: &Incoming<'_>, kind: &Writ
     if let Some(&Named { identity, .. }) = kind.named() {
         let parts = memory::rejected_parts(kind, head.slot, head.selection, body, cx.turn.spans);
         if !parts.is_empty() {
-            let entry = Entry::Reject { time: cx.clock(), transaction, identity, parts: &parts };
+            let time = cx.clock();
+            propose_guard(kind, head.slot, time, cx);
+            let entry = Entry::Reject { time, transaction, identity, parts: &parts };
             return cx.proposals.push_entry(&entry, cx.log.entry_level(), Some(EntryWaiter::new(ticket, deadline)));
         }
     }

@@ -100,5 +100,5 @@ impl Clients {
 
 /// Wraps a write ID. The first-sent time is filled in when the replica gets the request.
 pub fn named(id: WriteId) -> Named {
-    Named { identity: Identity { id, low: id.sequence, born: LogTime(0) }, retried: false }
+    Named { identity: Identity { id, low: id.sequence, born: LogTime(0) }, retried: false, after: None }
 }

@@ -82,6 +82,9 @@ const WRITE_SPLIT: u8 = FLAG_WRITE | FLAG_SPLIT;
 const WRITE_COVER: u8 = FLAG_WRITE | FLAG_COVERS;
 /// A flag in the read level's byte: a selection follows, before the write ID. Requires feature level 1.
 const SELECTS: u8 = 8;
+/// A flag in the same byte: a guard follows the write ID. Requires feature level 2.
+const GUARDED: u8 = 4;
+const GUARD_BYTES: usize = 8;
 /// Marks a blocking command. Shares its field with the cancel reason.
 const BLOCKS: u8 = 8;
 /// In the same field, these mark a cross-shard request and a `Listen` request.
@@ -140,6 +143,7 @@ impl RequestHead {
         };
         if let Some(named) = named {
             head[50] |= FLAG_IDENTITY | flag(FLAG_RETRIED, named.retried);
+            head[51] |= flag(GUARDED, named.after.is_some());
         }
         if self.selection.is_default() {
             out.extend_from_slice(&head);
@@ -150,13 +154,20 @@ impl RequestHead {
         }
         if let Some(named) = named {
             named.identity.encode(out);
+            if let Some(after) = named.after {
+                out.extend_from_slice(&after.to_le_bytes());
+            }
         }
     }
 
     pub const fn encoded_bytes(&self) -> usize {
         let unnamed = REQUEST_HEAD_BYTES + if self.selection.is_default() { 0 } else { Selection::BYTES };
         match &self.kind {
-            RequestKind::Write(write) if write.named().is_some() => unnamed + IDENTITY_BYTES,
+            RequestKind::Write(write) => match write.named() {
+                Some(Named { after: Some(_), .. }) => unnamed + IDENTITY_BYTES + GUARD_BYTES,
+                Some(_) => unnamed + IDENTITY_BYTES,
+                None => unnamed,
+            },
             RequestKind::CrossShard(_) => unnamed + IDENTITY_BYTES,
             _ => unnamed,
         }
@@ -168,7 +179,7 @@ impl RequestHead {
         let (head, mut body) = payload.split_first_chunk::<REQUEST_HEAD_BYTES>().ok_or(malformed)?;
         let number = u16::from_le_bytes([head[48], head[49]]);
         let slot = if number == NO_SLOT { None } else { Some(Slot::new(number).ok_or(malformed)?) };
-        let level = match head[51] & (SELECTS - 1) {
+        let level = match head[51] & (GUARDED - 1) {
             0 => ReadLevel::Session,
             1 => ReadLevel::Strong,
             2 => ReadLevel::Any,
@@ -185,9 +196,15 @@ impl RequestHead {
             if identity.id.sequence.max(identity.low) > SEQUENCE_MAX {
                 return Err(malformed);
             }
-            (named, body) = (Some(Named { identity, retried: flags & FLAG_RETRIED != 0 }), rest);
+            (named, body) = (Some(Named { identity, retried: flags & FLAG_RETRIED != 0, after: None }), rest);
         } else if flags & FLAG_RETRIED != 0 {
             return Err(malformed);
+        }
+        if head[51] & GUARDED != 0 {
+            let has_one_record =
+                flags & (FLAG_WRITE | FLAG_SPLIT | FLAG_COVERS) == FLAG_WRITE && head[51] >> 4 == 0 && slot.is_some();
+            let (bytes, rest) = body.split_first_chunk().filter(|_| has_one_record).ok_or(malformed)?;
+            (named.as_mut().ok_or(malformed)?.after, body) = (Some(u64::from_le_bytes(*bytes)), rest);
         }
         let decoded = Self {
             id: u64_at(head, 0),
@@ -265,8 +282,8 @@ mod tests {
 
     const IDENTITY: Identity =
         Identity { id: WriteId { session: SessionId(0x0807_0605_0403_0201), sequence: 9 }, low: 10, born: LogTime(11) };
-    const NAMED: Named = Named { identity: IDENTITY, retried: false };
-    const AGAIN: Named = Named { identity: IDENTITY, retried: true };
+    const NAMED: Named = Named { identity: IDENTITY, retried: false, after: None };
+    const AGAIN: Named = Named { identity: IDENTITY, retried: true, after: None };
     const READ: RequestKind = RequestKind::Read(ReadKind { after_writes: false, covers: false });
 
     fn head(kind: RequestKind) -> RequestHead {
@@ -289,7 +306,8 @@ mod tests {
     #[test]
     fn a_head_that_is_cut_is_refused_and_what_follows_it_is_the_body() {
         let write = |kind| head(RequestKind::Write(kind));
-        let heads = [head(READ), write(WriteKind::Command(None)), write(WriteKind::Split(AGAIN))];
+        let guarded = write(WriteKind::Transaction(Some(Named { after: Some(8), ..AGAIN })));
+        let heads = [head(READ), write(WriteKind::Command(None)), write(WriteKind::Split(AGAIN)), guarded];
         let selection = Selection::DEFAULT.select(3).unwrap();
         for head in heads.into_iter().flat_map(|head| [head, RequestHead { selection, ..head }]) {
             let mut out = Vec::new();
@@ -384,7 +402,7 @@ mod tests {
             let needs_name = split || retried || wait != 0;
             let is_wait = matches!(wait, 0 | 8) || matches!(wait, 1..=4) && has_slot;
             let is_whole = has_slot && !split && !covers;
-            level < 3
+            (level < 3 || matches!(level, 4..7) && is_whole && write && named && wait == 0)
                 && match wait {
                     ACROSS => is_whole && write && named,
                     LISTENS => is_whole && !write && !transaction && (named || !retried),
@@ -393,7 +411,7 @@ mod tests {
         };
         for (flags, last) in (0..=255).flat_map(|flags| (0..=255).map(move |last| (flags, last))) {
             for slot in [[255, 255], [1, 0]] {
-                let mut bytes = [0; REQUEST_HEAD_BYTES + Selection::BYTES + IDENTITY_BYTES];
+                let mut bytes = [0; REQUEST_HEAD_BYTES + Selection::BYTES + IDENTITY_BYTES + GUARD_BYTES];
                 bytes[48..52].copy_from_slice(&[slot[0], slot[1], flags, last]);
                 let expected = is_good(flags, last & 7, last >> 4, slot[1] == 0);
                 assert_eq!(RequestHead::decode(&bytes).is_ok(), expected, "{flags:#b} {last:#x} {slot:?}");

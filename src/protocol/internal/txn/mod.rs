@@ -20,7 +20,16 @@ pub const ACROSS_FROM: Level = Level(1);
 pub const TRAVEL_BYTES_MAX: usize = 16 << 20;
 /// The internal reply of a script that had no effect because it needs undeclared keys that are not free at its shard. Clients never see it.
 pub const NEEDS_LOCKS: &[u8] = b"@";
+/// The feature level at which a write can be guarded by an earlier one, so that it is skipped if that had no effect.
+pub const GUARDS_FROM: Level = Level(2);
+/// The internal reply of a write that was skipped. It must be sent again under a new write ID. Clients never see it.
+pub const SKIPPED: &[u8] = b"@@";
 /// The reply to a `Listen` request that timed out while its key still had nothing.
 pub const NOTHING_CAME: &[u8] = b":0\r\n";
 /// The reply to a `Listen` request whose sender should check the key again.
 pub const LOOK_AGAIN: &[u8] = b":1\r\n";
+
+/// Whether a reply is [`NEEDS_LOCKS`], [`SKIPPED`] or a [redirect](crate::protocol::script::write_elsewhere).
+pub fn had_no_effect(reply: &[u8]) -> bool {
+    reply.starts_with(NEEDS_LOCKS)
+}

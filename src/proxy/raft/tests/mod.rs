@@ -11,6 +11,7 @@ mod pipelines;
 mod retries;
 mod server_state;
 mod stories;
+mod straying;
 mod swaps;
 mod transactions;
 mod wandering;
