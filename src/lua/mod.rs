@@ -13,6 +13,7 @@
 mod bytecode;
 mod checkpoint;
 mod compiler;
+mod flow;
 mod library;
 mod machine;
 mod meter;
@@ -26,6 +27,7 @@ mod value;
 
 pub use bytecode::Bytecode;
 pub use compiler::{SOURCE_BYTES_MAX, SyntaxError, compile};
+pub use flow::{CallArgument, HostCall, host_calls};
 pub use meter::LuaLimits;
 pub use numbers::format_general;
 pub use state::{Lua, LuaFailure, LuaHost};

@@ -13,6 +13,7 @@ mod scans;
 mod server_state;
 mod sources;
 mod stories;
+mod straying;
 mod swaps;
 mod transactions;
 mod wandering;
