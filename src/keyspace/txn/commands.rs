@@ -100,7 +100,6 @@ impl TxnCall<'_> {
         if spec.id == CommandId::SwapDb
             && let Some(reply) = self.swap_databases()?
         {
-            self.parts.advance();
             return Ok(reply);
         }
         let mut of_keys = spec.slots(args, self.selection).map(|slot| self.parts.of(slot));
