@@ -1,6 +1,6 @@
 //! What group commit needs from the state: the commit record of several requests, and the checks that decide who may share one.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::scratch::take_if_present;
 use crate::keyspace::apply::Applied;
@@ -13,10 +13,6 @@ use crate::protocol::internal::txn::{DecidedWrite, Directive, Operation};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::Database;
-
-/// The writes that take nothing away from a client that is blocked on their key.
-const ONLY_ADDING: [&str; 10] =
-    ["lpush", "rpush", "lpushx", "rpushx", "linsert", "zadd", "zincrby", "xadd", "expire", "pexpire"];
 
 impl Apply<'_> {
     /// Applies the commit record of a group. Its write sets cannot be separated, so it commits only if every member is new and its record
@@ -52,26 +48,69 @@ impl Keyspace {
     }
 }
 
-/// The keys under one lock that clients are blocked on, and that its operations have added to.
+/// The keys under one lock that clients are blocked on, and that its operations have written.
 ///
-/// Blocked clients are served after a log entry. Within a group, a later member could therefore take an element that they were due.
+/// Blocked clients are served after a log entry. Within a group, a later member could therefore take or displace an element that they
+/// were due.
 #[derive(Debug, Default)]
-pub struct AwaitedKeys(BTreeSet<(Database, Vec<u8>)>);
+pub struct AwaitedKeys(BTreeMap<(Database, Vec<u8>), EarlierWrites>);
+
+/// What the operations so far have done to an awaited key.
+#[derive(Debug, Default)]
+struct EarlierWrites {
+    /// An upper bound on the stream entries that they added.
+    entries: u64,
+    /// A hash of the last one, if it was a `ZADD`.
+    last_zadd: Option<u64>,
+}
+
+impl EarlierWrites {
+    /// Notes a write. Returns whether it certainly leaves what earlier ones added for a blocked client.
+    fn note(&mut self, name: &str, args: Args<'_>, request: &[u8]) -> bool {
+        let last_zadd = self.last_zadd.take();
+        match name {
+            "expire" | "pexpire" => number_at(args, 2).is_some_and(|time| time > 0),
+            "xadd" | "xtrim" => {
+                self.entries = self.entries.saturating_add(1);
+                keeps_entries(args, self.entries)
+            }
+            // Job queues wake their workers by adding the same marker again and again.
+            "zadd" => {
+                self.last_zadd = Some(xxhash_rust::xxh3::xxh3_64(request));
+                self.last_zadd == last_zadd && !(2..args.len()).any(|at| args.get(at).eq_ignore_ascii_case(b"incr"))
+            }
+            _ => {
+                self.entries = u64::MAX;
+                false
+            }
+        }
+    }
+}
+
+fn number_at(args: Args<'_>, at: usize) -> Option<u64> {
+    let word = (at < args.len()).then(|| args.get(at))?;
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// Whether an `XADD` or `XTRIM` certainly keeps this many of the newest entries.
+fn keeps_entries(args: Args<'_>, count: u64) -> bool {
+    (2..args.len()).all(|at| {
+        if args.get(at).eq_ignore_ascii_case(b"maxlen") {
+            // `~` or `=` may precede the length.
+            number_at(args, at + 1).or_else(|| number_at(args, at + 2)).is_some_and(|kept| kept >= count)
+        } else {
+            !args.get(at).eq_ignore_ascii_case(b"minid")
+        }
+    })
+}
 
 impl AwaitedKeys {
-    /// Notes the next operations. Returns whether one of them may take what an earlier one added for a blocked client.
+    /// Notes the next operations. Returns whether one of them may take or displace what an earlier one added for a blocked client.
     pub fn are_taken_by(&mut self, mut operations: &[u8], keyspace: &Keyspace) -> bool {
         if keyspace.waiter_count() == 0 {
             return false;
         }
         let (mut spans, mut is_taken) = (Vec::new(), false);
-        let mut note = |database, key: &[u8], adds: bool, takes: bool| {
-            if keyspace.is_awaited(database, key) {
-                let key = (database, key.to_vec());
-                is_taken |= takes && self.0.contains(&key);
-                self.0.extend(adds.then_some(key));
-            }
-        };
         loop {
             while take_if_present::<Directive<'_>>(&mut operations).is_some() {}
             let Some(operation) = Operation::take(&mut operations) else { break };
@@ -82,13 +121,23 @@ impl AwaitedKeys {
                     }
                     let args = Args::new(request, &spans);
                     let Some(spec) = resolve(args).ok().filter(|spec| spec.is_write()) else { continue };
-                    let (keys, only_adds) = (spec.full_keys(args, selection), ONLY_ADDING.contains(&spec.name));
-                    // A command with several keys may move an element to any of them.
-                    let adds = only_adds || keys.len() > 1;
-                    keys.into_iter().for_each(|(database, key, _)| note(database, key, adds, !only_adds));
+                    for (database, key, _) in spec.full_keys(args, selection) {
+                        if keyspace.is_awaited(database, key) {
+                            let is_first = !self.0.contains_key(&(database, key.to_vec()));
+                            let earlier = self.0.entry((database, key.to_vec())).or_default();
+                            let is_harmless = earlier.note(spec.name, args, request);
+                            is_taken |= !is_first && !is_harmless;
+                        }
+                    }
                 }
-                Operation::Put { database, key, .. } => note(database, key, true, true),
-                Operation::Remove { database, key } => note(database, key, false, true),
+                Operation::Put { database, key, .. } | Operation::Remove { database, key }
+                    if keyspace.is_awaited(database, key) =>
+                {
+                    let replaced = EarlierWrites { entries: u64::MAX, last_zadd: None };
+                    is_taken |= self.0.insert((database, key.to_vec()), replaced).is_some();
+                }
+                Operation::Flush { .. } => is_taken |= !self.0.is_empty(),
+                Operation::PutDatabase { .. } => is_taken = true,
                 _ => {}
             }
         }

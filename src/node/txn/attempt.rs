@@ -47,6 +47,10 @@ pub struct TxnRequest {
     pub(super) number: u64,
     /// The strategy of a group that it is the first member of.
     pub(super) approach: Approach,
+    /// The slots that it is known to need, if `start` also has guessed ones.
+    pub(super) sure_slots: Option<Vec<Slot>>,
+    /// Shards that have refused one of its attempts for lack of disk space. Its guesses avoid them.
+    pub(super) full_shards: Vec<ShardId>,
 }
 
 impl TxnRequest {
@@ -69,7 +73,14 @@ impl TxnRequest {
             is_alone: false,
             number: 0,
             approach,
+            sure_slots: None,
+            full_shards: Vec::new(),
         }
+    }
+
+    /// Whether it is known to need a slot of this shard.
+    pub(super) fn needs(&self, shard: ShardId, owner: &dyn Fn(Slot) -> ShardId) -> bool {
+        self.sure_slots.as_ref().unwrap_or(&self.start.slots).iter().any(|slot| owner(*slot) == shard)
     }
 }
 
@@ -147,7 +158,8 @@ impl TxnAttempt {
         let mut starts: Vec<ExecutionStart> = group.members.iter().map(|member| member.start.clone()).collect();
         starts[0].slots.extend(&group.discovered);
         let has_scripts = starts.iter().any(|start| may_have_calls(&start.body));
-        let execution = Execution::new(starts, level, owner);
+        let mut execution = Execution::new(starts, level, owner);
+        group.members.iter().flat_map(|member| &member.full_shards).for_each(|shard| execution.avoid(*shard));
         Self {
             deadline: group.members.iter().map(|member| member.deadline).min().unwrap_or_default(),
             group,
@@ -177,6 +189,11 @@ impl TxnAttempt {
         let record = self.group.members[0].start.slots[0];
         let others = parts.flat_map(|part| &part.slots).copied().filter(|slot| *slot != record);
         std::iter::once(record).chain(others).collect()
+    }
+
+    /// Whether only a guess has asked for this part.
+    pub fn is_guessed(&self, part: usize) -> bool {
+        self.execution.parts().get(part).is_some_and(|it| it.is_guessed)
     }
 
     /// Whether it needs slots that it did not start with.
@@ -234,7 +251,7 @@ impl TxnAttempt {
             (self.replies, self.has_run) = (self.execution.run(context.keyspace, owner), true);
             self.parts.resize(self.execution.parts().len(), PartProgress::default());
             if self.replies.is_none() && !(0..self.parts.len()).any(|part| self.is_wanting(part)) {
-                // A participant's result has the wrong type. The deadline will end the attempt.
+                // The run has yielded, and continues at the next tick. Or a result has the wrong type, and the deadline ends the attempt.
                 return;
             }
         }
@@ -325,7 +342,8 @@ impl TxnAttempt {
             let of = &self.execution.parts()[part];
             let is_silent = inquiry.silent_since.is_some_and(|since| now.since(since) >= self.approach.patience);
             // Release the locks, or clients of the other slots would wait for a shard that they do not use.
-            if is_silent && holds_others || owner(of.slots[0]) != of.shard {
+            let delays_others = is_silent && (holds_others || self.group.has_bystander(of.shard, owner));
+            if delays_others || owner(of.slots[0]) != of.shard {
                 return AttemptFate::Fails(of.shard);
             }
             let to = if inquiry.silent_since.is_some() { Addressee::All } else { Addressee::Leader };

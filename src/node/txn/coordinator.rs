@@ -12,7 +12,7 @@ use super::super::answers::Ticket;
 use super::attempt::{Approach, AttemptFate, TxnAttempt, TxnRequest};
 use super::participant::Participant;
 use super::queue::{Group, Surroundings, TxnQueue};
-use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
+use super::{AWAITED_MARK, Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
 use crate::keyspace::Applied;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -157,6 +157,11 @@ impl Coordinator {
             let approach = group.members[0].approach;
             self.begin(group, approach, context, own, actions);
         }
+        if !shed.is_empty() {
+            // An idle coordinator gets no ticks, and would keep refusing by an old measurement.
+            self.queue.forget_idle_lanes();
+        }
+        shed.retain(|request| !request.is_retry || is_new(request, context, actions));
         self.counts.shed += shed.len() as u64;
         shed.into_iter().for_each(|request| actions.refuse(request.ticket, RefusalReason::Shed));
     }
@@ -228,6 +233,7 @@ impl Coordinator {
     fn time_out(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let mut attempt = self.give_up(number, actions);
         let (mut group, mut is_slow) = (std::mem::take(&mut attempt.group), false);
+        self.queue.note_timeout(&group);
         for late in group.members.extract_if(.., |member| context.now >= member.deadline) {
             let cause = attempt.cause_of_timeout(late.came, context.now);
             is_slow |= cause == RefusalReason::RoundTrips;
@@ -247,9 +253,14 @@ impl Coordinator {
     fn fail(&mut self, number: u64, first: ShardId, actions: &mut TxnActions) -> (Group, Approach) {
         let attempt = self.give_up(number, actions);
         let slots = attempt.has_discovered().then(|| attempt.slots(!self.silent.contains(&first)));
+        let sure = slots.as_ref().and_then(|all| Some(attempt.slots(false)).filter(|sure| sure.len() < all.len()));
         let TxnAttempt { mut group, approach, .. } = attempt;
         match (slots, &mut group.members[..]) {
-            (Some(slots), [only]) => (only.start.slots, group.discovered) = (slots, Vec::new()),
+            (Some(slots), [only]) => {
+                only.sure_slots = only.sure_slots.take().or(sure);
+                only.start.slots = slots;
+                group.discovered.clear();
+            }
             (Some(slots), _) => group.discovered = slots,
             (None, _) => {}
         }
@@ -270,12 +281,33 @@ impl Coordinator {
         }
     }
 
-    /// Aborts a group that fails because of an unknown member. Each member is retried alone.
+    /// Aborts a group that fails because of an unknown member. Each member is retried alone, without guessed slots.
     fn split(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let mut group = self.give_up(number, actions).group;
         self.counts.restarts += 1;
-        group.members.iter_mut().for_each(|member| member.is_alone = true);
+        for member in &mut group.members {
+            member.is_alone = true;
+            if let Some(slots) = member.sure_slots.take() {
+                member.start.slots = slots;
+            }
+        }
         self.dissolve(group, Approach::AT_ONCE, context);
+    }
+
+    /// Handles a shard that has no disk space for a lock. Only requests that are known to need the shard are refused.
+    fn refuse_or_avoid(&mut self, name: LockName, shard: ShardId, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let Some(attempt) = self.attempts.get_mut(&name.attempt) else { return };
+        let owner = &|slot| owner_of(slot, &self.moved, context);
+        let may_avoid = |member: &TxnRequest| !member.needs(shard, owner) && !member.full_shards.contains(&shard);
+        let is_guess = attempt.is_guessed(name.part as usize) && attempt.group.members.iter().any(may_avoid);
+        if is_guess || attempt.group.has_bystander(shard, owner) {
+            let unaware = attempt.group.members.iter_mut().filter(|member| !member.full_shards.contains(&shard));
+            unaware.for_each(|member| member.full_shards.push(shard));
+            return self.split(name.attempt, context, actions);
+        }
+        let group = self.give_up(name.attempt, actions).group;
+        group.members.iter().for_each(|member| actions.refuse(member.ticket, RefusalReason::DiskFull));
+        self.queue.end(group.id);
     }
 
     /// Handles a message from a participant.
@@ -290,15 +322,7 @@ impl Coordinator {
         let name = match message.body {
             TxnBody::Finished { lock } => return self.forget(shard, lock),
             TxnBody::DiskFull { name } if self.preparing(name, context).is_some() => {
-                let group = self.give_up(name.attempt, actions).group;
-                group.members.iter().for_each(|member| actions.refuse(member.ticket, RefusalReason::DiskFull));
-                return self.queue.end(group.id);
-            }
-            TxnBody::Awaited { name } if self.preparing(name, context).is_some_and(|group| group.members.len() > 1) => {
-                if planted::is(Bug::GroupOvertakesWaiters) {
-                    return;
-                }
-                return self.split(name.attempt, context, actions);
+                return self.refuse_or_avoid(name, shard, context, actions);
             }
             TxnBody::Stuck { name, slots, moved }
                 if self.preparing(name, context).is_some_and(|group| group.id > 0) =>
@@ -315,10 +339,26 @@ impl Coordinator {
             TxnBody::Tried { name, .. } | TxnBody::Waiting { name } | TxnBody::Refused { name, .. } => name,
             _ => return,
         };
+        let mut body = message.body;
+        if let TxnBody::Tried { lock, from, shortage, answers: [AWAITED_MARK, answers @ ..], .. } = message.body {
+            body = TxnBody::Tried { name, lock, from, shortage, answers };
+            let mut is_shared = self.preparing(name, context).is_some_and(|group| group.members.len() > 1);
+            if planted::is(Bug::GroupOvertakesWaiters) {
+                is_shared = false;
+            }
+            if is_shared {
+                self.queue.note_awaited(self.attempts[&name.attempt].group.id);
+                return self.split(name.attempt, context, actions);
+            }
+        }
         let Some(attempt) = self.attempts.get_mut(&name.attempt).filter(|_| name.term == context.term) else { return };
         let (could_wait, has_discovered) = (attempt.could_wait(name.part as usize), attempt.has_discovered());
-        if attempt.hear(shard, name.part as usize, message.body) == AttemptFate::GoesOn {
+        if attempt.hear(shard, name.part as usize, body) == AttemptFate::GoesOn {
             return self.advance(name.attempt, context, own, actions);
+        }
+        if could_wait && attempt.group.has_bystander(shard, &|slot| owner_of(slot, &self.moved, context)) {
+            // The shard may keep refusing for long.
+            return self.split(name.attempt, context, actions);
         }
         let is_news = matches!(message.body, TxnBody::Refused { moved: Some(moved), .. } if self.learn(moved));
         let (group, approach) = self.fail(name.attempt, shard, actions);
@@ -463,16 +503,13 @@ impl Coordinator {
             match attempt.repeat(context, &|slot| owner_of(slot, &self.moved, context), actions) {
                 AttemptFate::GoesOn => self.advance(number, context, own, actions),
                 AttemptFate::Fails(shard) => {
-                    let owner = |slot: &Slot| owner_of(*slot, &self.moved, context);
-                    let members = &attempt.group.members;
-                    let all_need_it =
-                        members.iter().all(|member| member.start.slots.iter().any(|it| owner(it) == shard));
+                    let owner = &|slot| owner_of(slot, &self.moved, context);
+                    let has_bystander = attempt.group.has_bystander(shard, owner);
+                    let all_need_it = attempt.group.members.iter().all(|member| member.needs(shard, owner));
                     self.silent.insert(shard);
-                    if all_need_it {
-                        again.push(self.fail(number, shard, actions));
-                    } else if members.len() > 1 {
+                    if has_bystander {
                         self.split(number, context, actions);
-                    } else if attempt.group.id > 0 {
+                    } else if !all_need_it && attempt.group.id > 0 {
                         // It needs other shards than the requests that wait for it.
                         let (group, approach) = self.fail(number, shard, actions);
                         self.dissolve(group, approach, context);

@@ -55,6 +55,10 @@ const REPEAT: Duration = Duration::from_millis(50);
 /// A lock or a response that is overdue by this much counts as stuck. On a local network a lock is held for a millisecond or two.
 const PATIENCE: Duration = Duration::from_millis(100);
 
+/// Precedes the answers of a `Tried` if the operations may change what a blocked client is due. No answer has this tag. A message of its
+/// own could be lost while the answers arrive.
+const AWAITED_MARK: u8 = u8::MAX;
+
 /// The extra time allowed for transmitting a message of this size.
 const fn time_for(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 / 16)

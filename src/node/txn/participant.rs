@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::super::answers::Ticket;
 use super::held::HeldRequest;
 use super::waiting::{Claim, Claimant, LockWish, WaitingRoom};
-use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
+use super::{AWAITED_MARK, Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{AwaitedKeys, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -334,11 +334,11 @@ impl Participant {
             tried.takes_awaited |=
                 context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace);
             tried.count += self.scratch.try_all(context.keyspace, &mut tried.trial, operations, &mut tried.answers);
+            if tried.takes_awaited {
+                tried.answers.insert(0, AWAITED_MARK);
+            }
         } else if now < tried.on_way_until {
             return actions.send(name.coordinator, asker, TxnBody::Waiting { name });
-        }
-        if tried.takes_awaited {
-            actions.send(name.coordinator, asker, TxnBody::Awaited { name });
         }
         tried.on_way_until = now + time_for(tried.answers.len());
         let (from, shortage, answers) = (tried.from, context.shortage, &tried.answers[..]);

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::PATIENCE;
 use super::attempt::TxnRequest;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -28,6 +29,8 @@ const UNCONTENDED_MAX: usize = 1024;
 const CHECKED_SLOTS_MAX: usize = 64;
 /// A lane's pace is the median of this many groups, so that one election or slow sync does not shed requests.
 const PACE_GROUPS: usize = 5;
+/// After a group was split for blocked clients, its lane runs this many requests alone, so that few attempts are wasted.
+const SINGLES_AFTER_SPLIT: u32 = 32;
 
 /// Identifies a set of shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +75,14 @@ pub struct Group {
     pub members: Vec<TxnRequest>,
     /// Slots that earlier attempts needed, for members that are not known.
     pub discovered: Vec<Slot>,
+}
+
+impl Group {
+    /// Whether a member may be tied to this shard only by another member's keys, or by an earlier attempt's guess.
+    pub fn has_bystander(&self, shard: ShardId, owner: &dyn Fn(Slot) -> ShardId) -> bool {
+        let is_shared = self.members.len() > 1 || !self.discovered.is_empty();
+        self.members.iter().any(|member| (is_shared || member.sure_slots.is_some()) && !member.needs(shard, owner))
+    }
 }
 
 /// A group that is still taking members.
@@ -120,6 +131,10 @@ struct Pace {
     /// The median of `recent`, or zero while there are too few.
     per_member: Duration,
     per_group: Duration,
+    /// The time that a member must have left. It grows when groups time out, which the medians do not show.
+    margin: Duration,
+    /// How many more requests run alone.
+    singles: u32,
 }
 
 impl Pace {
@@ -206,6 +221,31 @@ impl TxnQueue {
     fn is_late(&self, request: &TxnRequest, key: LaneKey, others: usize, now: Moment) -> bool {
         let needed = self.paces.get(&key).map(|pace| pace.time_behind(others));
         !request.is_retry && now < request.deadline && now + needed.unwrap_or_default() > request.deadline
+    }
+
+    /// Whether a request, even a retry, has so little time left that it would probably abort its group.
+    fn is_within_margin(&self, request: &TxnRequest, key: LaneKey, around: &Surroundings<'_>) -> bool {
+        let margin = self.paces.get(&key).map(|pace| pace.margin).unwrap_or_default();
+        around.now < request.deadline && around.now + margin > request.deadline && !around.needs_silent_shard(request)
+    }
+
+    /// Notes that a running group has timed out, unless a stuck lock explains it. Fresh requests always stay outside the margin.
+    pub fn note_timeout(&mut self, group: &Group) {
+        let Some(Running { lane, slots, .. }) = self.running.get(&group.id) else { return };
+        let holder_of = |slot: &Slot| self.holders.get(&LaneKey { slot: Some(*slot), ..*lane });
+        if slots.iter().filter_map(holder_of).any(|holder| holder.is_stuck) {
+            return;
+        }
+        let longest = group.members.iter().map(|member| member.deadline.since(member.came)).max().unwrap_or_default();
+        let pace = self.paces.entry(*lane).or_default();
+        pace.margin = (pace.margin * 2).max(PATIENCE).min(longest * 3 / 4).max(pace.margin);
+    }
+
+    /// Notes that blocked clients keep the members of a running group apart. The next ones in its lane are probably alike.
+    pub fn note_awaited(&mut self, group: u64) {
+        if let Some(running) = self.running.get(&group).filter(|running| running.lane.slot.is_some()) {
+            self.paces.entry(running.lane).or_default().singles = SINGLES_AFTER_SPLIT;
+        }
     }
 
     /// Queues a request that its group has left for a later one.
@@ -308,9 +348,11 @@ impl TxnQueue {
             let to = self.lane_for(request, around);
             let is_stuck = self.holders.get(&to).is_some_and(|holder| holder.is_stuck);
             let is_misplaced = to != key && (to.shards != key.shards || key.slot.is_none() || is_stuck);
-            let is_late = self.is_late(request, key, 0, around.now);
+            let is_late = self.is_late(request, key, 0, around.now) || self.is_within_margin(request, key, around);
             // Without a conflict, a slow member would delay requests that do not have to wait for it.
-            let is_alone = request.is_alone || key.slot.is_none() && !request.is_light;
+            let is_alone = request.is_alone
+                || key.slot.is_none() && !request.is_light
+                || self.paces.get(&key).is_some_and(|pace| pace.singles > 0);
             if !is_misplaced && !is_late && !forming.has_room_for(request, is_alone) {
                 return;
             }
@@ -354,6 +396,10 @@ impl TxnQueue {
 
     /// Ends a group that was decided with this many members, and notes how long it took.
     pub fn complete(&mut self, group: u64, members: usize, now: Moment) {
+        if let Some(pace) = self.running.get(&group).and_then(|running| self.paces.get_mut(&running.lane)) {
+            pace.margin = pace.margin * 7 / 8;
+            pace.singles = pace.singles.saturating_sub(1);
+        }
         if let Some(running) = self.running.get(&group).filter(|running| running.lane.slot.is_some()) {
             let members = if running.is_limited { members } else { MEMBERS_MAX };
             self.paces.entry(running.lane).or_default().note_group(now.since(running.since), members);

@@ -243,6 +243,64 @@ fn what_cannot_meet_its_deadline_is_refused_on_arrival_and_the_rest_is_answered(
 }
 
 #[test]
+fn a_lane_whose_head_is_always_about_to_expire_sheds_it_and_commits_the_rest() {
+    for is_retry in [false, true] {
+        let mut pair = Pair::new();
+        pair.send(1, (0, 0));
+        // A group takes longer than the interval between these deadlines.
+        for id in 2..=200 {
+            let deadline = pair.a.now + Duration::from_millis(5 * id);
+            let request = TxnRequest { deadline, is_retry, ..pair.increment(id, (0, 0)) };
+            pair.a.txn.coordinate(request);
+        }
+        pair.run(110);
+        pair.assert_idle();
+        assert!(pair.a.replies.len() > 100, "{} replies", pair.a.replies.len());
+        assert_eq!(pair.a.replies.len() + pair.a.refused.len(), 200);
+        assert_eq!(pair.b.count(), pair.a.replies.len().to_string());
+    }
+}
+
+/// Sends three light requests that declare only a key of the coordinator. The script in the middle also uses a key of the participant.
+fn send_group_with_straying_script(pair: &mut Pair) {
+    let script = format!("return(redis.call('INCR','{}'))", pair.of_b[0]);
+    for id in 1..=3 {
+        let key = &pair.of_a[0];
+        let line = if id == 2 { format!("EVAL {script} 1 {key}") } else { format!("INCR {key}") };
+        let mut request = TxnRequest { is_light: true, ..pair.a.transaction(id, &[line]) };
+        request.start.slots = vec![Slot::of_key(key.as_bytes())];
+        pair.a.txn.coordinate(request);
+    }
+}
+
+#[test]
+fn a_full_disk_fails_only_the_member_that_needs_its_shard() {
+    let mut pair = Pair::new();
+    pair.b.is_disk_full = true;
+    send_group_with_straying_script(&mut pair);
+    pair.assert_idle();
+    assert_eq!((pair.answered(), &pair.a.refused[..]), (vec![1, 3], &[RefusalReason::DiskFull][..]));
+}
+
+#[test]
+fn a_shard_that_refuses_a_discovered_key_and_dies_delays_only_the_member_that_needs_it() {
+    let mut pair = Pair::new();
+    pair.jam(0);
+    send_group_with_straying_script(&mut pair);
+    for _ in 0..10 {
+        if pair.a.txn.counts().restarts == 0 {
+            pair.step(Duration::ZERO);
+        }
+    }
+    assert_eq!((pair.a.txn.counts().restarts, pair.a.replies.len()), (1, 0));
+    for _ in 0..60 {
+        pair.a.commit();
+        pair.a.tick(TICK);
+    }
+    assert_eq!(pair.answered(), [1, 3]);
+}
+
+#[test]
 fn members_with_large_replies_are_spread_over_several_groups_in_order() {
     let mut pair = Pair::new();
     let (hot, large) = (pair.of_a[0].clone(), pair.of_b[1].clone());
