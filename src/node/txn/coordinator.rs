@@ -239,8 +239,12 @@ impl Coordinator {
             is_slow |= cause == RefusalReason::RoundTrips;
             actions.refuse(late.ticket, cause);
         }
-        group.members.iter_mut().for_each(|member| member.is_alone |= is_slow);
-        self.dissolve(group, attempt.approach, context);
+        // They return before the group ends, so that they stay in its lane, which now has a margin.
+        for member in group.members {
+            let request = TxnRequest { approach: attempt.approach, is_alone: member.is_alone || is_slow, ..member };
+            self.with_queue(context, |queue, around| queue.defer(group.id, request, around));
+        }
+        self.queue.end(group.id);
     }
 
     fn give_up(&mut self, number: u64, actions: &mut TxnActions) -> TxnAttempt {
