@@ -150,6 +150,28 @@ impl Keyspace {
         self.blocking.waiting.has_key(FullKey::new(database, key))
     }
 
+    /// Whether all clients that are blocked on a key take one element from this end of a list.
+    pub fn is_awaited_only_at(&self, database: Database, key: &[u8], is_left: bool) -> bool {
+        let (key, mut spans, mut after) = (FullKey::new(database, key), Vec::new(), None);
+        while let Some((number, waiter)) = self.blocking.waiting.next_for(key, after) {
+            if parse_array(&waiter.request, &mut spans).is_err() {
+                return false;
+            }
+            let args = Args::new(&waiter.request, &spans);
+            let pops_left = match resolve(args).ok().map(|spec| spec.name) {
+                Some("blpop") => true,
+                Some("brpop" | "brpoplpush") => false,
+                Some("blmove") => args.get(3).eq_ignore_ascii_case(b"left"),
+                _ => return false,
+            };
+            if pops_left != is_left {
+                return false;
+            }
+            after = Some(number);
+        }
+        true
+    }
+
     pub fn waiter_count(&self) -> u64 {
         self.blocking.waiting.len() as u64
     }

@@ -62,6 +62,8 @@ struct EarlierWrites {
     entries: u64,
     /// A hash of the last one, if it was a `ZADD`.
     last_zadd: Option<u64>,
+    /// For the right and the left end of a list: whether all blocked clients pop there. It is looked up once.
+    is_popped_at: [Option<bool>; 2],
 }
 
 impl EarlierWrites {
@@ -125,7 +127,13 @@ impl AwaitedKeys {
                         if keyspace.is_awaited(database, key) {
                             let is_first = !self.0.contains_key(&(database, key.to_vec()));
                             let earlier = self.0.entry((database, key.to_vec())).or_default();
-                            let is_harmless = earlier.note(spec.name, args, request);
+                            let mut is_harmless = earlier.note(spec.name, args, request);
+                            if !is_first && matches!(spec.name, "lpush" | "rpush") {
+                                // A push is harmless if the blocked clients pop from the other end.
+                                let is_left = spec.name == "rpush";
+                                is_harmless = *earlier.is_popped_at[usize::from(is_left)]
+                                    .get_or_insert_with(|| keyspace.is_awaited_only_at(database, key, is_left));
+                            }
                             is_taken |= !is_first && !is_harmless;
                         }
                     }
@@ -133,7 +141,7 @@ impl AwaitedKeys {
                 Operation::Put { database, key, .. } | Operation::Remove { database, key }
                     if keyspace.is_awaited(database, key) =>
                 {
-                    let replaced = EarlierWrites { entries: u64::MAX, last_zadd: None };
+                    let replaced = EarlierWrites { entries: u64::MAX, ..EarlierWrites::default() };
                     is_taken |= self.0.insert((database, key.to_vec()), replaced).is_some();
                 }
                 Operation::Flush { .. } => is_taken |= !self.0.is_empty(),

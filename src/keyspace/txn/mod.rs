@@ -23,10 +23,10 @@ mod part;
 mod parts;
 mod prediction;
 mod prepare;
-mod swap;
 mod scan;
 mod scratch;
 mod sort;
+mod swap;
 #[cfg(test)]
 mod tests;
 

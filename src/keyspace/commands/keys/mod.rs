@@ -6,8 +6,8 @@ mod hold;
 mod inspect;
 mod rename;
 mod scan;
-mod swap;
 pub mod sort;
+mod swap;
 mod whole;
 
 pub use expire::{Conditions, ttl_reply};

@@ -59,8 +59,6 @@ wire_enum! {
         /// Participant: these slots of the request are not served here, or have been blocked for long. `moved` lists the known
         /// [locations](SlotLocation) of the former. This and later messages need feature level 2.
         Stuck { name: LockName, slots: SlotList<'a>, moved: &'a [u8] } = 10,
-        /// Participant: an operation may take what an earlier one added for a blocked client, so the two must not be in one group.
-        Awaited { name: LockName } = 11,
     }
 }
 

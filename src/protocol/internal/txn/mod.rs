@@ -12,8 +12,8 @@ mod step;
 pub use by_key::{Taking, for_one_key, is_nothing, taking};
 pub use directive::{CollectCursor, Directive, PREDICTION_FROM, PrepareReport};
 pub use message::{LockName, SlotList, TxnBody, TxnMessage};
-pub use step::{DecidedWrite, GROUPS_FROM, LockDecision, TxnStep};
 pub use operation::{ALL_KEYS_FROM, Operation, OperationAnswer, ScannedKey};
+pub use step::{DecidedWrite, GROUPS_FROM, LockDecision, TxnStep};
 
 use crate::topology::Level;
 
