@@ -246,9 +246,10 @@ fn a_script_gets_an_unsorted_set_in_a_defined_order() {
 #[test]
 fn participants_get_more_time_for_large_values() {
     let mut keyspace = filled("SET a v; SETRANGE b 3000000 v");
-    let mut patience_ms = |line| coordinate(&mut keyspace, by_range, request(line), false).patience.as_millis();
-    assert_eq!(patience_ms("RENAME a c"), 0);
-    assert!(patience_ms("RENAME b a") > 150);
+    for (line, expected_ms) in [("RENAME a c", 0..1), ("RENAME b a", 150..1000)] {
+        let Outcome { reply, rounds, patience } = coordinate(&mut keyspace, by_range, request(line), false);
+        assert!(expected_ms.contains(&patience.as_millis()), "{line}: {patience:?}, {rounds} rounds, {reply}");
+    }
     assert_eq!(read(&keyspace, NOW, "STRLEN a"), ":3000001\r\n");
 }
 
