@@ -23,7 +23,7 @@ fn by_range(slot: Slot) -> ShardId {
     ShardId(slot.index() as u64 / 5462)
 }
 
-/// Neighboring slots are in different shards.
+/// Neighboring slots are in different shards, and so are the keys `a`, `b` and `c`.
 fn by_turns(slot: Slot) -> ShardId {
     ShardId(slot.index() as u64 % 3)
 }
@@ -247,7 +247,7 @@ fn a_script_gets_an_unsorted_set_in_a_defined_order() {
 fn participants_get_more_time_for_large_values() {
     let mut keyspace = filled("SET a v; SETRANGE b 3000000 v");
     for (line, expected_ms) in [("RENAME a c", 0..1), ("RENAME b a", 150..1000)] {
-        let Outcome { reply, rounds, patience } = coordinate(&mut keyspace, by_range, request(line), false);
+        let Outcome { reply, rounds, patience } = coordinate(&mut keyspace, by_turns, request(line), false);
         assert!(expected_ms.contains(&patience.as_millis()), "{line}: {patience:?}, {rounds} rounds, {reply}");
     }
     assert_eq!(read(&keyspace, NOW, "STRLEN a"), ":3000001\r\n");
@@ -266,7 +266,7 @@ fn sets_of_300000_members_are_combined_and_renamed() {
     let members = |from: usize| (from..from + 300_000).fold(String::new(), |all, it| all + &format!(" member:{it}"));
     let mut keyspace = filled(&format!("SADD a{}; SADD b{}", members(0), members(100_000)));
     for (line, start) in [("SINTER a b", "*200000"), ("SUNIONSTORE c a b", ":400000"), ("RENAME c b", "+OK")] {
-        let reply = coordinate(&mut keyspace, by_range, request(line), false).reply;
+        let reply = coordinate(&mut keyspace, by_turns, request(line), false).reply;
         assert_eq!(reply.lines().next(), Some(start), "{line}");
     }
     assert_eq!(read(&keyspace, NOW, "SCARD b"), ":400000\r\n");
