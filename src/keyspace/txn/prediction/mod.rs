@@ -140,6 +140,9 @@ pub(super) struct Predictor {
     /// How many operations were settled when it began.
     settled: usize,
     poor_runs: u32,
+    /// How many operations the previous run issued, and whether any of the poor runs has found a wrong guess.
+    reached: usize,
+    was_wrong: bool,
 }
 
 impl Predictor {
@@ -157,6 +160,8 @@ impl Predictor {
             credit: 0,
             settled: 0,
             poor_runs: 0,
+            reached: 0,
+            was_wrong: false,
         }
     }
 
@@ -166,15 +171,18 @@ impl Predictor {
         self.earn(BASE_CREDIT + request_bytes / 4);
     }
 
-    pub fn end_run(&mut self, settled: usize) {
+    pub fn end_run(&mut self, settled: usize, reached: usize) {
         self.mirror.clear();
         let is_poor = settled < self.settled + GOOD_RUN_OPERATIONS;
         self.poor_runs = if is_poor { self.poor_runs + 1 } else { 0 };
+        // Runs are also short if they end at an operation without a guess, such as `SCAN`. That is no reason to stop guessing.
+        self.was_wrong = is_poor && (self.was_wrong || settled < self.reached);
+        self.reached = reached;
         self.copies.end_run(is_poor);
     }
 
     const fn earn(&mut self, credit: usize) {
-        if self.poor_runs < POOR_RUNS_MAX || self.poor_runs.is_multiple_of(RETRY_RUNS) {
+        if !self.was_wrong || self.poor_runs < POOR_RUNS_MAX || self.poor_runs.is_multiple_of(RETRY_RUNS) {
             self.credit += credit;
         }
     }
