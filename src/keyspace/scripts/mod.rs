@@ -275,10 +275,17 @@ impl Keyspace {
         shards: &'a mut RemoteCall<'a>,
         out: &mut Vec<u8>,
     ) -> Result<(), ScriptStop> {
-        let Ok(code) = self.scripts.code_of(&head, source).inspect_err(|error| error.write(out)) else { return Ok(()) };
+        let mut budget = Budget::default();
+        let loaded = if self.level() >= WORK_PRICED_FROM {
+            self.scripts.load(&head, (source, true), self.level(), &mut budget)
+        } else {
+            self.scripts.code_of(&head, source).map(Ok)
+        };
+        let Ok(code) = loaded.inspect_err(|error| error.write(out)) else { return Ok(()) };
+        let code = code?;
         let mut host = ScriptHost::new(StateAccess::Remote(self, shards), head, at, seed, self.scripts.buffers.take());
         (host.time_us, host.is_muted) = (Some(date_us), Some(is_muted));
-        let allowed = head.steps_max().min(*steps_left);
+        let allowed = budget.left(head.steps_max()).min(*steps_left);
         let mut left = allowed;
         let ran = run(host, &code, args, &mut left, out);
         *steps_left -= allowed - left;

@@ -166,6 +166,20 @@ impl Apply<'_> {
         }
         steps
     }
+
+    /// The part of a command's cost that is known before it runs.
+    pub(in crate::keyspace) fn price_in_advance(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
+        CommandPrices::default().before(self, PricedCommand { database, spec, args })
+    }
+
+    /// Calls `run`, and returns the work that it reports. Without a limit, it is never cut short.
+    pub(in crate::keyspace) fn reported_work(&mut self, steps_max: Option<u32>, run: impl FnOnce(&mut Self)) -> u64 {
+        let level = self.level();
+        match steps_max {
+            Some(steps_max) => metered(level, steps_max.into(), || run(self)).1,
+            None => meter::metered(u64::MAX, || run(self)).1,
+        }
+    }
 }
 
 /// The options of `SORT` that determine its work.

@@ -106,6 +106,18 @@ fn a_command_is_cut_short_when_the_budget_is_spent() {
 }
 
 #[test]
+fn sort_pays_for_the_bytes_of_names_and_weights() {
+    let mut keyspace = at_level_2();
+    let fill = "redis.call('rpush', 'short', 1, 1) redis.call('setrange', 'w1', 64000, 'x') \
+        redis.call('rpush', 'long', string.rep('x', 6400))";
+    assert_eq!(eval(&mut keyspace, fill), "$-1");
+    for (line, least) in [("SORT short BY w* ALPHA", 6000), ("SORT long BY w*", 100)] {
+        let steps = work::metered(Level(2), 1_000_000, || apply(&mut keyspace, NOW, line)).1;
+        assert!(steps >= least, "{line}: {steps}");
+    }
+}
+
+#[test]
 fn fields_and_tasks_that_have_become_due_are_paid_for() {
     let mut keyspace = at_level_2();
     let fill = "for i = 1, 200 do redis.call('hset', 'h', i, i) redis.call('hpexpire', 'h', 5, 'fields', 1, i) \

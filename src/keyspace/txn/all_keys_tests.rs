@@ -234,6 +234,8 @@ fn sort_refuses_too_many_lookups_before_it_makes_any() {
     let refused = sort("");
     assert!(refused.reply.starts_with("-ERR SORT would look up more than") && refused.rounds == 1, "{}", refused.reply);
     assert!(sort(" LIMIT 0 5").reply.starts_with("*500\r\n"));
+    let line = format!("SORT a GET *{}", " GET # GET constant".repeat(50));
+    assert!(coordinate(&mut keyspace, by_range, request(&line), false).reply.starts_with("-ERR SORT would look up"));
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub(super) struct Run<'a> {
     /// The coordinator's keyspace, used for its interpreter.
     pub keyspace: &'a Keyspace,
     pub owner: &'a dyn Fn(Slot) -> ShardId,
-    /// The steps of its scripts so far.
+    /// The steps of its scripts so far, including those of loading code that was not cached.
     pub steps: u64,
 }
 
@@ -304,7 +304,7 @@ impl Member {
         if run.steps >= RUN_STEPS_MAX {
             return Err(Halt::Waits.into());
         }
-        let (keyspace, counts, steps_before) = (run.keyspace, run.keyspace.script_counts(), at.steps_left);
+        let (keyspace, counts) = (run.keyspace, run.keyspace.script_counts());
         run.parts.steps_max = u32::try_from(head.steps_max()).ok();
         let mut none = SettledCalls::default();
         let settled = if at.next == self.settled.next { &mut self.calls } else { &mut none };
@@ -333,7 +333,7 @@ impl Member {
         let ran = keyspace.run_remotely(remote, args, &mut at.steps_left, &mut shards, out);
         run.parts.steps_max = None;
         let (halt, keys_read) = (calls.halt, keyspace.scripts.take_keys_read());
-        run.steps += steps_before - at.steps_left;
+        run.steps += keyspace.script_counts().steps - counts.steps;
         if !run.parts.predicts() {
             self.settled.steps_left = at.steps_left;
         }

@@ -244,7 +244,7 @@ impl AttemptPart {
 
     fn queue(&mut self, index: usize, awaited: Awaited) {
         let span = self.span(index);
-        if let (Awaited::Operation, Some(steps_max)) = (awaited, self.issued[index].steps_max) {
+        if let Some(steps_max) = self.issued[index].steps_max {
             Directive::Meter { steps_max }.put(&mut self.outbox);
         }
         self.outbox.extend_from_slice(&self.operations[span]);

@@ -9,6 +9,7 @@ use crate::keyspace::Store;
 use crate::keyspace::apply::call::ErrorReply;
 use crate::keyspace::commands::element_scan::{ScanOptions, begin_page};
 use crate::keyspace::commands::keys::scan_number;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::table::at_or_after;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, ScannedKey};
@@ -119,6 +120,7 @@ impl Store {
                 next = cursor;
                 break;
             }
+            meter::charge(meter::ITEM_STEPS)?;
             (visited, weight, last) = (visited + 1, weight + 1, Some(cursor));
             let key = (is_live && matches(record)).then(|| record.key.as_bytes());
             if key.is_some() || u64::from(weight) >= stride {

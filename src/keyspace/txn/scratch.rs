@@ -77,8 +77,8 @@ impl Keyspace {
 }
 
 impl Apply<'_> {
-    /// Appends the answer to an operation. If it has a step limit, returns the steps that a script pays for it: more than the limit if the
-    /// operation was cut short. `spans` is scratch space.
+    /// Appends the answer to an operation, and returns its work in steps. If it has a step limit, that is what a script pays for it: more
+    /// than the limit if the operation was cut short. `spans` is scratch space.
     pub(super) fn prepare_metered(
         &mut self,
         operation: Operation<'_>,
@@ -87,25 +87,32 @@ impl Apply<'_> {
         spans: &mut Vec<Span>,
         answers: &mut Vec<u8>,
     ) -> Result<u32, OperationAnswer<'static>> {
-        if let Some(steps_max) = steps_max
-            && let Operation::Command { selection, request, .. }
-            | Operation::Probe { selection, request, .. }
-            | Operation::Survey { selection, request, .. }
-            | Operation::Host { selection, request, .. } = operation
+        let (mut prepared, start) = (Ok(()), answers.len());
+        let mut prepare =
+            |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, streak, answers);
+        let steps = if let Operation::Command { selection, request, .. }
+        | Operation::Probe { selection, request, .. }
+        | Operation::Survey { selection, request, .. }
+        | Operation::Host { selection, request, .. } = operation
             && parse_array(request, spans).is_ok()
             && let Ok(spec) = resolve(Args::new(request, spans))
         {
-            let (args, mut prepared, start) = (Args::new(request, spans), Ok(()), answers.len());
-            let prepare = |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, streak, answers);
-            let steps = self.priced(selection.database, spec, args, steps_max.into(), answers, prepare);
-            if steps > steps_max.into() {
-                answers.truncate(start);
-                OperationAnswer::NoRoom.put(answers);
-                prepared = Ok(());
+            let args = Args::new(request, spans);
+            if let Some(steps_max) = steps_max {
+                self.priced(selection.database, spec, args, steps_max.into(), answers, prepare)
+            } else {
+                let known = self.price_in_advance(selection.database, spec, args);
+                known.saturating_add(self.reported_work(None, |it| prepare(it, answers)))
             }
-            return prepared.map(|()| u32::try_from(steps).unwrap_or(u32::MAX));
+        } else {
+            self.reported_work(steps_max, |it| prepare(it, answers))
+        };
+        if steps_max.is_some_and(|most| steps > u64::from(most)) {
+            answers.truncate(start);
+            OperationAnswer::NoRoom.put(answers);
+            prepared = Ok(());
         }
-        self.prepare_one(operation, streak, answers).map(|()| 0)
+        prepared.map(|()| u32::try_from(steps).unwrap_or(u32::MAX))
     }
 }
 
@@ -116,17 +123,19 @@ impl ScratchKeyspace {
         scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
         scratch.track_reads_for(state);
         trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
-        let is_paced = state.level() >= PREDICTION_FROM;
+        let mut is_paced = state.level() >= PREDICTION_FROM;
         let (mut rest, mut count, mut steps, mut answer) = (operations, 0, 0, Vec::new());
         while !is_paced || steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
             let directive = take_if_present::<Directive<'_>>(&mut rest);
+            // The coordinator may have reached the feature level before this shard.
+            is_paced |= directive.is_some();
             let steps_max = if let Some(Directive::Meter { steps_max }) = directive { Some(steps_max) } else { None };
             if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
                 steps += trial.follow(directive, state, scratch, answers);
             } else if let Some(operation) = Operation::take(&mut rest) {
                 // A buffer of its own, so that the size limit does not depend on the other answers of the piece.
                 answer.clear();
-                let out = if is_paced || steps_max.is_some() { &mut answer } else { &mut *answers };
+                let out = if is_paced { &mut answer } else { &mut *answers };
                 let cost = trial.prepare(operation, steps_max, scratch, out);
                 steps_max.iter().for_each(|_| PrepareReport::Cost { steps: cost }.put(answers));
                 answers.extend_from_slice(&answer);

@@ -19,7 +19,7 @@ use crate::protocol::resp::reply_scan::{bulk, elements, is_error};
 use crate::protocol::resp::request::request_of;
 use crate::topology::{ShardId, Slot};
 
-/// The most lookups of one `SORT`. More would occupy the coordinator's thread for long enough to cause an election.
+/// The most lookups of one `SORT`, where every `GET` counts. More would occupy the coordinator's thread for long enough to cause an election.
 const LOOKUPS_MAX: usize = 200_000;
 const TOO_MANY_LOOKUPS: &str =
     "ERR SORT would look up more than 200000 keys across shards; give the keys one {hash tag}";
@@ -58,7 +58,7 @@ impl<'a> TxnCall<'a> {
         let mut chosen: Vec<&[u8]> = elements(&source_reply).into_iter().filter_map(bulk).collect();
         let (weighed, returned) =
             if by.is_some() { (chosen.len(), options.range(chosen.len()).len()) } else { (0, chosen.len()) };
-        if weighed + returned * options.get_patterns().count() > LOOKUPS_MAX {
+        if weighed + returned * options.get.len() > LOOKUPS_MAX {
             return Ok(PendingReply::error(&TOO_MANY_LOOKUPS.into()));
         }
         let weights = self.fetch(by.into_iter(), &chosen, owner)?;

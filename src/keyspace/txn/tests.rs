@@ -6,7 +6,7 @@ use super::*;
 use crate::keyspace::WaiterLink;
 use crate::keyspace::migration::Step;
 use crate::protocol::internal::transaction;
-use crate::protocol::internal::txn::{OperationAnswer, SlotList};
+use crate::protocol::internal::txn::{Directive, OperationAnswer, SlotList};
 use crate::protocol::resp::request::write_array;
 use crate::topology::{Database, Level, Revision, Selection, SessionId, Term, WriteId};
 
@@ -152,6 +152,39 @@ fn the_prepare_phase_does_not_change_the_state() {
     assert_eq!(ScratchKeyspace::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &operations, &mut answers), 2);
     let expected = ["$1\r\n1\r\n", ":1\r\n"].map(|reply| OperationAnswer::Reply { reply: reply.as_bytes() }.encoded());
     assert_eq!((answers, k.digest()), (expected.concat(), before));
+}
+
+#[test]
+fn costly_commands_without_a_step_limit_are_prepared_in_pieces() {
+    let mut k = shard();
+    apply(&mut k, NOW, &format!("RPUSH a{}", " 1".repeat(5000)));
+    let (lock, operations) = (lock(&mut k, &[slot("a")]), work("LPOS a none").repeat(400));
+    let count = ScratchKeyspace::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &operations, &mut Vec::new());
+    assert!((100..=200).contains(&count), "{count}");
+}
+
+#[test]
+fn a_directive_turns_on_pieces_at_a_participant_of_level_1() {
+    let mut k = whole();
+    k.rise(Level(1));
+    apply(&mut k, NOW, "SETRANGE a 600000 x");
+    let lock = lock(&mut k, &[slot("a")]);
+    let counts = [Vec::new(), Directive::Meter { steps_max: 1_000_000 }.encoded()].map(|prefix| {
+        let operations = [prefix, work("GET a")].concat().repeat(5);
+        ScratchKeyspace::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &operations, &mut Vec::new())
+    });
+    assert_eq!(counts, [5, 2]);
+}
+
+#[test]
+fn a_scan_is_charged_for_the_keys_that_it_visits() {
+    let mut k = shard();
+    (0..100).for_each(|n| drop(apply(&mut k, NOW, &format!("SET {{a}}{n} 1"))));
+    let (lock, request) = (lock(&mut k, &[slot("a")]), request("SCAN 0 COUNT 1000"));
+    let scan = Operation::Scan { database: Database::FIRST, is_alone: false, request: &request }.encoded();
+    let (operations, mut answers) = ([Directive::Meter { steps_max: 99 }.encoded(), scan].concat(), Vec::new());
+    ScratchKeyspace::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &operations, &mut answers);
+    assert!(answers.ends_with(&OperationAnswer::NoRoom.encoded()), "it is cut short: {answers:?}");
 }
 
 #[test]

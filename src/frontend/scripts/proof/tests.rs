@@ -37,6 +37,7 @@ fn scripts_get_the_narrowest_scope_that_holds() {
         (Database, "return redis.call('keys', '*')"),
         (Database, "return redis.call('dbsize')"),
         (Anywhere, "return redis.call('flushall')"),
+        (Anywhere, "return redis.call('swapdb', 0, 1)"),
         (Anywhere, "redis.call('select', 1) return redis.call('get', KEYS[1])"),
         (Anywhere, "return redis.call('move', KEYS[1], 1)"),
         (Anywhere, "return redis.call('copy', KEYS[1], KEYS[2], 'db', 1)"),

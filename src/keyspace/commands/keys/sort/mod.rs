@@ -17,6 +17,7 @@ use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::apply::context::Caller;
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Collection, End, List, Value};
@@ -32,6 +33,8 @@ pub const COMMANDS: Commands = &[("sort", Write(sort)), ("sort_ro", Read(sort_ro
 const RESULT_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The overhead counted for each result.
 const RESULT_FRAME_BYTES: usize = 32;
+/// Parsing a number costs as much as this many copies of it.
+const PARSING_PASSES: usize = 4;
 
 fn sort(call: &mut WriteCall<'_>) -> CommandResult {
     let WriteCall { keyspace, args, reply, .. } = call;
@@ -93,8 +96,19 @@ fn sort_locally<'a>(
     record: Option<&'a Record>,
 ) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
     let (value, mut name) = (record.map(|record| &record.value), Vec::new());
+    let len = value.map_or(0, Value::stream_size) as usize;
+    let weight_passes = if options.alpha { meter::of_search(len) } else { PARSING_PASSES };
     let mut sorter = Sorter::new(options, |pattern, element| {
-        look_up(store, options.database, pattern.key(element, &mut name), pattern.field)
+        // Once a script's budget is spent, no further name is built.
+        if !meter::spend(0) {
+            return None;
+        }
+        let key = pattern.key(element, &mut name);
+        meter::spend(meter::of_bytes(key.len() + pattern.field.map_or(0, <[u8]>::len)));
+        let found = look_up(store, options.database, key, pattern.field)?;
+        let is_weight = options.by.as_ref().is_some_and(|by| std::ptr::eq(by, pattern));
+        let passes = if is_weight { weight_passes } else { 1 };
+        meter::spend(meter::of_bytes(found.len()) * passes).then_some(found)
     });
     // A set has no defined order to store or pass to a script, so it is sorted anyway.
     let needs_order = matches!(value, Some(Value::Set(_))) && (options.store.is_some() || caller.is_script);
