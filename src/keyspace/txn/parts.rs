@@ -64,7 +64,7 @@ pub(super) struct Parts {
     pub key_bytes_max: usize,
     /// The most bytes of large values that one command has worked on.
     pub large_bytes: u64,
-    /// Shards that are locked only for a certain need.
+    /// Shards that no guess may lock until the attempt certainly needs them.
     pub avoided: Vec<ShardId>,
     of_slot: BTreeMap<Slot, usize>,
     declared_slots: usize,
@@ -316,6 +316,7 @@ impl Parts {
     pub fn begin_run(&mut self, keyspace: &Keyspace, request_bytes: usize) {
         self.back_to(self.settled);
         self.is_certain.set(true);
+        self.avoided.retain(|shard| self.all.iter().all(|part| part.shard != *shard || part.is_guessed));
         self.key_bytes_max = keyspace.limits().key_bytes_max as usize;
         self.all.iter_mut().for_each(AttemptPart::begin_round);
         if let Some(predictor) = &mut self.predictor {

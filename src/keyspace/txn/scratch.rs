@@ -88,8 +88,7 @@ impl Apply<'_> {
         answers: &mut Vec<u8>,
     ) -> Result<u32, OperationAnswer<'static>> {
         let (mut prepared, start) = (Ok(()), answers.len());
-        let mut prepare =
-            |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, streak, answers);
+        let mut prepare = |it: &mut Self, answers: &mut Vec<u8>| prepared = it.prepare_one(operation, streak, answers);
         let steps = if let Operation::Command { selection, request, .. }
         | Operation::Probe { selection, request, .. }
         | Operation::Survey { selection, request, .. }

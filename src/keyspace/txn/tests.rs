@@ -188,6 +188,14 @@ fn a_scan_is_charged_for_the_keys_that_it_visits() {
 }
 
 #[test]
+fn a_shard_that_is_certainly_needed_is_not_avoided() {
+    let mut parts = parts::Parts::new(0, Level::NEWEST, std::iter::once(slot("a")), &|_| ShardId(1));
+    parts.avoided = vec![ShardId(1), OTHER];
+    parts.begin_run(&shard(), 0);
+    assert_eq!(parts.avoided, [OTHER]);
+}
+
+#[test]
 fn a_request_is_decided_once_however_many_attempts_get_that_far() {
     let mut k = shard();
     assert_eq!(decide(&mut k, 7, "+first\r\n"), (Applied::Reply, "+first\r\n".to_owned()));

@@ -49,8 +49,8 @@ pub struct TxnRequest {
     pub(super) approach: Approach,
     /// The slots that it is known to need, if `start` also has guessed ones.
     pub(super) sure_slots: Option<Vec<Slot>>,
-    /// Shards that have refused one of its attempts for lack of disk space. Its guesses avoid them.
-    pub(super) full_shards: Vec<ShardId>,
+    /// Shards where a full disk or a stuck slot has held up one of its attempts. Its guesses avoid them.
+    pub(super) avoided_shards: Vec<ShardId>,
 }
 
 impl TxnRequest {
@@ -74,7 +74,7 @@ impl TxnRequest {
             number: 0,
             approach,
             sure_slots: None,
-            full_shards: Vec::new(),
+            avoided_shards: Vec::new(),
         }
     }
 
@@ -159,7 +159,7 @@ impl TxnAttempt {
         starts[0].slots.extend(&group.discovered);
         let has_scripts = starts.iter().any(|start| may_have_calls(&start.body));
         let mut execution = Execution::new(starts, level, owner);
-        group.members.iter().flat_map(|member| &member.full_shards).for_each(|shard| execution.avoid(*shard));
+        group.members.iter().flat_map(|member| &member.avoided_shards).for_each(|shard| execution.avoid(*shard));
         Self {
             deadline: group.members.iter().map(|member| member.deadline).min().unwrap_or_default(),
             group,
@@ -191,9 +191,18 @@ impl TxnAttempt {
         std::iter::once(record).chain(others).collect()
     }
 
-    /// Whether only a guess has asked for this part.
-    pub fn is_guessed(&self, part: usize) -> bool {
-        self.execution.parts().get(part).is_some_and(|it| it.is_guessed)
+    /// Notes that a shard cannot lock a part soon. Returns whether a retry may do without the shard, because only a guess of this attempt
+    /// or an earlier one may have led there. That happens at most once for each member and shard.
+    pub fn avoid_next_time(&mut self, shard: ShardId, part: usize, owner: &dyn Fn(Slot) -> ShardId) -> bool {
+        let is_guessed = self.execution.parts().get(part).is_some_and(|it| it.is_guessed);
+        let (may_be_guess, mut is_news) = (is_guessed || self.group.has_bystander(shard, owner), false);
+        for member in &mut self.group.members {
+            if may_be_guess && !member.needs(shard, owner) && !member.avoided_shards.contains(&shard) {
+                member.avoided_shards.push(shard);
+                is_news = true;
+            }
+        }
+        is_news
     }
 
     /// Whether it needs slots that it did not start with.

@@ -302,11 +302,7 @@ impl Coordinator {
     fn refuse_or_avoid(&mut self, name: LockName, shard: ShardId, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let Some(attempt) = self.attempts.get_mut(&name.attempt) else { return };
         let owner = &|slot| owner_of(slot, &self.moved, context);
-        let may_avoid = |member: &TxnRequest| !member.needs(shard, owner) && !member.full_shards.contains(&shard);
-        let is_guess = attempt.is_guessed(name.part as usize) && attempt.group.members.iter().any(may_avoid);
-        if is_guess || attempt.group.has_bystander(shard, owner) {
-            let unaware = attempt.group.members.iter_mut().filter(|member| !member.full_shards.contains(&shard));
-            unaware.for_each(|member| member.full_shards.push(shard));
+        if attempt.avoid_next_time(shard, name.part as usize, owner) || attempt.group.has_bystander(shard, owner) {
             return self.split(name.attempt, context, actions);
         }
         let group = self.give_up(name.attempt, actions).group;
@@ -334,6 +330,10 @@ impl Coordinator {
                 if SlotLocation::all_in(moved).filter(|moved| self.learn(*moved)).count() > 0 {
                     let (group, approach) = self.fail(name.attempt, shard, actions);
                     return self.dissolve(group, Approach { first: None, ..approach }, context);
+                }
+                let (part, owner) = (name.part as usize, &|slot| owner_of(slot, &self.moved, context));
+                if self.attempts.get_mut(&name.attempt).is_some_and(|it| it.avoid_next_time(shard, part, owner)) {
+                    return self.split(name.attempt, context, actions);
                 }
                 return self.isolate(name.attempt, (shard, &slots.iter().collect()), context, own, actions);
             }
