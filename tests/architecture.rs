@@ -20,7 +20,8 @@ const LAYERS: &[&[&str]] = &[
     &["keyspace"],
     &["protocol"],
     &["topology"],
-    &["lua", "planted"],
+    &["lua"],
+    &["planted"],
 ];
 /// The modules of `node` that do I/O. All others are its core.
 const NODE_SHELL: [&str; 4] = ["server", "control", "telemetry", "data_dir"];

@@ -75,7 +75,7 @@ const BROKEN: &[(&str, &str, &str)] = &[
     (
         "unknown table",
         "$V\n$N\n$S\n[limts]\nx = 1\n",
-        "8:2: unknown key `limts` in the file; the nearest known key is `base`",
+        "8:2: unknown key `limts` in the file; the nearest known key is `scripts`",
     ),
     ("no node", "$V\n$S\n", "1:1: at least one [[node]] is needed"),
     ("no shard", "$V\n$N\n", "1:1: at least one [[shard]] is needed"),

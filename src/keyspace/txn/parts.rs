@@ -327,7 +327,7 @@ impl Parts {
     /// Ends a run. Unless it was the last, queues the next batch for each part.
     pub fn end_run(&mut self, is_last: bool, owner: &dyn Fn(Slot) -> ShardId) {
         let settled = self.settled;
-        self.predictor.iter_mut().for_each(|predictor| predictor.end_run(settled, self.trail.len()));
+        self.predictor.iter_mut().for_each(|predictor| predictor.end_run(settled));
         if is_last {
             return;
         }

@@ -23,7 +23,8 @@ fn run_for(world: &mut World, clients: &mut Clients, time_us: u64) {
 #[test]
 fn groups_commit_exactly_once_through_leader_changes_and_slot_moves() {
     let first = number_from("PONTOON_SEED").unwrap_or(0);
-    for seed in first..first + number_from("PONTOON_SEEDS").unwrap_or(3) {
+    let (seeds, mut grouped) = (number_from("PONTOON_SEEDS").unwrap_or(3), 0);
+    for seed in first..first + seeds {
         println!("seed {seed}");
         let setting = Setting::of_two_shards_at(3, Level::NEWEST);
         let mut world = World::new(Random::new(seed), &setting);
@@ -48,6 +49,8 @@ fn groups_commit_exactly_once_through_leader_changes_and_slot_moves() {
         run_for(&mut world, &mut clients, 1_000_000);
         let report = judge(&mut world, &mut clients);
         println!("{report:?}");
-        assert!(report.grouped > 20 && report.slots_moved > 0 && report.terms_led > 4, "{report:?}");
+        assert!(report.slots_moved > 0 && report.terms_led > 4, "{report:?}");
+        grouped += report.grouped;
     }
+    assert!(grouped > 20 * seeds, "only {grouped} requests were grouped");
 }

@@ -140,8 +140,7 @@ pub(super) struct Predictor {
     /// How many operations were settled when it began.
     settled: usize,
     poor_runs: u32,
-    /// How many operations the previous run issued, and whether any of the poor runs has found a wrong guess.
-    reached: usize,
+    /// Whether any of the poor runs has dropped an operation, which a wrong guess had caused.
     was_wrong: bool,
 }
 
@@ -160,7 +159,6 @@ impl Predictor {
             credit: 0,
             settled: 0,
             poor_runs: 0,
-            reached: 0,
             was_wrong: false,
         }
     }
@@ -171,13 +169,12 @@ impl Predictor {
         self.earn(BASE_CREDIT + request_bytes / 4);
     }
 
-    pub fn end_run(&mut self, settled: usize, reached: usize) {
+    pub fn end_run(&mut self, settled: usize) {
         self.mirror.clear();
         let is_poor = settled < self.settled + GOOD_RUN_OPERATIONS;
         self.poor_runs = if is_poor { self.poor_runs + 1 } else { 0 };
         // Runs are also short if they end at an operation without a guess, such as `SCAN`. That is no reason to stop guessing.
-        self.was_wrong = is_poor && (self.was_wrong || settled < self.reached);
-        self.reached = reached;
+        self.was_wrong &= is_poor;
         self.copies.end_run(is_poor);
     }
 
@@ -229,6 +226,7 @@ impl Predictor {
 
     /// Keeps the real answer to an operation that is being dropped.
     pub fn remember(&mut self, traits: OperationTraits, answer: &[u8]) {
+        self.was_wrong = true;
         if answer.len() > REMEMBERED_BYTES_MAX {
             return;
         }

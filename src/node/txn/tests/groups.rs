@@ -4,6 +4,7 @@ use super::*;
 use crate::keyspace::WaiterLink;
 use crate::node::txn::queue::MEMBERS_MAX;
 use crate::protocol::internal::txn::{LockName, SlotList};
+use crate::protocol::script::{CallHead, Sha};
 
 /// A coordinator and a participant, with some keys of each.
 struct Pair {
@@ -263,12 +264,16 @@ fn a_lane_whose_head_is_always_about_to_expire_sheds_it_and_commits_the_rest() {
 
 /// Sends three light requests that declare only a key of the coordinator. The script in the middle also uses a key of the participant.
 fn send_group_with_straying_script(pair: &mut Pair) {
-    let script = format!("return(redis.call('INCR','{}'))", pair.of_b[0]);
+    let (key, source) = (&pair.of_a[0], format!("return redis.call('INCR', '{}')", pair.of_b[0]));
+    let (eval, mut spans, mut call) = (request(&["EVAL", "", "1", key]), Vec::new(), Vec::new());
+    parse_array(&eval, &mut spans).unwrap();
+    let head = CallHead { sha: Sha::of(source.as_bytes()), source: Some(source.as_bytes()), ..CallHead::default() };
+    head.write(Args::new(&eval, &spans), &mut call);
     for id in 1..=3 {
-        let key = &pair.of_a[0];
-        let line = if id == 2 { format!("EVAL {script} 1 {key}") } else { format!("INCR {key}") };
-        let mut request = TxnRequest { is_light: true, ..pair.a.transaction(id, &[line]) };
-        request.start.slots = vec![Slot::of_key(key.as_bytes())];
+        let mut request = TxnRequest { is_light: true, ..pair.a.transaction(id, &[format!("INCR {key}")]) };
+        if id == 2 {
+            (request.start.body, request.start.is_transaction) = (call[..].into(), false);
+        }
         pair.a.txn.coordinate(request);
     }
 }
