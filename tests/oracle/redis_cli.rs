@@ -67,8 +67,8 @@ fn a_database_is_spread_only_when_it_is_empty() {
     });
     assert_eq!(say(&cluster, "SELECT 1; GET k; FLUSHDB"), "OK v OK");
     until("it is spread", || {
-        let said = say(&cluster, "SELECT 1; MULTI; DBSIZE");
-        if said.starts_with("OK OK CROSSSLOT") { Ok(()) } else { Err(said) }
+        let said = say(&cluster, "SWAPDB 1 2");
+        if said.contains("spread") { Ok(()) } else { Err(said) }
     });
     let said = say(
         &cluster,

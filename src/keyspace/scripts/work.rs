@@ -98,6 +98,8 @@ impl CommandPrices {
             }
             (Work::Passes, "hgetall" | "hkeys" | "hvals" | "smembers") => len(),
             (Work::Combines, "dump") => first().map_or(0, |it| 2 * ITEM_STEPS * items(it) + it.heap_bytes() as u64 / 8),
+            // There is nothing to draw from, or the count is out of range.
+            (Work::Draws, _) if len() == 0 || args.len() > 2 && parse_i64(args.get(2)) == Some(i64::MIN) => 0,
             (Work::Draws, _) if args.len() > 2 && parse_i64(args.get(2)) >= Some(len().cast_signed()) => len(),
             (Work::Sorts, _) => first().map_or(0, |value| SortWork::of(args).steps(value)),
             // It skips a table's chunks, which hold at least some dozens of keys.
