@@ -201,7 +201,7 @@ impl Cause {
         match self {
             Self::NoLeader => "its shard had no reachable leader in time",
             Self::Locks => "it waited until its deadline for locks that other transactions held",
-            Self::Shed => "more transactions were waiting for its keys than could run before its deadline",
+            Self::Shed => "more transactions were waiting for the locks on its keys than could run before its deadline",
             Self::RoundTrips => "it needed too many round trips between shards; give its keys one {hash tag}",
             Self::SilentShard => "another shard that has some of its keys did not answer in time",
             Self::MovingSlot => "its slot was still moving to another shard at the deadline",

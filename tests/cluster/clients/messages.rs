@@ -108,7 +108,7 @@ fn subscribers(writer: &mut Line, there: &str) {
     writer.send("WATCH k;SET k 0;MULTI;PUBLISH b no;EXEC").gets("OK; OK; OK; QUEUED; nil");
     writer.send("MULTI;PUBLISH b 5;INCR k;PUBLISH c 6;EXEC").gets("OK; QUEUED; QUEUED; QUEUED; [1 1 0]");
     old.gets("[message b 5]");
-    writer.send(r#"EVAL "redis.call('publish','b','no') redis.call('keys','*')" 1 k"#).gets("ERR Script used");
+    writer.send(r#"EVAL "redis.call('publish','b','no') while true do end" 1 k"#).gets("ERR Script ran for too long");
     writer.send(r#"EVAL "return redis.call('publish','b',7)" 1 k"#).gets("0");
     old.gets("[message b 7]");
 

@@ -116,7 +116,7 @@ fn transactions_that_queue_for_a_key_do_not_blame_a_leader() {
     let [a, b] = [0, 1].map(|half| (0..).map(|n| format!("k{n}")).find(|key| slot(key) / 8192 == half).unwrap());
     let mut connection = cluster.connect_to(1);
     until("both shards", || connection.mset::<_, _, ()>(&[(&a, 0), (&b, 0)]).map_err(|error| error.to_string()));
-    let script = "for i = 1, 50 do redis.call('incr', KEYS[1]) redis.call('incr', KEYS[2]) end";
+    let script = "redis.call('incr', KEYS[1]) redis.call('incr', KEYS[2]) for i = 1, 2e6 do end";
     let request = redis::cmd("EVAL").arg(script).arg(2).arg(&a).arg(&b).get_packed_command();
     let mut connections: Vec<_> = (0..400).map(|_| open(&cluster.proxies[1].address)).collect();
     connections.iter_mut().for_each(|connection| connection.get_mut().write_all(&request).unwrap());
