@@ -348,6 +348,13 @@ pub fn every_shard_in_multi(command: &str) -> String {
     format!("CROSSSLOT '{command}' concerns every shard and cannot be part of a transaction")
 }
 
+/// A cross-shard transaction uses keys more than `most` times.
+pub fn too_many_operations(most: usize) -> String {
+    format!(
+        "CROSSSLOT a cross-shard request may access at most {most} keys, counting repeats; split it into smaller ones"
+    )
+}
+
 /// A cross-shard transaction would transfer more data between shards than the limit allows.
 pub fn too_long_to_travel(bytes: u64) -> String {
     let (mebibytes, most) = (bytes.div_ceil(1 << 20), super::internal::txn::TRAVEL_BYTES_MAX >> 20);

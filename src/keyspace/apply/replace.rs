@@ -17,6 +17,10 @@ use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::Database;
 
+/// The most keys that one shard receives in a swap. Each gets a new record, which takes over a microsecond, so more could cause an
+/// election.
+pub const SWAPPED_KEYS_MAX: u64 = 200_000;
+
 wire_struct! {
     /// The clocks of the slot that keys come from.
     pub struct Origin {

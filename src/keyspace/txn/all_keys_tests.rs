@@ -264,6 +264,14 @@ fn a_transaction_over_50000_keys_takes_one_batch() {
 }
 
 #[test]
+fn a_transaction_with_too_many_keys_is_refused_before_it_is_prepared() {
+    let (mut keyspace, keys) = (numbered(1), " a b".repeat(super::parts::OPERATIONS_MAX / 2));
+    let outcome = coordinate(&mut keyspace, by_turns, body_of(&format!("SET a 1; EXISTS{keys}")), true);
+    assert!(outcome.reply.starts_with("-EXECABORT") && outcome.reply.contains("at most 250000"), "{}", outcome.reply);
+    assert_eq!((outcome.rounds, &read(&keyspace, NOW, "GET a")[..]), (1, "$-1\r\n"));
+}
+
+#[test]
 fn sets_of_300000_members_are_combined_and_renamed() {
     let members = |from: usize| (from..from + 300_000).fold(String::new(), |all, it| all + &format!(" member:{it}"));
     let mut keyspace = filled(&format!("SADD a{}; SADD b{}", members(0), members(100_000)));

@@ -11,7 +11,7 @@ use super::super::random::Random;
 use super::super::scripts::{RemoteRun, ScriptCounts, ScriptStop};
 use super::commands::{PendingReply, TxnCall};
 use super::execution::ExecutionStart;
-use super::parts::{Asked, Halt, Parts, Purpose};
+use super::parts::{Asked, Halt, OPERATIONS_MAX, Parts, Purpose};
 use crate::keyspace::Keyspace;
 use crate::keyspace::apply::watch::is_unchanged;
 use crate::planted::{self, Bug};
@@ -180,6 +180,7 @@ impl Member {
             }
             Interruption::Error(text) => text,
             Interruption::Halt(Halt::TooLong(bytes)) => &errors::too_long_to_travel(*bytes),
+            Interruption::Halt(Halt::TooMany) => &errors::too_many_operations(OPERATIONS_MAX),
             Interruption::Halt(_) => Shortage::Memory.error(),
         };
         let text = if self.start.is_transaction { &errors::exec_abort(text) } else { text };

@@ -25,6 +25,9 @@ const PART_BYTES_MAX: usize = TRAVEL_BYTES_MAX + (1 << 20);
 /// The size limits of all write sets, which share a log entry, and of all operations.
 const WORK_BYTES_MAX: usize = 2 * TRAVEL_BYTES_MAX;
 const OPERATION_BYTES_MAX: usize = 4 * TRAVEL_BYTES_MAX;
+/// The most operations of an attempt: about one per key of each command. More would miss the deadline, and committing them would stall
+/// the nodes long enough to cause elections.
+pub(super) const OPERATIONS_MAX: usize = 250_000;
 /// The most operations that one run issues speculatively. It bounds how long the run occupies the node's thread.
 const SPECULATIVE_MAX: usize = 60_000;
 
@@ -44,6 +47,8 @@ pub(super) enum Halt {
     Waits,
     /// The data to transfer between shards is too large: about this many bytes.
     TooLong(u64),
+    /// It needs more than [`OPERATIONS_MAX`] operations.
+    TooMany,
     /// A shard is out of space.
     NoRoom,
 }
@@ -182,6 +187,9 @@ impl Parts {
 
     /// Issues the current run's next operation.
     pub fn ask(&mut self, part: usize, purpose: Purpose, mut operation: Operation<'_>) -> Result<Asked, Halt> {
+        if self.trail.len() >= OPERATIONS_MAX {
+            return Err(Halt::TooMany);
+        }
         let asked = Asked { part, index: self.all[part].next_index(), position: self.trail.len() };
         let mut noted = None;
         if let Some(predictor) = &mut self.predictor {

@@ -5,7 +5,7 @@
 
 use super::commands::{PendingReply, TxnCall};
 use super::parts::{Halt, Purpose};
-use crate::keyspace::apply::replace::Origin;
+use crate::keyspace::apply::replace::{Origin, SWAPPED_KEYS_MAX};
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::value::{StreamPlace, ValueBuilder};
 use crate::keyspace::{KeyWriter, Store};
@@ -18,9 +18,7 @@ use crate::topology::Database;
 
 /// The size limit of a copy. It leaves room for the other answers and operations of a transaction.
 const COPY_BYTES_MAX: usize = TRAVEL_BYTES_MAX - (1 << 20);
-/// The size of a `LentKey` without its key and its stream.
-const KEY_HEAD_BYTES: usize = 25;
-const TOO_LARGE: &str = "ERR SWAPDB moves at most 15 MiB per database between shards; choose two databases that `pontoon status` shows in one shard";
+const TOO_LARGE: &str = "ERR SWAPDB moves at most 15 MiB and 200000 keys per database between shards; choose two databases that `pontoon status` shows in one shard";
 
 wire_struct! {
     pub struct LentKey<'a> {
@@ -42,7 +40,7 @@ impl Store {
     /// A lower bound on the size of a copy that would be too large.
     pub(super) fn lend_database(&self, database: Database, copy: &mut Vec<u8>) -> Result<(), u64> {
         let too_long = Err(COPY_BYTES_MAX as u64);
-        if self.keys_of(database).all as usize > COPY_BYTES_MAX / KEY_HEAD_BYTES {
+        if self.keys_of(database).all > SWAPPED_KEYS_MAX {
             return too_long;
         }
         let (contents, mut stream) = (self.contents(database), Vec::new());

@@ -1,20 +1,19 @@
 //! SWAPDB of two whole databases within one shard. `txn::swap` handles those of different shards.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, NOT_OF_A_SHARD, Write, WriteCall};
+use crate::keyspace::apply::replace::SWAPPED_KEYS_MAX;
 use crate::protocol::command::{SWAP_FROM, swapped_databases};
 
 pub const COMMANDS: Commands = &[("swapdb", Write(swapdb))];
 
-/// Every key gets a new record in the other slot. More keys would stall the replicas for long enough to cause an election.
-const KEYS_MAX: u64 = 1_000_000;
-const TOO_MANY_KEYS: &str = "ERR SWAPDB moves at most 1000000 keys; flush the database that is no longer needed first, or have clients SELECT the other one";
+const TOO_MANY_KEYS: &str = "ERR SWAPDB moves at most 200000 keys; flush the database that is no longer needed first, or have clients SELECT the other one";
 
 fn swapdb(call: &mut WriteCall<'_>) -> CommandResult {
     if call.keyspace.level() < SWAP_FROM {
         return Err(NOT_OF_A_SHARD.into());
     }
     if let Some([one, other]) = swapped_databases(call.args, call.keyspace.selection())? {
-        if call.keyspace.keys_of(one).all + call.keyspace.keys_of(other).all > KEYS_MAX {
+        if call.keyspace.keys_of(one).all + call.keyspace.keys_of(other).all > SWAPPED_KEYS_MAX {
             return Err(TOO_MANY_KEYS.into());
         }
         let [of_one, of_other] = [one, other].map(|database| call.keyspace.contents(database));
