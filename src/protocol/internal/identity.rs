@@ -20,10 +20,12 @@ pub const IDENTITY_BYTES: usize = 16 + 3 * 8;
 impl Identity {
     /// Appends the identity, little endian: session, sequence, low, born.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.id.session.0.to_le_bytes());
-        out.extend_from_slice(&self.id.sequence.to_le_bytes());
-        out.extend_from_slice(&self.low.to_le_bytes());
-        out.extend_from_slice(&self.born.get().to_le_bytes());
+        let mut bytes = [0; IDENTITY_BYTES];
+        bytes[..16].copy_from_slice(&self.id.session.0.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.id.sequence.to_le_bytes());
+        bytes[24..32].copy_from_slice(&self.low.to_le_bytes());
+        bytes[32..].copy_from_slice(&self.born.get().to_le_bytes());
+        out.extend_from_slice(&bytes);
     }
 
     /// Decodes an identity. Every byte pattern is valid.

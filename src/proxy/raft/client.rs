@@ -61,14 +61,16 @@ impl RaftClient {
     }
 
     /// Returns the index of its queue for a shard, and creates the queue if needed.
+    #[inline]
     pub fn queue_at(&mut self, shard: ShardIndex) -> usize {
-        match self.queues.binary_search_by_key(&shard, |l| l.shard) {
-            Ok(at) => at,
-            Err(at) => {
-                self.queues.insert(at, RequestQueue::new(shard, self.generation, self.born_at));
-                self.queues[at].doubts_floor = self.doubts_floors;
-                at
-            }
-        }
+        self.queues.binary_search_by_key(&shard, |queue| queue.shard).unwrap_or_else(|at| self.add_queue(at, shard))
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn add_queue(&mut self, at: usize, shard: ShardIndex) -> usize {
+        self.queues.insert(at, RequestQueue::new(shard, self.generation, self.born_at));
+        self.queues[at].doubts_floor = self.doubts_floors;
+        at
     }
 }

@@ -109,20 +109,20 @@ impl Frontend<RaftShards> {
                 Turn::After(sequence) => Some(sequence),
                 Turn::Later => return,
             };
-            self.requests[key].backend.is_guarded |= after.is_some();
-            queue.hand(&mut self.requests, key, node, level);
-            self.requests[key].backend.handed_at = self.backend.routing.changes();
-            let read = &self.requests[key].backend.read;
-            // A refusal for lack of the source would come after later writes have overtaken this read.
-            if read.after_writes || read.logging == Logging::Yes {
-                self.requests[key].attach_source();
+            if after.is_some() {
+                self.requests[key].backend.is_guarded = true;
             }
-            self.backpressure.remove(&mut client.backlog, self.requests[key].cost_bytes);
-            let log_time = self.backend.routing.shard(queue.shard).log_time;
+            queue.hand(&mut self.requests, key, node, level);
             let id = self.requests.id(key);
             let request = &mut self.requests[key];
-            let named = request.name(self.settings.session, &mut self.backend.names, log_time);
-            let named = named.map(|named| Named { after, ..named });
+            request.backend.handed_at = self.backend.routing.changes();
+            // A refusal for lack of the source would come after later writes have overtaken this read.
+            if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
+                request.attach_source();
+            }
+            self.backpressure.remove(&mut client.backlog, request.cost_bytes);
+            let log_time = self.backend.routing.shard(queue.shard).log_time;
+            let named = request.name(self.settings.session, &mut self.backend.names, log_time, after);
             let sender = if client_id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
             let head = head(id, sender, request, named, queue, &self.backend.routing, self.now);
             request.backend.refused = None;
@@ -539,6 +539,8 @@ fn level_of(routing: &RoutingTable, queue: &RequestQueue, request: &Request) -> 
     }
 }
 
+/// Out of line, it would copy the write ID several times.
+#[inline(always)]
 fn head(
     id: u64,
     client: u64,

@@ -158,7 +158,13 @@ impl Default for RaftRequest {
 impl Request {
     /// Returns the write ID for a dispatch, and assigns one if needed. The first dispatch also sets the first-sent time, in log time.
     #[inline]
-    pub fn name(&mut self, session: SessionId, names: &mut WriteIds, log_time: LogTime) -> Option<Named> {
+    pub fn name(
+        &mut self,
+        session: SessionId,
+        names: &mut WriteIds,
+        log_time: LogTime,
+        after: Option<u64>,
+    ) -> Option<Named> {
         if !self.write {
             return None;
         }
@@ -178,7 +184,7 @@ impl Request {
             identity.born = log_time;
         }
         it.hands = it.hands.saturating_add(1);
-        Some(Named { identity: *identity, retried: it.maybe_taken, after: None })
+        Some(Named { identity: *identity, retried: it.maybe_taken, after })
     }
 
     /// The kind that is sent to the node. `named` is the write ID, which every write has.

@@ -24,7 +24,7 @@ impl WriteIds {
     /// Allocates `count` consecutive numbers, and returns the first.
     pub fn take(&mut self, count: usize) -> u64 {
         let first = self.low + self.open.len() as u64;
-        self.open.extend(std::iter::repeat_n(true, count));
+        (0..count).for_each(|_| self.open.push_back(true));
         first
     }
 

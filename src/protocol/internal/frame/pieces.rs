@@ -90,6 +90,7 @@ pub fn append_piece(kept: &mut Vec<u8>, piece: &[u8]) {
 /// Appends one message to `out`, fragmenting it if necessary. `write` appends the payload.
 ///
 /// Urgent messages must fit one frame; that is the caller's invariant.
+#[inline]
 pub fn put_message(out: &mut Vec<u8>, kind: Kind, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, kind as u8, 0]);
@@ -98,8 +99,14 @@ pub fn put_message(out: &mut Vec<u8>, kind: Kind, write: impl FnOnce(&mut Vec<u8
     if payload_bytes <= PIECE_BYTES_MAX {
         let length = (payload_bytes + 2) as u32;
         out[start..start + 4].copy_from_slice(&length.to_le_bytes());
-        return;
+    } else {
+        fragment(out, start, kind, payload_bytes);
     }
+}
+
+/// Splits the message at `start` into frames.
+#[cold]
+fn fragment(out: &mut Vec<u8>, start: usize, kind: Kind, payload_bytes: usize) {
     assert!(!kind.is_urgent(), "urgent messages are never cut");
     // Shift the fragments in place, last first, to make space for their headers. This avoids a second buffer for a large value.
     let pieces = payload_bytes.div_ceil(PIECE_BYTES_MAX);
