@@ -327,7 +327,7 @@ impl Action {
 /// exceed a node's step budget for one tick, so that other requests wait for them.
 pub fn script(random: &mut Random) -> String {
     let comment = if random.per_mille(400) { "-".repeat(300 + random.below(3)) } else { String::new() };
-    let work = if random.per_mille(150) { "redis.call('srandmember', KEYS[1] .. ':none', -250000)" } else { "" };
+    let work = if random.per_mille(150) { "for i = 1, 2500 do redis.log(redis.LOG_NOTICE, '') end" } else { "" };
     format!("{work} return redis.call(unpack(ARGV)) {comment}")
 }
 

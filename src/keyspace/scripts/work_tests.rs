@@ -139,9 +139,9 @@ fn level_1_keeps_its_prices() {
     }
 }
 
-/// A script that is charged this many million steps, and takes no time.
+/// A script that is charged about this many million steps, and takes no time.
 fn costing(millions: u64) -> String {
-    format!("redis.call('srandmember', 'none', -{})", millions * 1_000_000 / prices::SEARCH_STEPS)
+    format!("for i = 1, {} do redis.log(redis.LOG_NOTICE, '') end", millions * 500)
 }
 
 #[test]

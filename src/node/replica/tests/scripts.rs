@@ -5,8 +5,8 @@ use crate::node::machine::MachineLoader;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, Sha};
 
-/// Exceeds one tick's step budget but takes no time: each call is charged for 250,000 draws.
-pub(super) const LONG: &str = "redis.call('srandmember', 'none', -250000) return redis.call('get', 'k')";
+/// Exceeds one tick's step budget but takes no time: each log line costs 2,000 steps.
+pub(super) const LONG: &str = "for i = 1, 2500 do redis.log(redis.LOG_NOTICE, '') end return redis.call('get', 'k')";
 const READS: &str = "return redis.call('get', 'k')";
 
 impl Trio {
