@@ -275,7 +275,11 @@ impl Clients {
                 && world.now_us < operation.start_us + world.deadline_us
                 && world.clocks.true_until_us == NEVER
                 && !world.clocks.set_during_start;
-            assert!(!is_early, "at {} us: an unknown outcome before the deadline: {operation:?}", world.now_us);
+            assert!(
+                !is_early,
+                "at {} us: an unknown outcome before the deadline: {operation:?} {answer:?}",
+                world.now_us
+            );
             let (action, key) = (&operation.action, &self.keys.all[operation.keys[0]]);
             let outcome = if key.is_apart {
                 cross_shard::outcome(action, key, answer)

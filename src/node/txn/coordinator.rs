@@ -161,9 +161,15 @@ impl Coordinator {
             // An idle coordinator gets no ticks, and would keep refusing by an old measurement.
             self.queue.forget_idle_lanes();
         }
-        shed.retain(|request| !request.is_retry || is_new(request, context, actions));
-        self.counts.shed += shed.len() as u64;
-        shed.into_iter().for_each(|request| actions.refuse(request.ticket, RefusalReason::Shed));
+        for request in shed {
+            if !request.is_retry {
+                self.counts.shed += 1;
+                actions.refuse(request.ticket, RefusalReason::Shed);
+            } else if is_new(&request, context, actions) {
+                // `Shed` is final, and would leave the outcome of an earlier copy unknown although there is time to learn it.
+                actions.refuse(request.ticket, RefusalReason::Busy);
+            }
+        }
     }
 
     fn with_queue<R>(

@@ -258,6 +258,7 @@ fn a_lane_whose_head_is_always_about_to_expire_sheds_it_and_commits_the_rest() {
         pair.assert_idle();
         assert!(pair.a.replies.len() > 100, "{} replies", pair.a.replies.len());
         assert_eq!(pair.a.replies.len() + pair.a.refused.len(), 200);
+        assert_eq!(pair.a.refused.contains(&RefusalReason::Shed), !is_retry, "a retry is never refused for good");
         assert_eq!(pair.b.count(), pair.a.replies.len().to_string());
     }
 }
