@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""A job queue. A job that fails is tried again, and after three tries kept for a person to look at.
+"""A job queue. A failed job is retried, and after three attempts it is kept for inspection.
 
-    jobs.py put 6 7 oops    anybody
+    jobs.py put 6 7 oops    any producer
     jobs.py work            any number of workers
 """
 import os, sys
@@ -11,7 +11,7 @@ do = redis.Redis.from_url(os.getenv("REDIS_URL", "redis://127.0.0.1"), decode_re
 
 
 def put(*numbers):
-    do("TASK.SET", "jobs", "TRIES", 3, "LEASE", 30_000)  # the job of a dead worker comes again after 30 s
+    do("TASK.SET", "jobs", "TRIES", 3, "LEASE", 30_000)  # a dead worker's job is redelivered after 30 s
     for number in numbers:
         print(do("TASK.PUT", "jobs", number))
 

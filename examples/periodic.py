@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A periodic job. Start and stop workers as you like: while there is one, each run is done, and by one of them.
+"""A periodic job. Start and stop workers as you like: while at least one is running, each run is done by one of them.
 
     periodic.py    any number of workers; SIGTERM and Ctrl-C let one finish its run
 """
@@ -22,5 +22,5 @@ while not stop.is_set():
         began = time.time_ns() // 1_000_000
         time.sleep(EVERY_MS / 4000)  # the work
         ended = time.time_ns() // 1_000_000
-        do("TASK.ACK", queue, id, token)  # plans the next run
+        do("TASK.ACK", queue, id, token)  # schedules the next run
         print(f"due {due} began {began} ended {ended}", flush=True)

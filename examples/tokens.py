@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A token service. Each user's access token is a task with a deadline, and whoever is free renews it before then.
+"""A token service. Each user's access token is a task with a deadline, and any free worker renews it before then.
 
     tokens.py login alice    a front end stores a token
     tokens.py get alice      a front end reads it
@@ -13,7 +13,7 @@ do = redis.Redis.from_url(os.getenv("REDIS_URL", "redis://127.0.0.1"), decode_re
 
 
 def ask_provider(old=None):
-    """Stands for the call to an OAuth provider. Returns an access token, and the date at which it runs out."""
+    """Stands in for the call to an OAuth provider. Returns an access token, and its expiry time."""
     return secrets.token_hex(16), int(time.time() * 1000) + LIFETIME_MS
 
 

@@ -16,7 +16,7 @@ images:
   - name: pontoon
     newTag: 0.3.0
 
-# No ConfigMap: shards.toml has hashes of passwords.
+# Not a ConfigMap: shards.toml contains password hashes.
 secretGenerator:
   - name: pontoon
     files:

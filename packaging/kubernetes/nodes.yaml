@@ -4,7 +4,7 @@ metadata:
   name: pontoon-nodes
 spec:
   clusterIP: None
-  # A node gets ready only after it has found the others.
+  # A node becomes ready only after it has found the others.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
   ports:
@@ -18,7 +18,7 @@ metadata:
 spec:
   serviceName: pontoon-nodes
   replicas: 3
-  # No node gets ready alone, so none waits for another to start. Updates still go one at a time.
+  # No node becomes ready alone, so none waits for another to start. Updates still go one at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}

@@ -6,7 +6,7 @@ groups:
   - name: pontoon-critical
     interval: 10s
     rules:
-      # A pod without an address is no target, so nodes are counted too.
+      # A pod without an address is not a target, so nodes are counted too.
       - alert: process-gone
         expr: |
           max by (cluster, instance) (up{job=~".*pontoon.*"}) == 0
@@ -21,7 +21,7 @@ groups:
           page: docs/alerts/process-gone.md
 
       # Nodes count the seconds themselves: with `for`, one scrape during an election would do. Only a voter notices that its leader is
-      # gone. Proxies speak for shards without any running node, and for Redis servers; it takes two of their scrapes.
+      # gone. Proxies report on shards without any running node, and for Redis servers; it takes two of their scrapes.
       - alert: shard-without-leader
         expr: |
           (
@@ -104,7 +104,7 @@ groups:
         for: 5m
         labels: { service: pontoon, severity: warning }
         annotations:
-          summary: "One request in a hundred takes {{ $value | humanizeDuration }} or longer"
+          summary: "1% of requests take {{ $value | humanizeDuration }} or longer"
           page: docs/alerts/slow-answers.md
 
       # A sync that hangs is not counted until it ends.
@@ -174,7 +174,7 @@ groups:
         for: 15m
         labels: { service: pontoon, severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not use its shards.toml, secret or certificate as the file has it"
+          summary: "{{ $labels.instance }} has not applied its current shards.toml, secret or certificate file"
           page: docs/alerts/file-refused.md
 
       - alert: moves-stand
@@ -184,7 +184,7 @@ groups:
         for: 10m
         labels: { service: pontoon, severity: warning }
         annotations:
-          summary: "{{ $value }} slots are to leave shard {{ $labels.shard }}, and none does"
+          summary: "{{ $value }} slots should move from shard {{ $labels.shard }}, but the move is stalled"
           page: docs/alerts/moves-stand.md
 
       - alert: certificate-ends
@@ -221,5 +221,5 @@ groups:
         for: 15m
         labels: { service: pontoon, severity: warning }
         annotations:
-          summary: Whoever reaches the cluster can read and change all data
+          summary: Anyone who can reach the cluster can read and change all data
           page: docs/alerts/open-to-all.md

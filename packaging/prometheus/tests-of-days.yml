@@ -1,4 +1,4 @@
-# As tests.yml, for what takes days: rules are evaluated seldom here.
+# Like tests.yml, for alerts that take days: rules are evaluated less often here.
 
 rule_files:
   - alerts.yml

@@ -1,6 +1,6 @@
 # `promtool test rules tests.yml`: each alert fires, ends, and is silent while all is well.
 #
-# `ALERTS` is asked, so an alert that was not expected fails a test too. Series have only the labels that matter. `1x5` is six samples.
+# `ALERTS` is queried, so an alert that was not expected fails a test too. Series have only the labels that matter. `1x5` is six samples.
 
 rule_files:
   - alerts.yml
@@ -26,7 +26,7 @@ tests:
           - exp_labels: { service: pontoon, severity: critical, cluster: x, instance: n2 }
             exp_annotations: { summary: n2 does not answer, page: docs/alerts/process-gone.md }
 
-  - name: a node that is no target is missed, though another cluster has one to spare
+  - name: a node that is not a target is reported, though another cluster has one to spare
     interval: 1m
     input_series:
       - { series: 'pontoon_node_catalog_revision{cluster="x", instance="n1"}', values: 7x5 }
@@ -53,7 +53,7 @@ tests:
     promql_expr_test:
       - { expr: &ever 'count by (alertname, cluster, shard, instance) (count_over_time(ALERTS{alertstate="firing"}[1w]))', eval_time: 90s }
 
-  - name: a shard without a leader is told once, whatever a learner or another cluster believes
+  - name: a shard without a leader is reported once, whatever a learner or another cluster believes
     interval: 10s
     input_series:
       - { series: 'pontoon_node_leaderless_milliseconds{cluster="x", instance="n1", shard="a"}', values: 0+10000x5 0x5 }
@@ -76,7 +76,7 @@ tests:
           - exp_labels: { service: pontoon, severity: critical, cluster: x, shard: catalog }
             exp_annotations: { summary: "The catalog has no leader: the cluster cannot be changed", page: *leader }
 
-  - name: a proxy speaks where no node does, as in front of Redis servers
+  - name: a proxy reports where no node does, as in front of Redis servers
     interval: 10s
     input_series:
       - { series: 'pontoon_proxy_ready{cluster="x", instance="p1"}', values: 1 0 0 1 }
@@ -176,7 +176,7 @@ tests:
           - { labels: '{alertname="one-failure-left", cluster="x", shard="2-of-3"}', value: 1 }
           - { labels: '{alertname="one-failure-left", cluster="x", shard="3-of-5"}', value: 1 }
 
-  - name: answers are slow from one in a hundred on, unless they block, or were for a moment
+  - name: replies are slow if 1% of them are, unless they block or the spike is brief
     interval: 30s
     input_series:
       - { series: 'pontoon_proxy_request_duration_seconds_bucket{cluster="x", class="write", le="0.1"}', values: 0+980x20 20600+1000x9 }
@@ -250,7 +250,7 @@ tests:
           - { labels: '{alertname="memory-fills", cluster="x", instance="full"}', value: 1 }
           - { labels: '{alertname="memory-fills", cluster="x", instance="fills"}', value: 1 }
 
-  - name: what lasts is told, what passes is not
+  - name: lasting conditions are reported, and transient ones are not
     interval: 30s
     input_series:
       - { series: 'pontoon_node_writes_out_of_memory_total{cluster="x", instance="n1"}', values: 0+5x35 175x14 }
@@ -280,7 +280,7 @@ tests:
           - { labels: '{alertname="open-to-all", cluster="x"}', value: 1 }
           - { labels: '{alertname="open-to-all", cluster="y"}', value: 1 }
 
-  - name: moves stand while none of a shard's slots goes, whoever leads, and however many go elsewhere
+  - name: moves are stalled while none of a shard's slots moves, regardless of leader changes and other moves
     interval: 30s
     input_series:
       - { series: 'pontoon_node_move_slots_left{cluster="x", instance="n1", shard="a"}', values: 90x9 0x20 }
@@ -296,7 +296,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="moves-stand", cluster="x", shard="a"}', value: 1 }
 
-  - name: certificates end in 13 days, in 15, and now, until they are renewed
+  - name: certificates expire in 13 days, in 15, and now, until they are renewed
     interval: 1m
     input_series:
       - { series: 'pontoon_proxy_certificate_expiry_timestamp_seconds{cluster="x", instance="p1"}', values: 1123260x1 9000000 }

@@ -117,7 +117,7 @@ impl Target {
         }
         match self.incarnation {
             Some(known) if known != welcome.incarnation && welcome.cluster.is_none() => {
-                Err(format!("a data directory of no cluster answers there, and not incarnation {known}"))
+                Err(format!("a node with an uninitialized data directory answers there instead of incarnation {known}"))
             }
             _ => Ok(()),
         }
@@ -287,7 +287,7 @@ impl Operator {
         for target in targets {
             last = match self.follow(targets, target, request).await {
                 Ok(ControlReply::NotLeader { .. }) => {
-                    OperatorError::NoLeader(format!("node `{}` knows none", target.node))
+                    OperatorError::NoLeader(format!("node `{}` knows of no leader", target.node))
                 }
                 Ok(reply) => return Ok(reply),
                 // A node outside the cluster also refuses, so keep trying the others.
@@ -382,7 +382,7 @@ impl OperatorConnection {
             return Err(target.refused("a response to a different request"));
         }
         let (json, bytes) = memchr::memchr(0, body).map_or((body, &[][..]), |at| (&body[..at], &body[at + 1..]));
-        match serde_json::from_slice(json).map_err(|e| target.refused(format!("an unknown answer: {e}")))? {
+        match serde_json::from_slice(json).map_err(|e| target.refused(format!("an unrecognized response: {e}")))? {
             ControlReply::Error(reason) => Err(target.refused(reason)),
             reply => Ok((reply, bytes.to_vec())),
         }
@@ -546,7 +546,10 @@ mod tests {
             (vec![welcome("n1"), reply(&ControlReply::Error("no".to_owned()))], "refused: no"),
             (vec![welcome("n1"), (Kind::ControlReply, vec![0; 4])], "refused: malformed numbered frame"),
             (vec![welcome("n1"), (Kind::ControlReply, vec![9; 12])], "refused: a response to a different request"),
-            (vec![welcome("n1"), (Kind::ControlReply, b"\x01\0\0\0\0\0\0\0{}".to_vec())], "refused: an unknown answer"),
+            (
+                vec![welcome("n1"), (Kind::ControlReply, b"\x01\0\0\0\0\0\0\0{}".to_vec())],
+                "refused: an unrecognized response",
+            ),
             (vec![welcome("n1")], "it closed the connection"),
         ] {
             let target = node("n1", answers).await;
@@ -575,7 +578,7 @@ mod tests {
         let targets = [dead.clone(), follower.clone(), leader];
         assert_eq!(operator().propose(&targets, "version = 2", "f").await, Ok(accepted));
         let error = operator().propose(&[dead, follower], "version = 2", "f").await.unwrap_err();
-        assert_eq!(error.to_string(), "no leader of the catalog was found: node `n2` knows none");
+        assert_eq!(error.to_string(), "no leader of the catalog was found: node `n2` knows of no leader");
     }
 
     #[tokio::test]
@@ -587,7 +590,7 @@ mod tests {
         // The catalog knows it by another data directory, and this one belongs to no cluster.
         let stranger = Target { incarnation: Some(Incarnation(2)), ..stranger };
         let error = operator().ask(&stranger, &ControlRequest::Status).await.unwrap_err().to_string();
-        assert!(error.contains("a data directory of no cluster answers there"), "{error}");
+        assert!(error.contains("a node with an uninitialized data directory answers there"), "{error}");
         for accepted in [node("n2", vec![welcome("n2")]).await.addr, "127.0.0.1:1".to_owned()] {
             let target = Target { addr: accepted, elsewhere: Some(moved.addr.clone()), ..moved.clone() };
             assert_eq!(operator().ask(&target, &ControlRequest::Status).await, Ok(ControlReply::Done));

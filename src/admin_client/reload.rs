@@ -210,7 +210,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             CatalogOutcome::Accepted { .. } => tracing::info!(version, "{file} is accepted"),
             CatalogOutcome::Same { .. } => tracing::debug!(version, "{file} matches the accepted configuration"),
             CatalogOutcome::Stale { version: accepted } => {
-                tracing::warn!(version, accepted, "{file} is older than what is accepted, and has no effect");
+                tracing::warn!(version, accepted, "{file} is older than the accepted version, and has no effect");
             }
             CatalogOutcome::Conflict { reason, .. } => {
                 tracing::warn!(

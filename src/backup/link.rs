@@ -103,7 +103,7 @@ impl BackupLink {
                 Err(format!("node `{}`: {}", self.node, String::from_utf8_lossy(reason)))
             }
             Some(answer) => Ok(answer),
-            None => Err(format!("node `{}`: its answer is not understood", self.node)),
+            None => Err(format!("node `{}`: its response cannot be parsed", self.node)),
         }
     }
 }

@@ -120,7 +120,7 @@ impl Manifest {
             (Some(manifest), _) => Ok(Some(manifest)),
             (None, Some(damage)) => Err(damage),
             (None, None) if store.list()?.iter().any(|name| objects::is_data(name)) => {
-                Err(BackupError::damaged(MANIFESTS[0], "it is missing, and other objects of a backup are there"))
+                Err(BackupError::damaged(MANIFESTS[0], "it is missing, although other backup objects exist"))
             }
             (None, None) => Ok(None),
         }

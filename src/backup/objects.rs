@@ -50,7 +50,7 @@ pub fn unseal(name: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, BackupError> {
     let head = format!("{MAGIC}{FORMAT}\n");
     let end = bytes.len().saturating_sub(TRAILER_BYTES);
     if bytes[end..] != *trailer(name, &bytes[..end]).as_bytes() {
-        return Err(BackupError::damaged(name, "it is cut short or changed: its checksum does not match"));
+        return Err(BackupError::damaged(name, "it is truncated or modified: its checksum does not match"));
     }
     if !bytes[..end].starts_with(head.as_bytes()) {
         return Err(BackupError::Refused(format!("{name}: it is not of format {FORMAT}: use a newer release")));

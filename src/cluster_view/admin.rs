@@ -25,7 +25,7 @@ impl LostLines {
 }
 
 /// The name and help text of the metric for dropped log lines.
-pub const LOST_LINES: (&str, &str) = ("log_lines_lost", "Lines of the log that could not be written");
+pub const LOST_LINES: (&str, &str) = ("log_lines_lost", "Log lines that could not be written");
 
 /// The data behind a process's monitoring endpoints.
 pub trait MetricsSource: Send + Sync + 'static {

@@ -122,7 +122,7 @@ pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
         return Err(CodecError("a ReadIndex message without its context"));
     }
     message.set_entries(entries.into());
-    if rest.is_empty() { Ok(message) } else { Err(CodecError("bytes left over")) }
+    if rest.is_empty() { Ok(message) } else { Err(CodecError("trailing bytes")) }
 }
 
 pub(super) fn entry_type(number: u8) -> Option<EntryType> {
@@ -238,7 +238,7 @@ mod tests {
             assert!(decode_message(Bytes::copy_from_slice(&bytes[..length])).is_err(), "{length}");
         }
         bytes.push(0);
-        assert_eq!(decode_message(Bytes::from(bytes)), Err(CodecError("bytes left over")));
+        assert_eq!(decode_message(Bytes::from(bytes)), Err(CodecError("trailing bytes")));
     }
 
     #[test]

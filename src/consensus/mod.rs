@@ -215,7 +215,7 @@ impl std::fmt::Display for MemberChange {
             Self::Remove(id) => write!(f, "replica {id} leaves"),
             Self::Exchange { add, remove } => write!(f, "replica {add} votes in the place of {remove}"),
             Self::LeaveJoint => write!(f, "the joint change ends"),
-            Self::Confirm(_) => write!(f, "all stay who are there"),
+            Self::Confirm(_) => write!(f, "the members stay the same"),
         }
     }
 }

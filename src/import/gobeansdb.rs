@@ -57,7 +57,7 @@ impl<'a> GoBeansDbSource<'a> {
     fn directory(&mut self, path: &str) -> Result<Option<Listing>> {
         match self.server.get(&[format!("@{path}").as_bytes()])?.pop() {
             Some(Fetched::Hit { data, .. }) => {
-                Listing::parse(&data).map(Some).context(format!("@{path} is no directory"))
+                Listing::parse(&data).map(Some).context(format!("@{path} is not a directory"))
             }
             Some(Fetched::Refused(reason)) => bail!("@{path} cannot be listed: {reason}"),
             _ => Ok(None),

@@ -208,7 +208,7 @@ impl ImportJob {
             let advice = match error.downcast_ref::<ErrorReply>() {
                 Some(ErrorReply(text)) if text.starts_with("ERR unknown") => " (is the cluster's upgrade finished?)",
                 Some(ErrorReply(text)) if text.starts_with("ERR another") => {
-                    " (if that has stopped, --release gives it up)"
+                    " (if that has stopped, --release abandons it)"
                 }
                 _ => "",
             };

@@ -131,7 +131,7 @@ mod tests {
             (b"a\rb\r", "line 1 has a CR in it: lines end with LF, or CR LF"),
             (b"key=%4 exp=1", "line 1: its key has a % without two digits"),
             (&[b'k'; 251], "line 1: a key has 1 to 250 bytes, not 251"),
-            (b"\xff\xfea\0\n\0", "it is in UTF-16, or no text: save it as UTF-8"),
+            (b"\xff\xfea\0\n\0", "it is UTF-16 or binary: save it as UTF-8"),
         ] {
             assert_eq!(keys(text), Err(error.to_owned()));
         }

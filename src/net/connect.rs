@@ -17,7 +17,7 @@ pub async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
     if let [only] = addrs {
         return TcpStream::connect(only).await;
     }
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name leads nowhere");
+    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     let (mut tries, mut untried) = (JoinSet::new(), addrs.iter().copied());
     loop {
         let ended = match untried.next() {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long to wait for a lookup if there is no cached result.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a lookup if there is a cached result.
 pub const LATE: Duration = Duration::from_millis(200);
 
@@ -52,11 +52,11 @@ impl Resolver {
         ask: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
         let (last, mut awaited) = self.begin(name, ask)?;
-        let patience = if last.is_some() { LATE } else { PATIENCE };
-        let found = match timeout(patience, awaited.wait_for(Option::is_some)).await {
+        let limit = if last.is_some() { LATE } else { LOOKUP_TIMEOUT };
+        let found = match timeout(limit, awaited.wait_for(Option::is_some)).await {
             Ok(Ok(found)) => found.clone().unwrap_or_else(|| Ok(Vec::new())),
             Ok(Err(_)) => Err("the name was not looked up".to_owned()),
-            Err(_) => Err(format!("the name is not found within {} s", PATIENCE.as_secs())),
+            Err(_) => Err(format!("the name was not resolved within {} s", LOOKUP_TIMEOUT.as_secs())),
         };
         match (found, last) {
             (Ok(found), _) if !found.is_empty() => Ok(found),

@@ -120,7 +120,7 @@ impl Endpoint {
         let mut connection = self.open().with_context(|| format!("no connection to {}", self.address))?;
         if !self.login.is_empty() {
             let words: Vec<&[u8]> = [&b"AUTH"[..]].into_iter().chain(self.login.iter().map(Vec::as_slice)).collect();
-            connection.ask(&words).with_context(|| format!("no login at {}", self.address))?;
+            connection.ask(&words).with_context(|| format!("login failed at {}", self.address))?;
         }
         Ok(connection)
     }

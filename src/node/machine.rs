@@ -48,7 +48,7 @@ pub enum EntryOutcome {
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
     /// An entry is corrupt, or has a format that this release does not know.
-    #[error("an entry cannot be understood: {0}")]
+    #[error("an entry cannot be decoded: {0}")]
     Entry(String),
     /// A snapshot that cannot be read.
     #[error("a snapshot cannot be read: {0}")]

@@ -84,15 +84,15 @@ fn words(left: &Standstill, record: &ShardRecord) -> String {
         None => format!("replica {id}, whose disk is gone,"),
     };
     match left {
-        Standstill::Untold => "a majority is being told who the members are".to_owned(),
-        Standstill::Joint => "a change of members is being agreed on".to_owned(),
+        Standstill::Untold => "waiting for a majority to confirm the membership".to_owned(),
+        Standstill::Joint => "a membership change is being committed".to_owned(),
         Standstill::Comes(id) => format!("{} is about to be added", name(id)),
         Standstill::Silent(id) => format!("{} does not answer, and the change waits for it", name(id)),
-        Standstill::Empty(id) => format!("{} is being sent the state", name(id)),
+        Standstill::Empty(id) => format!("{} is receiving a snapshot", name(id)),
         Standstill::Learns { replica, matched, committed } => {
-            format!("{} learns: it has {matched} of {committed} entries", name(replica))
+            format!("{} is catching up: it has {matched} of {committed} entries", name(replica))
         }
-        Standstill::Leaves(id) => format!("{} is to leave", name(id)),
+        Standstill::Leaves(id) => format!("{} is about to leave", name(id)),
         Standstill::Missed(id) => {
             format!("{} does not answer, and without it there would be no majority after the next step", name(id))
         }

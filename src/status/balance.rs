@@ -145,8 +145,11 @@ impl HostLeaders {
         });
         let mut lines = table(&["HOST", "ISLAND", "LEADERS", "SHARE", "WRITES/S", "NODES"], rows);
         if self.transfers > 0 {
-            let how =
-                if self.auto { "the cluster makes them once it is stable" } else { "`pontoon balance` makes them" };
+            let how = if self.auto {
+                "the cluster performs them once it is stable"
+            } else {
+                "`pontoon balance` performs them"
+            };
             let (imbalance, transfers) = (self.imbalance, self.transfers);
             lines.push(format!("excess leaders on hosts: {imbalance}; transfers needed: {transfers}; {how}"));
         }

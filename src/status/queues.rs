@@ -26,6 +26,6 @@ pub fn lines(queues: &[QueueReport]) -> Vec<String> {
         [&[queue.name.clone()][..], &numbers, &[oldest]].concat()
     };
     let lines = table(&head, queues.iter().take(SHOWN_MAX).map(row));
-    let more = queues.len().checked_sub(SHOWN_MAX + 1).map(|more| format!("and {} more: --json has them", more + 1));
+    let more = queues.len().checked_sub(SHOWN_MAX + 1).map(|more| format!("and {} more: --json lists them", more + 1));
     if queues.is_empty() { Vec::new() } else { lines.into_iter().chain(more).collect() }
 }

@@ -27,8 +27,8 @@ const LIMITS: Limits =
     Limits { connect: ANSWER_MAX, silence: ANSWER_MAX, reply_time: ANSWER_MAX, reply_bytes: 64 << 10 };
 
 pub const PROMISE: &str = "Redis servers replicate asynchronously: a write that was acknowledged can be lost when its leader fails, \
-    and a replica may be read that is behind. A write whose connection breaks is answered as of unknown outcome, and \
-    never sent again";
+    and reads from a replica may be stale. A write whose connection breaks is reported as having an unknown outcome, \
+    and is never retried";
 
 /// `pontoon check --json`.
 #[derive(Serialize)]

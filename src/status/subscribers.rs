@@ -42,5 +42,5 @@ pub fn unheard(gathered: &Gathered) -> Vec<Unheard> {
 pub fn line(proxies: &[ProxyReport]) -> Option<String> {
     let counts = proxies.iter().filter_map(|proxy| proxy.listeners);
     let (sum, some, all) = (counts.clone().sum::<u64>(), counts.count(), proxies.len());
-    (sum > 0).then(|| format!("listeners: {sum} subscriptions and tracking clients at {some} of {all} proxies"))
+    (sum > 0).then(|| format!("subscribers: {sum} subscriptions and tracking clients at {some} of {all} proxies"))
 }

@@ -23,10 +23,10 @@ pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     let (oldest, newest) =
         (gathered.reports().map(|r| r.release.level).min()?, gathered.reports().map(|r| r.release.level).max()?);
     if oldest < newest {
-        return Some("nodes run different releases: `pontoon upgrade` says what to do next".to_owned());
+        return Some("nodes run different releases: `pontoon upgrade` shows what to do next".to_owned());
     }
     let is_open = catalog.level < newest && gathered.reports().all(|report| report.up_ms >= OPEN_LONG_MS);
-    is_open.then(|| "the last upgrade was not finished: `pontoon upgrade` says what is missing".to_owned())
+    is_open.then(|| "the last upgrade was not finished: `pontoon upgrade` shows what is missing".to_owned())
 }
 
 /// Why a node should not be stopped.

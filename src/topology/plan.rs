@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_says_anew_of_a_shard_is_a_change_even_if_no_slot_moves() {
+    fn an_edit_of_a_shard_is_a_change_even_if_no_slot_moves() {
         let heavier = file(2, &NODES, &[("a", 2, THREE), ("b", 2, THREE)]);
         let plan = Plan::of(&cluster(), &heavier);
         let changed: Vec<_> = plan.shards.iter().map(|shard| (shard.name.as_str(), shard.fate)).collect();

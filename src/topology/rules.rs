@@ -71,11 +71,12 @@ pub struct RuleError {
 }
 
 const NO_RULE: &str =
-    "it is no rule; rules look like `on`, `#HASH`, `~keys:*`, `%R~keys:*`, `&channels:*`, `+get` and `-@admin`";
+    "it is not a rule; rules look like `on`, `#HASH`, `~keys:*`, `%R~keys:*`, `&channels:*`, `+get` and `-@admin`";
 const NO_HASH: &str = "a hash has 64 of the digits 0-9 a-f";
-const MASKED_HASH: &str = "this hash was cut short for display: `pontoon reshard show --output FILE` writes whole ones";
+const MASKED_HASH: &str =
+    "this hash was truncated for display: `pontoon reshard show --output FILE` writes complete hashes";
 const PLAIN_PASSWORD: &str =
-    "a password may not stand here in plain text: write `#` and its SHA-256, or let `pontoon user` make one";
+    "a password may not appear here in plain text: write `#` and its SHA-256, or let `pontoon user` generate one";
 
 impl UserRules {
     /// Reads the rules of a new user.
@@ -89,7 +90,7 @@ impl UserRules {
         for (word, mut rule) in (1..).zip(text.split_ascii_whitespace()) {
             let error = |reason| RuleError { word, reason };
             if rule.contains(|c: char| c.is_control() || c.is_whitespace()) {
-                return Err(error("it has a control character, or a blank that is no plain space"));
+                return Err(error("it has a control character, or whitespace other than a plain space"));
             }
             if let (None, Some(rest)) = (&open, rule.strip_prefix('(')) {
                 (open, rule) = (Some((word, Selector::default())), rest);
@@ -100,7 +101,7 @@ impl UserRules {
             };
             // When formatted again, such a pattern would close its selector.
             if rule.ends_with("))") {
-                return Err(error("it has a `)` too many"));
+                return Err(error("it has an unmatched `)`"));
             }
             selector.apply(rule.strip_suffix(')').unwrap_or(rule)).map_err(error)?;
             self.selectors.extend(open.take_if(|_| rule.ends_with(')')).map(|(_, selector)| selector));
@@ -284,17 +285,17 @@ mod tests {
         for (text, word, reason) in [
             ("on >hunter2", 2, "plain text"),
             ("on <hunter2", 2, "plain text"),
-            ("hunter2", 1, "no rule"),
-            ("on (+get >hunter2)", 3, "no rule"),
+            ("hunter2", 1, "not a rule"),
+            ("on (+get >hunter2)", 3, "not a rule"),
             ("#hunter2", 1, "64"),
             ("#5e88…", 1, "--output"),
             ("~* ~hunter2", 2, "resetkeys"),
             ("&* &hunter2", 2, "resetchannels"),
-            ("%X~hunter2", 1, "no rule"),
-            ("+a|b|hunter2", 1, "no rule"),
-            ("(+get ~hunter2))", 2, "too many"),
+            ("%X~hunter2", 1, "not a rule"),
+            ("+a|b|hunter2", 1, "not a rule"),
+            ("(+get ~hunter2))", 2, "unmatched"),
             ("on (~hunter2 +get", 2, "never closed"),
-            ("+@all ~hunter2\u{a0}-@admin", 2, "no plain space"),
+            ("+@all ~hunter2\u{a0}-@admin", 2, "other than a plain space"),
         ] {
             let error = UserRules::parse(text).unwrap_err();
             assert!(error.word == word && error.reason.contains(reason), "{text}: {error}");

@@ -355,7 +355,7 @@ fn a_node_that_lost_its_disk_gets_new_replicas_and_its_past_never_returns() {
 
     assert_eq!(replaced(&mut catalog, "n1", 11, 12), CatalogOutcome::Same { version: 1 }, "asked twice");
     for (old, new, why) in [
-        (12, 11, "incarnation 0000000000000000000000000000000b was replaced by another and may never act again"),
+        (12, 11, "incarnation 0000000000000000000000000000000b was replaced by another and cannot be used again"),
         (11, 13, "no longer known with incarnation 0000000000000000000000000000000b"),
     ] {
         let CatalogOutcome::Refused { reason, .. } = replaced(&mut catalog, "n1", old, new) else { panic!("{why}") };
@@ -363,7 +363,7 @@ fn a_node_that_lost_its_disk_gets_new_replicas_and_its_past_never_returns() {
     }
     let command = CatalogCommand::RegisterNode { name: NodeName::new("n1"), incarnation: Incarnation(11) };
     let CatalogOutcome::Refused { reason, .. } = catalog.apply(&command) else { panic!("the old disk came back") };
-    assert!(reason.contains("may never act again"), "{reason}");
+    assert!(reason.contains("cannot be used again"), "{reason}");
     // A disk that is lost again before anything was copied to it.
     assert_eq!(replaced(&mut catalog, "n1", 12, 13), CatalogOutcome::Accepted { version: 1 });
     assert_eq!(replicas(&catalog), [[12, 2, 3], [13, 5, 6], [7, 8, 9]]);
@@ -382,7 +382,7 @@ fn a_node_that_left_and_comes_back_under_its_name_is_another_one() {
     propose(&mut catalog, &file(3));
     propose(&mut catalog, &with_fifth(4));
     let CatalogOutcome::Refused { reason, .. } = catalog.apply(&register(Incarnation(5))) else { panic!() };
-    assert!(reason.contains("may never act again"), "{reason}");
+    assert!(reason.contains("cannot be used again"), "{reason}");
     assert_eq!(catalog.apply(&register(Incarnation(6))), CatalogOutcome::Accepted { version: 4 });
 }
 
@@ -436,17 +436,17 @@ fn a_damaged_catalog_is_an_error_that_says_what_is_damaged() {
         (
             r#""last":16383,"owner":2,"epoch":1}],"targets"#,
             r#""last":16383,"owner":9,"epoch":1}],"targets"#,
-            "shard 9, which is not there",
+            "shard 9, which does not exist",
         ),
         (
             r#""last":16383,"owner":2,"epoch":1}],"targets"#,
             r#""last":16383,"owner":0,"epoch":1}],"targets"#,
-            "shard 0, which is not there",
+            "shard 0, which does not exist",
         ),
         (r#""last":16383,"owner":2,"epoch":1}],"targets"#, r#""last":16383,"owner":2,"epoch":0}],"targets"#, "epoch 0"),
         (r#""targets":[{"first":0"#, r#""targets":[{"first":1"#, "targets 1 to 8191 do not follow 0"),
         (r#""last":16383,"shard":2}"#, r#""last":16382,"shard":2}"#, "the targets end at 16383"),
-        (r#""last":16383,"shard":2}"#, r#""last":16383,"shard":0}"#, "shard 0, which takes none"),
+        (r#""last":16383,"shard":2}"#, r#""last":16383,"shard":0}"#, "shard 0, which accepts no slots"),
         (r#""leaving_since":0"#, r#""closing":true,"leaving_since":0"#, "own group is closing"),
         (r#""name":"a","weight":1,"replicas""#, r#""name":"a","replicas""#, "missing field `weight`"),
         (r#""next_shard":3"#, r#""next_shard":2"#, "shard 2 is out of order"),
@@ -454,7 +454,7 @@ fn a_damaged_catalog_is_an_error_that_says_what_is_damaged() {
         (r#""id":2,"name":"b""#, r#""id":1,"name":"b""#, "shard 1 is out of order"),
         (r#""id":2,"name":"b""#, r#""id":2,"name":"a""#, "shard 2 has the name"),
         (r#""name":"catalog""#, r#""name":"catalox""#, "own group is missing"),
-        (r#"{"id":5,"node":"n2"}"#, r#"{"id":4,"node":"n2"}"#, "replica 4 of shard 1 is there twice"),
+        (r#"{"id":5,"node":"n2"}"#, r#"{"id":4,"node":"n2"}"#, "replica 4 of shard 1 is a duplicate"),
         (r#"{"id":5,"node":"n2"}"#, r#"{"id":5,"node":"n1"}"#, "replica 5 of shard 1 is on node"),
         (r#""n2":{"addr":"h2:7000""#, r#""n2":{"addr":"h2""#, "node n2"),
         (r#""n2":{"#, r#""n 2":{"#, "node \"n 2\""),

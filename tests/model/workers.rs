@@ -60,7 +60,7 @@ pub enum Deed {
     Say(Work, Vec<String>),
     /// Nothing, for so many milliseconds.
     Hang(u64),
-    /// Its connection ends. It begins anew.
+    /// Its connection ends. It starts over.
     Die,
 }
 

@@ -247,7 +247,7 @@ fn without_scripts(browser: &Browser, page: &Page, cluster: &mut Cluster) {
     let source = || exchange("GET", &format!("{}/source", browser.session), &[], "").into_body();
     await_text(&["WAIT", "start n2 or n3"], source);
     cluster.start_node("n2");
-    // It is loaded anew by itself.
+    // It reloads automatically.
     await_text(&["start n3, and stop no other node"], source);
     browser.devtools("Emulation.setScriptExecutionDisabled", json!({"value": false}));
     browser.open(&page.url("/"));

@@ -249,7 +249,7 @@ fn a_full_disk_of_one_node_leaves_the_others_of_a_dev_cluster_serve() {
     let mut process = Process::start(&[&args[..], &["--log-level", "info"]].concat(), &log).unwrap();
     let mut connection = connect();
     let text = || fs::read_to_string(&log).unwrap();
-    until("the node is made anew", || match text().matches("votes in the place of").count() {
+    until("the node is rebuilt", || match text().matches("votes in the place of").count() {
         3 => Ok(()),
         _ => Err(text()),
     });

@@ -137,7 +137,7 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
     let shown = "--tls --insecure --cert tls.crt --key tls.key";
     for (address, log) in addresses.iter().zip(["proxy1", "n1"]) {
         for (dir, flags, reason) in [
-            (&good, "--tls --insecure", "it showed no certificate"),
+            (&good, "--tls --insecure", "it presented no certificate"),
             (&foreign, shown, "its certificate is not signed by an authority in ca.crt"),
             (&expired, shown, "its certificate has expired"),
         ] {
@@ -187,7 +187,7 @@ fn a_certificate_is_replaced_only_by_a_whole_pair() {
     await_text(&["the certificate expired at"], || cluster.log("proxy2"));
     assert_eq!(redis_cli(&cluster.proxies[2].address, &dir, "--tls --insecure"), "PONG");
     assert_ne!(redis_cli(&cluster.proxies[2].address, &dir, "--tls --cacert ca.crt"), "PONG");
-    await_text(&["it says that this process's certificate has expired"], || cluster.log("proxy2"));
+    await_text(&["it reports that this process's certificate has expired"], || cluster.log("proxy2"));
     cluster.end();
 }
 

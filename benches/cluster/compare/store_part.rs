@@ -111,7 +111,7 @@ fn rounds(
     let name = if op == Op::Set { writes(clients) } else { reads() };
     for _ in 0..plan.rounds {
         for store in stores {
-            // Found anew each time: leaders move.
+            // Looked up again each time: leaders move.
             let leader = store.leader()?;
             let mut ways = vec![Way { name: store.name, store, port: store.port(leader) }];
             if op == Op::Get && store.name == PONTOON {

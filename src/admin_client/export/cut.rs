@@ -150,7 +150,7 @@ impl Leader {
             CutStep::Mark(id) => {
                 return match connection.ask(&ControlRequest::Mark { shard, id }).await? {
                     ControlReply::Marked(place) if Some(place.term) == self.term => Ok(()),
-                    _ => Err(self.target.refused("it does not lead the shard any more")),
+                    _ => Err(self.target.refused("it no longer leads the shard")),
                 };
             }
             CutStep::StandStill => ExportRequest::StandStill(shard),
@@ -165,7 +165,7 @@ impl Leader {
                     self.contents = Some(contents);
                     return Ok(());
                 }
-                _ => return Err(self.target.refused("it does not lead the shard any more")),
+                _ => return Err(self.target.refused("it no longer leads the shard")),
             }
         }
     }

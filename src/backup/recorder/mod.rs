@@ -150,7 +150,7 @@ impl Recorder {
     async fn take_over(&mut self) -> Result<Manifest, BackupError> {
         if let Some(distance) = self.cluster.clock_distance().await.filter(|distance| *distance > CLOCK_DISTANCE_MAX) {
             return Err(BackupError::Unavailable(format!(
-                "the clock here is {} s from the nodes' clocks",
+                "the local clock is {} s from the nodes' clocks",
                 distance.as_secs()
             )));
         }

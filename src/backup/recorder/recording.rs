@@ -122,7 +122,7 @@ impl<'a> SpanRecording<'a> {
             if Duration::from_millis(clock.wall().get().saturating_sub(began_ms)).abs_diff(now.since(began))
                 > CLOCK_DISTANCE_MAX
             {
-                return Err(BackupError::Unavailable("the clock here has jumped".to_owned()));
+                return Err(BackupError::Unavailable("the local clock has jumped".to_owned()));
             }
             self.seal(now);
             self.look_for_trouble(now)?;

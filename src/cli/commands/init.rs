@@ -133,7 +133,7 @@ pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Res
         if identity.release.level < config.level {
             let (node, needed) = (identity.node, config.level.came_with());
             bail!(
-                "node `{node}` runs release {}, which does not know all keys of the file: run {needed} or newer",
+                "node `{node}` runs release {}, which does not support all keys of the file: run {needed} or newer",
                 identity.release.version
             );
         }

@@ -45,7 +45,7 @@ pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("some locks of shard {name} have not ended: `pontoon status` says where")
+    bail!("some locks of shard {name} are still held: `pontoon status` shows where")
 }
 
 fn all_were_asked(gathered: &Gathered, catalog: &Catalog, coordinator: ShardId) -> anyhow::Result<()> {

@@ -63,7 +63,7 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
     }
     let others: String = secrets[1..].iter().map(|other| format!(", {other} is accepted too")).collect();
     let next = next.map_or_else(
-        || "nothing changed; `pontoon secret add` begins to replace a secret".to_owned(),
+        || "nothing changed; `pontoon secret add` starts a secret rotation".to_owned(),
         |then| format!("copy it to every node, proxy and operator{then}"),
     );
     print(&format!("{file}: secret {} is used{others}\n{next}", secrets[0]))
@@ -82,7 +82,7 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
             lines.push(new_secret(&Entropy::system()));
             ", then run `pontoon secret promote`"
         }
-        (Step::Add, _) => bail!("{} already has a second secret: `promote` or `drop-old` comes first", path.display()),
+        (Step::Add, _) => bail!("{} already has a second secret: run `promote` or `drop-old` first", path.display()),
         (Step::Promote, [_, second, ..]) => {
             check(args, |survey| survey.not_accepted(second)).await?;
             lines.swap(places[0], places[1]);
@@ -93,7 +93,7 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
             places[1..].iter().rev().for_each(|place| drop(lines.remove(*place)));
             ""
         }
-        _ => bail!("{} has only one secret: `pontoon secret add` comes first", path.display()),
+        _ => bail!("{} has only one secret: run `pontoon secret add` first", path.display()),
     };
     Replacement::prepare(path, &known, &(lines.join("\n") + "\n"))?.finish()?;
     Ok(next)

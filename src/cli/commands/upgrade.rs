@@ -63,7 +63,7 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
         return if args.output.json {
             print_json(&Upgrade::of(&gathered, catalog_of(&gathered)?))
         } else {
-            print(&format!("the cluster is at level {}: earlier releases cannot take part any more", Level::NEWEST))
+            print(&format!("the cluster is at level {}: earlier releases can no longer join", Level::NEWEST))
         };
     }
     let upgrade = Upgrade::of(&gathered, catalog);
@@ -148,7 +148,7 @@ impl Upgrade {
             nodes: nodes.collect(),
             proxies: proxies.collect(),
             finished: next.is_none(),
-            next: next.unwrap_or_else(|| "nothing: the cluster uses all that this release has".to_owned()),
+            next: next.unwrap_or_else(|| "nothing: the cluster uses all features of this release".to_owned()),
         }
     }
 

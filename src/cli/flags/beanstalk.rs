@@ -47,7 +47,7 @@ pub fn drain_on_signal(proxy: &Proxy) -> std::io::Result<()> {
 
 fn space(text: &str) -> Result<String, String> {
     let name = tube_name(text.as_bytes()).map(str::to_owned);
-    name.ok_or_else(|| "it is named as a tube is: up to 200 letters, digits and -+/;.$_()".to_owned())
+    name.ok_or_else(|| "expected a tube name: up to 200 letters, digits and -+/;.$_()".to_owned())
 }
 
 fn job_bytes(text: &str) -> Result<usize, String> {

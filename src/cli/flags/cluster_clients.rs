@@ -24,7 +24,7 @@ pub struct ClusterClientFlags {
 impl ClusterClientFlags {
     pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {
         if self.cluster_enabled && self.cluster_clients == ClusterClients::Off {
-            anyhow::bail!("--cluster-enabled cannot go with --cluster-clients off");
+            anyhow::bail!("--cluster-enabled cannot be combined with --cluster-clients off");
         }
         options.cluster_clients = self.cluster_clients;
         options.announce.clone_from(&self.announce);

@@ -183,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn note(lines: u64) -> Vec<u8> {
         format!("{lines} are missing\n").into_bytes()
@@ -226,10 +226,10 @@ mod tests {
             say.send(end).unwrap();
         }
         outlet.take(b"one\ntwo\nthree\n");
-        outlet.finish(PATIENCE);
+        outlet.finish(TIMEOUT);
         drop(say);
         outlet.take(b"four\n");
-        outlet.finish(PATIENCE);
+        outlet.finish(TIMEOUT);
         assert_eq!(all(&heard), "one\ntw\n2 are missing\nfour\n");
         assert_eq!(outlet.lost().get(), 2);
     }
@@ -250,9 +250,9 @@ mod tests {
         outlet.finish(Duration::ZERO);
         assert_eq!(all(&heard), "");
         drop(say);
-        outlet.finish(PATIENCE);
+        outlet.finish(TIMEOUT);
         outlet.take(b"last\n");
-        outlet.finish(PATIENCE);
+        outlet.finish(TIMEOUT);
         let text = all(&heard);
         assert_eq!(text.lines().count(), 1 + fit + 2);
         assert!(text.starts_with("first\nx") && text.ends_with("x\n4 are missing\nlast\n"));

@@ -168,7 +168,7 @@ impl TlsSurvey {
     }
 
     fn silence(&self) -> Option<String> {
-        named(self.silent.iter().cloned()).map(|who| format!("nothing is known of {who}"))
+        named(self.silent.iter().cloned()).map(|who| format!("no information about {who}"))
     }
 
     fn plain_links(&self) -> Option<String> {

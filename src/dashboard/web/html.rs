@@ -234,7 +234,7 @@ fn outcome(trial: &EditPreview) -> Markup {
                     h2 { "Before" } (map::picture("map-before", &trial.before))
                     h2 { "After" } (map::picture("map-after", &trial.after))
                     h2 { "What the change involves" } pre { (plan) }
-                    h2 { "To do it" }
+                    h2 { "To apply it" }
                     @match &trial.command {
                         Some((command, changes)) => { pre #type { (command) } p.quiet { "That changes these lines:" } pre { (changes) } }
                         None => p { "Make the same edit in " code { "shards.toml" } ". " code { "pontoon plan" } " checks it once more." },

@@ -13,8 +13,8 @@ const TAR_MAGIC_AT: usize = 257;
 const WINDOW_BYTES_MAX: u64 = 1 << 31;
 /// Formats that are recognized but not supported.
 const OTHERS: [(&[u8], &str); 8] = [
-    (b"PK\x03\x04", "an archive of zip"),
-    (b"7z\xbc\xaf", "an archive of 7-Zip"),
+    (b"PK\x03\x04", "a zip archive"),
+    (b"7z\xbc\xaf", "a 7-Zip archive"),
     (b"\x1f\x9d", "compressed by compress"),
     (b"\x89LZO", "compressed by lzop"),
     (b"LZIP", "compressed by lzip"),
@@ -62,7 +62,7 @@ fn checked(unpacked: FileContent<'_>) -> Result<FileContent<'_>> {
     let head = &unpacked.head;
     // The preceding field of a tar header is padded with zeros.
     if head.get(TAR_MAGIC_AT - 1..) == Some(b"\0ustar") {
-        bail!("it is an archive of tar: unpack it first");
+        bail!("it is a tar archive: unpack it first");
     }
     if let Some((_, what)) = OTHERS.iter().find(|(magic, _)| head.starts_with(magic)) {
         bail!("it is {what}: unpack it first (gzip, zstd, xz, bzip2 and lz4 are read as they are)");
@@ -163,7 +163,7 @@ impl<R: BufRead> Read for Zstd<R> {
                 let one = BlockDecodingStrategy::UptoBlocks(1);
                 frame.decode_blocks(Endless(&mut self.stored), one).map_err(io::Error::other)?;
             } else if frame.get_checksum_from_data().is_some_and(|sum| Some(sum) != frame.get_calculated_checksum()) {
-                return Err(io::Error::other("its checksum does not fit"));
+                return Err(io::Error::other("its checksum does not match"));
             } else {
                 self.is_in_frame = false;
             }
@@ -227,8 +227,8 @@ mod tests {
 
     #[test]
     fn what_is_not_read_is_named() {
-        assert!(content(b"PK\x03\x04").unwrap_err().to_string().starts_with("it is an archive of zip"));
+        assert!(content(b"PK\x03\x04").unwrap_err().to_string().starts_with("it is a zip archive"));
         let tar = [&[0; TAR_MAGIC_AT][..], b"ustar  "].concat();
-        assert_eq!(content(&tar).unwrap_err().to_string(), "it is an archive of tar: unpack it first");
+        assert_eq!(content(&tar).unwrap_err().to_string(), "it is a tar archive: unpack it first");
     }
 }

@@ -21,12 +21,12 @@ pub fn find(directory: &Path) -> Result<PathBuf> {
         |name: &&String| name.ends_with(".manifest") && !name.starts_with("temp-") && !name.starts_with("._");
     match names.iter().filter(is_manifest).collect::<Vec<_>>()[..] {
         [name] => Ok(directory.join(name)),
-        [one, other, ..] => bail!("{place} has several manifests, {one} and {other}: name the one that is meant"),
+        [one, other, ..] => bail!("{place} has several manifests, {one} and {other}: name the one to import"),
         [] => {
             match names.iter().find(|name| *name == "appendonlydir" || name.ends_with(".aof") || name.ends_with(".rdb"))
             {
                 Some(name) => bail!("{place} has no manifest. Is {} meant?", directory.join(name).display()),
-                None => bail!("{place} has no manifest, so it is no appendonlydir"),
+                None => bail!("{place} has no manifest, so it is not an appendonlydir"),
             }
         }
     }
@@ -49,11 +49,11 @@ pub fn parse(text: impl std::io::BufRead) -> Result<Vec<OsString>> {
         };
         ensure!(!name.contains(&b'/'), "it names a path, not a file of its directory");
         let name = OsString::from_vec(name.to_vec());
-        ensure!(kind == b"h" || !base.iter().chain(&rest).any(|other| *other == name), "it names a file again");
+        ensure!(kind == b"h" || !base.iter().chain(&rest).any(|other| *other == name), "it names a file twice");
         match kind {
             b"b" => ensure!(base.replace(name).is_none(), "it names a second base"),
             b"i" => {
-                ensure!(std::mem::replace(&mut last_sequence, sequence) < sequence, "its seq does not rise");
+                ensure!(std::mem::replace(&mut last_sequence, sequence) < sequence, "its seq does not increase");
                 rest.push(name);
             }
             // History: a rewrite has replaced it.
@@ -83,8 +83,8 @@ mod tests {
             ("\nfile a seq 1 typ", "line 2: it is not like `file NAME seq NUMBER type b`"),
             ("file ../a seq 1 type b", "line 1: it names a path, not a file of its directory"),
             ("file a seq 1 type b\nfile b seq 2 type b", "line 2: it names a second base"),
-            ("file a seq 1 type i\nfile a seq 2 type i", "line 2: it names a file again"),
-            ("file a seq 2 type i\nfile b seq 1 type i", "line 2: its seq does not rise"),
+            ("file a seq 1 type i\nfile a seq 2 type i", "line 2: it names a file twice"),
+            ("file a seq 2 type i\nfile b seq 1 type i", "line 2: its seq does not increase"),
             ("file a seq 1 type x", "line 1: its type is none of b, i and h"),
         ] {
             assert_eq!(format!("{:#}", parse(text.as_bytes()).unwrap_err()), error);

@@ -171,7 +171,7 @@ fn walk(
         });
         let torn = if is_theirs { torn? } else { torn.with_context(|| name.clone())? };
         let Some(TornEnd { at: byte, bytes, is_transaction }) = torn else { continue };
-        let what = if is_transaction { "a transaction without its EXEC" } else { "no whole command" };
+        let what = if is_transaction { "a transaction without its EXEC" } else { "an incomplete command" };
         let told = format!("{name}: its last {bytes} bytes, from byte {byte} on, are {what}");
         ensure!(at + 1 == files.len(), "{told}, and another file follows it");
         each(Found::TornEnd(told))?;
@@ -192,7 +192,7 @@ fn walk_one(
         at = reader.bytes_read();
     }
     let mut next = Vec::new();
-    let failed = |error| anyhow!("{error}, behind byte {at}");
+    let failed = |error| anyhow!("{error}, after byte {at}");
     content.by_ref().take(END_MARK_BYTES as u64).read_to_end(&mut next).map_err(failed)?;
     let is_mark = at > 0 && next.len() == END_MARK_BYTES && next.iter().all(u8::is_ascii_hexdigit);
     match next.first() {
@@ -200,7 +200,7 @@ fn walk_one(
         Some(b'*' | b'#') | None => commands(&next, content, at, each),
         // Zeros are a torn end, but a first file that starts with them is useless.
         Some(0) if at > 0 || !is_first => commands(&next, content, at, each),
-        Some(_) if at > 0 => bail!("what follows the RDB, at byte {at}, is no command: \"{}\"", next.escape_ascii()),
+        Some(_) if at > 0 => bail!("what follows the RDB, at byte {at}, is not a command: \"{}\"", next.escape_ascii()),
         Some(_) => bail!("it is neither an RDB nor an AOF: it begins with \"{}\"", next.escape_ascii()),
     }
 }

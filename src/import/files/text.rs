@@ -29,7 +29,7 @@ impl<R: BufRead> TextLines<R> {
             }
             let is_wide = self.number == 1
                 && (self.line.contains(&0) || matches!(self.line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]));
-            ensure!(!is_wide, "it is in UTF-16, or no text: save it as UTF-8");
+            ensure!(!is_wide, "it is UTF-16 or binary: save it as UTF-8");
             ensure!((self.line.len() as u64) < LINE_BYTES_MAX, "line {} is longer than 64 KiB", self.number);
             if self.line.starts_with(BYTE_ORDER_MARK) {
                 self.line.drain(..BYTE_ORDER_MARK.len());

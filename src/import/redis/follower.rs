@@ -243,7 +243,7 @@ impl Follower<'_> {
                 StreamStep::Script => job.leave_out(
                     0,
                     None,
-                    "the source passes scripts on, not their effects: keys that they do not declare are missed",
+                    "the source replicates scripts, not their effects: keys that they do not declare are missed",
                 )?,
                 StreamStep::Unknown => self.take_unknown(&command)?,
                 StreamStep::Snapshot => {

@@ -136,7 +136,7 @@ impl BlockedLoader {
 
     pub fn finish(self) -> Result<(BlockedClients, ReplyCache), &'static str> {
         if self.items.is_cut() {
-            return Err("a blocked client of whom not all is there");
+            return Err("a truncated blocked client");
         }
         Ok((BlockedClients { waiting: Arc::new(self.waiting), ..BlockedClients::default() }, self.reply_cache))
     }
@@ -176,7 +176,7 @@ impl BlockedLoader {
     fn wait(&mut self, id: WriteId, link: Option<WaiterLink>, mut fields: Fields<'_>) -> Result<(), &'static str> {
         let [mode] = fields.array()?;
         if self.waiting.contains(id) {
-            return Err("a blocked client twice");
+            return Err("a duplicate blocked client");
         }
         self.waiting.add(Waiter::of(id, mode, fields.0)?, link);
         Ok(())

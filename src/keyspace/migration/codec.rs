@@ -348,7 +348,7 @@ impl MovesLoader {
     /// Returns the migration state, without the data of in-transit slots. Fails if the stream is truncated.
     pub fn finish(mut self) -> Result<Moves, Fault> {
         if self.items.is_cut() || self.base.is_some() || self.patched.is_some() {
-            return Err("a move of which not all is there");
+            return Err("a truncated move");
         }
         self.moves.past = Arc::new(self.past);
         Ok(self.moves)
@@ -398,18 +398,18 @@ impl MovesLoader {
             [12] => self.take_base(fields.rest())?,
             [13] => self.take_half_patch(&mut fields)?,
             [14] => {
-                let half = self.import()?.half.as_mut().ok_or("more of no patch")?;
+                let half = self.import()?.half.as_mut().ok_or("patch data without a patch")?;
                 let rest = fields.rest();
-                let PartialValue::Patched(patcher) = &mut half.value else { return Err("more of no patch") };
+                let PartialValue::Patched(patcher) = &mut half.value else { return Err("patch data without a patch") };
                 if !patcher.push(rest)?.is_empty() || patcher.is_complete() {
-                    return Err("more of a patch than it has");
+                    return Err("patch data beyond its declared length");
                 }
             }
             [10] => {
                 let waiter = Waiter::of(fields.get()?, fields.get()?, fields.get()?)?;
                 self.import()?.waiters.push(Arc::new(waiter));
             }
-            _ => return Err("no part of a move"),
+            _ => return Err("not a part of a move"),
         }
         fields.end()
     }
@@ -434,7 +434,8 @@ impl MovesLoader {
             changes.resets = resets;
             changes
         });
-        let export = self.export.and_then(|number| self.moves.exports.get_mut(&number)).ok_or("a slot of no export")?;
+        let export =
+            self.export.and_then(|number| self.moves.exports.get_mut(&number)).ok_or("a slot without an export")?;
         if export.slots.last().is_some_and(|last| last.slot >= slot) {
             return Err("slots of an export out of order");
         }
@@ -447,14 +448,14 @@ impl MovesLoader {
 
     fn changes(&mut self, is_sent: bool) -> Result<&mut Changes, Fault> {
         let exported = self.exported.and_then(|slot| self.moves.exported.get_mut(&slot));
-        let exported = exported.ok_or("keys of no exported slot")?;
+        let exported = exported.ok_or("keys without an exported slot")?;
         Ok(if is_sent { &mut exported.sent } else { &mut exported.changed })
     }
 
     fn take_base(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        let mut loading = self.base.take().ok_or("more of no base")?;
+        let mut loading = self.base.take().ok_or("base data without a base")?;
         if !loading.value.push(bytes)?.is_empty() {
-            return Err("more of a base than it has");
+            return Err("base data beyond its declared length");
         }
         if !loading.value.is_complete() {
             self.base = Some(loading);
@@ -468,7 +469,7 @@ impl MovesLoader {
 
     /// Continues a partial value, or one that is being patched.
     fn take_more(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
-        const TOO_MUCH: Fault = "more of a value than it has";
+        const TOO_MUCH: Fault = "value data beyond its declared length";
         let bytes = fields.rest();
         if let Some((mut builder, place)) = self.patched.take() {
             if !builder.push(bytes)?.is_empty() {
@@ -482,7 +483,7 @@ impl MovesLoader {
             self.import()?.half.as_mut().ok_or(TOO_MUCH)?.value = PartialValue::Patched(patcher);
             return Ok(());
         }
-        match &mut self.import()?.half.as_mut().ok_or("more of no value")?.value {
+        match &mut self.import()?.half.as_mut().ok_or("value data without a value")?.value {
             PartialValue::New(builder) => builder.push(bytes)?.is_empty().then_some(()).ok_or(TOO_MUCH),
             PartialValue::Patched(_) => Err(TOO_MUCH),
         }
@@ -492,7 +493,7 @@ impl MovesLoader {
         let (slot, version, expire_at) = (fields.get()?, fields.get()?, ExpireAt::new(fields.get()?));
         let (size, at, left) = (fields.get()?, fields.get()?, fields.get::<u64>()?);
         let (size_before, [form, form_before], key) = (fields.get()?, fields.array()?, fields.key()?.into());
-        let place = Patching { form, size, at, left: u32::try_from(left).map_err(|_| "a patch of too much")? };
+        let place = Patching { form, size, at, left: u32::try_from(left).map_err(|_| "an oversized patch")? };
         let value = if size_before == 0 {
             PartialValue::Patched(Patcher::resume(Value::without_items(form_before)?, place)?)
         } else {
@@ -513,7 +514,7 @@ impl MovesLoader {
     }
 
     fn import(&mut self) -> Result<&mut Import, Fault> {
-        self.import.and_then(|id| self.moves.imports.get_mut(&id)).ok_or("a part of no import")
+        self.import.and_then(|id| self.moves.imports.get_mut(&id)).ok_or("a part without an import")
     }
 }
 

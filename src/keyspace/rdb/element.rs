@@ -54,5 +54,5 @@ impl<'a> Element<'a> {
 /// Parses a score, and rejects NaN.
 pub fn score_of_text(text: &[u8]) -> Result<f64, RdbError> {
     let number = str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
-    number.filter(|number| !number.is_nan()).ok_or(RdbError::Malformed("a score that is no number"))
+    number.filter(|number| !number.is_nan()).ok_or(RdbError::Malformed("a score that is not a number"))
 }

@@ -3,7 +3,7 @@
 use super::RdbError;
 use super::element::Element;
 
-const WRONG: RdbError = RdbError::Malformed("an intset that is none");
+const WRONG: RdbError = RdbError::Malformed("an invalid intset");
 
 /// Iterates over an intset, whose integers must be strictly increasing.
 pub fn intset(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Element<'_>, RdbError>>, RdbError> {

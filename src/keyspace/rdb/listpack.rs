@@ -3,7 +3,7 @@
 use super::RdbError;
 use super::element::Element;
 
-const WRONG: RdbError = RdbError::Malformed("a listpack that is none");
+const WRONG: RdbError = RdbError::Malformed("an invalid listpack");
 const END: u8 = 0xff;
 /// The count stored for a listpack with this many entries or more.
 const COUNT_UNKNOWN: u16 = u16::MAX;

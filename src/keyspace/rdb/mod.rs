@@ -64,7 +64,7 @@ pub const EXPANDED_BYTES_MAX: usize = 256 * 1024 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
     /// The version is unknown, or the checksum does not match.
-    #[error("the footer is of an unknown version or does not fit the bytes")]
+    #[error("the footer is of an unknown version or does not match the payload")]
     Footer,
     /// The object has an unknown type, or is truncated or inconsistent.
     #[error("no value: {0}")]

@@ -5,7 +5,7 @@ use super::RdbError;
 use super::element::Element;
 use super::listpack::integer_of_24_bits;
 
-const WRONG: RdbError = RdbError::Malformed("a ziplist that is none");
+const WRONG: RdbError = RdbError::Malformed("an invalid ziplist");
 const END: u8 = 0xff;
 const HEAD_BYTES: usize = 10;
 /// The count stored for a ziplist with this many entries or more.

@@ -4,7 +4,7 @@
 use super::RdbError;
 use super::element::Element;
 
-const WRONG: RdbError = RdbError::Malformed("a zipmap that is none");
+const WRONG: RdbError = RdbError::Malformed("an invalid zipmap");
 const END: u8 = 0xff;
 /// Marks a length that follows in four more bytes, or an unknown count.
 const LONG: u8 = 0xfe;

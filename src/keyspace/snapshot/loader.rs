@@ -119,7 +119,7 @@ impl Loader {
         let Some(head) = bytes.first_chunk::<RECORD_HEAD_BYTES>() else { return Ok(None) };
         let payload = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
         if payload > PAYLOAD_BYTES_MAX || !(KIND_HEADER..=KIND_LEDGER).contains(&head[0]) {
-            return Err(self.damaged("not the head of a record"));
+            return Err(self.damaged("not a record header"));
         }
         let length = RECORD_HEAD_BYTES + payload + CHECKSUM_BYTES;
         Ok((bytes.len() >= length).then_some(length))
@@ -154,7 +154,7 @@ impl Loader {
                 let keyspace = loading.end(payload.get()?)?;
                 self.stage = Stage::Ended(Box::new(keyspace));
             }
-            _ => return Err("a record that cannot come here".into()),
+            _ => return Err("a record out of sequence".into()),
         }
         Ok(())
     }

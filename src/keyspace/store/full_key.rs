@@ -45,7 +45,7 @@ impl<'a> FullKey<'a> {
 
     /// Decodes a key from the front of `rest`, and advances `rest`.
     pub fn take(rest: &mut &'a [u8]) -> Result<Self, &'static str> {
-        const CUT: &str = "a key that is cut";
+        const CUT: &str = "a truncated key";
         let (&[low, middle, high, database], after) = rest.split_first_chunk().ok_or(CUT)?;
         let (bytes, after) = after.split_at_checked(u32::from_le_bytes([low, middle, high, 0]) as usize).ok_or(CUT)?;
         *rest = after;

@@ -94,7 +94,7 @@ impl Value {
             return if self.stream_form() == form {
                 Ok(())
             } else {
-                Err("items that cannot have the order of their form")
+                Err("items in an order that their encoding does not allow")
             };
         }
         let low = form & 0x0f;
@@ -115,7 +115,7 @@ impl Value {
                 let words = [SortedSetEncoding::ListPack, SortedSetEncoding::SkipList];
                 Arc::make_mut(set).set_encoding(word(&words, low)?);
             }
-            _ => return Err("a value of a form of another type"),
+            _ => return Err("a value with the encoding of another type"),
         }
         Ok(())
     }
@@ -291,7 +291,7 @@ impl ValueBuilder {
     /// Fails if the stream is incomplete, or the items contradict the form.
     pub fn finish(self) -> Result<Value, &'static str> {
         if !self.is_complete() {
-            return Err("a value that is not all there");
+            return Err("a truncated value");
         }
         let mut value = match self.items {
             Some(collection) => collection,
@@ -361,7 +361,7 @@ pub(super) fn string_of(form: u8, bytes: &[u8]) -> Result<Value, &'static str> {
     Ok(Value::String(match form {
         FORM_INTEGER => {
             let text = Text::encode(bytes);
-            text.stored_integer().map(|_| text).ok_or("a number that is none")?
+            text.stored_integer().map(|_| text).ok_or("an invalid number")?
         }
         FORM_PLAIN => Text::plain(bytes),
         FORM_NOTED => return noted_string(bytes.to_vec()),
@@ -370,7 +370,7 @@ pub(super) fn string_of(form: u8, bytes: &[u8]) -> Result<Value, &'static str> {
 }
 
 fn noted_string(stream: Vec<u8>) -> Result<Value, &'static str> {
-    Text::of_noted_stream(stream).map(Value::String).ok_or("a string without the notes of its form")
+    Text::of_noted_stream(stream).map(Value::String).ok_or("a string without the metadata of its encoding")
 }
 
 fn expiry_of(bytes: &[u8]) -> Result<Option<ExpireAt>, &'static str> {

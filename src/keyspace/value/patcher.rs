@@ -137,7 +137,7 @@ impl Patcher {
             }
             let (size, at) = (self.value.stream_size(), self.at as u64);
             if keep > size - at || drop > size - at - keep {
-                return Err("a patch of more than there is");
+                return Err("a patch of more items than exist");
             }
             if let Value::String(_) = self.value
                 && bytes.len() - taken - HEADER_BYTES < insert as usize
@@ -159,7 +159,7 @@ impl Patcher {
     }
 
     fn drop_items(&mut self, count: usize) -> Result<(), &'static str> {
-        const GONE: &str = "a patch of what is not there";
+        const GONE: &str = "a patch of a missing item";
         let at = self.at;
         match &mut self.value {
             Value::String(_) => {}
@@ -202,7 +202,7 @@ impl Patcher {
             _ => true,
         };
         if !is_in_place {
-            return Err("an item that has no place there");
+            return Err("an item that is invalid at its position");
         }
         self.at += 1;
         self.left -= 1;

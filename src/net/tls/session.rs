@@ -213,7 +213,7 @@ pub(super) fn count_handshake(sum: &mut usize, count: usize) -> io::Result<()> {
 pub(super) fn explained(error: &Error) -> io::Error {
     use AlertDescription::{BadCertificate, CertificateExpired, CertificateUnknown, UnknownCA};
     io::Error::other(match error {
-        Error::NoCertificatesPresented => "it showed no certificate",
+        Error::NoCertificatesPresented => "it presented no certificate",
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "its certificate is not signed by an authority in ca.crt"
         }
@@ -223,7 +223,7 @@ pub(super) fn explained(error: &Error) -> io::Error {
         Error::AlertReceived(UnknownCA | BadCertificate | CertificateUnknown) => {
             "it does not trust this process's certificate"
         }
-        Error::AlertReceived(CertificateExpired) => "it says that this process's certificate has expired",
+        Error::AlertReceived(CertificateExpired) => "it reports that this process's certificate has expired",
         Error::Other(other) => return io::Error::other(other.to_string()),
         _ => return io::Error::other(error.to_string()),
     })

@@ -8,18 +8,18 @@ use crate::protocol::reports::verification::MarkId;
 
 /// Returns the reply, and the raw bytes that follow it.
 pub fn answer(node: &mut Node, id: MarkId, question: ExportRequest) -> (ControlReply, Vec<u8>) {
-    const NOT_KEPT: &str = "it does not keep the state that is being exported any more";
+    const NOT_KEPT: &str = "it no longer holds the snapshot that is being exported";
     let (now, mut piece) = (node.clock.now(), Vec::new());
     let answer = match question {
         ExportRequest::StandStill(shard) => {
-            let still = node.engine.stand_still(shard, id, now).ok_or("the shard cannot stand still now");
+            let still = node.engine.stand_still(shard, id, now).ok_or("the shard cannot be paused now");
             still.map(|term| term.map_or(ExportAnswer::Pending, ExportAnswer::Still))
         }
         ExportRequest::GoOn(shard) => node
             .engine
             .go_on(shard, id, now)
             .map(ExportAnswer::Still)
-            .ok_or("the shard did not stand still for long enough"),
+            .ok_or("the shard did not stay paused for long enough"),
         ExportRequest::Keep(shards) => {
             node.marks.keep_only(id, &shards, now);
             Ok(ExportAnswer::Kept)

@@ -25,7 +25,7 @@ use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Incarnation, LogI
 /// Maximum number of replacements checked concurrently. Further requests are told to retry.
 const LOOKED_INTO_MAX: usize = 64;
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the checks are retried. Shards whose leader was on the lost disk elect a new one within a second.
 const LOOKED_FOR: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
@@ -98,8 +98,8 @@ async fn look_into(shared: &SharedNode, operator: &Operator, claim: &Claim) -> R
         let (catalog, others) = others(&shared.borrow(), claim)?;
         let (hears, leaders) = (ControlRequest::Hears { incarnation: claim.old }, ControlRequest::Leaders);
         let (hearing, leading) = tokio::join!(
-            operator.ask_all_within(&others, &hears, PATIENCE),
-            operator.ask_all_within(&others, &leaders, PATIENCE)
+            operator.ask_all_within(&others, &hears, RESPONSE_TIMEOUT),
+            operator.ask_all_within(&others, &leaders, RESPONSE_TIMEOUT)
         );
         // Nodes of the first release cannot report this, and neither can unresponsive ones.
         let hearing = others.iter().zip(hearing).find(|(_, answer)| *answer == Ok(ControlReply::Hears(true)));
@@ -152,12 +152,12 @@ impl Claim {
         match found {
             Ok(found) if found == *new => Ok(()),
             Ok(found) if found == *old => Err(format!(
-                "node `{name}` lives: {addr} is answered by incarnation {old}, and {new} asks for its place"
+                "node `{name}` is alive: incarnation {old} answers at {addr}, and {new} asks to replace it"
             )),
             Ok(found) => {
-                Err(format!("node `{name}`: {addr} is answered by incarnation {found}, and {new} asks for its place"))
+                Err(format!("node `{name}`: incarnation {found} answers at {addr}, and {new} asks to replace it"))
             }
-            Err(error) => Err(format!("nobody knows whether incarnation {old} is gone: {error}")),
+            Err(error) => Err(format!("cannot determine whether incarnation {old} is gone: {error}")),
         }
     }
 
@@ -168,12 +168,12 @@ impl Claim {
             return Err(format!("node `{name}` was moved from {addr} in the meantime"));
         }
         if let Some(hearing) = hearing {
-            return Err(format!("node `{name}` lives: incarnation {old} is connected to node `{hearing}`"));
+            return Err(format!("node `{name}` is alive: incarnation {old} is connected to node `{hearing}`"));
         }
         let is_led = |shard: ShardId| shard == ShardId::CATALOG || led.contains(&shard);
         match catalog.replicas_on(name).find(|(shard, _)| !is_led(shard.id)) {
             Some((shard, _)) if !self.disk_lost => Err(format!(
-                "shard `{}` has no leader, and may need what incarnation {old} of node `{name}` has: start the node with that data \
+                "shard `{}` has no leader, and may need the data of incarnation {old} of node `{name}`: start the node with that data \
                  directory; if it is lost, with `--disk-lost`",
                 shard.name
             )),
@@ -229,10 +229,13 @@ mod tests {
         let claim = claim(false);
         assert_eq!(claim.judge(Ok(claim.new)), Ok(()));
         let reason = |found| claim.judge(found).unwrap_err();
-        assert!(reason(Ok(claim.old)).starts_with("node `n1` lives: h1:1 is answered by incarnation 0000"));
-        assert!(reason(Ok(Incarnation(3))).contains("is answered by incarnation 00000000000000000000000000000003"));
+        assert!(
+            reason(Ok(claim.old))
+                .starts_with(&format!("node `n1` is alive: incarnation {} answers at h1:1", claim.old))
+        );
+        assert!(reason(Ok(Incarnation(3))).contains("incarnation 00000000000000000000000000000003 answers at h1:1"));
         // It may hang, or be cut off from the leader alone.
-        assert!(reason(Err("node `n1` at h1:1: no answer within 5 s".to_owned())).contains("nobody knows whether"));
+        assert!(reason(Err("node `n1` at h1:1: no answer within 5 s".to_owned())).contains("cannot determine whether"));
     }
 
     #[test]

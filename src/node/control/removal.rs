@@ -88,7 +88,7 @@ impl Node {
         let removed = match removed {
             Ok(removed) => removed.map_err(NodeDataError::from),
             Err(error) => {
-                self.fail(format!("the thread that removes states ended: {error}"));
+                self.fail(format!("the thread that deletes replica data exited: {error}"));
                 return true;
             }
         };

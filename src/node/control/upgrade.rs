@@ -18,7 +18,7 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId};
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An operator's request to finalize an upgrade. Only one is handled at a time.
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
     let (operator, nodes) = (node.operator(), Target::of_catalog(&catalog, &node.file.borrow()));
     let shared = Rc::clone(shared);
     spawn_local(async move {
-        let answers = operator.ask_all_within(&nodes, &ControlRequest::Status, PATIENCE).await;
+        let answers = operator.ask_all_within(&nodes, &ControlRequest::Status, RESPONSE_TIMEOUT).await;
         let told: Vec<_> = answers.into_iter().map(report).collect();
         let told = nodes.iter().map(|target| &target.node).zip(told.iter().map(|told| told.as_ref().map_err(|e| &**e)));
         let found = hindrances(level, told);

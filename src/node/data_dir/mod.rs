@@ -41,35 +41,36 @@ pub enum NodeDataError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// A snapshot on disk cannot be loaded.
-    #[error("{}: the state of shard {shard}: {error}", path.display())]
+    #[error("{}: the snapshot of shard {shard}: {error}", path.display())]
     State { path: PathBuf, shard: ShardId, error: MachineError },
     /// The log and the snapshot of a shard contradict each other.
-    #[error("{}: the log and the state of shard {shard}: {error}", dir.display())]
+    #[error("{}: the log and the snapshot of shard {shard}: {error}", dir.display())]
     Restore { dir: PathBuf, shard: ShardId, error: RestoreError },
     /// A snapshot that was here is gone.
     #[error(
-        "shard {shard}: its state was in {dir} and is gone; start the node with an empty directory, and its replicas are made anew from the others"
+        "shard {shard}: its snapshot was in {dir} and is gone; start the node with an empty directory, and its \
+         replicas are rebuilt from the others"
     )]
     Lost { shard: ShardId, dir: PathBuf },
     /// The log was lost.
-    #[error("{0}: the log is gone, but this node belongs to a cluster; its state may be from any time")]
+    #[error("{0}: the log is gone, but this node belongs to a cluster; its snapshots may be arbitrarily old")]
     LogLost(PathBuf),
     /// The node was removed from the accepted `shards.toml`, and holds no more cluster data.
     #[error(
-        "{dir}: node `{node}` was removed from the cluster, and this data directory (incarnation {incarnation}) holds nothing of \
-         it any more and never acts again; should the name come back, start it with an empty directory"
+        "{dir}: node `{node}` was removed from the cluster, and this data directory (incarnation {incarnation}) holds none of its \
+         data and cannot be used again; if the node is added back, start it with an empty directory"
     )]
     Removed { dir: PathBuf, node: NodeName, incarnation: Incarnation },
     /// Another data directory has taken over the node's name.
     #[error(
-        "{dir}: the cluster has replaced this data directory (incarnation {incarnation}) by another one of node `{node}`, \
-         and it may never act again: empty it, and the node starts with new replicas"
+        "{dir}: the cluster has replaced this data directory (incarnation {incarnation}) with another one for node `{node}`, \
+         so it cannot be used again: empty it, and the node starts with new replicas"
     )]
     Retired { dir: PathBuf, node: NodeName, incarnation: Incarnation },
     /// The directory is a stale copy: other nodes know that it had acknowledged more.
     #[error(
         "{dir}: this data directory is an old copy: replica {} of shard {} had acknowledged entry {} in term {}, and has {} in term {} now; start \
-         the node with an empty directory, and its replicas are made anew from the others",
+         the node with an empty directory, and its replicas are rebuilt from the others",
         found.replica, found.shard, found.had.index, found.had.term, found.has.index, found.has.term
     )]
     OldCopy {
@@ -78,7 +79,7 @@ pub enum NodeDataError {
         found: OldCopy,
     },
     /// The snapshot on disk belongs to another replica of the shard.
-    #[error("{}: the state of replica {found} of shard {shard}, and the one of this node is {expected}", path.display())]
+    #[error("{}: the snapshot belongs to replica {found} of shard {shard}, but this node's replica is {expected}", path.display())]
     OtherReplica {
         path: PathBuf,
         shard: ShardId,
@@ -98,7 +99,7 @@ impl NodeDataError {
         match self {
             Self::Storage(error) => error.advice(),
             Self::State { .. } | Self::Restore { .. } | Self::LogLost(_) | Self::OtherReplica { .. } => {
-                "; nothing was changed; start the node with an empty directory, and its replicas are made anew from the \
+                "; nothing was changed; start the node with an empty directory, and its replicas are rebuilt from the \
                  others"
             }
             Self::Lost { .. } | Self::Retired { .. } | Self::Removed { .. } | Self::OldCopy { .. } | Self::Init(_) => {
@@ -423,18 +424,18 @@ impl NodeData {
         catalog.validate().map_err(|e| NodeDataError::Init(e.to_string()))?;
         let name = self.dir.identity().node.clone();
         if let Some(cluster) = self.cluster() {
-            return Err(NodeDataError::Init(format!("node `{name}` belongs to cluster {cluster} already")));
+            return Err(NodeDataError::Init(format!("node `{name}` already belongs to cluster {cluster}")));
         }
         if self.dir.identity().bootstrapped.iter().any(|(shard, _)| *shard == ShardId::CATALOG) {
-            return Err(NodeDataError::Init(format!("node `{name}` has the catalog of a cluster already")));
+            return Err(NodeDataError::Init(format!("node `{name}` already has the catalog of a cluster")));
         }
         let [first] = catalog.catalog_shard().birth.as_slice() else {
-            return Err(NodeDataError::Init("the catalog must be born with one replica".to_owned()));
+            return Err(NodeDataError::Init("the catalog must be bootstrapped with one replica".to_owned()));
         };
         let (first, point) = (first.clone(), SnapshotPoint::birth([first.id]));
         if first.node != name {
             return Err(NodeDataError::Init(format!(
-                "the catalog is born on node `{}`, and this is `{name}`",
+                "the catalog is bootstrapped on node `{}`, and this is `{name}`",
                 first.node
             )));
         }

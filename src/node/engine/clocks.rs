@@ -27,7 +27,7 @@ const FRESH: Duration = Duration::from_secs(5);
 /// The number of samples from which the least delayed is used.
 const TELLINGS: usize = 3;
 /// How long a clock must be far off before that has consequences.
-const PATIENCE: Duration = Duration::from_secs(3);
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// The fewest clocks, including this node's, that give a median.
 const CLOCKS_MIN: usize = 3;
 /// The feature level from which a node understands [`Stamps`].
@@ -133,7 +133,7 @@ impl Clocks {
         let is_off = !limit.is_zero() && u128::from(self.median_ms.unsigned_abs()) > limit.as_millis();
         self.far_since = is_off.then(|| self.far_since.unwrap_or(now));
         let was_far = self.is_far;
-        self.is_far = self.far_since.is_some_and(|since| now.since(since) >= PATIENCE);
+        self.is_far = self.far_since.is_some_and(|since| now.since(since) >= GRACE_PERIOD);
         if self.is_far && !was_far {
             let off_ms = self.off_ms();
             tracing::error!(

@@ -1,6 +1,6 @@
 //! Node-level eviction: which shards evict keys when a node exceeds its memory limit, and the messages that replicas exchange for it.
 //!
-//! The limit is per node, but keys belong to shards. So the node splits its excess into an eviction target ("debt") for each replica,
+//! The limit is per node, but keys belong to shards. So the node splits its excess into an eviction target for each replica,
 //! according to where the policy's best victims are. A leader meets its target by [evicting](Replica::evict), and a follower sends its
 //! target to the leader (`Kind::Debt`). Replicas also report which keys were read (`Kind::Reads`), so that any future leader knows what is
 //! in use.
@@ -10,7 +10,7 @@
 use super::{Engine, PeerOutbox};
 use crate::keyspace::{Holding, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 use crate::net::Moment;
-use crate::node::replica::{Debt, Replica};
+use crate::node::replica::{EvictionTarget, Replica};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};
 use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
@@ -40,7 +40,7 @@ impl Engine {
         let undivided = self.weigh_memory();
         if undivided > 0 {
             self.divide(undivided, now, wall);
-            self.tell_debts();
+            self.send_eviction_targets();
             self.activity.note();
         }
         for replica in self.replicas.values_mut() {
@@ -56,7 +56,7 @@ impl Engine {
         if self.memory.policy().evicts() {
             self.replicas.values_mut().for_each(|replica| replica.share_mut().tick());
             self.tell_reads();
-            self.tell_debts();
+            self.send_eviction_targets();
         }
     }
 
@@ -75,7 +75,7 @@ impl Engine {
         let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
         let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
         if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.memory.policy().evicts()) {
-            replica.adopt_debt(Debt { bytes, held_bytes, index: LogIndex(index) });
+            replica.adopt_target(EvictionTarget { bytes, held_bytes, index: LogIndex(index) });
         }
     }
 
@@ -90,10 +90,10 @@ impl Engine {
             (excess - excess.saturating_sub(self.memory.limit_bytes() / 4) / 4, 0);
         for replica in self.replicas.values_mut() {
             let (evictable, share) = (evictable(replica), replica.share_mut());
-            undivided -= share.cap_debt(undivided.min(evictable.bytes));
+            undivided -= share.cap_target(undivided.min(evictable.bytes));
             evictable_bytes += evictable.bytes;
             // A stalled shard keeps its target, or an election would cost the other shards their keys.
-            stuck_bytes += if share.is_stalled() { share.debt_bytes() } else { 0 };
+            stuck_bytes += if share.is_stalled() { share.target_bytes() } else { 0 };
         }
         self.memory.expect(evictable_bytes, stuck_bytes);
         if evictable_bytes == 0 { 0 } else { undivided }
@@ -101,28 +101,28 @@ impl Engine {
 
     /// Adds `bytes` to the eviction targets, in proportion to each shard's share of the best victims in a sample across all shards.
     fn divide(&mut self, bytes: u64, now: Moment, wall: LogTime) {
-        let can_pay = |replica: &&mut Replica| {
+        let can_evict = |replica: &&mut Replica| {
             !replica.reads().is_starting()
                 && !replica.share().is_stalled()
-                && evictable(replica).bytes > replica.share().debt_bytes()
+                && evictable(replica).bytes > replica.share().target_bytes()
         };
-        let mut debtors: Vec<&mut Replica> = self.replicas.values_mut().map(Box::as_mut).filter(can_pay).collect();
-        if debtors.len() <= 1 {
-            return debtors.into_iter().for_each(|only| only.share_mut().add_debt(bytes));
+        let mut evictors: Vec<&mut Replica> = self.replicas.values_mut().map(Box::as_mut).filter(can_evict).collect();
+        if evictors.len() <= 1 {
+            return evictors.into_iter().for_each(|only| only.share_mut().raise_target(bytes));
         }
-        let held = debtors.iter().map(|replica| evictable(replica));
+        let held = evictors.iter().map(|replica| evictable(replica));
         let (keys, all_bytes) = held.fold((0, 0), |(keys, bytes), held| (keys + held.keys, bytes + held.bytes));
         let victims = bytes.div_ceil((all_bytes / keys).max(1));
-        let samples = (victims * SAMPLES_PER_VICTIM).clamp(SAMPLES_MIN, SAMPLES_PER_SHARD_MAX * debtors.len() as u64);
+        let samples = (victims * SAMPLES_PER_VICTIM).clamp(SAMPLES_MIN, SAMPLES_PER_SHARD_MAX * evictors.len() as u64);
         let part = (samples as f64 / keys as f64).min(1.0);
         let mut found: Vec<(SampledKey<'_>, usize)> = Vec::new();
-        for (place, replica) in debtors.iter().enumerate() {
+        for (place, replica) in evictors.iter().enumerate() {
             let clock = replica.log().clock_at(now, wall);
             let Some(keyspace) = replica.keyspace() else { continue };
             let mut sample = keyspace.sample(part, clock, &mut self.random);
             sample.sort_unstable_by_key(|candidate| candidate.worth);
             // Skip the victims that the existing target will already evict.
-            let mut owed = replica.share().debt_bytes() as f64 * part;
+            let mut owed = replica.share().target_bytes() as f64 * part;
             let stays = sample.into_iter().skip_while(|candidate| {
                 owed -= candidate.bytes() as f64;
                 owed >= 0.0
@@ -135,19 +135,20 @@ impl Engine {
         let worst: Vec<_> = found.iter().map(|(candidate, place)| (u128::from(candidate.bytes()), *place)).collect();
         let worst_bytes = worst.iter().map(|(bytes, _)| bytes).sum();
         for (key_bytes, place) in worst {
-            debtors[place].share_mut().add_debt((u128::from(bytes) * key_bytes).div_ceil(worst_bytes) as u64);
+            evictors[place].share_mut().raise_target((u128::from(bytes) * key_bytes).div_ceil(worst_bytes) as u64);
         }
     }
 
-    fn tell_debts(&mut self) {
+    fn send_eviction_targets(&mut self) {
         if planted::is(Bug::DebtsUntold) {
             return;
         }
-        let owing = self.replicas().filter(|replica| replica.share().debt_bytes() > 0);
-        let debts: Vec<_> =
-            owing.filter_map(|it| Some((it.shard(), it.group().leader()?, it.share().debt(it.log())))).collect();
-        for (shard, leader, debt) in debts {
-            let numbers = [debt.bytes, debt.held_bytes, debt.index.0].map(u64::to_le_bytes);
+        let with_target = self.replicas().filter(|replica| replica.share().target_bytes() > 0);
+        let targets: Vec<_> = with_target
+            .filter_map(|it| Some((it.shard(), it.group().leader()?, it.share().target(it.log()))))
+            .collect();
+        for (shard, leader, target) in targets {
+            let numbers = [target.bytes, target.held_bytes, target.index.0].map(u64::to_le_bytes);
             self.advise(leader, Kind::Debt, shard, numbers.as_flattened());
         }
     }

@@ -168,11 +168,11 @@ impl Engine {
             return Err(reason);
         }
         if !replica.heirs().any(|heir| heir == to) {
-            return Err(format!("replica {to} is no voter that is in step"));
+            return Err(format!("replica {to} is not a voter that is caught up"));
         }
         replica.group_mut().transfer(to);
         if replica.group().leads() {
-            return Err(format!("the group does not take replica {to} for its next leader"));
+            return Err(format!("the group does not accept replica {to} as its next leader"));
         }
         replica.count_hand_over(HandOver::Balance);
         let to_node = node.map_or_else(|| "?".to_owned(), |node| node.to_string());

@@ -65,7 +65,7 @@ const CHECK_TICKS: u64 = 4;
 /// Ticks between two steps of a membership change, and between two checks of leader placement.
 const MEMBERS_TICKS: u64 = 4;
 /// How long an operator's request may wait for its entry.
-const CONTROL_PATIENCE: Duration = Duration::from_secs(5);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes queued for a peer. A peer that lets this much accumulate is effectively unreachable.
 const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -300,7 +300,7 @@ impl Engine {
         };
         self.activity.note();
         let mut turn = self.buffers.turn(now, wall, answers);
-        replica.catalog_commands(commands, tickets, now + CONTROL_PATIENCE, &mut turn);
+        replica.catalog_commands(commands, tickets, now + CONTROL_TIMEOUT, &mut turn);
         self.mark(ShardId::CATALOG);
     }
 
@@ -316,7 +316,7 @@ impl Engine {
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return answers.refuse(ticket, RefusalReason::NoReplica, None);
         };
-        replica.mark(id, ticket, now + CONTROL_PATIENCE, &mut self.buffers.turn(now, wall, answers));
+        replica.mark(id, ticket, now + CONTROL_TIMEOUT, &mut self.buffers.turn(now, wall, answers));
         self.mark(shard);
     }
 

@@ -34,11 +34,11 @@ impl NodeReadiness {
             return Self::Waits("the node belongs to no cluster yet".to_owned());
         };
         if engine.stops() {
-            return Self::Waits("the node is about to end".to_owned());
+            return Self::Waits("the node is shutting down".to_owned());
         }
         let wanted = catalog.shards.iter().filter(|shard| !shard.closing);
         let missing = wanted.filter(|it| it.replica_on(engine.node()).is_some() && engine.replica(it.id).is_none());
-        let missing = missing.map(|shard| Self::Waits(about(catalog, shard.id, "is not there yet")));
+        let missing = missing.map(|shard| Self::Waits(about(catalog, shard.id, "does not exist yet")));
         let mut all: Vec<Self> =
             engine.replicas().map(|it| Self::of_replica(it, catalog, now)).chain(missing).collect();
         let first = all.iter().position(|it| matches!(it, Self::CatchesUp(_)));
@@ -57,7 +57,7 @@ impl NodeReadiness {
         } else if replica.group().leader().is_none() {
             Self::CatchesUp(says("has no leader"))
         } else if !replica.log().is_readable() {
-            Self::CatchesUp(says("has no state"))
+            Self::CatchesUp(says("has no data"))
         } else if replica.reads().is_starting() {
             Self::CatchesUp(says("is catching up"))
         } else if is_to_vote && !replica.group().votes() {
@@ -70,7 +70,7 @@ impl NodeReadiness {
     /// Why it is not ready.
     pub fn reason(&self) -> Option<&str> {
         match self {
-            Self::Starts => Some("the node starts"),
+            Self::Starts => Some("the node is starting"),
             Self::CatchesUp(reason) | Self::Waits(reason) => Some(reason),
             Self::Ready => None,
         }

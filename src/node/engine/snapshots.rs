@@ -127,14 +127,14 @@ impl Engine {
         let replica = self.replicas.get_mut(&shard).ok_or("no replica of that shard here")?;
         let is_news = replica.group().applied().index < point.index || replica.group().has_requested(point.index);
         if !is_news || replica.failure().is_some() {
-            return Err("the replica has no use for it");
+            return Err("the replica does not need it");
         }
         // Two snapshots at the same index would be written to the same file.
         if replica.snapshots().is_receiving() || self.snapshots.is_writing(shard) {
             return Err("the replica is writing another snapshot");
         }
         if self.snapshots.finds_no_room(shard, self.ticks) {
-            return Err("its disk was full a moment ago");
+            return Err("its disk was recently full");
         }
         replica.snapshots_mut().set_receiving(true);
         Ok(replica.id())

@@ -102,14 +102,14 @@ pub struct Stall {
 }
 
 /// How long a stall must last before it is reported.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STALL_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// The interval between two warnings about the same stall.
 const TELL_AGAIN: Duration = Duration::from_secs(30);
 
 impl Stall {
     /// Records the reason and start of a stall, or `None` if there is progress. Returns whether a warning is due.
     pub fn note(&mut self, reason: Option<(&'static str, Moment)>, now: Moment) -> bool {
-        self.reason = reason.filter(|(_, since)| now.since(*since) >= PATIENCE);
+        self.reason = reason.filter(|(_, since)| now.since(*since) >= STALL_REPORT_DELAY);
         match (self.reason, self.told) {
             (None, _) => {
                 self.told = None;

@@ -287,7 +287,7 @@ impl MoveTarget {
         let uncommitted = proposed.into_iter().chain(begun).min().filter(|at| now.since(*at) >= LOST_AFTER / 2);
         let reason = match (uncommitted, heard) {
             (Some(since), _) => Some(("this shard does not commit what it is sent: it has no majority", since)),
-            (None, Some(heard)) => Some(("nothing comes from the other shard", heard)),
+            (None, Some(heard)) => Some(("no data arrives from the other shard", heard)),
             (None, None) => None,
         };
         stall.note(reason, now);

@@ -20,7 +20,7 @@ use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::LogTime;
 
 /// How long publishers wait for a worker that acknowledges nothing.
-const PATIENCE: Duration = Duration::from_millis(100);
+const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// A worker that is silent for longer than a heartbeat interval may have subscriptions that this node does not know yet.
 const QUIET: Duration = Duration::from_millis(800);
 /// After startup a node cannot know which workers are missing, so it settles nothing for as long as it would wait for a disconnected one.
@@ -123,7 +123,7 @@ impl Hub {
             return;
         }
         let connected = || self.listeners.values().filter_map(|listener| listener.unconfirmed);
-        let awaited = connected().filter(|it| now.since(it.since) < PATIENCE).map(|it| it.first).min();
+        let awaited = connected().filter(|it| now.since(it.since) < ACK_TIMEOUT).map(|it| it.first).min();
         let lacking = connected().chain(self.away.iter().filter_map(|(listener, _)| listener.unconfirmed));
         let is_young = self.relay.started.is_none_or(|started| now.since(started) < YOUNG);
         let mut lacked = if is_young { Some(0) } else { lacking.map(|it| it.first).min() };

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::backups::Backups;
 use super::reading::ORPHANED_AFTER;
 use super::{
-    AppliedLog, Debt, MemoryShare, Migration, ReadPath, Replica, ReplicaCounts, ReplicaSnapshots, migration, waking,
+    AppliedLog, EvictionTarget, MemoryShare, Migration, ReadPath, Replica, ReplicaCounts, ReplicaSnapshots, migration,
+    waking,
 };
 use crate::consensus::Group;
 use crate::keyspace::{Keyspace, Random};
@@ -247,8 +248,8 @@ impl Replica {
     }
 
     /// On a leader: adopts a follower's eviction target.
-    pub fn adopt_debt(&mut self, debt: Debt) {
-        self.share.adopt_debt(debt, &self.log);
+    pub fn adopt_target(&mut self, target: EvictionTarget) {
+        self.share.adopt_target(target, &self.log);
     }
 
     /// On a leader: proposes a round of evictions if one is due. Returns whether it did.

@@ -1,4 +1,4 @@
-//! Per-replica eviction: the replica's eviction target (its "debt"), and the `Evict` entries that a leader logs to meet it.
+//! Per-replica eviction: the replica's eviction target, and the `Evict` entries that a leader logs to meet it.
 //!
 //! A leader logs one round of victims at a time, and the next only after that is applied. So no key is chosen twice, and none is evicted
 //! for bytes that are about to be freed anyway.
@@ -23,7 +23,7 @@ const ROUNDS_KEPT: usize = 256;
 
 /// An eviction target, which a follower sends to its leader.
 #[derive(Clone, Copy, Debug)]
-pub struct Debt {
+pub struct EvictionTarget {
     /// The bytes to free.
     pub bytes: u64,
     /// The data size that the target was computed from, so that bytes freed since then are deducted.
@@ -37,7 +37,7 @@ pub struct Debt {
 pub struct MemoryShare {
     memory: Memory,
     accounted_bytes: u64,
-    debt_bytes: u64,
+    target_bytes: u64,
     /// On a leader: bytes to free for a follower's node.
     asked_bytes: u64,
     /// Ticks spent with an eviction target but no round.
@@ -66,18 +66,18 @@ impl MemoryShare {
     }
 
     /// The eviction target: bytes to free for this node.
-    pub const fn debt_bytes(&self) -> u64 {
-        self.debt_bytes
+    pub const fn target_bytes(&self) -> u64 {
+        self.target_bytes
     }
 
-    pub const fn add_debt(&mut self, bytes: u64) {
-        self.debt_bytes += bytes;
+    pub const fn raise_target(&mut self, bytes: u64) {
+        self.target_bytes += bytes;
     }
 
     /// Limits the eviction target to `bytes_max`, and returns it.
-    pub fn cap_debt(&mut self, bytes_max: u64) -> u64 {
-        self.debt_bytes = self.debt_bytes.min(bytes_max);
-        self.debt_bytes
+    pub fn cap_target(&mut self, bytes_max: u64) -> u64 {
+        self.target_bytes = self.target_bytes.min(bytes_max);
+        self.target_bytes
     }
 
     /// Whether eviction makes no progress, for example because the shard has no leader.
@@ -87,28 +87,28 @@ impl MemoryShare {
 
     /// Advances the stall timer by one tick.
     pub const fn tick(&mut self) {
-        self.waited_ticks = if self.debt_bytes == 0 { 0 } else { self.waited_ticks.saturating_add(1) };
+        self.waited_ticks = if self.target_bytes == 0 { 0 } else { self.waited_ticks.saturating_add(1) };
     }
 
     /// The eviction target to send to the leader.
-    pub fn debt(&self, log: &AppliedLog) -> Debt {
-        Debt { bytes: self.debt_bytes, held_bytes: log.machine().usage().bytes, index: log.state_index() }
+    pub fn target(&self, log: &AppliedLog) -> EvictionTarget {
+        EvictionTarget { bytes: self.target_bytes, held_bytes: log.machine().usage().bytes, index: log.state_index() }
     }
 
     /// On a leader: adopts a follower's eviction target.
-    pub(super) fn adopt_debt(&mut self, debt: Debt, log: &AppliedLog) {
-        let since = self.rounds.iter().rev().take_while(|(index, _)| *index > debt.index);
+    pub(super) fn adopt_target(&mut self, target: EvictionTarget, log: &AppliedLog) {
+        let since = self.rounds.iter().rev().take_while(|(index, _)| *index > target.index);
         if log.is_leading() && since.clone().count() < ROUNDS_KEPT {
             let evicted = since.map(|(_, bytes)| bytes).sum();
-            let freed = debt.held_bytes.saturating_sub(log.machine().usage().bytes).max(evicted);
-            self.asked_bytes = self.asked_bytes.max(debt.bytes.saturating_sub(freed));
+            let freed = target.held_bytes.saturating_sub(log.machine().usage().bytes).max(evicted);
+            self.asked_bytes = self.asked_bytes.max(target.bytes.saturating_sub(freed));
         }
     }
 
     /// Accounts for the eviction rounds that were applied.
     pub(super) fn note_evicted(&mut self, log: &mut AppliedLog, counts: &mut ReplicaCounts) {
         let Some(evicted) = log.keyspace_mut().and_then(|keyspace| keyspace.take_evicted()) else { return };
-        self.debt_bytes = self.debt_bytes.saturating_sub(evicted.bytes);
+        self.target_bytes = self.target_bytes.saturating_sub(evicted.bytes);
         self.asked_bytes = self.asked_bytes.saturating_sub(evicted.bytes);
         self.waited_ticks = 0;
         if self.rounds.len() == ROUNDS_KEPT {
@@ -134,7 +134,7 @@ impl MemoryShare {
             self.asked_bytes = 0;
             return false;
         }
-        let bytes = self.debt_bytes.max(self.asked_bytes);
+        let bytes = self.target_bytes.max(self.asked_bytes);
         // The group may have refused the last round, or it may be among proposals that are held back.
         let logged = if is_throttled { self.until } else { log.group().last_index() };
         if bytes == 0 || log.state_index() < self.until.min(logged) {

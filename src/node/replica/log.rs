@@ -96,7 +96,7 @@ impl AppliedLog {
 
     /// The keyspace, if it is safe to read.
     pub(in crate::node) fn trusted_state(&self) -> Result<&Keyspace, &'static str> {
-        self.keyspace().filter(|_| self.is_readable()).ok_or("its replica has no state that can be read")
+        self.keyspace().filter(|_| self.is_readable()).ok_or("its replica has no readable data")
     }
 
     pub(super) fn catalog(&self) -> Option<&Arc<Catalog>> {

@@ -76,7 +76,7 @@ use writing::pending::PendingWrites;
 
 pub(super) use context::{Context, Incoming, TurnBuffers};
 pub use context::{ReplicaCounts, Turn};
-pub use evicting::{Debt, MemoryShare};
+pub use evicting::{EvictionTarget, MemoryShare};
 pub use log::AppliedLog;
 pub use migration::{Migration, MoveEnvelope};
 pub(super) use proposals::Proposals;

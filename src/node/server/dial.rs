@@ -111,7 +111,7 @@ pub async fn connect_with(
     let mut recognized = target.recognize(&welcome);
     // Another incarnation may have a newer catalog and may be queried for it, but it must not receive peer messages.
     if let Some(known) = target.incarnation.filter(|known| role == PeerRole::Node && *known != welcome.incarnation) {
-        recognized = Err(format!("incarnation {} answers there, and not {known}", welcome.incarnation));
+        recognized = Err(format!("incarnation {} answers there instead of {known}", welcome.incarnation));
     }
     match recognized {
         Ok(()) => Ok(Reached { stream, welcome, rest, addr: addr.to_owned() }),

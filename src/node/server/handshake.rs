@@ -15,7 +15,7 @@ use crate::protocol::internal::frame::{Kind, PREAMBLE, put_message};
 use crate::topology::{Incarnation, Level};
 
 /// How long a new peer may take to send its `Hello`.
-const PATIENCE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeouts for connecting, and then for receiving the `Welcome`.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 const WELCOME_MAX: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ pub async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
 
 /// The accepting side of the handshake.
 pub async fn accept(shared: &SharedNode, stream: &Rc<Stream>) -> io::Result<Accepted> {
-    let (hello, rest) = tokio::time::timeout(PATIENCE, read_greeting(stream, true, Kind::Hello)).await??;
+    let (hello, rest) = tokio::time::timeout(HELLO_TIMEOUT, read_greeting(stream, true, Kind::Hello)).await??;
     let hello: Hello = serde_json::from_slice(&hello).map_err(|e| invalid(format!("malformed Hello: {e}")))?;
     let judged = {
         let node = shared.borrow();

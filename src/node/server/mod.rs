@@ -194,7 +194,7 @@ impl Node {
 
     fn hand_over(&mut self, batch: WriteBatch) {
         if !self.log.hand_over(batch) {
-            self.fail("the log's thread has ended".to_owned());
+            self.fail("the log thread has exited".to_owned());
         }
     }
 
@@ -630,8 +630,8 @@ async fn await_room(shared: &SharedNode, key: usize) -> io::Result<()> {
 }
 
 /// Waits until the peer reads some output. The timeout is needed because its buffered output holds memory.
-async fn await_reader(stream: &Stream, patience: std::time::Duration) -> io::Result<()> {
-    tokio::time::timeout(patience, stream.writable()).await.unwrap_or_else(|_| {
+async fn await_reader(stream: &Stream, timeout: std::time::Duration) -> io::Result<()> {
+    tokio::time::timeout(timeout, stream.writable()).await.unwrap_or_else(|_| {
         tracing::warn!("connection closed: the peer is not reading its replies");
         // This wakes any task that is waiting to write.
         handshake::shut_down(stream);

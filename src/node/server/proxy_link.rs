@@ -28,7 +28,7 @@ const HELLO_BYTES_MAX: usize = 64 * 1024;
 pub fn greeting(bytes: &[u8], preamble: bool, kind: Kind) -> Result<Option<(Vec<u8>, usize)>, String> {
     let start = if preamble { PREAMBLE.len() } else { 0 };
     if bytes.len() > HELLO_BYTES_MAX {
-        return Err("a greeting that does not end".to_owned());
+        return Err("an incomplete handshake".to_owned());
     }
     if preamble && !PREAMBLE.starts_with(&bytes[..bytes.len().min(start)]) {
         return Err("not a Pontoon connection, or one of another format version".to_owned());
@@ -39,7 +39,7 @@ pub fn greeting(bytes: &[u8], preamble: bool, kind: Kind) -> Result<Option<(Vec<
     match assembler.push(frame).map_err(|e| e.to_string())? {
         Some(m) if m.kind == kind => Ok(Some((m.payload.to_vec(), start + frame.consumed))),
         Some(m) if m.kind == Kind::Goodbye => Err(String::from_utf8_lossy(m.payload).into_owned()),
-        _ => Err("something else came in place of a greeting".to_owned()),
+        _ => Err("an unexpected frame instead of a handshake".to_owned()),
     }
 }
 
@@ -75,7 +75,7 @@ pub fn judge(host: Host<'_>, hello: &Hello) -> Result<Welcome, String> {
     if hello.role == PeerRole::Node {
         let name = NodeName::new(&hello.name);
         if let Some(theirs) = hello.incarnation.filter(|theirs| host.catalog.is_some_and(|c| c.is_retired(*theirs))) {
-            return Err(format!("node `{name}`: incarnation {theirs} was given up and may never act again"));
+            return Err(format!("node `{name}`: incarnation {theirs} was retired and cannot be used again"));
         }
         let record = host.catalog.and_then(|c| c.nodes.get(&name));
         let known = record.and_then(|r| r.incarnation);

@@ -112,9 +112,9 @@ impl NodeHandle {
     /// Waits until the node stops by itself, which happens only to preserve a guarantee, or after its removal from the cluster.
     pub async fn ended(&mut self) -> Result<(), NodeError> {
         match self.ended.as_mut() {
-            Some(ended) => ended
-                .await
-                .unwrap_or_else(|_| Err(NodeError::Stopped(format!("node `{}` ended in a panic", self.name)))),
+            Some(ended) => {
+                ended.await.unwrap_or_else(|_| Err(NodeError::Stopped(format!("node `{}` panicked", self.name))))
+            }
             None => Ok(()),
         }
     }
@@ -168,7 +168,7 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
             Ok(NodeHandle { name, address, admin_address, metrics, stop, ended, thread })
         }
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(NodeError::Stopped(format!("node `{name}` ended while it started"))),
+        Err(_) => Err(NodeError::Stopped(format!("node `{name}` exited during startup"))),
     }
 }
 
@@ -360,11 +360,11 @@ async fn listen_at_addr(
                 tracing::warn!(
                     addr,
                     filed,
-                    "the file is older than what is accepted, and has a different address for this node"
+                    "the file is older than the accepted version, and has a different address for this node"
                 );
                 return Ok((listener, addr.to_owned()));
             }
-            Err(error) => tracing::warn!("the file is older than what is accepted, but {error}"),
+            Err(error) => tracing::warn!("the file is older than the accepted version, but {error}"),
         }
     }
     Ok((listen(&options.name, filed).await?, filed.to_owned()))
@@ -372,10 +372,10 @@ async fn listen_at_addr(
 
 /// Opens the data directory, with retries because a process that was just killed may still hold its lock.
 async fn open_data(options: &NodeOptions, entropy: &Entropy) -> Result<(NodeData, SegmentLog), NodeDataError> {
-    let mut patience = IN_USE_TRIES_MAX;
+    let mut tries_left = IN_USE_TRIES_MAX;
     loop {
         match NodeData::open_with(&Disk::system(), &options.data, &options.name, entropy, options.log.clone()) {
-            Err(NodeDataError::Storage(StorageError::InUse { .. })) if patience > 0 => patience -= 1,
+            Err(NodeDataError::Storage(StorageError::InUse { .. })) if tries_left > 0 => tries_left -= 1,
             other => return other,
         }
         tokio::time::sleep(IN_USE_PAUSE).await;

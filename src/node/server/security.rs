@@ -59,7 +59,7 @@ impl Entrance {
             if credentials.admits_link(None) {
                 return Some(Admitted::Link(socket.into()));
             }
-            self.keyring.link_failed(socket.peer_addr().ok(), &"it came without the secret, and was refused");
+            self.keyring.link_failed(socket.peer_addr().ok(), &"it connected without the secret, and was refused");
             put_message(&mut refusal, Kind::Goodbye, |out| out.extend_from_slice(SECRET_NEEDED.as_bytes()));
         } else {
             if credentials.access.clients == ClientPolicy::Any {
@@ -91,7 +91,7 @@ impl Entrance {
                     Some(ours) if !credentials.admits_link(claimed) => format!("this node has {}", ours.fingerprint),
                     _ => error.to_string(),
                 };
-                self.keyring.link_failed(peer, &format!("it came with secret {theirs}, and {reason}"));
+                self.keyring.link_failed(peer, &format!("it connected with secret {theirs}, and {reason}"));
             }
         }
         None

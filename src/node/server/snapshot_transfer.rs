@@ -61,7 +61,7 @@ pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPo
                 node.engine.snapshot_failed(shard);
             }
             Ok(Err(error)) => node.fail(format!("{error}{}", error.advice())),
-            Err(error) => node.fail(format!("the thread that writes a snapshot ended: {error}")),
+            Err(error) => node.fail(format!("the thread that writes a snapshot exited: {error}")),
         }
         node.wake.notify_one();
     });
@@ -187,7 +187,7 @@ async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
             tracing::warn!(%shard, "an obsolete snapshot stays on disk until the next one is written: {error}");
         }
         Ok(Err(error)) => shared.borrow_mut().fail(format!("{error}{}", error.advice())),
-        Err(error) => shared.borrow_mut().fail(format!("the thread that removes a snapshot ended: {error}")),
+        Err(error) => shared.borrow_mut().fail(format!("the thread that removes a snapshot exited: {error}")),
     }
 }
 
@@ -198,13 +198,13 @@ async fn stream_in(
     header: &[u8],
     mut unread: Vec<u8>,
 ) -> io::Result<(ShardId, Replaced)> {
-    let malformed = || io::Error::other("malformed head of a snapshot");
+    let malformed = || io::Error::other("malformed snapshot header");
     let (shard, message) = header.split_first_chunk::<8>().ok_or_else(malformed)?;
     let shard = ShardId(u64::from_le_bytes(*shard));
     let message = decode_message(Bytes::copy_from_slice(message)).map_err(io::Error::other)?;
     let point = snapshot_point(&message).ok_or_else(malformed)?;
     if !shared.borrow().engine.is_for(shard, &message) {
-        return Err(io::Error::other("it is for another replica than the one that is here"));
+        return Err(io::Error::other("it is addressed to a different replica"));
     }
     let (snapshots, id) = wanted(&mut shared.borrow_mut(), shard, &point)?;
     let received = keep_stream(stream, &mut unread, snapshots, shard, id, point).await;
@@ -269,7 +269,7 @@ async fn feed(stream: &Stream, unread: &mut Vec<u8>, pieces: mpsc::Sender<Vec<u8
     loop {
         let (kind, piece) = timeout(SILENCE_MAX, next_frame(stream, unread)).await??;
         if kind != Kind::Snapshot {
-            return Err(io::Error::other("something else came between the pieces of a snapshot"));
+            return Err(io::Error::other("an unexpected frame arrived between the pieces of a snapshot"));
         }
         let last = piece.is_empty();
         if pieces.send(piece).await.is_err() {
@@ -312,7 +312,7 @@ fn keep_pieces(
     }
     let expected = pieces.blocking_recv().ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
     if expected != sum.encode() {
-        return Err(io::Error::other("it was damaged on its way: its checksum is another").into());
+        return Err(io::Error::other("it was damaged in transit: its checksum does not match").into());
     }
     let state = loader.finish().map_err(io::Error::other)?;
     let (_, replaced) = writer.finish()?;
@@ -388,7 +388,7 @@ mod tests {
         let place = String::from_utf8_lossy(&damaged[0]).find("\"seed\":1").unwrap() + 7;
         damaged[0][place] ^= 2;
         let error = keep(&data, damaged).unwrap_err().to_string();
-        assert!(error.contains("damaged on its way"), "{error}");
+        assert!(error.contains("damaged in transit"), "{error}");
         for count in 0..whole.len() {
             assert!(matches!(keep(&data, whole[..count].to_vec()), Err(NotKept::Stream(_))), "{count}");
         }

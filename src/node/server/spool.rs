@@ -16,7 +16,7 @@ pub fn start(node: &Node, shared: &SharedNode, job: SpoolJob) {
         let node = &mut *shared.borrow_mut();
         match done {
             Ok(done) => node.engine.spool_job_done(done),
-            Err(error) => node.fail(format!("the thread that works on a spool ended: {error}")),
+            Err(error) => node.fail(format!("the spool thread exited: {error}")),
         }
         node.wake.notify_one();
     });

@@ -241,7 +241,7 @@ fn take_bool(rest: &mut &[u8]) -> Result<bool, MalformedMove> {
     match take::<u8>(rest)? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(MalformedMove("neither yes nor no")),
+        _ => Err(MalformedMove("an invalid boolean")),
     }
 }
 

@@ -176,7 +176,8 @@ impl PlanEstimate {
         for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
             line(format!(
-                "warning: the slots of shard {} are split ({}): what works over several of its slots now, like MULTI or SMOVE with keys \
+                "warning: the slots of shard {} are split ({}): a request that spans several of its slots, like \
+                 MULTI or SMOVE with keys \
                  without a common {{hash tag}}, fails with CROSSSLOT once they are apart, until `pontoon upgrade` has raised the level",
                 parting.shard,
                 joined(parts)

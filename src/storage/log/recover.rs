@@ -204,7 +204,7 @@ fn judge_tail(segment: &SegmentContent<'_>, extent: &SegmentExtent) -> Result<u6
     let mut remains_end = end;
     for (offset, header) in segment.headers_from(extent.end) {
         if header.synced > extent.last_sequence {
-            let what = format!("no valid batch, though a later one at byte {offset} says that it was synced");
+            let what = format!("no valid batch, though a later one at byte {offset} records that it was synced");
             return Err(StorageError::damaged(path, end, what));
         }
         remains_end = (offset + UNIT_BYTES) as u64;

@@ -67,7 +67,7 @@ impl Unfit {
         match self {
             Self::Silent => "does not answer",
             Self::CatchingUp => "is catching up",
-            Self::Evicted => "leaders are to leave it",
+            Self::Evicted => "leaders are being evicted from it",
             Self::WrongClock => "its clock is wrong",
             Self::FullDisk => "its disk is nearly full",
             Self::Leaving => "is being removed",
@@ -212,20 +212,22 @@ impl Placement {
         let name = |number: usize| situation.candidates[number].host.as_str();
         let (from, to) = (name(transfer.from), name(transfer.to));
         if from == to {
-            return format!("the nodes of host {from} are to lead evenly");
+            return format!("the nodes of host {from} should lead equal numbers of shards");
         }
         let hosts = || self.islands.iter().flat_map(|island| &island.hosts);
         let Some(giver) = hosts().find(|host| host.host == from) else { return "leaders are spread evenly".to_owned() };
         if giver.leaders > giver.share {
             let (leaders, share) = (giver.leaders, giver.share);
-            return format!("host {from} leads {leaders} shards, and its share is {share}; host {to} has room");
+            return format!(
+                "host {from} leads {leaders} shards, and its share is {share}; host {to} is below its share"
+            );
         }
         match hosts().find(|host| host.leaders > host.share && host.host != from) {
             Some(crowded) => {
-                format!("host {from} makes room for a leader of host {}, which leads too much", crowded.host)
+                format!("host {from} makes room for a leader of host {}, which leads too many shards", crowded.host)
             }
             None if !self.is_by_writes => {
-                format!("leaders of hosts {from} and {to} change places, so that the nodes of each lead evenly")
+                format!("leaders of hosts {from} and {to} are swapped, to spread leaders evenly over the nodes of each")
             }
             None => format!("more is written to the leaders of host {from} than to those of host {to}"),
         }

@@ -140,7 +140,10 @@ fn nine_leaders_of_one_machine_are_spread_over_its_nodes() {
     let one = situation(&["a", "a", "a"], &[&[0, 1, 2][..]; 9]);
     let placement = Placement::of(&one, Weigh::Leaders);
     assert_eq!((placement.transfers.len(), nodes_after(&one, &placement)), (6, vec![3, 3, 3]));
-    assert_eq!(placement.reason(&one, placement.transfers[0]), "the nodes of host a are to lead evenly");
+    assert_eq!(
+        placement.reason(&one, placement.transfers[0]),
+        "the nodes of host a should lead equal numbers of shards"
+    );
     // By writes too, as far as shards weigh the same.
     let mut written = one;
     written.shards.iter_mut().for_each(|shard| shard.writes = 500);
@@ -155,7 +158,7 @@ fn leaders_change_places_with_those_of_other_hosts_where_nodes_of_one_lead_uneve
     let placement = Placement::of(&pairs, Weigh::Leaders);
     assert_eq!((placement.transfers.len(), nodes_after(&pairs, &placement)), (2, vec![1, 1, 1, 1]));
     assert_eq!(story(&pairs).split(':').next(), Some("a 2->2/2, b 2->2/2"));
-    let reason = "leaders of hosts a and b change places, so that the nodes of each lead evenly";
+    let reason = "leaders of hosts a and b are swapped, to spread leaders evenly over the nodes of each";
     assert_eq!(placement.reason(&pairs, placement.transfers[0]), reason);
 }
 

@@ -148,8 +148,9 @@ impl Catalog {
         if wanted.level > self.level {
             let (release, level) = (wanted.level.came_with(), self.level);
             return refused(format!(
-                "it has a key that came with release {release}, and the cluster is at level {level}: `pontoon upgrade --finish` \
-                 has to come first"
+                "it has a key that was introduced in release {release}, and the cluster is at level {level}: run \
+                 `pontoon upgrade --finish` \
+                 first"
             ));
         }
         if wanted.version < version {
@@ -165,8 +166,10 @@ impl Catalog {
             return refused(format!("the edit was made from version {base}, and the accepted version is {version}"));
         }
         if judged_by < self.level {
-            let reason =
-                format!("the cluster's level is {} since a moment ago: its nodes have to be asked again", self.level);
+            let reason = format!(
+                "the cluster's feature level has just changed to {}: its nodes must be checked again",
+                self.level
+            );
             return CatalogOutcome::Unready { version, reason };
         }
         self.accept(wanted);

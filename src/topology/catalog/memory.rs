@@ -86,9 +86,9 @@ mod tests {
         catalog.apply(&set(200, catalog.memory.changed));
         catalog.apply(&first);
         let catalog = catalog.after(&file(2, "").unwrap()).unwrap();
-        assert_eq!(catalog.memory.config.to_string(), "policy allkeys-lru, limit 200 bytes a node");
+        assert_eq!(catalog.memory.config.to_string(), "policy allkeys-lru, limit 200 bytes per node");
         let catalog = catalog.after(&filed).unwrap();
-        assert_eq!(catalog.memory.config.to_string(), "policy volatile-ttl, limit 2048 bytes a node");
+        assert_eq!(catalog.memory.config.to_string(), "policy volatile-ttl, limit 2048 bytes per node");
         assert_eq!(catalog.conflict(&file(3, "").unwrap()).unwrap(), "[memory] differs");
     }
 

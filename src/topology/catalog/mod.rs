@@ -423,7 +423,7 @@ impl Catalog {
         for shard in &self.shards {
             let (id, name) = (shard.id, &shard.name);
             if id < next || id >= self.next_shard {
-                return damaged(format!("shard {id} is out of order or was not given out"));
+                return damaged(format!("shard {id} is out of order or was never allocated"));
             }
             next = id.next();
             if check_name(name.as_str()).is_err() || !(shard.closing || names.insert(name)) {
@@ -435,7 +435,7 @@ impl Catalog {
             self.validate_replicas(shard, &mut replicas)?;
             let born_elsewhere = |range: &SlotRange| range.owner != id || range.first > range.last || !in_space(range);
             if shard.birth_slots.iter().any(born_elsewhere) {
-                return damaged(format!("shard {id} was born with slots that are not its own"));
+                return damaged(format!("shard {id} was bootstrapped with slots that are not its own"));
             }
         }
         Ok(())
@@ -447,7 +447,7 @@ impl Catalog {
         for replica in shard.all_replicas() {
             if !given_out(replica) || !seen.insert(replica.id) {
                 return damaged(format!(
-                    "replica {} of shard {} is there twice or was not given out",
+                    "replica {} of shard {} is a duplicate or was never allocated",
                     replica.id, shard.id
                 ));
             }
@@ -456,7 +456,9 @@ impl Catalog {
             }
         }
         match shard.birth.iter().find(|replica| !given_out(replica)) {
-            Some(replica) => damaged(format!("birth replica {} of shard {} was not given out", replica.id, shard.id)),
+            Some(replica) => {
+                damaged(format!("initial replica {} of shard {} was never allocated", replica.id, shard.id))
+            }
             None => Ok(()),
         }
     }
@@ -469,10 +471,10 @@ impl Catalog {
             }
             next = usize::from(range.last) + 1;
             if range.owner == ShardId::CATALOG || self.shard(range.owner).is_none() {
-                return damaged(format!("slot {} belongs to shard {}, which is not there", range.first, range.owner));
+                return damaged(format!("slot {} belongs to shard {}, which does not exist", range.first, range.owner));
             }
             if range.epoch.0 == 0 {
-                return damaged(format!("slot {} has epoch {}, which was not given out", range.first, range.epoch));
+                return damaged(format!("slot {} has epoch {}, which was never allocated", range.first, range.epoch));
             }
         }
         if next == SLOT_COUNT { Ok(()) } else { damaged(format!("the slots end at {next}")) }
@@ -487,7 +489,10 @@ impl Catalog {
             next = usize::from(range.last) + 1;
             let takes = |shard: &ShardRecord| !shard.closing && shard.id != ShardId::CATALOG;
             if !self.shard(range.shard).is_some_and(takes) {
-                return damaged(format!("slot {} is to go to shard {}, which takes none", range.first, range.shard));
+                return damaged(format!(
+                    "slot {} is assigned to shard {}, which accepts no slots",
+                    range.first, range.shard
+                ));
             }
         }
         if next == SLOT_COUNT { Ok(()) } else { damaged(format!("the targets end at {next}")) }

@@ -61,7 +61,7 @@ impl Catalog {
 
     fn retired_for_ever(&self, name: &NodeName, incarnation: Incarnation) -> CatalogOutcome {
         self.refused(format!(
-            "node `{name}`: incarnation {incarnation} was replaced by another and may never act again"
+            "node `{name}`: incarnation {incarnation} was replaced by another and cannot be used again"
         ))
     }
 }

@@ -22,7 +22,7 @@ impl Catalog {
                 && range.epoch.0 > 0
         };
         if !owned.iter().all(is_sound) {
-            return self.refused(format!("shard {shard} reports slots that are none"));
+            return self.refused(format!("shard {shard} reports invalid slots"));
         }
         let slots = raised(&self.slots, owned);
         if slots == self.slots {
@@ -97,7 +97,7 @@ impl Catalog {
             level if level > Level::NEWEST => self.refused(format!("this release does not know level {level}")),
             _ if asked != version => {
                 let reason =
-                    format!("shards.toml is at version {version} since a moment ago: its nodes have to be asked again");
+                    format!("shards.toml has just changed to version {version}: its nodes must be checked again");
                 CatalogOutcome::Unready { version, reason }
             }
             level => {

@@ -79,7 +79,7 @@ impl Reader<'_> {
         if let Some(word) = section.get("links").and_then(|value| self.word(value, "links")) {
             match [LinkPolicy::Any, LinkPolicy::Secret].into_iter().find(|policy| policy.name() == word.text) {
                 Some(LinkPolicy::Secret) if !has_nodes => {
-                    self.broken(word.start, "`links` is about Pontoon's nodes, and a file of Redis shards has none");
+                    self.broken(word.start, "`links` applies to Pontoon's nodes, and a file of Redis shards has none");
                 }
                 Some(policy) => access.links = policy,
                 None => self.broken(word.start, "`links` is the word `any` or the word `secret`"),

@@ -52,10 +52,10 @@ pub enum EditError {
     /// The replacement node is already in the file with a different address.
     #[error("node `{0}` is in the file already, with address {1}")]
     OtherAddress(NodeName, HostPort),
-    #[error("node `{0}` cannot take its own place: name another one")]
+    #[error("node `{0}` cannot replace itself: name another one")]
     Itself(NodeName),
     /// A replica has nowhere to go.
-    #[error("{0}: no other node is free for its replica on `{1}`; add a node first, or let it have one replica less")]
+    #[error("{0}: no other node is free for its replica on `{1}`; add a node first, or give it one replica fewer")]
     NoNodeFree(String, NodeName),
     /// The file writes its tables in a syntax that cannot be edited in place.
     #[error("`{0}` is not written as tables of its own ([[{0}]]): edit the file by hand")]
@@ -520,7 +520,7 @@ nodes = [
         let full = FILE.replace("\"n1\", \"n2\"", "\"n1\", \"n2\", \"n3\"");
         let error = make(&full, &replaced("n3")).unwrap_err();
         assert!(error.starts_with("shard `a`: no other node is free for its replica on `n2`"), "{error}");
-        assert_eq!(make(FILE, &replaced("n2")).unwrap_err(), "node `n2` cannot take its own place: name another one");
+        assert_eq!(make(FILE, &replaced("n2")).unwrap_err(), "node `n2` cannot replace itself: name another one");
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub struct MemoryConfig {
 impl std::fmt::Display for MemoryConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "policy {}", self.policy.name())?;
-        if self.limit_bytes > 0 { write!(f, ", limit {} bytes a node", self.limit_bytes) } else { Ok(()) }
+        if self.limit_bytes > 0 { write!(f, ", limit {} bytes per node", self.limit_bytes) } else { Ok(()) }
     }
 }
 

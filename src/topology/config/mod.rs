@@ -117,8 +117,8 @@ impl ShardsFile {
             Self::Redis(redis) => Err(ConfigError::at(
                 file,
                 redis.kind_place,
-                "the shards of this file are groups of Redis servers, which proxies follow by themselves: for them there \
-                 are no nodes, nothing is created, and no data is moved"
+                "the shards of this file are groups of Redis servers, which proxies use directly: there are no \
+                 nodes, nothing is created, and no data is moved"
                     .to_owned(),
             )),
         }

@@ -24,8 +24,8 @@ impl ShardsFile {
         let (document, _) = DeTable::parse_recoverable(bare);
         let start = document.get_ref().get("version").map_or(0, |value| value.span().start);
         let rule = format!(
-            "version {version} leaves no room for the next edits: above {FREE_MAX} it is one more than the accepted version, \
-             which `base` has to name"
+            "version {version} leaves no room for the next edits: above {FREE_MAX} it must be one more than the accepted version, \
+             which `base` must name"
         );
         Err(ConfigError::at(file, LineColumn::of(bare, start), rule))
     }

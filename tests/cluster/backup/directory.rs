@@ -79,7 +79,7 @@ fn all_that_a_cluster_has_comes_back_in_another_shape() {
     let state = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     let (name, bytes) = (state.file_name().unwrap().to_str().unwrap(), std::fs::read(&state).unwrap());
     std::fs::write(&state, &bytes[..bytes.len() - 1]).unwrap();
-    refused(&check(url), &format!(r#""spans":[],"keys":null,"damaged":{{"{name}":"it is cut short or changed"#));
+    refused(&check(url), &format!(r#""spans":[],"keys":null,"damaged":{{"{name}":"it is truncated or modified"#));
     std::fs::remove_file(&state).unwrap();
     refused(&check(url), &format!(r#""{name}":"it is missing""#));
     old.end();

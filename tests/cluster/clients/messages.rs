@@ -80,7 +80,7 @@ fn listeners_at_one_proxy_hear_what_happens_at_another() {
     deaf.send("SUBSCRIBE flood").gets("[subscribe flood 1]");
     until("status counts it", || {
         let text = String::from_utf8(cluster.run(&["status"]).stdout).unwrap();
-        if text.contains("listeners: 1 subscriptions and tracking clients at 1 of 2 proxies") {
+        if text.contains("subscribers: 1 subscriptions and tracking clients at 1 of 2 proxies") {
             Ok(())
         } else {
             Err(text)

@@ -120,7 +120,7 @@ fn a_disk_that_was_replaced_never_returns_and_a_living_node_is_not_replaced() {
     let second = Process::start(&[&args[..], &["--listen", "127.0.0.1:0"]].concat(), &log).unwrap();
     until("it is refused", || {
         let text = fs::read_to_string(&log).unwrap();
-        if text.contains("node `n2` lives") { Ok(()) } else { Err(text) }
+        if text.contains("node `n2` is alive") { Ok(()) } else { Err(text) }
     });
     drop(second);
     cluster.await_health();
@@ -144,7 +144,7 @@ fn a_disk_that_was_replaced_never_returns_and_a_living_node_is_not_replaced() {
             }
             Err(error) => error,
         };
-        assert!(error.contains("it may never act again: empty it"), "{error}");
+        assert!(error.contains("it cannot be used again: empty it"), "{error}");
     }
     fs::remove_dir_all(cluster.data("n2")).unwrap();
     fs::rename(elsewhere.with_extension("new"), cluster.data("n2")).unwrap();
@@ -205,7 +205,7 @@ fn a_shard_whose_only_disk_is_gone_is_reported_lost_and_not_formed_again() {
     cluster.start_node("n3");
     // Its disk might just not be mounted yet.
     until("the reason is told", || {
-        let (log, reason) = (cluster.log("n3"), "shard `b` has no leader, and may need what incarnation");
+        let (log, reason) = (cluster.log("n3"), "shard `b` has no leader, and may need the data of incarnation");
         if log.contains(reason) { Ok(()) } else { Err(log) }
     });
     cluster.nodes.get_mut("n3").unwrap().kill();

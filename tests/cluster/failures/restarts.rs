@@ -142,7 +142,7 @@ fn proxies_behind_one_address_end_between_requests_and_lose_no_reply() {
                 if info.contains("blocked_clients:1") { Ok(()) } else { Err(info) }
             });
             process.signal("TERM");
-            await_unready(admin, "/readyz", "about to end");
+            await_unready(admin, "/readyz", "shutting down");
             // Until the load balancer has noticed, all is as before.
             redis::cmd("DEL").arg("flood").exec(&mut connect(listen)).unwrap();
             assert!(!waiter.is_finished());

@@ -40,7 +40,7 @@ fn wrong_addresses_wait_with_the_reason_and_the_right_file_is_accepted() {
     let (right, wrong) = (ports(&cluster), free_ports(2));
     save(&cluster, &config_text(2, &[right[0], wrong[0], wrong[1]], &[ALL]));
     let expected = format!(
-        "node `n2` is to be at 127.0.0.1:{} and does not answer there (connection refused), but at 127.0.0.1:{}",
+        "node `n2` is configured at 127.0.0.1:{} and does not answer there (connection refused), but at 127.0.0.1:{}",
         wrong[0], right[1]
     );
     until("the reason is told", || {
@@ -99,7 +99,7 @@ fn a_stranger_at_a_nodes_address_takes_nothing_and_the_node_comes_back() {
     until("the proxy knows it for a stranger", || {
         let log = cluster.log("proxy0");
         // It says that it is of no cluster, or not the node's, by whether the proxy heard of the nodes' directories first.
-        if log.contains("a data directory") { Ok(()) } else { Err(log) }
+        if log.contains("data directory answers at its address") { Ok(()) } else { Err(log) }
     });
     set(&mut connection, "1");
     let identity = fs::read_to_string(data.join("identity")).unwrap();
@@ -117,7 +117,7 @@ fn a_stranger_at_a_nodes_address_takes_nothing_and_the_node_comes_back() {
     let left_behind = Process::start(&args, &log).unwrap();
     until("it is not taken for the node", || {
         let log = fs::read_to_string(&log).unwrap();
-        if log.contains("nobody knows whether incarnation") { Ok(()) } else { Err(log) }
+        if log.contains("cannot determine whether incarnation") { Ok(()) } else { Err(log) }
     });
     drop(left_behind);
     fs::write(&file, text).unwrap();

@@ -238,5 +238,5 @@ fn leaders_that_do_not_leave_are_named_with_what_hinders() {
     let unknown = evict("n9", &[]);
     assert_eq!(err(&unknown), "refused: the accepted shards.toml has no node `n9`");
     let status = run(&["status", "--watch", "--until-settled", "--config", &config]);
-    assert_eq!(out(&status), "version 5: nothing is on its way");
+    assert_eq!(out(&status), "version 5: no change is in progress");
 }

@@ -116,7 +116,7 @@ fn what_cannot_be_is_told_and_changes_nothing() {
 }
 
 #[test]
-fn a_file_of_a_proxy_that_has_no_effect_is_told_of_until_it_is_mended() {
+fn a_file_of_a_proxy_that_has_no_effect_is_reported_until_it_is_fixed() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     let first = fs::read_to_string(cluster.config()).unwrap();
     let own = cluster.dir.path().join("of_the_proxy.toml");

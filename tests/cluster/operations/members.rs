@@ -139,13 +139,13 @@ fn what_cannot_be_done_now_waits_with_the_reason_and_is_done_when_it_can() {
     cluster.nodes.get_mut("n4").unwrap().kill();
     file.shards[0].1 = vec![1, 2, 3, 4];
     file.save(&cluster);
-    told(&cluster, "shard `a`: a replica is to be made on node `n4`, which cannot take it: connection refused");
+    told(&cluster, "shard `a`: a replica would be created on node `n4`, which cannot take it: connection refused");
     assert_eq!(cluster.status()["version"], 1);
     // A plan says so beforehand, and what it says of the rest is as ever.
     let planned = plan(&cluster);
     assert_eq!((&planned["outcome"]["outcome"], &planned["waits"][0]["shard"]), (&"accepted".into(), &"a".into()));
     let reason = planned["waits"][0]["reason"].as_str().unwrap();
-    assert_eq!(reason, "a replica is to be made on node `n4`, which cannot take it: connection refused");
+    assert_eq!(reason, "a replica would be created on node `n4`, which cannot take it: connection refused");
     cluster.start_node("n4");
     file.await_done(&cluster);
     assert_eq!(plan(&cluster)["waits"], serde_json::json!([]));
@@ -162,7 +162,7 @@ fn what_cannot_be_done_now_waits_with_the_reason_and_is_done_when_it_can() {
     cluster.nodes.get_mut("n2").unwrap().kill();
     file.shards[0].1 = vec![2];
     file.save(&cluster);
-    told(&cluster, "(`n1`, `n2`) only `n1` answers, which is no majority");
+    told(&cluster, "(`n1`, `n2`) only `n1` answers, which is not a majority");
     cluster.start_node("n2");
     file.await_done(&cluster);
     cluster.end();

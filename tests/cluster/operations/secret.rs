@@ -83,7 +83,7 @@ fn the_secret_is_turned_on_and_replaced_under_load() {
             "links: 9 of 12 secured; plain links are still allowed\nplain links: proxy far to node n1",
         );
         let (ours, wrong) = (fingerprint(&old), fingerprint(&secret(1)));
-        await_text(&[&format!("it came with secret {wrong}, and this node has {ours}")], || cluster.log("n1"));
+        await_text(&[&format!("it connected with secret {wrong}, and this node has {ours}")], || cluster.log("n1"));
         await_text(&[&format!("it has secret {ours}, and does not accept {wrong}")], || cluster.log("proxy1"));
         demand(&cluster, 2, "links = \"secret\"");
         await_status(&cluster, "would lock out a process");

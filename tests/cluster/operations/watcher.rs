@@ -116,7 +116,7 @@ async fn replaced_by_rename() {
 }
 
 #[tokio::test]
-async fn moved_aside_and_written_anew() {
+async fn moved_aside_and_rewritten() {
     let mut file = Watched::plain();
     fs::rename(file.at("shards.toml"), file.at("shards.toml.bak")).unwrap();
     fs::write(file.at("shards.toml"), text(2)).unwrap();
@@ -172,7 +172,7 @@ async fn deleted_and_brought_back() {
 }
 
 #[tokio::test]
-async fn with_its_whole_directory_taken_away_and_made_anew() {
+async fn with_its_whole_directory_removed_and_recreated() {
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join("etc");
     fs::create_dir(&directory).unwrap();

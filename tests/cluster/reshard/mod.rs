@@ -128,7 +128,7 @@ fn operators_commands_do_it_too() {
     run(&["reshard", "set-weight", "a", "3", "--yes", "--watch"]);
     balanced(&settle(&cluster, 3), &[("a", 3), ("b", 1)]);
     let watched = run(&["status", "--watch", "--until-settled"]);
-    assert!(watched.contains("version 3: nothing is on its way"), "{watched}");
+    assert!(watched.contains("version 3: no change is in progress"), "{watched}");
     run(&["reshard", "remove-shard", "b", "--yes", "--watch"]);
     balanced(&settle(&cluster, 4), &[("a", 3)]);
     assert!(std::fs::read_to_string(&file).unwrap().starts_with("# ours\nversion = 4\n"));
@@ -177,7 +177,7 @@ fn files_that_are_wrong_or_old_or_in_conflict_change_nothing_during_a_move() {
         std::fs::write(cluster.config(), &text[..text.len() / 2]).unwrap();
         logged("n1", "rejected");
         put(&cluster.config(), &text.replace("version = 2", "version = 1"));
-        logged("n1", "is older than what is accepted");
+        logged("n1", "is older than the accepted version");
         put(&cluster.config(), &text.replace("version = 2", "version = 3").replace("weight = 1", "weight = 0"));
         logged("n1", "every shard has weight 0");
         let mut conflicting = cluster.status();

@@ -40,8 +40,8 @@ fn an_rdb_is_taken_whole_or_not_at_all() {
     let mut damaged = whole.clone();
     damaged[whole.len() - 10] ^= 1;
     for (bytes, error) in [
-        (&whole[..whole.len() - 9], "behind the key \"other\""),
-        (&damaged, "its checksum does not fit"),
+        (&whole[..whole.len() - 9], "after the key \"other\""),
+        (&damaged, "its checksum does not match"),
         (&[&whole[..], &whole].concat(), "what follows the RDB"),
         (&gzipped[..gzipped.len() - 1], "what gzip wrote is cut short or damaged"),
         (b"port 6379\n", "it is neither an RDB nor an AOF"),

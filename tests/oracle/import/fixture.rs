@@ -44,7 +44,7 @@ impl Importer {
     /// Waits for its end, which has this code and these words. Returns all that it has said.
     #[track_caller]
     pub fn ends(mut self, code: i32, words: &str) -> String {
-        // Debug builds on a busy machine take their time, so patience begins anew with each line.
+        // Debug builds on a busy machine take their time, so the timeout restarts with each line.
         while self.is_running() {
             let before = self.said();
             assert!(before.lines().count() < 150, "it does not end:\n{before}");

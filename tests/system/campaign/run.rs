@@ -59,7 +59,7 @@ impl Plan {
         let backgrounds = [Fault::Loss, Fault::Delay, Fault::ThinLink, Fault::ClockRate];
         let background = random.random_bool(0.2).then(|| backgrounds[random.random_range(0..backgrounds.len())]);
         let underway = Underway::of(seed, faults::ALL.len() as u64);
-        // A shard whose only wanted replica has a wrong clock waits until that is mended.
+        // A shard whose only wanted replica has a wrong clock waits until that is fixed.
         let waits = |b: Fault| underway == Underway::Members && b == Fault::ClockRate;
         // These can take a voter away, and a shard that also has a full disk rightly answers MISCONF, which clients do not accept.
         let fills = |b: Fault| matches!(b, Fault::Loss | Fault::ThinLink) && faults.contains(&Fault::DiskFullFiles);

@@ -64,7 +64,7 @@ fn show(catalog: &Catalog) -> anyhow::Result<()> {
     if shown == *text || catalog.users().is_some_and(|users| users.is_empty()) {
         return print(text);
     }
-    tracing::warn!("hashes of passwords are cut short: `--output FILE` writes a file that can be used");
+    tracing::warn!("password hashes are truncated: `--output FILE` writes a file that can be used");
     print(&shown)
 }
 

@@ -73,7 +73,7 @@ fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<St
     lines.extend(report.remarks());
     lines.extend(report.leaderless().iter().map(|shard| format!("shard {shard} has no leader that answers")));
     if lines.is_empty() {
-        lines.push(format!("version {}: nothing is on its way", report.version));
+        lines.push(format!("version {}: no change is in progress", report.version));
     }
     lines
 }

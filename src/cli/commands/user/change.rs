@@ -41,18 +41,22 @@ impl ChangedUsers {
             UserAction::Set(settings) => password = set(find(&mut users, &settings.account.name)?, settings)?,
             UserAction::Rotate(account) => {
                 let rules = &mut find(&mut users, &account.name)?.rules;
-                ensure!(!rules.nopass, "user `{0}` has no password: `pontoon user set {0}` makes one", account.name);
+                ensure!(
+                    !rules.nopass,
+                    "user `{0}` has no password: `pontoon user set {0}` generates one",
+                    account.name
+                );
                 password = give_password(rules, account)?;
             }
             UserAction::DropOld { name } => {
                 let passwords = &mut find(&mut users, name)?.rules.passwords;
-                ensure!(passwords.len() > 1, "user `{name}` has no old password: `pontoon user rotate` comes first");
+                ensure!(passwords.len() > 1, "user `{name}` has no old password: run `pontoon user rotate` first");
                 passwords.drain(..passwords.len() - 1);
             }
             UserAction::Remove { name } => {
                 ensure!(
                     name != DEFAULT_USER,
-                    "`default` cannot be removed: `pontoon user set default off` shuts it out"
+                    "`default` cannot be removed: `pontoon user set default off` disables it"
                 );
                 find(&mut users, name)?;
                 users.retain(|user| user.name != *name);

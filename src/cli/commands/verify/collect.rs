@@ -137,7 +137,7 @@ impl Verifier {
                 ControlReply::Digests(MarkDigests::Passed) => return Ok(MarkReply::Passed),
                 ControlReply::Digests(MarkDigests::Pending { applied }) => {
                     *heard = self.clock.now();
-                    *problem = format!("it was not done in time; it had applied index {applied}");
+                    *problem = format!("it did not finish in time; it had applied index {applied}");
                 }
                 _ => return Err(target.refused("unexpected response")),
             }

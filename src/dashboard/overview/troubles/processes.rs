@@ -51,7 +51,7 @@ fn proxy_gone((sign, heard_ms): (&ProxySign, u64)) -> Trouble {
     let name = &sign.name;
     let (says, advice) = match sign.state {
         ProxyState::Silent => {
-            ("is not responding to any node", "see whether it hangs or its network is down; restart it")
+            ("is not responding to any node", "check whether it hangs or its network is down; restart it")
         }
         _ => (
             "disappeared without a clean shutdown",
@@ -132,7 +132,7 @@ fn slow_disk(node: &NodeName, insight: &Insight) -> Option<Trouble> {
     let says =
         format!("the disk of {node} takes {} to sync", latency(insight.vitals.slow_sync_ms?.saturating_mul(1000)));
     let advice =
-        format!("see what else uses that disk; `pontoon evict-leaders {node}` keeps clients from waiting for it");
+        format!("check what else uses that disk; `pontoon evict-leaders {node}` keeps clients from waiting for it");
     Some(Trouble::new(TroubleKind::SlowDisk, node, says, advice))
 }
 

@@ -88,7 +88,7 @@ fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let (says, advice) = if versions.len() > 1 {
         (
             format!("processes run different releases: {}", named(versions)?),
-            "`pontoon upgrade` says which to replace next",
+            "`pontoon upgrade` shows which to replace next",
         )
     } else if level < newest {
         let says = format!("the cluster is at level {level}, and its processes support {newest}");

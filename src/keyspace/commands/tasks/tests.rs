@@ -310,13 +310,13 @@ fn a_task_that_came_due_is_handed_out_before_a_wait_ends() {
 fn a_result_of_an_orphan_counts_unless_its_task_was_replaced_or_has_a_later_one() {
     let q = &mut keyspace();
     say(q, T, "SET q ORPHAN yes");
-    for (name, deadline) in [("kept", T - 1), ("anew", T), ("far", T + 60_001)] {
+    for (name, deadline) in [("kept", T - 1), ("again", T), ("far", T + 60_001)] {
         say(q, T, &format!("PUT q old ID {name} DEADLINE {deadline}"));
     }
     let (copy, mut cursor) = (q.orphan_queue(Database::FIRST, b"q").unwrap(), OrphanCursor::default());
     let due = copy.next_due(&mut cursor, T, 9);
     assert!(due.len() == 2 && copy.next_due(&mut cursor, T, 9).is_empty(), "each once");
-    say(q, T, &format!("PUT q update ID anew DEADLINE {T}"));
+    say(q, T, &format!("PUT q update ID again DEADLINE {T}"));
     for (deadline, data, expected) in [(T + 900, "first", "1 0"), (T + 800, "earlier", "0 0")] {
         let release = |task: &crate::protocol::internal::orphan::OrphanResult| {
             let (name, token) = (task.id.escape_ascii(), crate::protocol::internal::orphan::ORPHAN_TOKEN | task.number);
@@ -324,7 +324,7 @@ fn a_result_of_an_orphan_counts_unless_its_task_was_replaced_or_has_a_later_one(
         };
         assert_eq!(due.iter().map(release).collect::<Vec<_>>().join(" "), expected);
     }
-    assert_eq!(say(q, T, "GET q kept anew"), "first update");
+    assert_eq!(say(q, T, "GET q kept again"), "first update");
 }
 
 #[test]

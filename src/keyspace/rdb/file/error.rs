@@ -12,18 +12,18 @@ pub enum RdbFault {
     #[error("{0}")]
     Io(io::Error),
     /// The input does not start with an RDB header.
-    #[error("this is no RDB")]
+    #[error("this is not an RDB file")]
     NoRdb,
     /// The version is too new.
     #[error("the RDB is of version {0}, which is not known here")]
     Version(u16),
-    #[error("the RDB is damaged: its checksum does not fit")]
+    #[error("the RDB is damaged: its checksum does not match")]
     Checksum,
     /// The object's type is unknown, so its end cannot be found.
     #[error("the RDB is damaged, or has a type that is not known here (number {0})")]
     UnknownForm(u8),
     /// An old-style module value, whose end only its module can find.
-    #[error("the RDB has a value of the module type {0} in a form from before Redis 4.0, which cannot be passed over")]
+    #[error("the RDB has a value of the module type {0} in a form from before Redis 4.0, which cannot be skipped")]
     OldModule(String),
     /// Content that no server writes.
     #[error("the RDB is damaged: {0}")]
@@ -60,7 +60,7 @@ impl fmt::Display for RdbFileError {
             (RdbFault::Checksum, _) => write!(f, " the {at} bytes"),
             (_, None) => write!(f, ", at byte {at}, before the first key"),
             (_, Some(key)) if self.inside_key => write!(f, ", at byte {at}, in the key \"{}\"", key.escape_ascii()),
-            (_, Some(key)) => write!(f, ", at byte {at}, behind the key \"{}\"", key.escape_ascii()),
+            (_, Some(key)) => write!(f, ", at byte {at}, after the key \"{}\"", key.escape_ascii()),
         }
     }
 }

@@ -160,7 +160,7 @@ impl<R: Read> RdbReader<R> {
             opcode::KEY_META_OR_SLOT_IMPORT if origin.is_valkey_9() => self.slot_import()?,
             opcode::MODULE_AUX => {
                 let name = object::pass_module(source)?;
-                self.notes.add(&format!("what the module of the type {name} keeps beside its keys is left out"));
+                self.notes.add(&format!("the auxiliary data of module type {name} is left out"));
             }
             opcode::END => self.end(origin)?,
             first => return self.key(first, origin).map(Some),
@@ -179,7 +179,7 @@ impl<R: Read> RdbReader<R> {
                 opcode::FREQUENCY => source.pass(1)?,
                 opcode::KEY_META_OR_SLOT_IMPORT if origin.is_after_redis_7_2() => {
                     object::pass_key_meta(source)?;
-                    self.notes.add("what modules have attached to keys is left out; the keys are taken");
+                    self.notes.add("module metadata on keys is left out; the keys are imported");
                 }
                 _ => break,
             }
@@ -214,7 +214,7 @@ impl<R: Read> RdbReader<R> {
         self.source.pass_strings(1)?;
         let ranges = self.source.length()?;
         self.source.pass_lengths(ranges.saturating_mul(2))?;
-        self.notes.add("slots were moving to this server: of their keys, those of the server that gave them count");
+        self.notes.add("slots were moving to this server: their keys are taken from the server that they were leaving");
         Ok(())
     }
 

@@ -105,7 +105,7 @@ pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
     let malformed = |what| Err(Untaken::NoValue(RdbError::Malformed(what)));
     match read() {
         Ok(payload) if source.get_ref().is_empty() => payload.map(Cow::Owned),
-        Ok(_) => malformed("bytes behind its end"),
+        Ok(_) => malformed("trailing bytes"),
         Err(RdbFault::Malformed(what)) => malformed(what),
         Err(RdbFault::CutShort) => malformed("cut short"),
         Err(_) => malformed("an object of unknown form"),
@@ -193,7 +193,7 @@ fn redis_hash_listpack<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<()
         match element? {
             string if at % 3 < 2 => source.keep(|kept| string.with_bytes(|bytes| write_raw(kept, bytes))),
             Element::Integer(ms @ 0..) => source.keep(|kept| kept.extend_from_slice(&valkey_expiry(ms.unsigned_abs()))),
-            _ => return Err(RdbFault::Malformed("an expiry that is none")),
+            _ => return Err(RdbFault::Malformed("an invalid expiry")),
         }
     }
     Ok(())
@@ -210,7 +210,7 @@ fn stream<R: Read>(source: &mut RdbBytes<R>, form: u8, note: &mut dyn FnMut(&str
     source.aside(|source| {
         source.pass_lengths(2)?;
         each(source, |source| {
-            note("what streams remember of their producers (XADD with IDMP) is left out");
+            note("the producer state of streams (XADD with IDMP) is left out");
             source.pass_strings(1)?;
             each(source, |source| source.pass_strings(1).and_then(|()| source.pass_lengths(2)))
         })?;

@@ -63,7 +63,7 @@ fn files_of_real_servers_are_read() {
         "0 array: a value of the type array",
         "0 once: stream 1",
         "0 vectors: a value of the module type vectorset",
-        "what streams remember of their producers (XADD with IDMP) is left out",
+        "the producer state of streams (XADD with IDMP) is left out",
     ];
     let more: [&[&str]; 4] = [&before_7_4, &SINCE_7_4, &[&SINCE_7_4[..], &since_8_8].concat(), &SINCE_7_4];
     for (file, more) in FILES.into_iter().zip(more) {
@@ -110,7 +110,7 @@ fn optional_sections_of_a_file_are_read() {
         (
             "REDIS0009",
             &[b"\xf7", module, b"\x02\x01", values, b"\xf7", module, b"\x02\x02\0"],
-            &["what the module of the type ReJSON-RL keeps beside its keys is left out"],
+            &["the auxiliary data of module type ReJSON-RL is left out"],
         ),
         ("REDIS0010", &[b"\xf6\x03lib\x03LUA\x01\x02hi\x04code"], &["library #!LUA name=lib"]),
         ("REDIS0012", &[b"\xf4\x05\x01\0\x16\x01h\x02\x07\x01a\x01v\0\x01b\x01w"], &["0 h: hash a=v@7 b=w"]),
@@ -118,12 +118,12 @@ fn optional_sections_of_a_file_are_read() {
         (
             "REDIS0013",
             &[b"\xfc\x09\0\0\0\0\0\0\0\xf3\x01meta", values, b"\0\x01k\x01v"],
-            &["0 k@9: string v", "what modules have attached to keys is left out; the keys are taken"],
+            &["0 k@9: string v", "module metadata on keys is left out; the keys are imported"],
         ),
         (
             "VALKEY080",
             &[b"\xf3\x03job\x01\x00\x09"],
-            &["slots were moving to this server: of their keys, those of the server that gave them count"],
+            &["slots were moving to this server: their keys are taken from the server that they were leaving"],
         ),
     ];
     for (head, body, expected) in cases {
@@ -137,16 +137,16 @@ fn optional_sections_of_a_file_are_read() {
 #[test]
 fn errors_report_the_cause_and_the_position() {
     for (file, expected) in [
-        (&b"*2\r\n$6\r\nSELECT"[..], "this is no RDB"),
+        (&b"*2\r\n$6\r\nSELECT"[..], "this is not an RDB file"),
         (b"REDIS0016", "the RDB is of version 16, which is not known here"),
         (b"REDIS0009\xfa", "the RDB is cut short, at byte 10, before the first key"),
         (b"REDIS0009\0\x01k\x05ab", "the RDB is cut short, at byte 15, in the key \"k\""),
         // A claimed length allocates nothing.
         (b"REDIS0009\0\x01k\x81\x7f\0\0\0\0\0\0\0", "the RDB is cut short, at byte 21, in the key \"k\""),
-        (b"REDIS0009\0\x01k\x01v\xff12345678", "the RDB is damaged: its checksum does not fit the 23 bytes"),
+        (b"REDIS0009\0\x01k\x01v\xff12345678", "the RDB is damaged: its checksum does not match the 23 bytes"),
         (
             b"REDIS0011\0\x01\n\x01v\x18",
-            "the RDB is damaged, or has a type that is not known here (number 24), at byte 15, behind the key \"\\n\"",
+            "the RDB is damaged, or has a type that is not known here (number 24), at byte 15, after the key \"\\n\"",
         ),
     ] {
         assert_eq!(lines(file), Err(expected.to_owned()));
@@ -215,6 +215,6 @@ fn dumps_of_later_servers_are_translated() {
     assert_eq!(translated(b"\xf3\x01meta\0\0\x01a", 14).unwrap(), "string a");
     assert_eq!(translated(b"\x16\x01\x01a\x01v\x07\0\0\0\0\0\0\0", 80).unwrap(), "hash a=v@7");
     assert_eq!(translated(b"\x1c\0\0", 14), Err(Untaken::Array));
-    assert_eq!(translated(b"\0\x01ab", 12), Err(Untaken::NoValue(RdbError::Malformed("bytes behind its end"))));
+    assert_eq!(translated(b"\0\x01ab", 12), Err(Untaken::NoValue(RdbError::Malformed("trailing bytes"))));
     assert_eq!(translate(b"\0\x01a\x0c\x0012345678"), Err(Untaken::NoValue(RdbError::Footer)));
 }

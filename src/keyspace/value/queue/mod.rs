@@ -166,7 +166,7 @@ impl Queue {
         at: usize,
         [position, id, notes, data]: [&[u8]; 4],
     ) -> Result<(), &'static str> {
-        const WRONG: &str = "an item that no queue has";
+        const WRONG: &str = "an invalid queue item";
         let position = position.try_into().map(u64::from_be_bytes).map_err(|_| WRONG)?;
         if self.items.search(position, id) != Err(at) {
             return Err("items of a queue that are out of order");

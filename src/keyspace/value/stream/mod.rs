@@ -152,7 +152,7 @@ impl Stream {
     /// The item is not a valid stream row, or does not belong at index `at`.
     pub(super) fn insert_item(&mut self, at: usize, [prefix, first, second]: [&[u8]; 3]) -> Result<(), &'static str> {
         let prefix = prefix.try_into().map(u64::from_be_bytes).ok();
-        let prefix = prefix.filter(|it| rows::is_valid(*it, first, second)).ok_or("an item that no stream has")?;
+        let prefix = prefix.filter(|it| rows::is_valid(*it, first, second)).ok_or("an invalid stream item")?;
         let order = |at: usize| self.rows.get(at).map(|row| (row.prefix(), row.part(0)).cmp(&(prefix, first)));
         let follows = at.checked_sub(1).is_none_or(|before| order(before).is_some_and(|order| order.is_lt()));
         if !follows || order(at).is_some_and(|order| order.is_le()) {

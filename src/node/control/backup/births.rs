@@ -15,7 +15,7 @@ pub struct Arriving {
 impl Arriving {
     pub fn begin(node: &Node, cluster: ClusterId, shard: ShardId) -> Result<Self, String> {
         if let Some(cluster) = node.data.cluster() {
-            return Err(format!("it belongs to cluster {cluster} already"));
+            return Err(format!("it already belongs to cluster {cluster}"));
         }
         let writer = node.data.birth_writer(cluster, shard).map_err(|error| error.to_string())?;
         Ok(Self { writer, hasher: crc32fast::Hasher::new() })
@@ -29,7 +29,7 @@ impl Arriving {
 
     pub async fn end(self, checksum: u32) -> Result<(), String> {
         if self.hasher.finalize() != checksum {
-            return Err("the state was damaged on its way: its checksum is another".to_owned());
+            return Err("the snapshot was damaged in transit: its checksum does not match".to_owned());
         }
         on_disk(move || self.writer.finish().map(drop)).await
     }

@@ -52,7 +52,7 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
             tokio::task::yield_now().await;
             match timeout(SILENCE_MAX, snapshot_transfer::next_frame(stream, &mut unread)).await?? {
                 (Kind::Backup, next) => question = next,
-                _ => return Err::<(), _>(io::Error::other("something else came between its questions")),
+                _ => return Err::<(), _>(io::Error::other("an unexpected frame arrived between its requests")),
             }
         }
     };
@@ -72,8 +72,8 @@ pub fn hear(node: &mut Node, progress: &BackupProgress) {
 
 impl Conversation {
     async fn answer(&mut self, shared: &SharedNode, question: &[u8]) -> Result<Vec<u8>, String> {
-        const NO_BIRTH: &str = "no state was announced";
-        match BackupRequest::decoded(question).ok_or("the question is not understood")? {
+        const NO_BIRTH: &str = "no snapshot was announced";
+        match BackupRequest::decoded(question).ok_or("the request cannot be parsed")? {
             BackupRequest::Log { backup, shard, after, skip } => {
                 self.read_spool(shared, shard, after.map(|after| after.index.next())).await?;
                 let spooled = self.spooled.as_ref().map_or(&[][..], |(_, entries)| entries);
@@ -86,7 +86,7 @@ impl Conversation {
             }
             BackupRequest::State { shard, at_least } => return self.freeze(&shared.borrow(), shard, at_least),
             BackupRequest::Next => {
-                let piece = self.pieces.as_mut().ok_or("no state is frozen")?.recv().await;
+                let piece = self.pieces.as_mut().ok_or("no snapshot is open")?.recv().await;
                 return Ok(BackupAnswer::Piece { bytes: &piece.unwrap_or_default() }.encoded());
             }
             BackupRequest::Birth { cluster, shard } => {

@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(500);
 /// The polling interval while transfers are in progress.
 const LOOK_BUSY: Duration = Duration::from_millis(100);
 /// The timeout for a node's response.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs forever, and balances leaders whenever this node leads the catalog.
 pub async fn spread(shared: SharedNode) {
@@ -101,7 +101,7 @@ impl Lines {
                 self.0.insert(target.node.clone(), (target.clone(), line));
                 Ok(())
             }
-            Ok((other, _)) => Err(format!("an answer to another question: {other:?}")),
+            Ok((other, _)) => Err(format!("a response to a different request: {other:?}")),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -119,8 +119,8 @@ async fn ask(
 ) -> Result<(ControlReply, OperatorConnection), OperatorError> {
     let mut line = match line {
         Some(line) => line,
-        None => target.within(PATIENCE, operator.connect(target)).await?,
+        None => target.within(RESPONSE_TIMEOUT, operator.connect(target)).await?,
     };
-    let reply = target.within(PATIENCE, line.ask(request)).await?;
+    let reply = target.within(RESPONSE_TIMEOUT, line.ask(request)).await?;
     Ok((reply, line))
 }

@@ -24,7 +24,7 @@ const WISHED: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent transfers.
 const UNDER_WAY_MAX: usize = 2;
 /// The timeout for one transfer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and the maximum backoff for a node that failed to take a leadership.
 const SHUNNED: Duration = Duration::from_secs(30);
 const SHUNNED_MAX: Duration = Duration::from_secs(600);
@@ -142,7 +142,7 @@ impl Spreader {
             leaders.situation.shards[number].leader.map(|leader| &leaders.nodes[leader])
         };
         let is_over = |shard: ShardId, action: &LeaderTransfer, began: Moment| {
-            leader_of(shard) == Some(&action.to) || now.since(began) > PATIENCE
+            leader_of(shard) == Some(&action.to) || now.since(began) > TRANSFER_TIMEOUT
         };
         let (over, goes_on): (BTreeMap<_, _>, _) = std::mem::take(&mut self.under_way)
             .into_iter()
@@ -190,7 +190,7 @@ impl Spreader {
             let led = &mut expected.situation.shards[number];
             if let Some((action, _)) = self.under_way.get(shard) {
                 led.leader = expected.nodes.iter().position(|node| *node == action.to);
-                led.held = Some("it is changing hands".to_owned());
+                led.held = Some("its leadership is being transferred".to_owned());
             }
             led.heirs.retain(|heir| {
                 let shunned = self.shunned.get(&(*shard, expected.nodes[*heir].clone()));
@@ -372,7 +372,7 @@ mod tests {
         let leaders = world.seen();
         let actions = world.spreader.look(&world.catalog, &leaders, Moment::at(Duration::from_millis(2_250)));
         assert_eq!(actions.len(), 1);
-        assert_eq!(actions[0].reason, "host n1 leads 2 shards, and its share is 1; host n2 has room");
+        assert_eq!(actions[0].reason, "host n1 leads 2 shards, and its share is 1; host n2 is below its share");
         world.now_ms = 2_250;
         world.spreader.refused(actions[0].shard, world.now());
         world.pass(1_750);

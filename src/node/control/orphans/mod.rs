@@ -68,7 +68,8 @@ pub fn take_question(node: &mut Node, connection: usize, payload: &[u8]) -> Resu
     let ((id, question), mut spans, mut reply) = (split_numbered(payload)?, Vec::new(), Vec::new());
     let question =
         OrphanRequest::decoded(question).filter(|it| parse_array(it.request, &mut spans).is_ok() && spans.len() > 1);
-    let OrphanRequest { database, resp3, request } = question.ok_or(FrameError::Malformed("question of an orphan"))?;
+    let OrphanRequest { database, resp3, request } =
+        question.ok_or(FrameError::Malformed("request to a leaderless replica"))?;
     let ticket = node.connections.ticket(connection, id, 0, 0, ShardId::CATALOG);
     let mut handed = None;
     match answer(node, database, Args::new(request, &spans), &mut ReplyWriter::new(&mut reply, resp3), &mut handed) {

@@ -18,12 +18,13 @@ pub fn hindrances(catalog: &Catalog, hidden: &[Database], replicas: &[ReplicaRep
         let first = hidden.first()?;
         let leaders = replicas.iter().filter(|replica| replica.shard == shard.id && replica.role == Role::Leader);
         let Some(leader) = leaders.max_by_key(|replica| replica.term) else {
-            return Some(format!("`spread` changes {first}, and no leader says whether that has keys here"));
+            return Some(format!("`spread` changes {first}, and no leader has reported whether it has keys here"));
         };
         if let Some(held) = leader.databases.iter().find(|held| hidden.contains(&held.database)) {
             let (database, keys) = (held.database, held.keys);
             return Some(format!(
-                "`spread` changes {database}, which has {keys} keys here that nobody would see again: flush it first, or use another number"
+                "`spread` changes {database}, which has {keys} keys here that would become unreachable: flush it \
+                 first, or use another number"
             ));
         }
         // No replica counts the keys of a frozen slot.

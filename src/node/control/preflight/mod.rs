@@ -32,7 +32,7 @@ use needs::{Found, FoundNodes, Needs};
 /// Maximum number of files checked concurrently. Further proposers are told to retry.
 const LOOKED_INTO_MAX: usize = 16;
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a blocked result is cached. Shorter than any proposer's retry interval.
 const FRESH: Duration = Duration::from_millis(500);
 
@@ -157,8 +157,8 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
         let (operator, shared) = (node.operator(), Rc::clone(shared));
         spawn_local(async move {
             let (answers, reports, shut_out) = tokio::join!(
-                operator.ask_all_within(&targets, &ControlRequest::Identify, PATIENCE),
-                operator.ask_all_within(&counted, &ControlRequest::Status, PATIENCE),
+                operator.ask_all_within(&targets, &ControlRequest::Identify, RESPONSE_TIMEOUT),
+                operator.ask_all_within(&counted, &ControlRequest::Status, RESPONSE_TIMEOUT),
                 access_hindrances(&shared, &text, access),
             );
             let replicas = reports.into_iter().flat_map(|report| match report {
@@ -192,10 +192,10 @@ async fn access_hindrances(
     let Some((now, wanted)) = access else { return Vec::new() };
     let targets = Target::of_config(&ShardsConfig::parse(text, "shards.toml").expect("its needs were read from it"));
     let (operator, own) = (shared.borrow().operator(), shared.borrow().name.clone());
-    let answers = operator.ask_all_within(&targets, &ControlRequest::Status, PATIENCE).await;
+    let answers = operator.ask_all_within(&targets, &ControlRequest::Status, RESPONSE_TIMEOUT).await;
     let reports = targets.iter().zip(&answers).map(|(target, answer)| match answer {
         Ok(ControlReply::Status(report)) => (&target.node, Ok(&**report)),
-        Ok(_) => (&target.node, Err("it answers another question")),
+        Ok(_) => (&target.node, Err("a response to a different request")),
         Err(error) => (&target.node, Err(error.reason())),
     });
     let hindrance = |reason| Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(own.clone()), reason };

@@ -72,7 +72,7 @@ impl Found {
     fn by(catalog: &Catalog, welcome: &Welcome) -> Self {
         let known = catalog.nodes.get(&welcome.node).and_then(|record| record.incarnation);
         if catalog.is_retired(welcome.incarnation) {
-            Self::Other("its data directory was given up and may never act again: empty it".to_owned())
+            Self::Other("its data directory was retired and cannot be used again: empty it".to_owned())
         } else if let Err(reason) = welcome.release.check(catalog.level) {
             Self::Other(reason)
         } else if known.is_some_and(|known| known != welcome.incarnation) {
@@ -133,15 +133,17 @@ impl Move {
         let at = |addr: &String| answers.get(&(node.clone(), addr.clone()));
         let reason = match (at(to)?, at(from)) {
             (Found::Other(reason), _) => {
-                format!("node `{node}` is to be at {to}, where somebody else answers: {reason}")
+                format!("node `{node}` is configured at {to}, where another process answers: {reason}")
             }
             (Found::Nobody(reason), Some(Found::Here)) => format!(
-                "node `{node}` is to be at {to} and does not answer there ({reason}), but at {from}: start it anew with the new file, \
-                 or mend the address"
+                "node `{node}` is configured at {to} and does not answer there ({reason}), but at {from}: restart \
+                 it with the new file, \
+                 or fix the address"
             ),
             (Found::Another, Some(Found::Here)) => format!(
-                "node `{node}` is to be at {to}, where another data directory answers under its name, and lives at {from}: stop the one \
-                 that is to go, or mend the address"
+                "node `{node}` is configured at {to}, where another data directory answers under its name, and is \
+                 still running at {from}: \
+                 stop the obsolete one, or fix the address"
             ),
             _ => return None,
         };
@@ -181,15 +183,15 @@ impl Change {
     fn reason(&self, silent: &BTreeMap<NodeName, String>) -> Option<String> {
         let Self { present, wanted, .. } = self;
         if let Some(minority) = minority(present, silent) {
-            let what = if wanted.is_empty() { "it cannot give its slots away" } else { "its members cannot change" };
-            return Some(format!("of the nodes that it has {minority}: {what} before one more is back"));
+            let what = if wanted.is_empty() { "it cannot move its slots" } else { "its members cannot change" };
+            return Some(format!("of its current nodes {minority}: {what} until one more is back"));
         }
         let added = wanted.iter().filter(|node| !present.contains(node));
         if let Some((node, problem)) = added.filter_map(|node| Some((node, silent.get(node)?))).next() {
-            return Some(format!("a replica is to be made on node `{node}`, which cannot take it: {problem}"));
+            return Some(format!("a replica would be created on node `{node}`, which cannot take it: {problem}"));
         }
         let minority = minority(wanted, silent)?;
-        Some(format!("of the nodes that it is to have {minority}: it would be without a leader"))
+        Some(format!("of its new nodes {minority}: it would have no leader"))
     }
 }
 
@@ -207,7 +209,7 @@ fn minority(nodes: &[NodeName], silent: &BTreeMap<NodeName, String>) -> Option<S
     };
     let reasons: Vec<String> = dead.iter().map(|node| format!("`{node}`: {}", silent[*node])).collect();
     Some(format!(
-        "({}) {answers}, which is no majority ({})",
+        "({}) {answers}, which is not a majority ({})",
         list(&nodes.iter().collect::<Vec<_>>()),
         reasons.join("; ")
     ))
@@ -253,36 +255,39 @@ mod tests {
                 &[("a", &[1, 3]), b],
                 &[3],
                 Some(
-                    "shard `a`: of the nodes that it is to have (`n1`, `n3`) only `n1` answers, which is no majority (`n3`: gone): it would be without a leader",
+                    "shard `a`: of its new nodes (`n1`, `n3`) only `n1` answers, which is not a majority (`n3`: \
+                     gone): it would have no leader",
                 ),
             ),
             (
                 &[("a", &[1]), b],
                 &[2, 3],
                 Some(
-                    "shard `a`: of the nodes that it has (`n1`, `n2`, `n3`) only `n1` answers, which is no majority (`n2`: gone; `n3`: gone): its members cannot change before one more is back",
+                    "shard `a`: of its current nodes (`n1`, `n2`, `n3`) only `n1` answers, which is not a majority \
+                     (`n2`: gone; `n3`: gone): its members cannot change until one more is back",
                 ),
             ),
             (
                 &[("a", &[1, 2, 4]), b],
                 &[4],
-                Some("shard `a`: a replica is to be made on node `n4`, which cannot take it: gone"),
+                Some("shard `a`: a replica would be created on node `n4`, which cannot take it: gone"),
             ),
             (
                 &[("a", &[1, 2, 3, 4, 5]), b],
                 &[5],
-                Some("shard `a`: a replica is to be made on node `n5`, which cannot take it: gone"),
+                Some("shard `a`: a replica would be created on node `n5`, which cannot take it: gone"),
             ),
             (
                 &[("a", &[1, 2, 3]), b, ("c", &[4])],
                 &[4],
-                Some("shard `c`: a replica is to be made on node `n4`, which cannot take it: gone"),
+                Some("shard `c`: a replica would be created on node `n4`, which cannot take it: gone"),
             ),
             (
                 &[("b", &[1])],
                 &[1, 2],
                 Some(
-                    "shard `a`: of the nodes that it has (`n1`, `n2`, `n3`) only `n3` answers, which is no majority (`n1`: gone; `n2`: gone): it cannot give its slots away before one more is back",
+                    "shard `a`: of its current nodes (`n1`, `n2`, `n3`) only `n3` answers, which is not a majority \
+                     (`n1`: gone; `n2`: gone): it cannot move its slots until one more is back",
                 ),
             ),
             (&[("a", &[1, 2, 3])], &[2, 3, 4], None),
@@ -296,7 +301,7 @@ mod tests {
     fn all_that_wait_are_named_and_no_others() {
         let waiting = hindrances(&[("a", &[1, 2, 4]), ("b", &[1, 5]), ("c", &[4]), ("d", &[2])], &[4]);
         let shards: Vec<_> =
-            waiting.iter().filter_map(|reason| reason.split(": a replica is to be made").next()).collect();
+            waiting.iter().filter_map(|reason| reason.split(": a replica would be created").next()).collect();
         assert_eq!(shards, ["shard `a`", "shard `c`"]);
     }
 
@@ -341,10 +346,15 @@ mod tests {
                 &Found::Here,
                 &nobody,
                 Some(
-                    "node `n2` is to be at h2:2 and does not answer there (gone), but at h2:1: start it anew with the new file, or mend the address",
+                    "node `n2` is configured at h2:2 and does not answer there (gone), but at h2:1: restart it \
+                     with the new file, or fix the address",
                 ),
             ),
-            (&nobody, &other, Some("node `n2` is to be at h2:2, where somebody else answers: node `n3` listens there")),
+            (
+                &nobody,
+                &other,
+                Some("node `n2` is configured at h2:2, where another process answers: node `n3` listens there"),
+            ),
             // A new disk in a new place, and a stranger at the old one.
             (&nobody, &Found::Another, None),
             (&Found::Another, &Found::Here, None),
@@ -352,7 +362,8 @@ mod tests {
                 &Found::Here,
                 &Found::Another,
                 Some(
-                    "node `n2` is to be at h2:2, where another data directory answers under its name, and lives at h2:1: stop the one that is to go, or mend the address",
+                    "node `n2` is configured at h2:2, where another data directory answers under its name, and is \
+                     still running at h2:1: stop the obsolete one, or fix the address",
                 ),
             ),
         ] {
@@ -381,7 +392,7 @@ mod tests {
             needs.hindrances(&answers).iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         assert_eq!(hindrances(Found::Here), [""; 0]);
-        let expected = "shard `a`: a replica is to be made on node `n4`, which cannot take it: gone";
+        let expected = "shard `a`: a replica would be created on node `n4`, which cannot take it: gone";
         assert_eq!(hindrances(Found::Nobody("gone".to_owned())), [expected]);
     }
 }

@@ -526,7 +526,7 @@ impl Attempt {
         let reason = if self.logged.as_ref().is_some_and(|(_, at)| *at >= self.moved) {
             "this shard does not commit the next step: it has no majority"
         } else if self.waits_for_turn {
-            "it is copied, and waits until requests wait for fewer others"
+            "the batch is copied, and waits until fewer other batches are frozen"
         } else if self.slows() {
             "writes outrun the copy; they are slowed until it has caught up"
         } else if !was_heard {
@@ -537,7 +537,7 @@ impl Attempt {
             if context.bucket.has(context.now) {
                 "the other shard answers too slowly for requests to wait for it"
             } else {
-                "the limit of bytes per second is used up"
+                "the rate limit in bytes per second is reached"
             }
         } else {
             "the other shard does not commit what it is sent: it has no majority, or is busy"

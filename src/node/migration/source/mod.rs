@@ -291,7 +291,7 @@ impl Source {
             let waits = runs && self.attempts.is_empty() && self.starting.is_empty();
             let stall = stall.or_else(|| {
                 waits.then_some((
-                    "the catalog has not heard yet under which epochs this shard owns the slots",
+                    "the catalog has not yet recorded under which epochs this shard owns the slots",
                     self.idle_since,
                 ))
             });

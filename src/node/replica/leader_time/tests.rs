@@ -95,7 +95,7 @@ const OFF_MAX_MS: i64 = 2500;
 /// The maximum delay of a log entry.
 const LATE_MAX_MS: u64 = 50;
 
-/// Machines whose clocks are all wrong together, and set right one after the other, while leaders change and single machines start anew.
+/// Machines whose clocks are all wrong together, and set right one after the other, while leaders change and single machines restart.
 fn story(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let all_off_ms = [-1, 1][random.random_range(0..2)] * random.random_range(6_000..400_000);
@@ -120,7 +120,7 @@ fn story(seed: u64) {
                 machines[set].off_ms = random.random_range(-OFF_MAX_MS..OFF_MAX_MS);
                 agreed_since = step;
             }
-            // Who started anew hears of the time before it leads.
+            // A restarted machine learns the time before it leads.
             3..8 if machines.iter().all(|machine| machine.heard.best.is_some()) => {
                 leader = random.random_range(0..3);
                 let (now, wall) = (machines[leader].now(true_ms), machines[leader].wall(true_ms));

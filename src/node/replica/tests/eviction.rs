@@ -90,13 +90,13 @@ fn a_volatile_policy_takes_what_it_can_make_up_for_and_is_out_of_memory_then() {
 }
 
 #[test]
-fn a_debt_that_is_told_late_is_not_paid_again() {
+fn an_eviction_target_that_arrives_late_is_not_met_twice() {
     let mut trio = under(AllkeysLru);
     fill(&mut trio, "old", 100, &[]);
-    let mut debt = trio.replica(1).share().debt(trio.replica(1).log());
-    debt.bytes = debt.held_bytes / 2;
+    let mut target = trio.replica(1).share().target(trio.replica(1).log());
+    target.bytes = target.held_bytes / 2;
     for prefix in ["one", "two"] {
-        trio.engines[0].replica_mut(SHARD).unwrap().adopt_debt(debt);
+        trio.engines[0].replica_mut(SHARD).unwrap().adopt_target(target);
         fill(&mut trio, prefix, 50, &[]);
     }
     assert_eq!(keys(&trio), [150; 3]);

@@ -34,12 +34,12 @@ impl CountedQueues {
             let labels: Labels = vec![("queue", queue.name.clone()), ("database", queue.database.to_string())];
             let QueueCounts { waiting, overdue, later, taken, failed, oldest_ms } = queue.counts;
             let metrics = [
-                ("tasks_waiting", "Tasks that are due, and that nobody has", waiting),
-                ("tasks_overdue", "Tasks that wait, and whose deadline has passed", overdue),
-                ("tasks_later", "Tasks whose time or deadline is still to come", later),
-                ("tasks_taken", "Tasks that a worker has", taken),
-                ("tasks_failed", "Tasks whose tries are used up", failed),
-                ("oldest_seconds", "For how long the oldest task that waits has been due", oldest_ms / 1000),
+                ("tasks_waiting", "Tasks that are due and not taken", waiting),
+                ("tasks_overdue", "Waiting tasks whose deadline has passed", overdue),
+                ("tasks_later", "Tasks whose due time or deadline is in the future", later),
+                ("tasks_taken", "Tasks leased to a worker", taken),
+                ("tasks_failed", "Tasks that have exhausted their retries", failed),
+                ("oldest_seconds", "How long the oldest waiting task has been due", oldest_ms / 1000),
             ];
             metrics.map(|metric| (metric, labels.clone()))
         };

@@ -10,7 +10,7 @@ use crate::protocol::reports::vitals::{ConditionReport, EVENTS_MAX, EventReport,
 use crate::topology::Catalog;
 
 /// A shorter problem is not an event, because reconnects and elections are normal.
-const PATIENCE: Duration = Duration::from_secs(1);
+const EVENT_DURATION_MIN: Duration = Duration::from_secs(1);
 
 /// A problem, and the node or shard that it affects.
 pub type NodeCondition = (TroubleKind, String);
@@ -45,7 +45,7 @@ impl Chronicle {
         let mut begun: BTreeMap<TroubleKind, (Moment, Vec<String>)> = BTreeMap::new();
         for (condition, since) in present {
             let mut held = before.remove(&condition).unwrap_or(Held { since, noticed: now, is_told: false });
-            if !held.is_told && now.since(held.noticed) >= PATIENCE {
+            if !held.is_told && now.since(held.noticed) >= EVENT_DURATION_MIN {
                 held.is_told = true;
                 begun.entry(condition.0).or_insert((held.since, Vec::new())).1.push(condition.1.clone());
             }
@@ -120,11 +120,13 @@ const fn words(kind: TroubleKind) -> (Option<&'static str>, Option<&'static str>
         TroubleKind::ProcessGone => (Some("{} gone"), Some("{} back")),
         // The new leader reports the end.
         TroubleKind::ShardWithoutLeader => (Some("no leader of {}"), None),
-        TroubleKind::ReplicasDiffer => (Some("replicas of {} differ"), Some("replicas of {} differ no more")),
-        TroubleKind::DiskFills => (Some("the disk of {} fills"), Some("the disk of {} has room")),
-        TroubleKind::MemoryFills => (Some("the memory of {} fills"), Some("the memory of {} has room")),
-        TroubleKind::SlowDisk => (Some("the disk of {} is slow"), Some("the disk of {} is quick again")),
-        TroubleKind::ClockOff => (Some("the clock of {} is off"), Some("the clock of {} is right again")),
+        TroubleKind::ReplicasDiffer => (Some("replicas of {} differ"), Some("replicas of {} match again")),
+        TroubleKind::DiskFills => (Some("the disk of {} is filling up"), Some("the disk of {} has free space again")),
+        TroubleKind::MemoryFills => {
+            (Some("the memory of {} is filling up"), Some("the memory of {} has free space again"))
+        }
+        TroubleKind::SlowDisk => (Some("the disk of {} is slow"), Some("the disk of {} is fast again")),
+        TroubleKind::ClockOff => (Some("the clock of {} is off"), Some("the clock of {} is back in sync")),
         TroubleKind::FileRefused => (Some("the file of {} is not accepted"), Some("the file of {} is accepted")),
         _ => (None, None),
     }

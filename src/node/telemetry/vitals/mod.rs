@@ -105,7 +105,7 @@ pub fn look(node: &mut Node, now: Moment) {
     let Node { vitals, engine, connections, metrics, name, .. } = node;
     let pause = now.since(std::mem::replace(&mut vitals.looked, now));
     if pause >= STANDSTILL {
-        vitals.chronicle.note(now, format!("{name} stood still for {} s", pause.as_secs()));
+        vitals.chronicle.note(now, format!("{name} stalled for {} s", pause.as_secs()));
     }
     vitals.follow_catalog(engine, now);
     vitals.follow_leaders(name, engine, now);

@@ -65,7 +65,7 @@ impl KnownProxies {
             }
             self.forget_one_for(&report.name);
             if is_news {
-                chronicle.note(now, format!("proxy {} came", report.name));
+                chronicle.note(now, format!("proxy {} connected", report.name));
             }
             let known =
                 Known { name: report.name.clone(), heard: now, is_connected: true, is_ending: report.is_ending };
@@ -123,6 +123,6 @@ mod tests {
         assert_eq!(look(&mut known, &["d"], 13, 13), ["a Ended", "c Gone", "d Heard"]);
         assert_eq!(look(&mut known, &["d"], 700, 700), ["d Heard"]);
         let events: Vec<_> = chronicle.events(4, at(700)).into_iter().map(|event| event.says).collect();
-        assert_eq!(events, ["proxy d came", "proxy c gone", "proxy b gone", "proxy a ended"]);
+        assert_eq!(events, ["proxy d connected", "proxy c gone", "proxy b gone", "proxy a ended"]);
     }
 }

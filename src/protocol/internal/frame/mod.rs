@@ -149,7 +149,7 @@ pub enum FrameError {
     #[error("frame of {0} bytes, more than a piece may have")]
     Oversized(usize),
     /// A fragment of one message arrived between the fragments of another.
-    #[error("a message was cut by another one")]
+    #[error("a message was interrupted by another one")]
     Interleaved,
     #[error("message of more than {0} bytes")]
     MessageTooLong(usize),

@@ -203,7 +203,7 @@ impl ClusterView {
         };
         let sees_otherwise = self.reports.iter().find(|(_, report)| !knows(report));
         if let Some((other, _)) = sees_otherwise {
-            return Some(format!("{} does not know of the failover", name(other)));
+            return Some(format!("{} has not seen the failover yet", name(other)));
         }
         (!self.is_in_step(old, new)).then(|| format!("{}, which was the master, has not caught up yet", name(old)))
     }
@@ -297,7 +297,7 @@ ffff 127.0.0.9:7009@17009 handshake - 0 0 0 connected
         assert_eq!(missing(after.clone()), None);
         let mixed = |numbers: [usize; 3]| (0..3).map(|n| [&before, &after][numbers[n]][n].clone()).collect::<Vec<_>>();
         assert!(missing(mixed([0, 1, 1])).unwrap().contains("does not follow"));
-        assert!(missing(mixed([1, 1, 0])).unwrap().contains("127.0.0.3:7000 does not know of the failover"));
+        assert!(missing(mixed([1, 1, 0])).unwrap().contains("127.0.0.3:7000 has not seen the failover yet"));
         let mut syncing = after.clone();
         syncing[0].replication.follows = false;
         assert!(missing(syncing).unwrap().contains("has not caught up yet"));
