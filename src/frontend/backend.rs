@@ -217,6 +217,11 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     /// Called when a client disconnects, after all of its requests are freed.
     fn client_leaves(frontend: &mut Frontend<Self>, client: ClientId);
 
+    /// Whether [`Self::settle`] has work to do.
+    fn has_deferred_work(&self) -> bool {
+        false
+    }
+
     /// Does the work that this turn has unblocked.
     fn settle(frontend: &mut Frontend<Self>);
 

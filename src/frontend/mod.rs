@@ -19,6 +19,7 @@ pub mod backend;
 pub mod capabilities;
 pub mod commands;
 pub mod connection;
+mod env;
 pub mod limits;
 pub mod protocols;
 pub mod routing;
@@ -40,6 +41,7 @@ pub use commands::{
 };
 pub use connection::client::{ClientId, ClientRef};
 pub use connection::session::Session;
+pub use env::Env;
 pub use protocols::codec::ClientProtocol;
 pub use stats::server_stats::{ClientView, ConnectionInfo, ServerStats};
 pub use transaction::Transaction;
@@ -53,6 +55,7 @@ use self::connection::monitor::Monitors;
 use self::connection::pause::ClientPause;
 use self::connection::table::ClientTable;
 use self::limits::WorkerLimits;
+use self::protocols::beanstalk::expire_held_jobs;
 use self::routing::request::Requests;
 use self::stats::load::holds::Holds;
 use self::stats::load::sampling::RequestSampler;
@@ -134,31 +137,31 @@ pub enum Action {
     Export(ClientRef, connection::sync::SyncWish),
 }
 
-/// One worker's clients, and the backend that serves them.
+/// The actions that the shell has not taken yet. Only the shell can remove one.
+#[derive(Debug, Default)]
+pub struct Actions(Vec<Action>);
+
+impl Actions {
+    pub fn push(&mut self, action: Action) {
+        self.0.push(action);
+    }
+}
+
+/// One worker's clients, and the backend that serves them. A backend sees only the fields that are `pub(crate)`.
 #[derive(Debug)]
 pub struct Frontend<B: Backend> {
     /// Executes the requests that need a shard.
     pub(crate) backend: B,
-    pub(crate) settings: Settings,
-    pub(crate) stats: Arc<WorkerStats>,
-    pub(crate) process: Arc<Process>,
-    /// The state behind `CONFIG` and `SLOWLOG`, and what is reported to clients about the backend servers.
-    pub(crate) server_state: Arc<ServerState>,
-    /// The time that the shell last supplied.
-    pub(crate) now: Moment,
-    /// The wall clock and the monotonic time at the last tick.
-    wall: (LogTime, Moment),
+    pub(crate) env: Env,
     pub(crate) clients: ClientTable<B>,
     /// All unanswered requests.
     pub(crate) requests: Requests<B>,
     /// The totals that limit how many requests are accepted.
     pub(crate) backpressure: Backpressure,
-    /// The memory of all clients' transactions.
-    pub(crate) transactions: TransactionMemory,
+    pub(crate) actions: Actions,
+    transactions: TransactionMemory,
     parsing: Parsing,
     monitors: Monitors,
-    /// Whether the backend has deferred work for [`Backend::settle`].
-    pub(crate) recheck: bool,
     peer_views: PeerViews,
     pause: ClientPause,
     guard: Guard,
@@ -166,15 +169,11 @@ pub struct Frontend<B: Backend> {
     offers: scripts::ShareQueue,
     sampler: RequestSampler,
     holds: Holds,
-    slow_from: Option<Duration>,
     next_deadline_scan: Moment,
-    /// Pending actions for the shell.
-    pub(crate) actions: Vec<Action>,
 }
 
 impl<B: Backend> Frontend<B> {
     pub fn new(settings: Settings, shared: Shared, now: Moment) -> Self {
-        let Shared { stats, process, server_state } = shared;
         let backend = B::new(&settings, now);
         let nobody = Session::new(0, ReadLevel::Session, now);
         let clients = ClientTable::new(Client::new(nobody, backend.new_client(), now));
@@ -182,34 +181,26 @@ impl<B: Backend> Frontend<B> {
             backend,
             sampler: RequestSampler::new(settings.seed),
             backpressure: Backpressure::new(settings.limits),
-            settings,
-            stats,
-            guard: Guard::new(process.access.users(), now),
-            process,
-            slow_from: slow_from(&server_state),
-            server_state,
-            now,
-            wall: (LogTime(0), now),
+            guard: Guard::new(shared.process.access.users(), now),
+            env: Env::new(settings, shared, now),
             clients,
             requests: Requests::default(),
             transactions: TransactionMemory::default(),
             parsing: Parsing::default(),
             monitors: Monitors::default(),
-            recheck: false,
             peer_views: PeerViews::default(),
             holds: Holds::default(),
             offers: scripts::ShareQueue::default(),
             pause: ClientPause::default(),
             registry: scripts::RegistryView::default(),
             next_deadline_scan: now,
-            actions: Vec::new(),
+            actions: Actions::default(),
         }
     }
 
     /// Sets the current time. Called once per turn, before any input is passed in.
     pub fn at(&mut self, now: Moment) {
-        self.now = now;
-        self.slow_from = slow_from(&self.server_state);
+        self.env.refresh(now);
     }
 
     pub fn client_count(&self) -> usize {
@@ -219,6 +210,11 @@ impl<B: Backend> Frontend<B> {
     /// Whether all clients are gone and no request to a shard is outstanding.
     pub fn is_drained(&self) -> bool {
         self.client_count() == 0 && self.requests.used() == 0
+    }
+
+    /// The memory of all clients' transactions.
+    pub const fn transaction_bytes(&self) -> usize {
+        self.transactions.bytes()
     }
 
     pub const fn dirty_count(&self) -> usize {
@@ -236,17 +232,17 @@ impl<B: Backend> Frontend<B> {
     }
 
     pub fn take_actions(&mut self) -> Vec<Action> {
-        std::mem::take(&mut self.actions)
+        std::mem::take(&mut self.actions.0)
     }
 
     pub fn has_actions(&self) -> bool {
-        !self.actions.is_empty()
+        !self.actions.0.is_empty()
     }
 
     /// Whether [`Self::settle`] or the shell has more to do.
     #[inline]
     pub fn is_unsettled(&self) -> bool {
-        self.clients.has_resumable() || !self.actions.is_empty() || self.recheck
+        self.clients.has_resumable() || self.has_actions() || self.backend.has_deferred_work()
     }
 
     pub fn tick_rate(&self) -> TickRate {
@@ -265,25 +261,24 @@ impl<B: Backend> Frontend<B> {
         while let Some(id) = self.clients.next_dismissed() {
             self.close_client(id);
         }
-        while let Some(id) = self.clients.next_resumed(&self.stats) {
+        while let Some(id) = self.clients.next_resumed(&self.env.stats) {
             self.resume_client(id);
         }
     }
 
     /// Runs the timers: deadlines, slow readers, and the backend's periodic work.
     pub fn tick(&mut self, now: Moment, wall: LogTime) {
-        self.at(now);
-        self.wall = (wall, now);
+        self.env.tick(now, wall);
         B::tick(self);
-        self.guard.tick(&mut self.clients, &self.process.access, now);
+        self.guard.tick(&mut self.clients, &self.env.process.access, now);
         if now >= self.next_deadline_scan {
             self.next_deadline_scan = now + DEADLINE_SCAN;
             B::expire(self);
             self.watch_readers();
             self.close_idle_clients();
-            self.monitors.prune(&mut self.clients, &self.server_state);
+            self.monitors.prune(&mut self.clients, &self.env.server_state);
             self.flush_if_due();
-            self.expire_held_jobs();
+            expire_held_jobs(&mut self.clients, &self.env);
             self.tick_offers();
             self.report();
         }
@@ -291,16 +286,11 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn report(&self) {
-        let stats = &self.stats;
+        let stats = &self.env.stats;
         stats.connections.set(self.client_count() as u64);
         stats.in_flight.set(self.requests.used() as u64);
         stats.waiting.set(self.backpressure.waiting().0 as u64);
-        stats.transaction_bytes.set(self.transactions.bytes() as u64);
+        stats.transaction_bytes.set(self.transaction_bytes() as u64);
         self.backend.report(stats);
     }
-}
-
-/// The slow log threshold, or `None` if `CONFIG SET` has disabled the log.
-fn slow_from(server_state: &ServerState) -> Option<Duration> {
-    server_state.parameters.slow_from_microseconds().map(Duration::from_micros)
 }

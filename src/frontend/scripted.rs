@@ -86,7 +86,7 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
     }
 
     fn end_wait(frontend: &mut Frontend<Self>, client: ClientId, _: CancelHow) {
-        let request = frontend.clients[client].blocked.expect("it waits");
+        let request = frontend.clients[client].blocked().expect("it waits");
         frontend.answer(request, b"*-1\r\n", None);
     }
 

@@ -68,12 +68,12 @@ fn a_client_goes_on_when_there_is_room_again() {
     side.say("GET a\r\nGET b\r\nGET c\r\n");
     assert_eq!(side.frontend.backend.launched.len(), 2);
     assert!(!side.frontend.wants_input(side.client));
-    assert_eq!(side.frontend.stats.stalled.get(), 1);
+    assert_eq!(side.frontend.env.stats.stalled.get(), 1);
     side.answer(0, b"$-1\r\n");
     assert_eq!(side.frontend.backend.launched.len(), 2, "the third was taken");
     side.answer(0, b"$-1\r\n");
     assert!(side.frontend.wants_input(side.client));
-    assert_eq!(side.frontend.stats.stalled.get(), 0);
+    assert_eq!(side.frontend.env.stats.stalled.get(), 0);
 }
 
 #[test]
@@ -91,10 +91,10 @@ fn a_blocked_client_is_let_go_and_then_its_next_request_is_taken() {
     let mut side = Side::new(WorkerLimits::default());
     side.say("BLPOP a 0\r\n");
     side.say("PING\r\n");
-    assert_eq!((side.heard(), side.frontend.stats.clients_blocked.get()), (String::new(), 1));
+    assert_eq!((side.heard(), side.frontend.env.stats.clients_blocked.get()), (String::new(), 1));
     side.frontend.unblock(1, CancelHow::Timeout);
     side.frontend.settle();
-    assert_eq!((side.heard().as_str(), side.frontend.stats.clients_blocked.get()), ("*-1\r\n+PONG\r\n", 0));
+    assert_eq!((side.heard().as_str(), side.frontend.env.stats.clients_blocked.get()), ("*-1\r\n+PONG\r\n", 0));
 }
 
 #[test]

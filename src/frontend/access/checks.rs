@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::audit::{Incident, tell_incident};
+use super::audit::Incident;
 use super::{Seat, User, UsersSource};
 use crate::cluster_view::AUDIT;
 use crate::frontend::capabilities::{Capabilities, Capability, Subscribers};
-use crate::frontend::commands::local::connection_info;
 use crate::frontend::connection::client::Client;
 use crate::frontend::{Backend, ClientId, Frontend, Taken};
-use crate::protocol::access::{Denial, denial_in_script};
+use crate::net::Moment;
+use crate::protocol::access::Denial;
 use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::errors;
 use crate::protocol::resp::request::{Args, parse_array};
@@ -17,15 +17,10 @@ use crate::topology::config::{DEFAULT_USER, UserList};
 
 /// An unauthenticated client with more unread output than this is no longer read.
 const UNREAD_BYTES_MAX: usize = 16 * 1024;
+
 impl<B: Backend> Frontend<B> {
     pub fn has_users(&self) -> bool {
-        self.guard.users().source == UsersSource::Listed
-    }
-
-    /// Whether a client has to log in before it may do anything.
-    #[inline]
-    pub(in crate::frontend) fn lacks_login(&self, id: ClientId) -> bool {
-        self.clients[id].session.seat().is_none() && self.guard.users().needs_login
+        self.guard.has_users()
     }
 
     /// Checks a request. Returns `None` if it may proceed, and otherwise whether it was refused or postponed.
@@ -38,7 +33,7 @@ impl<B: Backend> Frontend<B> {
     ) -> Option<Taken> {
         let client = &mut self.clients[id];
         let Some(seat) = client.session.seat_mut() else { return self.intercept_anonymous(id, spec, args) };
-        if let Some(turn) = seat.waits_until(self.now) {
+        if let Some(turn) = seat.waits_until(self.env.now) {
             self.guard.throttle(client.reference(id), turn);
             return Some(Taken::Later);
         }
@@ -48,14 +43,6 @@ impl<B: Backend> Frontend<B> {
             }
             Ok(()) => None,
             Err(denial) => Some(self.deny(id, spec, args, Some(denial))),
-        }
-    }
-
-    /// Keeps the rate limit reservation of a postponed request, so that it counts only once although it is checked again.
-    #[cold]
-    pub(in crate::frontend) fn keep_turn(&mut self, id: ClientId) {
-        if let Some(seat) = self.clients[id].session.seat_mut() {
-            seat.turn.get_or_insert(self.now);
         }
     }
 
@@ -79,7 +66,7 @@ impl<B: Backend> Frontend<B> {
             return Some(self.refuse(id, spec, errors::TOO_MANY_CLIENTS));
         };
         client.session.set_seat(Some(seat));
-        self.process.access.without_login.note(client.address.map(|address| address.ip()), self.now);
+        self.env.process.access.without_login.note(client.ip(), self.env.now);
         self.intercept(id, spec, args)
     }
 
@@ -104,7 +91,7 @@ impl<B: Backend> Frontend<B> {
     #[cold]
     fn deny(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>, denial: Option<Denial>) -> Taken {
         let session = &mut self.clients[id].session;
-        session.note(spec, self.now);
+        session.note(spec, self.env.now);
         let user = &session.seat().expect("only a user is denied").user;
         user.count_denial();
         let error =
@@ -112,12 +99,12 @@ impl<B: Backend> Frontend<B> {
         let (reason, object) = denial.unwrap_or(Denial::Command).object(spec, args);
         let context = if session.in_multi() { "multi" } else { "toplevel" };
         let incident = Incident::new(reason, context, object, user.config.name.as_bytes());
-        self.record(id, incident);
+        self.guard.record(&self.clients[id], incident, &self.env);
         self.refuse(id, spec, &error)
     }
 
     fn refuse(&mut self, id: ClientId, spec: &CommandSpec, error: &str) -> Taken {
-        self.stats.command_stats.refused(spec.row());
+        self.env.stats.command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {
             return self.refuse_known(id, error);
         }
@@ -125,45 +112,9 @@ impl<B: Backend> Frontend<B> {
         self.refuse_known(id, &errors::exec_abort(error))
     }
 
-    /// Records a script's error reply if it is an ACL denial.
-    #[cold]
-    pub(in crate::frontend) fn script_failed(&self, id: ClientId, reply: &[u8]) {
-        if let (Some(seat), Some((reason, object))) = (self.clients[id].session.seat(), denial_in_script(reply)) {
-            seat.user.count_denial();
-            self.record(id, Incident::new(reason, "lua", object, seat.user.config.name.as_bytes()));
-        }
-    }
-
-    /// Records a failed login, and throttles the client if failures are too frequent.
-    pub(in crate::frontend) fn login_failed(&mut self, id: ClientId, incident: Incident) {
-        self.record(id, incident);
-        let client = &self.clients[id];
-        if client.session.seat().is_none() {
-            self.guard.count_failed_login(client.reference(id), self.now);
-        }
-    }
-
-    fn record(&self, id: ClientId, incident: Incident) {
-        let client = &self.clients[id];
-        let view = client.session.view(&connection_info(client), self.now);
-        let entries_max = self.server_state.parameters.value("acllog-max-len").parse().unwrap_or(usize::MAX);
-        if let Some(entry) = self.process.access.log.push(incident, &view.line, self.wall(), entries_max) {
-            tell_incident(&entry, self.guard.users(), &view.address);
-        }
-    }
-
-    /// Writes an admin command to the audit log, without its arguments, which may be secrets.
-    pub(in crate::frontend) fn audit_command(&self, id: ClientId, spec: &CommandSpec) {
-        if spec.flags.has(Flag::Admin) && self.has_users() {
-            let client = &self.clients[id];
-            let (user, address) = (client.session.user_name(), connection_info(client).address);
-            tracing::info!(target: AUDIT, user, client = address, command = spec.name, "admin command");
-        }
-    }
-
     /// Switches to the users of this file version. `read` returns them, or `None` if they cannot be parsed.
     pub fn follow_users(&mut self, version: u64, read: impl FnOnce() -> Option<UserList>) {
-        if !self.guard.adopt(version, &self.process.access, read, &mut self.clients) {
+        if !self.guard.adopt(version, &self.env.process.access, read, &mut self.clients) {
             return;
         }
         let ousted: Vec<ClientId> = self.clients.select(|_| true).into_iter().filter(|id| !self.reseat(*id)).collect();
@@ -204,7 +155,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether the user's rights still allow the client's blocking command, tracked prefixes and subscriptions.
     fn may_stay(&self, id: ClientId, user: &User) -> bool {
-        let may_wait = self.clients[id].blocked.is_none_or(|request| {
+        let may_wait = self.clients[id].blocked().is_none_or(|request| {
             let (body, mut spans) = (self.requests[request].body(), Vec::new());
             parse_array(body, &mut spans).is_ok() && {
                 let args = Args::new(body, &spans);
@@ -217,10 +168,18 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
+/// Keeps the rate limit reservation of a postponed request, so that it counts only once although it is checked again.
+#[cold]
+pub fn keep_turn<B: Backend>(client: &mut Client<B>, now: Moment) {
+    if let Some(seat) = client.session.seat_mut() {
+        seat.turn.get_or_insert(now);
+    }
+}
+
 /// Whether an unauthenticated client must read its replies before more requests are accepted. It is rechecked when it does.
 #[cold]
 pub fn must_read_first<B: Backend>(client: &Client<B>) -> bool {
-    client.output.waiting_bytes() > UNREAD_BYTES_MAX
+    client.output().waiting_bytes() > UNREAD_BYTES_MAX
 }
 
 /// Whether a request must wait for the accepted users even if the process's own file, which may be stale, has none.

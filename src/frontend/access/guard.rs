@@ -1,14 +1,19 @@
-//! One worker's access control state: the users that it knows, and the clients that it throttles.
+//! One worker's access control state: the users that it knows, the clients that it throttles, and the incidents that it records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::audit::{Incident, tell_incident};
 use super::rate::RateLimiter;
-use super::{AccessControl, Users};
+use super::{AccessControl, Users, UsersSource};
+use crate::cluster_view::AUDIT;
+use crate::frontend::connection::client::Client;
 use crate::frontend::connection::table::ClientTable;
-use crate::frontend::{Backend, ClientRef};
+use crate::frontend::{Backend, ClientId, ClientRef, Env, Session};
 use crate::net::Moment;
+use crate::protocol::access::denial_in_script;
+use crate::protocol::command::{CommandSpec, Flag};
 use crate::topology::config::UserList;
 
 /// Above this rate, a connection whose login failed is throttled. Other connections are not affected.
@@ -35,6 +40,15 @@ impl Guard {
         &self.users
     }
 
+    pub fn has_users(&self) -> bool {
+        self.users.source == UsersSource::Listed
+    }
+
+    /// Whether a client has to log in before it may do anything.
+    pub fn lacks_login(&self, session: &Session) -> bool {
+        session.seat().is_none() && self.users.needs_login
+    }
+
     /// Whether any client is throttled, and so waits for a tick.
     pub fn throttles_any(&self) -> bool {
         !self.throttled.is_empty()
@@ -48,11 +62,40 @@ impl Guard {
         self.throttled.insert(client, until);
     }
 
-    /// Throttles the client if logins fail too frequently.
-    pub(super) fn count_failed_login(&mut self, client: ClientRef, now: Moment) {
-        if let Some(turn) = self.failed_logins.reserve(FAILED_LOGINS_PER_SECOND, now) {
+    /// Records a failed login, and throttles the client if failures are too frequent.
+    pub fn login_failed<B: Backend>(&mut self, id: ClientId, client: &Client<B>, incident: Incident, env: &Env) {
+        self.record(client, incident, env);
+        if client.session.seat().is_none()
+            && let Some(turn) = self.failed_logins.reserve(FAILED_LOGINS_PER_SECOND, env.now)
+        {
             // Cap the delay: connections that close instead of waiting would push the reservations far into the future.
-            self.throttle(client, turn.min(now + Duration::from_secs(1)));
+            self.throttle(client.reference(id), turn.min(env.now + Duration::from_secs(1)));
+        }
+    }
+
+    /// Records a script's error reply if it is an ACL denial.
+    #[cold]
+    pub fn script_failed<B: Backend>(&self, client: &Client<B>, reply: &[u8], env: &Env) {
+        if let (Some(seat), Some((reason, object))) = (client.session.seat(), denial_in_script(reply)) {
+            seat.user.count_denial();
+            self.record(client, Incident::new(reason, "lua", object, seat.user.config.name.as_bytes()), env);
+        }
+    }
+
+    /// Adds an incident to the ACL log and the audit log.
+    pub(super) fn record<B: Backend>(&self, client: &Client<B>, incident: Incident, env: &Env) {
+        let view = client.view(env.now);
+        let entries_max = env.server_state.parameters.value("acllog-max-len").parse().unwrap_or(usize::MAX);
+        if let Some(entry) = env.process.access.log.push(incident, &view.line, env.wall(), entries_max) {
+            tell_incident(&entry, &self.users, &view.address);
+        }
+    }
+
+    /// Writes an admin command to the audit log, without its arguments, which may be secrets.
+    pub fn audit_command<B: Backend>(&self, client: &Client<B>, spec: &CommandSpec) {
+        if spec.flags.has(Flag::Admin) && self.has_users() {
+            let (user, address) = (client.session.user_name(), client.address());
+            tracing::info!(target: AUDIT, user, client = address, command = spec.name, "admin command");
         }
     }
 
@@ -70,7 +113,7 @@ impl Guard {
             self.next_visitor_scan = now + VISITOR_SCAN;
             let clients = clients.connected().map(|(_, client)| client);
             let unnamed = clients.filter(|client| client.session.seat().is_some_and(|seat| seat.password.is_none()));
-            access.without_login.note(unnamed.filter_map(|client| Some(client.address?.ip())), now);
+            access.without_login.note(unnamed.filter_map(Client::ip), now);
         }
     }
 

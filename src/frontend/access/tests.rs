@@ -45,9 +45,9 @@ impl Side {
     }
 
     fn connect(&mut self) -> ClientId {
-        let id = self.0.stats.connections_taken.get() + 1;
+        let id = self.0.env.stats.connections_taken.get() + 1;
         self.0.client_opened(
-            Session::new(id, ReadLevel::Session, self.0.now),
+            Session::new(id, ReadLevel::Session, self.0.env.now),
             Some(([10, 0, 0, id as u8], 1).into()),
             None,
         )
@@ -76,7 +76,7 @@ impl Side {
     }
 
     fn pass(&mut self, ms: u64) {
-        self.0.tick(self.0.now + Duration::from_millis(ms), LogTime(1));
+        self.0.tick(self.0.env.now + Duration::from_millis(ms), LogTime(1));
         self.0.settle();
     }
 
@@ -85,7 +85,7 @@ impl Side {
     }
 
     fn report(&self) -> UsersReport {
-        self.0.process.access.report(self.0.now)
+        self.0.env.process.access.report(self.0.env.now)
     }
 }
 
@@ -207,8 +207,8 @@ fn logins_that_fail_in_a_row_wait_and_nobody_else_does() {
     let guesses: Vec<String> = (0..5000).map(|number| format!("AUTH u{number} x")).collect();
     side.ask(guesser, &guesses.join(";"));
     while !side.heard(guesser).is_empty() {}
-    let failed = |side: &Side| side.0.process.access.log.total("auth");
-    assert_eq!((failed(&side), side.0.process.access.log.newest(1000).len()), (402, 128));
+    let failed = |side: &Side| side.0.env.process.access.log.total("auth");
+    assert_eq!((failed(&side), side.0.env.process.access.log.newest(1000).len()), (402, 128));
     side.log_in("shop one");
     side.pass(20);
     assert_eq!(failed(&side), 442);

@@ -1,22 +1,19 @@
 //! Runs the connection and process [`commands`](crate::frontend::commands), which need no shard, and applies their side effects: killing
 //! clients, pausing, and collecting client lists from other workers.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::peer_views::caller_info;
 use super::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
 use crate::frontend::capabilities::{Capabilities, Capability, FanOut, PubSub};
-use crate::frontend::connection::client::Client;
 use crate::frontend::connection::pause::ClientPause;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
-use crate::frontend::stats::load::slow::WaitedFor;
+use crate::frontend::stats::load::slow::{WaitedFor, log_slow};
 use crate::frontend::stats::process::Process;
 use crate::frontend::transaction::ReplyPlan;
-use crate::frontend::{
-    Action, Backend, ClientId, ClientRef, ClientView, ConnectionInfo, Frontend, ServerStats, Transaction, slow_from,
-};
+use crate::frontend::{Action, Backend, ClientId, ClientRef, ClientView, Frontend, ServerStats};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, lookup};
 use crate::protocol::internal::identity::CancelHow;
@@ -24,10 +21,10 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, write_array};
-use crate::topology::{DATABASE_NUMBERS, LogTime};
+use crate::topology::DATABASE_NUMBERS;
 
 /// The process information that the commands can query.
-struct Asked<'a, B> {
+struct ProcessView<'a, B> {
     process: &'a Process,
     backend: &'a B,
     now: Moment,
@@ -36,7 +33,7 @@ struct Asked<'a, B> {
     clients: Vec<ClientView>,
 }
 
-impl<B: Backend> ProcessInfo for Asked<'_, B> {
+impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
     fn server_stats(&self) -> ServerStats {
         self.backend.complete(ServerStats { keys: self.keys.clone(), ..self.process.server_stats() })
     }
@@ -63,11 +60,6 @@ impl<B: Backend> ProcessInfo for Asked<'_, B> {
 }
 
 impl<B: Backend> Frontend<B> {
-    /// The connections of this worker.
-    pub fn views(&self) -> Vec<ClientView> {
-        self.clients.connected().map(|(_, client)| client.session.view(&connection_info(client), self.now)).collect()
-    }
-
     /// Delivers the other workers' connection lists to the client that requested them.
     pub fn take_views(&mut self, client: ClientRef, views: Vec<ClientView>) {
         if self.clients.find(client).is_some() {
@@ -76,31 +68,10 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// If the other workers' connection lists are missing for a client, requests them and returns `true`.
-    pub(in crate::frontend) fn must_collect_views(&mut self, id: ClientId) -> bool {
-        let client = self.clients.reference(id);
-        let is_missing = self.settings.workers > 1 && self.peer_views.get(client.serial).is_none();
-        if is_missing {
-            self.actions.push(Action::CollectViews(client));
-        }
-        is_missing
-    }
-
-    /// This worker's connections and any collected from other workers, with an up-to-date entry for the caller.
-    fn all_views(&self, id: ClientId, args: Args<'_>) -> Vec<ClientView> {
-        let client = &self.clients[id];
-        let mut clients = self.views();
-        clients.retain(|view| view.id != client.serial);
-        clients.push(client.session.view(&asking(client, args), self.now));
-        clients.extend_from_slice(self.peer_views.get(client.serial).unwrap_or_default());
-        clients.sort_unstable_by_key(|view| view.id);
-        clients
-    }
-
     /// Answers a connection command.
     pub(in crate::frontend) fn answer_here(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) {
         let mut reply = self.clients.take_buffer();
-        let action = self.ask_here(id, spec, args, DatabaseKeys::default(), &mut reply);
+        let action = self.execute_here(id, spec, args, DatabaseKeys::default(), &mut reply);
         self.peer_views.forget(self.clients[id].serial);
         if self.backend.with_blanks().is_some() {
             let request = self.claim(id, spec, 0);
@@ -114,7 +85,7 @@ impl<B: Backend> Frontend<B> {
             self.reply_here(id, |out| out.extend_from_slice(&reply));
             self.clients.recycle(reply);
         }
-        self.carry_out(id, action);
+        self.apply_action(id, action);
         self.account_transaction(id);
     }
 
@@ -130,11 +101,11 @@ impl<B: Backend> Frontend<B> {
         if spec.id == CommandId::Monitor {
             return ReplyWriter::new(out, false).error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
-        let action = self.ask_here(id, spec, args, keys, out);
-        self.carry_out(id, action);
+        let action = self.execute_here(id, spec, args, keys, out);
+        self.apply_action(id, action);
     }
 
-    fn ask_here(
+    fn execute_here(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -142,23 +113,27 @@ impl<B: Backend> Frontend<B> {
         keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
-        self.audit_command(id, spec);
-        let clients = if needs_views(spec, args) { self.all_views(id, args) } else { Vec::new() };
-        let action = self.carry_out_for(id, spec, args, (clients, keys), out);
+        self.guard.audit_command(&self.clients[id], spec);
+        let clients = if needs_views(spec, args) {
+            self.peer_views.merged(&self.clients, id, args, self.env.now)
+        } else {
+            Vec::new()
+        };
+        let action = self.execute_command(id, spec, args, (clients, keys), out);
         if action == ConnectionAction::Messages
             && let Some(pubsub) = B::PubSub::SUPPORT
         {
             pubsub.execute(self, id, spec, args, out);
         }
         // The command may have changed the threshold. Its own duration is below the clock's resolution.
-        self.slow_from = slow_from(&self.server_state);
-        if self.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
-            self.keep_slow(id, args, Duration::ZERO, (WaitedFor::Proxy, None));
+        self.env.refresh(self.env.now);
+        if self.env.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
+            log_slow(&self.clients[id], args, Duration::ZERO, (WaitedFor::Proxy, None), &self.env);
         }
         action
     }
 
-    fn carry_out_for(
+    fn execute_command(
         &mut self,
         id: ClientId,
         spec: &'static CommandSpec,
@@ -166,28 +141,24 @@ impl<B: Backend> Frontend<B> {
         (clients, keys): (Vec<ClientView>, DatabaseKeys),
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
-        let wall = self.wall();
-        let process_info = Asked { process: &self.process, backend: &self.backend, now: self.now, keys, clients };
+        let wall = self.env.wall();
+        let process_info =
+            ProcessView { process: &self.env.process, backend: &self.backend, now: self.env.now, keys, clients };
         let client = &mut self.clients[id];
-        let connection_info = asking(client, args);
+        let connection_info = caller_info(client, args);
         let context = Context {
-            server_state: &self.server_state,
+            server_state: &self.env.server_state,
             process_info: &process_info,
             users: self.guard.users(),
-            access: &self.process.access,
+            access: &self.env.process.access,
             connection_info: &connection_info,
-            now: self.now,
+            now: self.env.now,
             wall,
         };
         answer(spec, args, &mut client.session, &context, out)
     }
 
-    pub(in crate::frontend) fn wall(&self) -> LogTime {
-        let (then, read) = self.wall;
-        LogTime(then.0.saturating_add(self.now.since(read).as_millis() as u64))
-    }
-
-    fn carry_out(&mut self, id: ClientId, action: ConnectionAction) {
+    fn apply_action(&mut self, id: ClientId, action: ConnectionAction) {
         match action {
             ConnectionAction::None | ConnectionAction::Messages => {}
             ConnectionAction::Close => self.clients.close_after_replies(id),
@@ -199,16 +170,18 @@ impl<B: Backend> Frontend<B> {
             }
             ConnectionAction::Pause { until, writes_only } => self.actions.push(Action::Pause(until, writes_only)),
             ConnectionAction::Unblock { id: serial, how } => self.actions.push(Action::Unblock(serial, how)),
-            ConnectionAction::LoginFailed(incident) => self.login_failed(id, incident),
-            ConnectionAction::Monitor => self.monitors.add(id, &mut self.clients, &self.server_state),
-            ConnectionAction::Unpause => self.actions.push(Action::Pause(self.now, false)),
-            ConnectionAction::ResetStatistics => self.process.reset_statistics(),
+            ConnectionAction::LoginFailed(incident) => {
+                self.guard.login_failed(id, &self.clients[id], incident, &self.env)
+            }
+            ConnectionAction::Monitor => self.monitors.add(id, &mut self.clients, &self.env.server_state),
+            ConnectionAction::Unpause => self.actions.push(Action::Pause(self.env.now, false)),
+            ConnectionAction::ResetStatistics => self.env.process.reset_statistics(),
         }
     }
 
     /// Closes the clients with these serial numbers, except those that are already closing.
     pub fn kill(&mut self, serials: &[u64]) {
-        let killed = self.clients.select(|client| serials.contains(&client.serial) && !client.closing);
+        let killed = self.clients.select(|client| serials.contains(&client.serial) && !client.is_closing());
         killed.into_iter().for_each(|id| self.close_client(id));
     }
 
@@ -217,20 +190,9 @@ impl<B: Backend> Frontend<B> {
         self.pause = ClientPause::new(until, writes_only);
     }
 
-    /// Whether a request has to wait for the end of a pause.
-    #[inline]
-    pub(in crate::frontend) fn is_paused(&self, id: ClientId, spec: &CommandSpec) -> bool {
-        self.pause.holds(self.now, || {
-            let transaction = self.clients[id].session.transaction();
-            spec.is_write()
-                || spec.publishes()
-                || spec.id == CommandId::Exec && transaction.is_some_and(Transaction::writes)
-        })
-    }
-
     /// `CLIENT UNBLOCK`: unblocks the client with this serial number, if it belongs to this worker.
     pub fn unblock(&mut self, serial: u64, how: CancelHow) {
-        for id in self.clients.select(|client| client.serial == serial && client.blocked.is_some()) {
+        for id in self.clients.select(|client| client.serial == serial && client.blocked().is_some()) {
             B::end_wait(self, id, how);
         }
     }
@@ -269,8 +231,8 @@ impl<B: Backend> Frontend<B> {
             return self.merge_here(key, plan, &request, &keys, out);
         }
         if let Some((spec, args)) = command_of(&request, &mut Vec::new()) {
-            let action = self.carry_out_for(key, spec, args, (Vec::new(), keys), out);
-            self.carry_out(key, action);
+            let action = self.execute_command(key, spec, args, (Vec::new(), keys), out);
+            self.apply_action(key, action);
         }
     }
 }
@@ -290,25 +252,4 @@ pub(in crate::frontend) fn is_secret(spec: &CommandSpec, args: Args<'_>) -> bool
         CommandId::Config => (2..args.len()).any(|at| secrets.iter().any(|secret| args.is(at, secret))),
         _ => false,
     }
-}
-
-/// The connection info of the calling client. Only the current request counts as its input.
-fn asking<B: Backend>(client: &Client<B>, args: Args<'_>) -> ConnectionInfo {
-    ConnectionInfo { input_bytes: args.bytes().len(), ..connection_info(client) }
-}
-
-/// A client's connection info.
-pub(in crate::frontend) fn connection_info<B: Backend>(client: &Client<B>) -> ConnectionInfo {
-    ConnectionInfo {
-        address: text(client.address),
-        local_address: text(client.local_address),
-        descriptor: 0,
-        input_bytes: client.input.len(),
-        output_bytes: client.output.waiting_bytes(),
-        is_blocked: client.blocked.is_some(),
-    }
-}
-
-pub(in crate::frontend) fn text(address: Option<SocketAddr>) -> String {
-    address.map_or_else(|| "unknown:0".to_owned(), |address| address.to_string())
 }

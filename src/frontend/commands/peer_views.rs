@@ -1,6 +1,10 @@
 //! The other workers' connection lists, which `CLIENT LIST` and similar commands need.
 
-use crate::frontend::ClientView;
+use crate::frontend::connection::client::Client;
+use crate::frontend::connection::table::ClientTable;
+use crate::frontend::{Action, Actions, Backend, ClientId, ClientRef, ClientView, ConnectionInfo, Env};
+use crate::net::Moment;
+use crate::protocol::resp::request::Args;
 
 /// The lists that have arrived, by the serial number of the client that requested them.
 #[derive(Debug, Default)]
@@ -12,12 +16,42 @@ impl PeerViews {
         self.0.push((serial, views));
     }
 
-    pub fn get(&self, serial: u64) -> Option<&[ClientView]> {
+    fn get(&self, serial: u64) -> Option<&[ClientView]> {
         self.0.iter().find(|(client, _)| *client == serial).map(|(_, views)| &views[..])
+    }
+
+    /// If the other workers' lists are missing for a client, requests them and returns `true`.
+    pub fn must_collect(&self, client: ClientRef, env: &Env, actions: &mut Actions) -> bool {
+        let is_missing = env.settings.workers > 1 && self.get(client.serial).is_none();
+        if is_missing {
+            actions.push(Action::CollectViews(client));
+        }
+        is_missing
+    }
+
+    /// This worker's connections and any collected from other workers, with an up-to-date entry for the caller.
+    pub fn merged<B: Backend>(
+        &self,
+        clients: &ClientTable<B>,
+        id: ClientId,
+        args: Args<'_>,
+        now: Moment,
+    ) -> Vec<ClientView> {
+        let (caller, mut views) = (&clients[id], clients.views(now));
+        views.retain(|view| view.id != caller.serial);
+        views.push(caller.session.view(&caller_info(caller, args), now));
+        views.extend_from_slice(self.get(caller.serial).unwrap_or_default());
+        views.sort_unstable_by_key(|view| view.id);
+        views
     }
 
     /// Discards a client's list, which is stale after one use.
     pub fn forget(&mut self, serial: u64) {
         self.0.retain(|(client, _)| *client != serial);
     }
+}
+
+/// The connection info of the calling client. Only the current request counts as its input.
+pub fn caller_info<B: Backend>(client: &Client<B>, args: Args<'_>) -> ConnectionInfo {
+    ConnectionInfo { input_bytes: args.bytes().len(), ..client.connection_info() }
 }

@@ -63,9 +63,9 @@ impl Backpressure {
     pub(super) fn has_room<B: Backend>(&self, client: &Client<B>, now: Moment) -> bool {
         let limits = &self.limits;
         client.window.has_room()
-            && client.awaited == 0
+            && !client.awaits_answer()
             && (!client.draining || client.is_answered())
-            && client.in_flight_bytes < limits.in_flight_bytes_max
+            && client.in_flight_bytes() < limits.in_flight_bytes_max
             && self.has_output_room(client, now)
             && (client.backlog.is_empty()
                 || self.waiting < limits.waiting_requests_max && self.waiting_bytes < limits.waiting_bytes_max)
@@ -83,7 +83,7 @@ impl Backpressure {
         let limits = &self.limits;
         let room =
             if self.unread_bytes < limits.outputs_bytes_max { UNREAD_BYTES_MAX } else { limits.output_bytes_max };
-        client.output.waiting_bytes() > room || client.in_flight_bytes > 2 * limits.in_flight_bytes_max
+        client.output.waiting_bytes() > room || client.in_flight_bytes() > 2 * limits.in_flight_bytes_max
     }
 
     /// Finds the clients with many unread replies, and updates the total.

@@ -2,15 +2,19 @@
 //!
 //! An idle client owns no buffers. Input and output buffers come from the worker's pool, and return to it when empty.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use super::backpressure::Backlog;
 use super::outbox::Outbox;
 use crate::frontend::limits::window::Window;
 use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{RequestKey, Requests};
-use crate::frontend::{Backend, Session};
+use crate::frontend::{Backend, ClientProtocol, ClientView, ConnectionInfo, Session, Transaction};
 use crate::net::Moment;
+
+/// The most input that is buffered for a blocked client.
+const BLOCKED_INPUT_BYTES_MAX: usize = 64 * 1024;
 
 /// Identifies a connected client within its worker. The ID of a closed client is reused, so keep a [`ClientRef`] to refer to it later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,46 +41,43 @@ pub struct Client<B: Backend> {
     /// The number that `CLIENT ID` returns. It is unique for the lifetime of the process.
     pub serial: u64,
     pub session: Session,
-    pub address: Option<SocketAddr>,
+    address: Option<SocketAddr>,
     /// The proxy's end of the connection.
-    pub local_address: Option<SocketAddr>,
+    local_address: Option<SocketAddr>,
     /// Its wire protocol, with the parser state of a partially received request.
-    pub codec: Codec,
+    pub(in crate::frontend) codec: Codec,
     /// Bytes that are not parsed yet.
-    pub input: Vec<u8>,
+    pub(super) input: Vec<u8>,
     /// The length that `input` must reach before parsing can make progress.
-    pub input_wanted: usize,
-    pub output: Outbox,
-    /// The oldest unanswered request.
-    pub first: RequestKey,
-    /// The newest unanswered request.
-    pub last: RequestKey,
+    pub(in crate::frontend) input_wanted: usize,
+    pub(super) output: Outbox,
+    first: RequestKey,
+    last: RequestKey,
     /// The newest unanswered request that [may stray](crate::frontend::routing::request::Request::may_stray).
-    pub last_unproven: RequestKey,
+    last_unproven: RequestKey,
     /// How many requests are not answered, and how many may be.
     pub window: Window,
     /// The bytes of those requests.
-    pub in_flight_bytes: usize,
+    in_flight_bytes: usize,
     /// Its requests and request parts that cannot be sent yet.
     pub backlog: Backlog,
     /// Whether its next request must wait until all earlier ones are answered.
-    pub draining: bool,
+    pub(in crate::frontend) draining: bool,
     /// The number of answers that must arrive before more of its requests are accepted.
-    pub awaited: u32,
+    awaited: u32,
     /// When its next request started waiting for a slot's owner. Deadlines of the requests that arrived since then count from this time.
-    pub waits_since: Option<Moment>,
+    waits_since: Option<Moment>,
     /// The size of its transaction when last measured.
-    pub transaction_bytes: usize,
+    pub(in crate::frontend) transaction_bytes: usize,
     /// Whether it is on the list of clients with replies to send.
     pub(super) dirty: bool,
     /// Whether backpressure has stopped reading from it.
     pub(super) stalled: bool,
-    /// The blocking request that it is waiting on.
-    pub blocked: Option<RequestKey>,
+    pub(super) blocked: Option<RequestKey>,
     /// Whether it is to be closed when all is answered and sent.
-    pub closing: bool,
+    pub(super) closing: bool,
     /// When it last read a reply, or last had nothing to read.
-    pub progress: Moment,
+    pub(super) progress: Moment,
     pub backend: B::Client,
 }
 
@@ -110,10 +111,138 @@ impl<B: Backend> Client<B> {
         }
     }
 
+    /// Completes a client that has a socket.
+    pub(super) fn connected(
+        self,
+        (address, local_address): (Option<SocketAddr>, Option<SocketAddr>),
+        codec: Codec,
+        window: Window,
+    ) -> Self {
+        Self { address, local_address, codec, window, ..self }
+    }
+
     /// A lasting reference to this client, whose ID is `id`.
     #[inline]
     pub const fn reference(&self, id: ClientId) -> ClientRef {
         ClientRef { id, serial: self.serial }
+    }
+
+    pub fn protocol(&self) -> ClientProtocol {
+        self.codec.protocol()
+    }
+
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.address.map(|address| address.ip())
+    }
+
+    /// Its address as `CLIENT LIST` and the logs show it.
+    pub fn address(&self) -> String {
+        address_text(self.address)
+    }
+
+    pub fn connection_info(&self) -> ConnectionInfo {
+        ConnectionInfo {
+            address: self.address(),
+            local_address: address_text(self.local_address),
+            descriptor: 0,
+            input_bytes: self.input.len(),
+            output_bytes: self.output.waiting_bytes(),
+            is_blocked: self.blocked.is_some(),
+        }
+    }
+
+    /// Its entry in `CLIENT LIST`.
+    pub fn view(&self, now: Moment) -> ClientView {
+        self.session.view(&self.connection_info(), now)
+    }
+
+    pub const fn output(&self) -> &Outbox {
+        &self.output
+    }
+
+    /// The blocking request that it is waiting on.
+    pub const fn blocked(&self) -> Option<RequestKey> {
+        self.blocked
+    }
+
+    pub const fn is_closing(&self) -> bool {
+        self.closing
+    }
+
+    /// Whether its socket should be read. A blocked client is still read, to detect a disconnect.
+    #[inline]
+    pub(super) fn wants_input(&self) -> bool {
+        !self.stalled && !self.closing && (self.blocked.is_none() || self.input.len() < BLOCKED_INPUT_BYTES_MAX)
+    }
+
+    /// Whether it has been without a request or unread replies for longer than `limit`.
+    pub(super) fn is_idle(&self, now: Moment, limit: Duration) -> bool {
+        let since = self.session.idle_since().map(|since| since.max(self.progress));
+        self.is_done() && self.input.is_empty() && since.is_some_and(|since| now.since(since) > limit)
+    }
+
+    /// Whether it has been outside any request or transaction for at least `quiet`.
+    pub(super) fn is_between_requests(&self, now: Moment, quiet: Duration) -> bool {
+        let session = &self.session;
+        let is_in_transaction = session.in_multi() || session.transaction().is_some_and(Transaction::is_watching);
+        let since = if self.output.is_empty() { self.progress } else { session.created() };
+        self.is_answered() && self.input.is_empty() && !is_in_transaction && now.since(since) >= quiet
+    }
+
+    /// Marks its next request as postponed. Returns when that first happened, which is when the request's deadline starts.
+    pub fn wait_start(&mut self, now: Moment) -> Moment {
+        *self.waits_since.get_or_insert(now)
+    }
+
+    pub const fn waits_since(&self) -> Option<Moment> {
+        self.waits_since
+    }
+
+    pub const fn stop_waiting(&mut self) {
+        self.waits_since = None;
+    }
+
+    /// Stops accepting its requests until the matching [`Self::end_await`].
+    pub const fn begin_await(&mut self) {
+        self.awaited += 1;
+    }
+
+    pub const fn end_await(&mut self) {
+        self.awaited -= 1;
+    }
+
+    pub const fn awaits_answer(&self) -> bool {
+        self.awaited > 0
+    }
+
+    /// The oldest unanswered request.
+    pub const fn oldest(&self) -> Option<RequestKey> {
+        self.first.some()
+    }
+
+    /// The newest unanswered request.
+    pub const fn newest(&self) -> Option<RequestKey> {
+        self.last.some()
+    }
+
+    /// Whether this request's reply is the next to be sent.
+    #[inline]
+    pub(super) fn is_next(&self, key: RequestKey) -> bool {
+        self.first == key
+    }
+
+    pub const fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
+    /// Whether an unanswered request may stray.
+    pub const fn has_unproven(&self) -> bool {
+        self.last_unproven.some().is_some()
+    }
+
+    /// Records that its newest request may stray, until that request leaves the reply order.
+    pub const fn mark_unproven(&mut self, key: RequestKey) {
+        self.last_unproven = key;
     }
 
     /// Appends a request to the reply order.
@@ -175,4 +304,18 @@ impl<B: Backend> Client<B> {
     pub const fn is_done(&self) -> bool {
         self.is_answered() && self.output.is_empty()
     }
+
+    #[cfg(test)]
+    pub fn input(&self) -> &[u8] {
+        &self.input
+    }
+
+    #[cfg(test)]
+    pub const fn progress(&self) -> Moment {
+        self.progress
+    }
+}
+
+fn address_text(address: Option<SocketAddr>) -> String {
+    address.map_or_else(|| "unknown:0".to_owned(), |address| address.to_string())
 }

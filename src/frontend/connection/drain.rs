@@ -6,25 +6,22 @@
 
 use std::time::Duration;
 
-use super::client::Client;
-use crate::frontend::{Backend, ClientId, Frontend, Transaction};
+use super::table::ClientTable;
+use crate::frontend::{Backend, ClientId, Frontend};
+use crate::net::Moment;
 use crate::protocol::internal::identity::CancelHow;
 
 /// A connection is idle after this long without use. A younger connection may still be logging in.
 const QUIET: Duration = Duration::from_millis(500);
 
-impl<B: Backend> Frontend<B> {
+impl<B: Backend> ClientTable<B> {
     /// The clients that can be closed now with little risk of losing a request.
-    pub fn clients_between_requests(&self) -> Vec<ClientId> {
-        let is_between = |client: &Client<B>| {
-            let session = &client.session;
-            let is_in_transaction = session.in_multi() || session.transaction().is_some_and(Transaction::is_watching);
-            let since = if client.output.is_empty() { client.progress } else { session.created() };
-            client.is_answered() && client.input.is_empty() && !is_in_transaction && self.now.since(since) >= QUIET
-        };
-        self.clients.select(|it| !it.closing && (it.blocked.is_some() || is_between(it)))
+    pub fn between_requests(&self, now: Moment) -> Vec<ClientId> {
+        self.select(|it| !it.closing && (it.blocked.is_some() || it.is_between_requests(now, QUIET)))
     }
+}
 
+impl<B: Backend> Frontend<B> {
     /// Stops accepting a client's requests, and closes it once they are answered. A blocking command is ended as a timeout, not dropped,
     /// because the shard may have just served it.
     pub fn close_gracefully(&mut self, id: ClientId) {

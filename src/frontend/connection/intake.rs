@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::client::Client;
 use super::inbox::room_behind;
 use super::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
-use crate::frontend::access::checks::must_read_first;
+use crate::frontend::access::checks::{keep_turn, must_read_first};
 use crate::frontend::capabilities::{Capability, Subscribers};
 use crate::frontend::limits::window::Window;
 use crate::frontend::protocols::codec::Codec;
@@ -20,9 +20,6 @@ use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Action, Backend, ClientId, ClientProtocol, Frontend, Session, Taken};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, Form, Limits, Parsed, Span};
-
-/// The most input that is buffered for a blocked client.
-const BLOCKED_INPUT_BYTES_MAX: usize = 64 * 1024;
 
 /// The parser's scratch buffers, shared by all clients.
 #[derive(Debug, Default)]
@@ -52,18 +49,18 @@ impl<B: Backend> Frontend<B> {
         address: Option<SocketAddr>,
         local_address: Option<SocketAddr>,
     ) -> ClientId {
-        self.stats.connections_taken.add(1);
-        self.stats.connections.set(self.client_count() as u64 + 1);
-        let client = Client::new(session, self.backend.new_client(), self.now);
-        let codec = Codec::new(protocol, &self.process.beanstalk);
-        let window = Window::new(self.settings.limits.pipeline_depth_max);
-        self.clients.insert(Client { address, local_address, codec, window, ..client })
+        self.env.stats.connections_taken.add(1);
+        self.env.stats.connections.set(self.client_count() as u64 + 1);
+        let client = Client::new(session, self.backend.new_client(), self.env.now);
+        let codec = Codec::new(protocol, &self.env.process.beanstalk);
+        let window = Window::new(self.env.settings.limits.pipeline_depth_max);
+        self.clients.insert(client.connected((address, local_address), codec, window))
     }
 
     /// Handles input from a client. The shell must not read from it again while [`Self::wants_input`] is false.
     pub fn client_data(&mut self, id: ClientId, bytes: &[u8]) {
         let Some(client) = self.clients.get_mut(id) else { return };
-        self.stats.bytes_in.add(bytes.len() as u64);
+        self.env.stats.bytes_in.add(bytes.len() as u64);
         if client.closing {
             return;
         }
@@ -72,7 +69,7 @@ impl<B: Backend> Frontend<B> {
         }
         if client.input.is_empty() {
             // Pipelined requests that wait for a slot's owner all time out from their arrival, not one after another.
-            client.waits_since = None;
+            client.stop_waiting();
             let taken = self.take_requests(id, bytes, None);
             return self.clients.keep_input(id, &bytes[taken..]);
         }
@@ -89,7 +86,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Reports that `count` bytes were read into the buffer from `client_room`.
     pub fn client_read_on(&mut self, id: ClientId, count: usize) {
-        self.stats.bytes_in.add(count as u64);
+        self.env.stats.bytes_in.add(count as u64);
         self.take_input_if_due(id);
     }
 
@@ -99,13 +96,10 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Whether the shell should read a client's socket. A blocked client is still read, to detect a disconnect.
+    /// Whether the shell should read a client's socket.
     #[inline]
     pub fn wants_input(&self, id: ClientId) -> bool {
-        self.clients.get(id).is_some_and(|client| {
-            let has_room = client.blocked.is_none() || client.input.len() < BLOCKED_INPUT_BYTES_MAX;
-            !client.stalled && !client.closing && has_room
-        })
+        self.clients.get(id).is_some_and(Client::wants_input)
     }
 
     /// Whether a client waits in a blocking command, and is not being closed.
@@ -143,9 +137,9 @@ impl<B: Backend> Frontend<B> {
 
     pub fn client_sent(&mut self, id: ClientId, count: usize) {
         let Some(client) = self.clients.get_mut(id) else { return };
-        self.stats.bytes_out.add(count as u64);
+        self.env.stats.bytes_out.add(count as u64);
         client.output.advance(count);
-        client.progress = self.now;
+        client.progress = self.env.now;
         if client.output.is_empty() && client.is_answered() {
             let buffer = client.output.take_buffer();
             self.clients.recycle(buffer);
@@ -157,12 +151,8 @@ impl<B: Backend> Frontend<B> {
 
     /// Enforces the `timeout` parameter. Subscribers and clients that wait for a reply are not idle.
     pub(in crate::frontend) fn close_idle_clients(&mut self) {
-        let Some(idle_max) = self.server_state.parameters.idle_max() else { return };
-        let is_idle = |client: &Client<B>| {
-            let since = client.session.idle_since().map(|since| since.max(client.progress));
-            client.is_done() && client.input.is_empty() && since.is_some_and(|since| self.now.since(since) > idle_max)
-        };
-        for id in self.clients.select(is_idle) {
+        let Some(idle_max) = self.env.server_state.parameters.idle_max() else { return };
+        for id in self.clients.select(|client| client.is_idle(self.env.now, idle_max)) {
             if !B::Subscribers::SUPPORT.is_some_and(|it| it.is_subscriber(self, id)) {
                 self.close_client(id);
             }
@@ -184,13 +174,13 @@ impl<B: Backend> Frontend<B> {
 
     /// Frees all of a client's state.
     pub fn forget_client(&mut self, id: ClientId) {
-        self.clients.end_waits(id, &self.stats);
+        self.clients.end_waits(id, &self.env.stats);
         let client = &mut self.clients[id];
         self.guard.forget(client.reference(id));
         self.holds.forget(id);
         self.transactions.release(client);
         let input = std::mem::take(&mut client.input);
-        let mut next = client.first.some();
+        let mut next = client.oldest();
         while let Some(request) = next {
             next = self.requests[request].next.some();
             if let Answer::Scatter(scatter) = std::mem::replace(&mut self.requests[request].answer, Answer::Plain) {
@@ -202,7 +192,7 @@ impl<B: Backend> Frontend<B> {
         self.release_jobs(id);
         B::client_leaves(self, id);
         self.clients.remove(id);
-        self.stats.connections.set(self.client_count() as u64);
+        self.env.stats.connections.set(self.client_count() as u64);
     }
 
     /// Cancels and frees a request whose answer is no longer needed.
@@ -215,7 +205,7 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     pub fn consider_resuming(&mut self, id: ClientId) {
         let stalled = self.clients.get(id).filter(|client| client.stalled && !client.closing);
-        if let Some(client) = stalled.filter(|client| self.backpressure.has_room(client, self.now)) {
+        if let Some(client) = stalled.filter(|client| self.backpressure.has_room(client, self.env.now)) {
             self.clients.wake(client.reference(id));
         }
     }
@@ -232,7 +222,7 @@ impl<B: Backend> Frontend<B> {
         let request = &mut self.requests[key];
         (request.answer, request.class) = (Answer::Block, CommandClass::Blocking);
         self.clients[request.client].blocked = Some(key);
-        self.stats.clients_blocked.add(1);
+        self.env.stats.clients_blocked.add(1);
     }
 
     /// Parses a client's buffered input.
@@ -277,9 +267,9 @@ impl<B: Backend> Frontend<B> {
     /// Accepts the requests at the start of `buffer`. Returns the number of bytes consumed.
     fn take_requests(&mut self, id: ClientId, buffer: &[u8], shared: Option<&Bytes>) -> usize {
         let Parsing { mut spans, mut scratch } = std::mem::take(&mut self.parsing);
-        let limits = self.settings.request_limits;
+        let limits = self.env.settings.request_limits;
         let needs_login = self.guard.users().needs_login;
-        let requests_before = self.stats.requests.get();
+        let requests_before = self.env.stats.requests.get();
         let (mut taken, mut is_late) = (0, false);
         B::begin_intake(&mut self.clients[id].backend);
         while taken < buffer.len() {
@@ -292,8 +282,8 @@ impl<B: Backend> Frontend<B> {
                 break;
             }
             let lacks_login = needs_login && client.session.seat().is_none();
-            if !self.backpressure.has_room(client, self.now) || lacks_login && must_read_first(client) {
-                self.clients.stall(id, &self.stats);
+            if !self.backpressure.has_room(client, self.env.now) || lacks_login && must_read_first(client) {
+                self.clients.stall(id, &self.env.stats);
                 break;
             }
             let rest = &buffer[taken..];
@@ -338,14 +328,14 @@ impl<B: Backend> Frontend<B> {
         if self.has_users()
             && let Some(client) = self.clients.get_mut(id)
         {
-            count_for_user(&mut client.session, &self.stats, self.stats.requests.get() - requests_before);
+            count_for_user(&mut client.session, &self.env.stats, self.env.stats.requests.get() - requests_before);
         }
         if is_late {
             self.note_hold(id);
-            self.keep_turn(id);
-            self.clients.stall(id, &self.stats);
+            keep_turn(&mut self.clients[id], self.env.now);
+            self.clients.stall(id, &self.env.stats);
         } else if B::RETRIES {
-            self.clients[id].waits_since = None;
+            self.clients[id].stop_waiting();
         }
         B::end_intake(self, id);
         taken

@@ -8,9 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::client::Client;
 use super::table::ClientTable;
-use crate::frontend::commands::local::text;
 use crate::frontend::routing::route::command_of;
-use crate::frontend::{Action, Backend, ClientId, ClientRef, ServerState};
+use crate::frontend::{Action, Actions, Backend, ClientId, ClientRef, ServerState};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::traced_commands;
@@ -50,14 +49,14 @@ pub fn show_request<B: Backend>(
     spec: &CommandSpec,
     args: Args<'_>,
     wall: LogTime,
-    actions: &mut Vec<Action>,
+    actions: &mut Actions,
 ) {
-    show((client.session.database(), &text(client.address)), spec, args, wall, actions);
+    show((client.session.database(), &client.address()), spec, args, wall, actions);
 }
 
 /// Shows the commands that a script executed.
 #[cold]
-pub fn show_trace(trace: &[u8], wall: LogTime, actions: &mut Vec<Action>) {
+pub fn show_trace(trace: &[u8], wall: LogTime, actions: &mut Actions) {
     let mut spans = Vec::new();
     for (database, request) in traced_commands(trace) {
         if let Some((spec, args)) = command_of(request, &mut spans) {
@@ -67,15 +66,15 @@ pub fn show_trace(trace: &[u8], wall: LogTime, actions: &mut Vec<Action>) {
 }
 
 /// As in Redis, admin commands are not shown: they can contain secrets in many positions.
-fn show((database, sender): (u8, &str), spec: &CommandSpec, args: Args<'_>, wall: LogTime, actions: &mut Vec<Action>) {
+fn show((database, sender): (u8, &str), spec: &CommandSpec, args: Args<'_>, wall: LogTime, actions: &mut Actions) {
     if spec.flags.has(Flag::Admin) {
         return;
     }
     let wall_ms = wall.get();
-    if !matches!(actions.last(), Some(Action::ShowMonitors(_))) {
+    if !matches!(actions.0.last(), Some(Action::ShowMonitors(_))) {
         actions.push(Action::ShowMonitors(Vec::new()));
     }
-    let Some(Action::ShowMonitors(lines)) = actions.last_mut() else { return };
+    let Some(Action::ShowMonitors(lines)) = actions.0.last_mut() else { return };
     write!(lines, "+{}.{:03}000 [{database} {sender}]", wall_ms / 1000, wall_ms % 1000).expect("a Vec takes all");
     write_arguments(spec.id, args, lines);
     lines.extend_from_slice(b"\r\n");

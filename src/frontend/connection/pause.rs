@@ -1,6 +1,8 @@
 //! `CLIENT PAUSE`: suspends all requests, or only writes, until a deadline.
 
+use crate::frontend::{Session, Transaction};
 use crate::net::Moment;
+use crate::protocol::command::{CommandId, CommandSpec};
 
 /// The most recently requested pause. The default has already expired.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,6 +20,13 @@ impl ClientPause {
     #[inline]
     pub fn holds(&self, now: Moment, writes: impl FnOnce() -> bool) -> bool {
         now < self.until && (!self.writes_only || writes())
+    }
+
+    /// Whether this request has to wait for the end of the pause.
+    #[inline]
+    pub fn holds_request<'a>(&self, now: Moment, spec: &CommandSpec, session: impl FnOnce() -> &'a Session) -> bool {
+        let commits = || spec.id == CommandId::Exec && session().transaction().is_some_and(Transaction::writes);
+        self.holds(now, || spec.is_write() || spec.publishes() || commits())
     }
 }
 

@@ -23,13 +23,13 @@ impl<B: Backend> Frontend<B> {
             if !client.closing {
                 tracing::warn!(client = client.serial, "client disconnected: it does not read its messages");
             }
-            return self.clients.dismiss(id, &self.stats);
+            return self.clients.dismiss(id, &self.env.stats);
         }
-        if client.is_answered() || client.blocked == Some(client.first) {
-            self.clients.push(id, message, shared, self.now);
+        if client.is_answered() || client.blocked == client.oldest() {
+            self.clients.push(id, message, shared, self.env.now);
             return;
         }
-        let record = self.requests.claim(id, self.now, self.now);
+        let record = self.requests.claim(id, self.env.now, self.env.now);
         let (push, client) = (&mut self.requests[record], &mut self.clients[id]);
         push.bytes.push(first_byte(message, client.session.resp3()));
         push.bytes.extend_from_slice(&message[1..]);
@@ -39,7 +39,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Gives this worker's monitors what a worker has posted by [`Action::ShowMonitors`](crate::frontend::Action::ShowMonitors).
     pub fn show_monitors(&mut self, lines: &Bytes) {
-        let monitors = self.monitors.prune(&mut self.clients, &self.server_state).to_vec();
+        let monitors = self.monitors.prune(&mut self.clients, &self.env.server_state).to_vec();
         monitors.into_iter().for_each(|monitor| self.push_in_order(monitor.id, lines, None));
     }
 

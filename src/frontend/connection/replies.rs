@@ -72,9 +72,9 @@ impl<B: Backend> Frontend<B> {
             Answer::Watch(keys) => reply = self.watched(key, &keys, answer),
             Answer::Exec(plan) => {
                 let is_aborted = is_null(answer) || answer.starts_with(b"-EXECABORT ");
-                self.stats.transactions_aborted.add(u64::from(is_aborted));
+                self.env.stats.transactions_aborted.add(u64::from(is_aborted));
                 if plan.changes_registry {
-                    self.server_state.scripts.note_change();
+                    self.env.server_state.scripts.note_change();
                 }
                 if plan.is_shards_alone() {
                     return self.conclude(key, body, large);
@@ -89,7 +89,7 @@ impl<B: Backend> Frontend<B> {
             }
             Answer::Script(kind) => {
                 if let Some((trace, rest)) = split_trace(answer) {
-                    show_trace(trace, self.wall(), &mut self.actions);
+                    show_trace(trace, self.env.wall(), &mut self.actions);
                     self.requests[key].answer = Answer::Script(kind);
                     return self.answer_specially(key, rest, large.as_ref().map(|large| large.slice_ref(rest)));
                 }
@@ -99,7 +99,7 @@ impl<B: Backend> Frontend<B> {
                 return;
             }
             Answer::Block => {
-                self.clients.unblock(client_id, &self.stats);
+                self.clients.unblock(client_id, &self.env.stats);
                 let is_empty =
                     is_null(answer) && by_id(self.requests[key].command.id()).is_some_and(CommandSpec::times_out_empty);
                 return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
@@ -135,7 +135,7 @@ impl<B: Backend> Frontend<B> {
     pub fn await_answer(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         if !std::mem::replace(&mut request.delivery.awaited, true) {
-            self.clients[request.client].awaited += 1;
+            self.clients[request.client].begin_await();
         }
     }
 
@@ -143,11 +143,12 @@ impl<B: Backend> Frontend<B> {
     fn conclude(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &mut self.requests[key];
         let (client_id, was_awaited) = (request.client, std::mem::take(&mut request.delivery.awaited));
-        self.clients[client_id].awaited -= u32::from(was_awaited);
-        self.deliver(key, body, large);
-        if was_awaited {
-            self.consider_resuming(client_id);
+        if !was_awaited {
+            return self.deliver(key, body, large);
         }
+        self.clients[client_id].end_await();
+        self.deliver(key, body, large);
+        self.consider_resuming(client_id);
     }
 
     /// Records an answer's statistics, translates it to the client's protocol, and delivers it in order.
@@ -155,21 +156,21 @@ impl<B: Backend> Frontend<B> {
     fn deliver(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
         // Time spent blocked does not count as latency.
-        let took = (request.class != CommandClass::Blocking).then(|| self.now.since(request.born));
+        let took = (request.class != CommandClass::Blocking).then(|| self.env.now.since(request.born));
         let reply = large.as_deref().unwrap_or(body);
-        match self.clients[request.client].codec.protocol() {
+        match self.clients[request.client].protocol() {
             ClientProtocol::Redis => {}
             ClientProtocol::Memcached => return self.deliver_to_memcached(key, took, reply),
             ClientProtocol::Beanstalk => return self.deliver_to_beanstalk(key, took, reply),
         }
-        self.stats.command_stats.answered(request.command, took, reply);
+        self.env.stats.command_stats.answered(request.command, took, reply);
         self.pass_on(key, body, large);
     }
 
     /// Writes a reply in its final encoding to the output, or stores it until all earlier replies are written.
     #[inline]
     pub(in crate::frontend) fn pass_on(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
-        if let Some(id) = self.clients.deliver(&mut self.requests, key, body, large, self.now) {
+        if let Some(id) = self.clients.deliver(&mut self.requests, key, body, large, self.env.now) {
             self.consider_resuming(id);
         }
     }
@@ -213,9 +214,9 @@ impl<B: Backend> Frontend<B> {
 
     /// Answers a request that needs no shard, preserving the reply order.
     pub fn reply_here(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
-        let stats = Arc::clone(&self.stats);
+        let stats = Arc::clone(&self.env.stats);
         let client = &self.clients[id];
-        let (protocol, command) = (client.codec.protocol(), client.session.last_command());
+        let (protocol, command) = (client.protocol(), client.session.last_command());
         self.put_here(id, |out| {
             let start = out.len();
             stats.command_stats.watch(out, write);
@@ -226,10 +227,10 @@ impl<B: Backend> Frontend<B> {
     /// Like `reply_here`, for bytes that are already in the client's protocol.
     pub(in crate::frontend) fn put_here(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[id].is_answered() {
-            self.clients.output(id, self.now).put_with(write);
+            self.clients.output(id, self.env.now).put_with(write);
             return self.clients.mark_dirty(id);
         }
-        let request_key = self.requests.claim(id, self.now, self.now);
+        let request_key = self.requests.claim(id, self.env.now, self.env.now);
         let request = &mut self.requests[request_key];
         write(&mut request.bytes);
         request.state = State::Ready;
@@ -256,7 +257,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Raises the output limit of clients that are not reading their replies, and disconnects those that never do.
     pub(in crate::frontend) fn watch_readers(&mut self) {
-        let readers = self.backpressure.scan_readers(&self.clients, self.now);
+        let readers = self.backpressure.scan_readers(&self.clients, self.env.now);
         for id in readers.full {
             B::output_sent(self, id);
             self.consider_resuming(id);

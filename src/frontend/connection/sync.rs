@@ -47,7 +47,7 @@ impl<B: Backend> Frontend<B> {
         if self.clients.must_drain(id) {
             return Some(Taken::Later);
         }
-        self.audit_command(id, spec);
+        self.guard.audit_command(&self.clients[id], spec);
         let request = self.claim_whole(id, spec, 0);
         self.requests[request].state = State::Scattered;
         self.await_answer(request);
@@ -58,10 +58,10 @@ impl<B: Backend> Frontend<B> {
 
     /// Delivers export progress to a client. Returns `false` if the client is gone.
     pub fn take_sync_news(&mut self, client: ClientRef, news: SyncNews) -> bool {
-        let Some(request) = self.clients.find(client).and_then(|client| client.first.some()) else { return false };
+        let Some(request) = self.clients.find(client).and_then(|client| client.oldest()) else { return false };
         match news {
             SyncNews::Bytes(bytes) => {
-                self.clients.output(client.id, self.now).put_shared(bytes);
+                self.clients.output(client.id, self.env.now).put_shared(bytes);
                 self.clients.mark_dirty(client.id);
             }
             SyncNews::Done => self.answer_with(request, Vec::new()),

@@ -10,7 +10,7 @@ use super::outbox::{KEPT_BYTES_MAX, Outbox};
 use super::pushes::first_byte;
 use crate::frontend::routing::request::{RequestKey, Requests, State};
 use crate::frontend::stats::metrics::{Counter, WorkerStats};
-use crate::frontend::{Backend, ClientId, ClientRef, NOBODY, Taken};
+use crate::frontend::{Backend, ClientId, ClientRef, ClientView, NOBODY, Taken};
 use crate::net::Moment;
 
 /// The maximum number of empty buffers kept for reuse.
@@ -88,6 +88,11 @@ impl<B: Backend> ClientTable<B> {
 
     pub fn select(&self, matches: impl Fn(&Client<B>) -> bool) -> Vec<ClientId> {
         self.connected().filter(|(_, client)| matches(client)).map(|(id, _)| id).collect()
+    }
+
+    /// The `CLIENT LIST` entries of this worker.
+    pub fn views(&self, now: Moment) -> Vec<ClientView> {
+        self.connected().map(|(_, client)| client.view(now)).collect()
     }
 
     /// An empty buffer, from the pool if possible.
@@ -222,7 +227,7 @@ impl<B: Backend> ClientTable<B> {
         let id = request.client;
         let client = &mut self.slab[id.index()];
         client.window.note_reply(large.as_ref().map_or(body.len(), Bytes::len));
-        if client.first != key {
+        if !client.is_next(key) {
             request.keep_reply(body, large);
             return None;
         }
@@ -237,7 +242,7 @@ impl<B: Backend> ClientTable<B> {
 
     fn deliver_ready(&mut self, requests: &mut Requests<B>, id: ClientId, now: Moment) {
         let client = &mut self.slab[id.index()];
-        while let Some(key) = client.first.some().filter(|key| requests[*key].state == State::Ready) {
+        while let Some(key) = client.oldest().filter(|key| requests[*key].state == State::Ready) {
             let request = &mut requests[key];
             if !request.delivery.muted {
                 put_reply(client.ready_output(now, &mut self.buffers), &request.bytes, request.large.take());

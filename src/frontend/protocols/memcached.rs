@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::frontend::Session;
 use crate::frontend::connection::outbox::KEPT_BYTES_MAX;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::route::command_of;
@@ -70,8 +71,8 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn permissions(&self, id: ClientId) -> Permissions {
-        let MemcachedPort { may_flush, data_bytes_max, .. } = self.process.memcached;
-        Permissions { lacks_login: self.lacks_login(id), may_flush, data_bytes_max }
+        let MemcachedPort { may_flush, data_bytes_max, .. } = self.env.process.memcached;
+        Permissions { lacks_login: self.guard.lacks_login(&self.clients[id].session), may_flush, data_bytes_max }
     }
 
     /// Executes a parsed request. `args` is valid only if the request translates into a command.
@@ -93,9 +94,9 @@ impl<B: Backend> Frontend<B> {
         if taken == Taken::Later || demand == Demand::Unwanted {
             return taken;
         }
-        self.stats.memcached_requests.add(1);
+        self.env.stats.memcached_requests.add(1);
         let is_bad = matches!(demand, Demand::Error(_) | Demand::Fatal(_) | Demand::TooLarge | Demand::Binary);
-        self.stats.memcached_bad_requests.add(u64::from(is_bad));
+        self.env.stats.memcached_bad_requests.add(u64::from(is_bad));
         match demand {
             _ if noreply => {}
             Demand::Line(line) | Demand::Error(line) | Demand::Fatal(line) => {
@@ -104,7 +105,8 @@ impl<B: Backend> Frontend<B> {
             Demand::TooLarge => self.put_here(id, |out| lines::put(out, lines::TOO_LARGE)),
             Demand::Binary => self.put_here(id, |out| refuse_binary(input, out)),
             Demand::Settings => {
-                let (clients_max, workers) = (self.server_state.parameters.clients_max(), self.settings.workers);
+                let (clients_max, workers) =
+                    (self.env.server_state.parameters.clients_max(), self.env.settings.workers);
                 let (permissions, needs_login) = (self.permissions(id), self.guard.users().needs_login);
                 self.put_here(id, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
             }
@@ -118,18 +120,18 @@ impl<B: Backend> Frontend<B> {
 
     /// As in memcached, each `flush_all` replaces a pending one.
     fn take_flush(&mut self, id: ClientId, expiry: i64, args: Args<'_>) -> Taken {
-        let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.wall().get());
+        let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.env.wall().get());
         let origin_ms = if expiry > DURATION_SECONDS_MAX { 0 } else { now_ms };
         let due_ms = origin_ms.saturating_add(expiry.max(0).cast_unsigned().saturating_mul(1000));
         if due_ms <= now_ms {
             let taken = self.take_request(id, args, None);
-            if taken == Taken::Yes && self.has_rights(id, spec, args) {
-                self.process.memcached.flush_due_ms.store(0, Relaxed);
+            if taken == Taken::Yes && has_rights(&self.clients[id].session, spec, args) {
+                self.env.process.memcached.flush_due_ms.store(0, Relaxed);
             }
             return taken;
         }
         self.intercept(id, spec, args).unwrap_or_else(|| {
-            self.process.memcached.flush_due_ms.store(due_ms, Relaxed);
+            self.env.process.memcached.flush_due_ms.store(due_ms, Relaxed);
             if self.clients[id].session.starts_request() {
                 self.put_here(id, |out| lines::put(out, "OK"));
             }
@@ -139,27 +141,25 @@ impl<B: Backend> Frontend<B> {
 
     /// Executes a delayed `flush_all` that is due, unless another worker claims it first.
     pub(in crate::frontend) fn flush_if_due(&mut self) {
-        let due_ms = self.process.memcached.flush_due_ms.load(Relaxed);
+        let due_ms = self.env.process.memcached.flush_due_ms.load(Relaxed);
         let exchange =
-            |it: &Self, from, to| it.process.memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed);
-        if due_ms == 0 || due_ms > self.wall().get() || exchange(self, due_ms, 0).is_err() {
+            |it: &Self, from, to| it.env.process.memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed);
+        if due_ms == 0 || due_ms > self.env.wall().get() || exchange(self, due_ms, 0).is_err() {
             return;
         }
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         write_array(&mut bytes, std::iter::once(&b"FLUSHDB"[..]));
         let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
         self.clients[NOBODY].session.skip_next_reply(true);
-        if self.is_paused(NOBODY, spec) || self.take_ordinary(NOBODY, spec, args, None) == Taken::Later {
+        if self.pause.holds_request(self.env.now, spec, || &self.clients[NOBODY].session)
+            || self.take_ordinary(NOBODY, spec, args, None) == Taken::Later
+        {
             // Put it back for the next scan. This fails if a newer one has arrived in the meantime.
             let _ = exchange(self, 0, due_ms);
         }
         let nobody = &mut self.clients[NOBODY];
         nobody.session.skip_next_reply(false);
-        nobody.waits_since = None;
-    }
-
-    fn has_rights(&self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> bool {
-        self.clients[id].session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
+        nobody.stop_waiting();
     }
 
     /// Accepts a multi-key `gat`. Each key is a separate write, so that the values stay in order even if their slots move.
@@ -191,9 +191,9 @@ impl<B: Backend> Frontend<B> {
         } else {
             translate(command.id(), reply, &mut text)
         };
-        self.stats.command_stats.answered_with(command, took, reply, (found, missed));
-        self.stats.memcached_hits.add(found);
-        self.stats.memcached_misses.add(missed);
+        self.env.stats.command_stats.answered_with(command, took, reply, (found, missed));
+        self.env.stats.memcached_hits.add(found);
+        self.env.stats.memcached_misses.add(missed);
         self.pass_on_text(key, text);
     }
 
@@ -207,14 +207,17 @@ impl<B: Backend> Frontend<B> {
             return false;
         };
         let place = slot.and_then(|slot| self.backend.place_of(slot));
-        let Some(place) = place.filter(|_| self.has_rights(client, spec, args) && !self.is_paused(client, spec)) else {
+        let Some(place) = place.filter(|_| {
+            has_rights(&self.clients[client].session, spec, args)
+                && !self.pause.holds_request(self.env.now, spec, || &self.clients[client].session)
+        }) else {
             let (before, behind) = around_marks(args.get(4));
             [before, args.get(3), behind].iter().for_each(|part| text.extend_from_slice(part));
             return false;
         };
         let request = self.requests.restart(key);
         (request.write, request.class, request.large) = (true, CommandClass::Write, None);
-        request.deadline = request.deadline.max(request.born + self.settings.limits.patience(write.len()));
+        request.deadline = request.deadline.max(request.born + self.env.settings.limits.patience(write.len()));
         request.fill_with(write.to_vec());
         self.launch(key, place);
         true
@@ -230,4 +233,8 @@ fn refuse_binary(request: &[u8], out: &mut Vec<u8>) {
     head[12..16].copy_from_slice(request.get(12..16).unwrap_or(&[0; 4]));
     out.extend_from_slice(&head);
     out.extend_from_slice(lines::NO_BINARY.as_bytes());
+}
+
+fn has_rights(session: &Session, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+    session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
 }

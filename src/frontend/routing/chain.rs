@@ -39,16 +39,17 @@ impl<B: Backend> Frontend<B> {
         may_stray: bool,
     ) -> bool {
         let Some(Destination::Shard(place)) = destination else { return false };
-        let is_in_chain = may_stray || self.clients[id].last_unproven.some().is_some();
+        let is_in_chain = may_stray || self.clients[id].has_unproven();
         is_in_chain && !self.uses_only(id, place.shard) && self.clients.must_drain(id)
     }
 
     /// Records that a request that is about to be launched may stray.
     pub(in crate::frontend) fn mark_unproven(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
-        self.stats.unproven_calls.add(1);
+        self.env.stats.unproven_calls.add(1);
         if let Destination::Shard(_) = destination {
             let request = &mut self.requests[key];
-            (request.may_stray, self.clients[request.client].last_unproven) = (true, key);
+            request.may_stray = true;
+            self.clients[request.client].mark_unproven(key);
         }
     }
 

@@ -86,7 +86,7 @@ impl<B: Backend> Frontend<B> {
         {
             tracing::info!(script = %callee.name(), "a script uses keys that it does not declare; with a {{hash tag}} it would be quicker");
         }
-        self.stats.straying_calls.add(1);
+        self.env.stats.straying_calls.add(1);
     }
 
     /// Reruns a call that strayed although it was not expected to: at feature level 1, the cluster's only shard has begun to split. It
@@ -96,9 +96,9 @@ impl<B: Backend> Frontend<B> {
         self.count_stray(key);
         let request = &self.requests[key];
         let (client, is_transaction) = (&self.clients[request.client], matches!(request.answer, Answer::Exec(_)));
-        let mut earlier = std::iter::successors(client.first.some(), |it| self.requests[*it].next.some());
-        let is_alone =
-            client.last == key && earlier.find(|it| !self.requests[*it].is_done_or_placeholder()) == Some(key);
+        let mut earlier = std::iter::successors(client.oldest(), |it| self.requests[*it].next.some());
+        let is_alone = client.newest() == Some(key)
+            && earlier.find(|it| !self.requests[*it].is_done_or_placeholder()) == Some(key);
         let slot = request.slot.or_else(|| Slot::all().next());
         let Some(place) = slot.and_then(|slot| self.backend.place_of(slot)).filter(|_| is_alone) else {
             let text = errors::NON_LOCAL_KEY;

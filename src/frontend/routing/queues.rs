@@ -36,8 +36,9 @@ impl<B: Backend> Frontend<B> {
         {
             return self.refuse_known(id, UNKNOWN_ZONE);
         }
-        let chance =
-            || xxhash_rust::xxh3::xxh3_64_with_seed(&self.stats.requests.get().to_le_bytes(), self.settings.seed);
+        let chance = || {
+            xxhash_rust::xxh3::xxh3_64_with_seed(&self.env.stats.requests.get().to_le_bytes(), self.env.settings.seed)
+        };
         let parts = match to_parts(args, chance) {
             Ok(Some(parts)) => parts,
             Ok(None) => return self.take_single_queue(id, spec, args, large),

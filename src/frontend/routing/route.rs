@@ -11,6 +11,7 @@ use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers, F
 use crate::frontend::commands::local::{is_secret, wants_key_counts};
 use crate::frontend::connection::monitor::show_request;
 use crate::frontend::stats::load::sampling::count_sample;
+use crate::frontend::stats::load::slow::log_slow;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::transaction::Misplaced;
 use crate::frontend::{Backend, ClientId, Frontend, Taken, needs_views, transaction};
@@ -43,7 +44,9 @@ impl<B: Backend> Frontend<B> {
         let spec = match self.backend.resolve(args) {
             Ok(spec) => spec,
             // Never query a server about a command on behalf of an unauthenticated client.
-            Err(error) if self.lacks_login(id) => return self.refuse_unresolved(id, args, error),
+            Err(error) if self.guard.lacks_login(&self.clients[id].session) => {
+                return self.refuse_unresolved(id, args, error);
+            }
             Err(error) => match B::take_unresolved(self, id, args, error) {
                 Ok(spec) => spec,
                 Err(taken) => return taken,
@@ -55,7 +58,7 @@ impl<B: Backend> Frontend<B> {
         {
             return taken;
         }
-        if self.is_paused(id, spec) {
+        if self.pause.holds_request(self.env.now, spec, || &self.clients[id].session) {
             return self.clients.postpone(id);
         }
         if B::ExternalServers::SUPPORT.is_some_and(|it| it.could_overtake(self, id, spec))
@@ -63,11 +66,11 @@ impl<B: Backend> Frontend<B> {
         {
             return Taken::Later;
         }
-        if self.clients[id].last_unproven.some().is_some() && self.waits_behind_unproven(id, spec, args) {
+        if self.clients[id].has_unproven() && self.waits_behind_unproven(id, spec, args) {
             return Taken::Later;
         }
         let session = &mut self.clients[id].session;
-        session.note(spec, self.now);
+        session.note(spec, self.env.now);
         let is_transactional = spec.group == CommandGroup::Transactions || session.transaction().is_some();
         let taken = if let Some(handling) = spec.queue {
             self.take_queue_command(id, spec, handling, args, large)
@@ -77,14 +80,14 @@ impl<B: Backend> Frontend<B> {
             self.take_ordinary(id, spec, args, large)
         };
         if taken == Taken::Yes {
-            let number = self.stats.requests.get() + 1;
-            self.stats.requests.set(number);
+            let number = self.env.stats.requests.get() + 1;
+            self.env.stats.requests.set(number);
             if self.sampler.is_due(number) {
                 self.inspect_request(id, spec, args);
             }
-            self.stats.command_stats.called(spec.row());
-            if self.server_state.is_monitored() {
-                show_request(&self.clients[id], spec, args, self.wall(), &mut self.actions);
+            self.env.stats.command_stats.called(spec.row());
+            if self.env.server_state.is_monitored() {
+                show_request(&self.clients[id], spec, args, self.env.wall(), &mut self.actions);
             }
             if is_checked && spec.id != CommandId::Client {
                 self.clients[id].session.end_caching();
@@ -97,10 +100,10 @@ impl<B: Backend> Frontend<B> {
     #[cold]
     fn inspect_request(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) {
         if let Some(hold) = self.holds.take_overdue().filter(|_| !is_secret(spec, args)) {
-            self.keep_slow(id, args, self.now.since(hold.since), (hold.waits_for, None));
+            log_slow(&self.clients[id], args, self.env.now.since(hold.since), (hold.waits_for, None), &self.env);
         }
-        if self.sampler.is_sample(self.stats.requests.get()) {
-            count_sample(&self.stats, self.next_selection(id).database, spec, args);
+        if self.sampler.is_sample(self.env.stats.requests.get()) {
+            count_sample(&self.env.stats, self.next_selection(id).database, spec, args);
         }
     }
 
@@ -116,7 +119,7 @@ impl<B: Backend> Frontend<B> {
     /// Replies with an error to a request whose command could not be resolved.
     #[cold]
     pub fn refuse_unresolved(&mut self, id: ClientId, args: Args<'_>, error: CommandError) -> Taken {
-        self.stats.command_stats.rejected(error);
+        self.env.stats.command_stats.rejected(error);
         let mut reply = Vec::new();
         transaction::complain(error, args, &mut self.clients[id].session, &mut reply);
         self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
@@ -152,7 +155,9 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn take_connection(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if needs_views(spec, args) && self.must_collect_views(id) {
+        if needs_views(spec, args)
+            && self.peer_views.must_collect(self.clients.reference(id), &self.env, &mut self.actions)
+        {
             return Taken::Later;
         }
         if self.selects_too_early(spec, args) {
@@ -166,7 +171,7 @@ impl<B: Backend> Frontend<B> {
         if let Some(taken) = B::take_connection(self, id, spec, args) {
             return taken;
         }
-        self.stats.answered_here.add(1);
+        self.env.stats.answered_here.add(1);
         if wants_key_counts(spec, args)
             && let Some(fan_out) = self.backend.key_counter()
         {
@@ -293,9 +298,9 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     pub(in crate::frontend) fn claim(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
         let client = &self.clients[id];
-        let came = client.waits_since.unwrap_or(self.now);
-        let patience = self.settings.limits.patience(client.in_flight_bytes + cost_bytes);
-        let request_key = self.requests.claim(id, self.now, came + patience);
+        let arrived = client.waits_since().unwrap_or(self.env.now);
+        let timeout = self.env.settings.limits.patience(client.in_flight_bytes() + cost_bytes);
+        let request_key = self.requests.claim(id, self.env.now, arrived + timeout);
         let request = &mut self.requests[request_key];
         request.write = spec.is_write();
         request.class = if request.write { CommandClass::Write } else { CommandClass::Read };
@@ -365,8 +370,8 @@ impl<B: Backend> Frontend<B> {
 
     /// Postpones a request whose slot owner is unknown. Returns `Taken::Yes` once it should wait no longer.
     pub fn wait_for_owner(&mut self, id: ClientId) -> Taken {
-        let since = *self.clients[id].waits_since.get_or_insert(self.now);
-        if B::RETRIES && self.now.since(since) < self.settings.limits.request_deadline {
+        let since = self.clients[id].wait_start(self.env.now);
+        if B::RETRIES && self.env.now.since(since) < self.env.settings.limits.request_deadline {
             return self.clients.postpone(id);
         }
         Taken::Yes
@@ -374,7 +379,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Refuses a request whose keys span several shards.
     pub fn refuse_cross_slot(&mut self, id: ClientId) -> Taken {
-        self.stats.cross_slot.add(1);
+        self.env.stats.cross_slot.add(1);
         self.reject(id, errors::CROSS_SLOT)
     }
 }

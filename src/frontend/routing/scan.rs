@@ -185,7 +185,7 @@ impl<B: CursorRanges> Frontend<B> {
         parts.into_iter().for_each(|part| self.requests.free(part));
         let request = &self.requests[whole];
         match next {
-            Next::Round(pages) if request.delivery.awaited && self.now < request.deadline => {
+            Next::Round(pages) if request.delivery.awaited && self.env.now < request.deadline => {
                 self.request_pages(whole, scan, pages);
             }
             Next::Round(_) | Next::Reply => self.finish_scan(whole, &scan),
@@ -211,7 +211,7 @@ impl<B: CursorRanges> Frontend<B> {
         }
         let (spec, mut deadline) = (scan.spec, self.requests[whole].deadline);
         if scan.pages > 0 {
-            deadline = deadline.min(self.now + LATER_PAGE_DEADLINE);
+            deadline = deadline.min(self.env.now + LATER_PAGE_DEADLINE);
         }
         self.requests[whole].scatter_mut().scan = Some(scan);
         self.scatter(whole, spec, places, |at, part| {

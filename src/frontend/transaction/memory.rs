@@ -1,6 +1,6 @@
 //! Limits the memory of watched keys and queued commands, per client and per worker.
 
-use super::Transaction;
+use super::{ITEM_BYTES, Transaction};
 use crate::frontend::Backend;
 use crate::frontend::connection::client::Client;
 use crate::frontend::limits::WorkerLimits;
@@ -26,13 +26,14 @@ impl TransactionMemory {
         self.0 -= client.transaction_bytes;
     }
 
-    /// The error to return if adding `bytes` to a client's transaction would exceed a limit.
+    /// The error to return if adding requests or keys of these lengths to a client's transaction would exceed a limit.
     pub(super) fn refusal<B: Backend>(
         &self,
         client: &Client<B>,
-        bytes: usize,
+        lengths: impl IntoIterator<Item = usize>,
         limits: &WorkerLimits,
     ) -> Option<String> {
+        let bytes: usize = lengths.into_iter().map(|length| length + ITEM_BYTES).sum();
         if client.transaction_bytes + bytes > limits.transaction_bytes_max {
             return Some(errors::too_large("the transaction", limits.transaction_bytes_max));
         }

@@ -182,7 +182,7 @@ impl Transaction {
     }
 
     /// Its memory usage with one more request or watched key of this length.
-    pub const fn bytes_with(&self, length: usize) -> usize {
+    const fn bytes_with(&self, length: usize) -> usize {
         self.bytes + length + ITEM_BYTES
     }
 
@@ -387,9 +387,9 @@ impl ReplyPlan {
         self.places.iter().flatten().map(|place| &self.bytes[place.start as usize..place.end as usize])
     }
 
-    /// Appends the complete `EXEC` reply. `answer` is the shard's reply. `carry_out` executes each of the other requests at its position,
+    /// Appends the complete `EXEC` reply. `answer` is the shard's reply. `execute` executes each of the other requests at its position,
     /// and is called only if the shard executed its part.
-    pub fn merge(&self, answer: &[u8], carry_out: impl FnMut(&[u8], &mut Vec<u8>), out: &mut Vec<u8>) {
+    pub fn merge(&self, answer: &[u8], execute: impl FnMut(&[u8], &mut Vec<u8>), out: &mut Vec<u8>) {
         if self.is_shards_alone() || is_error(answer) || is_null(answer) {
             return out.extend_from_slice(answer);
         }
@@ -398,19 +398,19 @@ impl ReplyPlan {
         if counted != Some(self.places.iter().filter(|place| place.is_none()).count()) {
             return ReplyWriter::new(out, false).error(errors::UNEXPECTED_REPLY);
         }
-        self.interleave(elements.iter().map(|s| &answer[s.start as usize..s.end as usize]), carry_out, out);
+        self.interleave(elements.iter().map(|s| &answer[s.start as usize..s.end as usize]), execute, out);
     }
 
     fn interleave<'a>(
         &self,
         mut replies: impl Iterator<Item = &'a [u8]>,
-        mut carry_out: impl FnMut(&[u8], &mut Vec<u8>),
+        mut execute: impl FnMut(&[u8], &mut Vec<u8>),
         out: &mut Vec<u8>,
     ) {
         ReplyWriter::new(out, false).array(self.places.len());
         for place in &self.places {
             match place {
-                Some(place) => carry_out(&self.bytes[place.start as usize..place.end as usize], out),
+                Some(place) => execute(&self.bytes[place.start as usize..place.end as usize], out),
                 None => out.extend_from_slice(replies.next().unwrap_or_default()),
             }
         }
@@ -550,9 +550,9 @@ mod tests {
         let plan = s.take_transaction().send(&mut sent);
         assert_eq!(split(&sent, &mut Vec::new()).unwrap().count(), 3);
         assert_eq!(plan.here().count(), 2);
-        let carry_out = |request: &[u8], out: &mut Vec<u8>| out.push(request[8]);
+        let execute = |request: &[u8], out: &mut Vec<u8>| out.push(request[8]);
         let mut out = Vec::new();
-        plan.merge(b"*3\r\n:1\r\n:2\r\n:3\r\n", carry_out, &mut out);
+        plan.merge(b"*3\r\n:1\r\n:2\r\n:3\r\n", execute, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), "*5\r\n:1\r\nP:2\r\nE:3\r\n");
         for (answer, reply) in [
             (&b"*-1\r\n"[..], "*-1\r\n"),

@@ -13,7 +13,7 @@ use crate::frontend::routing::cross_shard::Destination;
 use crate::frontend::routing::request::Answer;
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::CommandClass;
-use crate::frontend::{Backend, ClientId, Frontend, Taken, Transaction, needs_views};
+use crate::frontend::{Backend, ClientId, Frontend, Session, ShardMap, Taken, Transaction, needs_views};
 use crate::protocol::command::{Category, CommandSpec, Route, resolve, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
@@ -39,7 +39,7 @@ impl<B: Backend> Frontend<B> {
             TransactionStep::Ok => self.write_here(id, |reply| reply.ok()),
             TransactionStep::Error(text) => {
                 let aborted = matches!(text, errors::EXEC_ABORT | errors::EXEC_UNGUARDED);
-                self.stats.transactions_aborted.add(u64::from(aborted));
+                self.env.stats.transactions_aborted.add(u64::from(aborted));
                 self.write_here(id, |reply| reply.error(text))
             }
             TransactionStep::Watch => self.take_watch(id, spec, args),
@@ -47,9 +47,9 @@ impl<B: Backend> Frontend<B> {
             TransactionStep::Queue => self.take_queued(id, spec, args),
             TransactionStep::Exec => self.take_exec(id, spec),
             TransactionStep::Changed => {
-                self.stats.transactions_aborted.add(1);
+                self.env.stats.transactions_aborted.add(1);
                 let resp3 = self.clients[id].session.resp3();
-                self.stats.answered_here.add(1);
+                self.env.stats.answered_here.add(1);
                 self.reply_unless_muted(id, |out| ReplyWriter::new(out, resp3).null_array());
                 Taken::Yes
             }
@@ -67,7 +67,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn write_here(&mut self, id: ClientId, say: impl FnOnce(&mut ReplyWriter<'_>)) -> Taken {
-        self.stats.answered_here.add(1);
+        self.env.stats.answered_here.add(1);
         self.reply_unless_muted(id, |out| say(&mut ReplyWriter::new(out, false)));
         Taken::Yes
     }
@@ -76,14 +76,16 @@ impl<B: Backend> Frontend<B> {
         let selection = self.selection(id);
         let slots = spec.slots(args, selection);
         let first = selection.database.slot(args.get(1));
-        let shard = match (self.shard_with(id, slots.clone()), self.backend.coordinates()) {
-            (Err(Misplaced::SeveralShards), Some(false)) => return self.fail_watch(id, errors::CROSS_SLOT),
-            (Ok(_), _) | (Err(Misplaced::SeveralShards), Some(true)) => self.backend.owner(first),
-            (Err(_), _) => None,
-        };
+        let shard =
+            match (shard_with(&mut self.clients[id].session, &self.backend, slots.clone()), self.backend.coordinates())
+            {
+                (Err(Misplaced::SeveralShards), Some(false)) => return self.fail_watch(id, errors::CROSS_SLOT),
+                (Ok(_), _) | (Err(Misplaced::SeveralShards), Some(true)) => self.backend.owner(first),
+                (Err(_), _) => None,
+            };
         let Some(shard) = shard else { return self.watch_without_owner(id) };
-        let added = args.from(1).map(|watched| Transaction::default().bytes_with(watched.len())).sum();
-        if let Some(error) = self.transactions.refusal(&self.clients[id], added, &self.settings.limits) {
+        let added = args.from(1).map(<[u8]>::len);
+        if let Some(error) = self.transactions.refusal(&self.clients[id], added, &self.env.settings.limits) {
             return self.fail_watch(id, &error);
         }
         let many = slots.clone().any(|slot| slot != first);
@@ -113,15 +115,9 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn fail_watch(&mut self, id: ClientId, error: &str) -> Taken {
-        self.stats.cross_slot.add(u64::from(error == errors::CROSS_SLOT));
+        self.env.stats.cross_slot.add(u64::from(error == errors::CROSS_SLOT));
         self.clients[id].session.transaction_mut().watch_failed();
         self.write_here(id, |reply| reply.error(error))
-    }
-
-    /// The single shard that owns these slots and the first slot of the client's transaction.
-    fn shard_with(&mut self, id: ClientId, slots: impl Iterator<Item = Slot>) -> Result<Option<ShardIndex>, Misplaced> {
-        let (backend, client) = (&self.backend, &mut self.clients[id]);
-        client.session.transaction_mut().shard_with(slots, |slot| backend.owner(slot))
     }
 
     /// The database selection for a client's next request, including any `SELECT` queued in its transaction.
@@ -143,7 +139,10 @@ impl<B: Backend> Frontend<B> {
         if is_of_all && self.backend.shards().nth(1).is_some() || is_of_servers {
             return self.refuse_queued(id, &errors::every_shard_in_multi(spec.name));
         }
-        match (self.shard_with(id, spec.slots(args, selection)), self.backend.coordinates()) {
+        match (
+            shard_with(&mut self.clients[id].session, &self.backend, spec.slots(args, selection)),
+            self.backend.coordinates(),
+        ) {
             (Ok(_), _) if !self.selects_too_early(spec, args) => {}
             (Err(Misplaced::SeveralShards), Some(true)) => {}
             (Err(Misplaced::SeveralShards), Some(false)) => return self.refuse_queued(id, errors::CROSS_SLOT),
@@ -152,8 +151,9 @@ impl<B: Backend> Frontend<B> {
                 return if taken == Taken::Yes { self.refuse_queued(id, errors::NO_OWNER) } else { taken };
             }
         }
-        let added = Transaction::default().bytes_with(args.bytes().len());
-        if let Some(error) = self.transactions.refusal(&self.clients[id], added, &self.settings.limits) {
+        if let Some(error) =
+            self.transactions.refusal(&self.clients[id], [args.bytes().len()], &self.env.settings.limits)
+        {
             return self.refuse_queued(id, &error);
         }
         self.clients[id].session.transaction_mut().queue(spec, args, selection);
@@ -162,8 +162,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Queues a request whose reply is known already.
     pub(in crate::frontend) fn queue_reply(&mut self, id: ClientId, reply: &[u8]) -> Taken {
-        let added = Transaction::default().bytes_with(reply.len());
-        if let Some(error) = self.transactions.refusal(&self.clients[id], added, &self.settings.limits) {
+        if let Some(error) = self.transactions.refusal(&self.clients[id], [reply.len()], &self.env.settings.limits) {
             return self.refuse_queued(id, &error);
         }
         self.clients[id].session.transaction_mut().queue_reply(reply);
@@ -171,7 +170,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn refuse_queued(&mut self, id: ClientId, error: &str) -> Taken {
-        self.stats.cross_slot.add(u64::from(error == errors::CROSS_SLOT));
+        self.env.stats.cross_slot.add(u64::from(error == errors::CROSS_SLOT));
         self.clients[id].session.break_transaction();
         self.write_here(id, |reply| reply.error(error))
     }
@@ -206,7 +205,7 @@ impl<B: Backend> Frontend<B> {
             Ok(_) if self.exec_awaits_views(id) => Taken::Later,
             Ok(destination) => self.send_exec(id, spec, destination),
             Err(Misplaced::SeveralShards) => {
-                self.stats.cross_slot.add(1);
+                self.env.stats.cross_slot.add(1);
                 self.abort(id, errors::CROSS_SLOT)
             }
             Err(Misplaced::NoOwner) => match self.wait_for_owner(id) {
@@ -218,7 +217,7 @@ impl<B: Backend> Frontend<B> {
 
     fn abort(&mut self, id: ClientId, error: &str) -> Taken {
         self.clients[id].session.drop_transaction();
-        self.stats.transactions_aborted.add(1);
+        self.env.stats.transactions_aborted.add(1);
         self.write_here(id, |reply| reply.error(&errors::exec_abort(error)))
     }
 
@@ -245,7 +244,7 @@ impl<B: Backend> Frontend<B> {
         }
         let transaction = self.clients[id].session.take_transaction();
         let selection = transaction.first_selection();
-        self.stats.transactions.add(1);
+        self.env.stats.transactions.add(1);
         let mut body = Vec::new();
         let plan = transaction.send(&mut body);
         let Some(destination) = destination else {
@@ -285,7 +284,8 @@ impl<B: Backend> Frontend<B> {
     /// If a queued command lists all connections and the other workers' lists are missing, requests them and returns `true`.
     fn exec_awaits_views(&mut self, id: ClientId) -> bool {
         let plan = self.clients[id].session.transaction().and_then(Transaction::plan);
-        plan.is_some_and(|plan| plan.any_here(needs_views)) && self.must_collect_views(id)
+        plan.is_some_and(|plan| plan.any_here(needs_views))
+            && self.peer_views.must_collect(self.clients.reference(id), &self.env, &mut self.actions)
     }
 
     /// Builds the `EXEC` reply from the shard's answer. `keys` holds the key counts for a queued `INFO`.
@@ -297,11 +297,11 @@ impl<B: Backend> Frontend<B> {
         keys: &DatabaseKeys,
         reply: &mut Vec<u8>,
     ) {
-        plan.merge(answer, |request, out| self.carry_out_here(id, request, keys, out), reply);
+        plan.merge(answer, |request, out| self.execute_queued(id, request, keys, out), reply);
         self.peer_views.forget(self.clients[id].serial);
     }
 
-    fn carry_out_here(&mut self, id: ClientId, request: &[u8], keys: &DatabaseKeys, out: &mut Vec<u8>) {
+    fn execute_queued(&mut self, id: ClientId, request: &[u8], keys: &DatabaseKeys, out: &mut Vec<u8>) {
         let mut spans = Vec::new();
         if parse_array(request, &mut spans).is_err() {
             // This is a precomputed reply, not a request.
@@ -313,4 +313,13 @@ impl<B: Backend> Frontend<B> {
             Err(error) => error.write(args, out),
         }
     }
+}
+
+/// The single shard that owns these slots and the first slot of the session's transaction.
+fn shard_with(
+    session: &mut Session,
+    shards: &impl ShardMap,
+    slots: impl Iterator<Item = Slot>,
+) -> Result<Option<ShardIndex>, Misplaced> {
+    session.transaction_mut().shard_with(slots, |slot| shards.owner(slot))
 }

@@ -7,27 +7,26 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::RedisShards;
+use super::Clients;
 use super::layout::Layout;
-use super::link::AnswerTo;
-use crate::frontend::{ClientId, ClientRef, Frontend, Taken};
+use super::link::{AnswerTo, Links};
+use crate::frontend::{ClientRef, Env};
 use crate::net::Moment;
-use crate::protocol::command::{CommandError, CommandSpec, Flag, KeyPlace, resolve_with_foreign};
-use crate::protocol::errors;
-use crate::protocol::resp::request::{Args, write_array};
+use crate::protocol::command::{CommandSpec, Flag, KeyPlace, resolve_with_foreign};
+use crate::protocol::resp::request::Args;
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
 /// The maximum number of cached names.
 const NAMES_MAX: usize = 1024;
 /// How long a server's description is cached.
-const BELIEVED: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 /// How long a negative result is cached.
-const ABSENT: Duration = Duration::from_secs(2);
+const NEGATIVE_TTL: Duration = Duration::from_secs(2);
 
 /// The cache of looked-up command names.
 #[derive(Debug, Default)]
-pub struct Learned {
+pub struct LearnedCommands {
     names: BTreeMap<Box<[u8]>, Entry>,
     /// The generated command table rows. They are never freed, because requests refer to them.
     rows: BTreeMap<Box<[u8]>, &'static CommandSpec>,
@@ -40,13 +39,13 @@ pub struct Learned {
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    lesson: Lesson,
+    handling: Handling,
     until: Moment,
 }
 
 /// How to handle a request with a given name.
 #[derive(Clone, Copy, Debug)]
-enum Lesson {
+pub enum Handling {
     /// Wait: a lookup is in flight.
     Asked,
     /// Wait: no server is available for a lookup.
@@ -65,175 +64,143 @@ enum Lesson {
 
 /// What is known of a command's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Keys {
+pub enum Keys {
     Known,
     Unknown,
     None,
 }
 
-impl Frontend<RedisShards> {
-    /// Handles a command that is not in the table. Returns its row, unless the request was postponed or refused.
-    #[cold]
-    pub(super) fn take_unknown(
-        &mut self,
-        id: ClientId,
-        args: Args<'_>,
-        error: CommandError,
-    ) -> Result<&'static CommandSpec, Taken> {
-        let lesson = match error {
-            CommandError::UnknownCommand => self.lesson(args),
-            _ => Lesson::Absent,
-        };
-        let name = || String::from_utf8_lossy(args.name()).to_lowercase();
-        let refusal = match lesson {
-            Lesson::Row(spec, keys) if keys == Keys::Known || self.backend.order.len() <= 1 => return Ok(spec),
-            Lesson::Asked => {
-                self.backend.learned.waiting.push(self.clients.reference(id));
-                return Err(Taken::Later);
-            }
-            Lesson::Unasked => return Err(self.clients.postpone(id)),
-            Lesson::Absent | Lesson::Container => {
-                return Err(self.refuse_unresolved(id, args, error));
-            }
-            Lesson::Unreachable => errors::not_sent("no server could be asked where the keys of this command are"),
-            Lesson::Row(_, Keys::None) => errors::keyless_for_one_shard(&name()),
-            Lesson::Row(..) => errors::keys_unknown(&name()),
-            Lesson::Refused => errors::not_through_proxy(&name()),
-        };
-        Err(self.refuse_known(id, &refusal))
-    }
-
+impl LearnedCommands {
     /// The row of an already accepted request, even if its cache entry has expired.
-    pub(super) fn known_spec(&self, args: Args<'_>) -> Option<&'static CommandSpec> {
+    pub fn known_spec(&self, args: Args<'_>) -> Option<&'static CommandSpec> {
         resolve_with_foreign(args).ok().or_else(|| {
             let name = args.name().to_ascii_lowercase();
-            let row = |name: &[u8]| self.backend.learned.rows.get(name).copied();
+            let row = |name: &[u8]| self.rows.get(name).copied();
             let of_subcommand = || row(&[&name, &b"|"[..], &args.get(1).to_ascii_lowercase()].concat());
             row(&name).or_else(|| (args.len() > 1).then(of_subcommand).flatten())
         })
     }
 
-    fn lesson(&mut self, args: Args<'_>) -> Lesson {
+    /// Decides how to handle a request. `lane` is the connection for a lookup, if any server can answer one.
+    pub fn handling(&mut self, args: Args<'_>, lane: Option<usize>, links: &mut Links, env: &Env) -> Handling {
         let name = args.name().to_ascii_lowercase();
-        match self.look_up(&name) {
-            Lesson::Container if args.len() > 1 => {
-                self.look_up(&[&name, &b"|"[..], &args.get(1).to_ascii_lowercase()].concat())
+        match self.look_up(&name, lane, links, env) {
+            Handling::Container if args.len() > 1 => {
+                self.look_up(&[&name, &b"|"[..], &args.get(1).to_ascii_lowercase()].concat(), lane, links, env)
             }
-            lesson => lesson,
+            handling => handling,
         }
     }
 
-    fn look_up(&mut self, name: &[u8]) -> Lesson {
+    /// Resumes a client when a lookup ends.
+    pub fn wait(&mut self, client: ClientRef) {
+        self.waiting.push(client);
+    }
+
+    fn look_up(&mut self, name: &[u8], lane: Option<usize>, links: &mut Links, env: &Env) -> Handling {
         if name.len() > NAME_BYTES_MAX {
-            return Lesson::Absent;
+            return Handling::Absent;
         }
-        let known = self.backend.learned.names.get(name).copied();
-        match known.filter(|entry| !matches!(entry.lesson, Lesson::Unasked)) {
-            Some(entry) if self.now < entry.until || matches!(entry.lesson, Lesson::Asked) => entry.lesson,
+        let known = self.names.get(name).copied();
+        match known.filter(|entry| !matches!(entry.handling, Handling::Unasked)) {
+            Some(entry) if env.now() < entry.until || matches!(entry.handling, Handling::Asked) => entry.handling,
             // Keep using the expired entry while it is refreshed.
-            Some(Entry { lesson: lesson @ (Lesson::Row(..) | Lesson::Container | Lesson::Refused), .. }) => {
-                self.ask_about(name);
-                self.remember(name, lesson);
-                lesson
+            Some(Entry {
+                handling: handling @ (Handling::Row(..) | Handling::Container | Handling::Refused), ..
+            }) => {
+                self.send_lookup(name, lane, links);
+                self.remember(name, handling, env.now());
+                handling
             }
-            _ if !self.ask_about(name) => self.wait_to_ask(name),
+            _ if !self.send_lookup(name, lane, links) => self.wait_for_server(name, env),
             _ => {
-                self.remember(name, Lesson::Asked);
-                Lesson::Asked
+                self.remember(name, Handling::Asked, env.now());
+                Handling::Asked
             }
         }
     }
 
     /// Waits for a server to become available, until the usual request deadline.
-    fn wait_to_ask(&mut self, name: &[u8]) -> Lesson {
-        let fresh = Entry { lesson: Lesson::Unasked, until: self.now + self.settings.limits.request_deadline };
-        let names = &mut self.backend.learned.names;
+    fn wait_for_server(&mut self, name: &[u8], env: &Env) -> Handling {
+        let fresh = Entry { handling: Handling::Unasked, until: env.now() + env.settings().limits.request_deadline };
+        let names = &mut self.names;
         if names.len() >= NAMES_MAX && !names.contains_key(name) {
-            return Lesson::Unreachable;
+            return Handling::Unreachable;
         }
         let waiting = names.entry(name.into()).or_insert(fresh);
-        if !matches!(waiting.lesson, Lesson::Unasked) {
+        if !matches!(waiting.handling, Handling::Unasked) {
             *waiting = fresh;
         }
-        if self.now < waiting.until {
-            return Lesson::Unasked;
+        if env.now() < waiting.until {
+            return Handling::Unasked;
         }
         names.remove(name);
-        Lesson::Unreachable
+        Handling::Unreachable
     }
 
-    /// Sends the lookup to any server, preferably a leader.
-    fn ask_about(&mut self, name: &[u8]) -> bool {
-        let leaders = self.backend.order.iter().filter_map(|shard| self.backend.shards[*shard].leader);
-        let servers = (0..self.backend.servers.len()).filter(|server| !self.backend.servers[*server].sentinel);
-        let Some(lane) = leaders.chain(servers).find_map(|server| self.lane_to_ask(server)) else { return false };
-        let number = self.backend.learned.next;
-        self.backend.learned.next = number.wrapping_add(1);
-        self.backend.learned.asked.push((number, name.into()));
-        let mut request = Vec::new();
-        write_array(&mut request, [&b"COMMAND"[..], b"INFO", name].into_iter());
-        self.backend.links[lane].put(&request, AnswerTo::Layout(number), 1);
-        self.mark_link(lane);
+    /// Sends a lookup. Returns whether there is a connection for it.
+    fn send_lookup(&mut self, name: &[u8], lane: Option<usize>, links: &mut Links) -> bool {
+        let Some(lane) = lane else { return false };
+        self.asked.push((self.next, name.into()));
+        links.writer(lane).put_command(&[&b"COMMAND"[..], b"INFO", name], AnswerTo::Layout(self.next));
+        self.next = self.next.wrapping_add(1);
         true
     }
 
-    fn remember(&mut self, name: &[u8], lesson: Lesson) {
-        let names = &mut self.backend.learned.names;
+    fn remember(&mut self, name: &[u8], handling: Handling, now: Moment) {
+        let names = &mut self.names;
         if names.len() >= NAMES_MAX {
-            let now = self.now;
-            names.retain(|_, entry| now < entry.until && !matches!(entry.lesson, Lesson::Absent));
+            names.retain(|_, entry| now < entry.until && !matches!(entry.handling, Handling::Absent));
         }
         if names.len() < NAMES_MAX || names.contains_key(name) {
-            let believed = if matches!(lesson, Lesson::Absent) { ABSENT } else { BELIEVED };
-            names.insert(name.into(), Entry { lesson, until: self.now + believed });
+            let ttl = if matches!(handling, Handling::Absent) { NEGATIVE_TTL } else { CACHE_TTL };
+            names.insert(name.into(), Entry { handling, until: now + ttl });
         }
     }
 
     /// Handles the reply to a lookup.
-    pub(super) fn take_layout(&mut self, number: u32, reply: &[u8]) {
-        let Some(at) = self.backend.learned.asked.iter().position(|(other, _)| *other == number) else { return };
-        let (_, name) = self.backend.learned.asked.swap_remove(at);
-        let lesson = match Layout::parse(reply) {
-            Ok(Some(layout)) => self.backend.learned.conclude(&name, &layout),
-            Ok(None) => Lesson::Absent,
+    pub fn take_reply(&mut self, number: u32, reply: &[u8], clients: &mut Clients, now: Moment) {
+        let Some(at) = self.asked.iter().position(|(other, _)| *other == number) else { return };
+        let (_, name) = self.asked.swap_remove(at);
+        let handling = match Layout::parse(reply) {
+            Ok(Some(layout)) => self.conclude(&name, &layout),
+            Ok(None) => Handling::Absent,
             // An intermediary may not support `COMMAND INFO`. Module commands have a dot in their name.
             Err(()) if name.contains(&b'.') => {
                 let layout = Layout { flags: vec![Flag::Write], ..Layout::default() };
-                self.backend.learned.conclude(&name, &layout)
+                self.conclude(&name, &layout)
             }
-            Err(()) => Lesson::Absent,
+            Err(()) => Handling::Absent,
         };
-        self.remember(&name, lesson);
-        self.clients.wake_all(self.backend.learned.waiting.drain(..));
+        self.remember(&name, handling, now);
+        clients.wake_all(self.waiting.drain(..));
     }
 
     /// Drops a lookup whose connection broke.
-    pub(super) fn forget_layout(&mut self, number: u32) {
-        let Some(at) = self.backend.learned.asked.iter().position(|(other, _)| *other == number) else { return };
-        let (_, name) = self.backend.learned.asked.swap_remove(at);
-        if self.backend.learned.names.get(&name).is_some_and(|entry| matches!(entry.lesson, Lesson::Asked)) {
-            self.backend.learned.names.remove(&name);
+    pub fn cancel(&mut self, number: u32, clients: &mut Clients) {
+        let Some(at) = self.asked.iter().position(|(other, _)| *other == number) else { return };
+        let (_, name) = self.asked.swap_remove(at);
+        if self.names.get(&name).is_some_and(|entry| matches!(entry.handling, Handling::Asked)) {
+            self.names.remove(&name);
         }
-        self.clients.wake_all(self.backend.learned.waiting.drain(..));
+        clients.wake_all(self.waiting.drain(..));
     }
-}
 
-impl Learned {
-    fn conclude(&mut self, name: &[u8], layout: &Layout) -> Lesson {
+    fn conclude(&mut self, name: &[u8], layout: &Layout) -> Handling {
         let has = |flag| layout.flags.contains(&flag);
         let keyless = layout.keys.as_ref().is_some_and(Vec::is_empty);
         if layout.is_container {
-            return Lesson::Container;
+            return Handling::Container;
         }
         if layout.is_pubsub || has(Flag::Admin) || keyless && (has(Flag::NoScript) || has(Flag::Blocking)) {
-            return Lesson::Refused;
+            return Handling::Refused;
         }
         let keys = match &layout.keys {
             None => Keys::Unknown,
             Some(places) if places.is_empty() => Keys::None,
             Some(_) => Keys::Known,
         };
-        Lesson::Row(self.row(name, layout), keys)
+        Handling::Row(self.row(name, layout), keys)
     }
 
     /// Returns a row for the command. An identical row is reused, so their number is bounded by the servers' commands.

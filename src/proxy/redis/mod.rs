@@ -14,6 +14,7 @@
 //! Invariants: a write that a server may have received is never retried. A request that a server refused without executing it waits for a
 //! leader until its deadline, and is never executed after a later request of its client.
 
+mod advertised;
 mod databases;
 mod feeds;
 pub mod group;
@@ -22,22 +23,21 @@ mod learned;
 mod link;
 mod moved;
 mod own;
-mod promises;
+mod pubsub;
 mod read_order;
 pub mod refusal;
 mod replies;
 mod request;
 mod route;
+mod select;
 mod subscriptions;
 mod take;
 #[cfg(test)]
 mod tests;
-mod unnamed;
+mod undeclared;
 mod waits;
 
-use slab::Slab;
-
-use crate::cluster_view::routing::{NodeIndex, ShardIndex};
+use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{ExternalServers, FanOut, Subscribers, Supported, Unsupported};
 use crate::frontend::connection::outbox::Outbox;
@@ -53,19 +53,22 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Args;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
-use databases::UsedDatabase;
+use databases::Databases;
 use group::{Server, Shard};
-use learned::Learned;
-use link::{AnswerTo, Link, Stage};
+use learned::LearnedCommands;
+use link::{AnswerTo, Link, Links, Stage};
 use request::{RedisClient, RedisRequest};
-use subscriptions::{SubscriptionKind, Subscriptions};
+use subscriptions::Subscriptions;
 
 const NO_LINK: usize = usize::MAX;
 const NO_OWNER: u16 = u16::MAX;
 
 /// One worker's frontend, with groups of Redis servers as its backend.
 pub type RedisFrontend = Frontend<RedisShards>;
+type Client = crate::frontend::connection::client::Client<RedisShards>;
+type Clients = crate::frontend::connection::table::ClientTable<RedisShards>;
 type Request = crate::frontend::routing::request::Request<RedisShards>;
+type Requests = crate::frontend::routing::request::Requests<RedisShards>;
 
 /// One worker's view of the groups and servers, and its connections to them.
 #[derive(Debug)]
@@ -77,23 +80,22 @@ pub struct RedisShards {
     order: Vec<usize>,
     shards: Vec<Shard>,
     servers: Vec<Server>,
-    links: Slab<Link>,
-    /// Connections whose slab entries are freed once the I/O shell has closed them.
-    closed: Vec<usize>,
-    learned: Learned,
+    links: Links,
+    learned: LearnedCommands,
     /// When the current version of the file was applied.
     followed: Moment,
     /// RESP3 clients that need a server without RESP3 support.
     unserved_resp3: Vec<ClientRef>,
     subscriptions: Subscriptions,
-    databases: Slab<UsedDatabase>,
-    /// Whether any client ever had `is_aside` set. Most proxies can skip that check.
-    had_asides: bool,
+    databases: Databases,
+    /// Whether any client ever had `has_special_routing` set. Most proxies can skip that check.
+    had_special_routing: bool,
     /// Whether a read was ever meant for a replica. Until then no write has to wait for one.
     had_replica_reads: bool,
     next_sequence: u64,
     no_output: Outbox,
-    dirty_links: Vec<NodeIndex>,
+    /// Whether `settle` has to review the groups.
+    recheck: bool,
 }
 
 impl ShardMap for RedisShards {
@@ -157,18 +159,17 @@ impl Backend for RedisShards {
             order: Vec::new(),
             shards: Vec::new(),
             servers: Vec::new(),
-            links: Slab::new(),
-            closed: Vec::new(),
-            learned: Learned::default(),
+            links: Links::default(),
+            learned: LearnedCommands::default(),
             followed: Moment::default(),
             unserved_resp3: Vec::new(),
             subscriptions: Subscriptions::default(),
-            databases: Slab::new(),
-            had_asides: false,
+            databases: Databases::default(),
+            had_special_routing: false,
             had_replica_reads: false,
             next_sequence: 0,
             no_output: Outbox::default(),
-            dirty_links: Vec::new(),
+            recheck: false,
         }
     }
 
@@ -218,8 +219,8 @@ impl Backend for RedisShards {
         if is_ordered {
             frontend.keep_read_order(key);
         }
-        if frontend.backend.had_asides && frontend.clients[client].backend.is_aside {
-            return frontend.launch_aside(key);
+        if frontend.backend.had_special_routing && frontend.clients[client].backend.has_special_routing {
+            return frontend.launch_specially(key);
         }
         frontend.dispatch(key);
     }
@@ -241,18 +242,21 @@ impl Backend for RedisShards {
 
     fn client_leaves(frontend: &mut RedisFrontend, client: ClientId) {
         frontend.leave_own(client);
-        frontend.stop_listening(client);
+        frontend.unsubscribe_all(client);
         frontend.leave_database(client);
+    }
+
+    #[inline]
+    fn has_deferred_work(&self) -> bool {
+        self.recheck
     }
 
     fn settle(frontend: &mut RedisFrontend) {
         // The I/O shell closes them with the next batch of actions, before it reads from them again.
-        for key in std::mem::take(&mut frontend.backend.closed) {
-            frontend.backend.links.remove(key);
-        }
-        if std::mem::take(&mut frontend.recheck) {
+        frontend.backend.links.remove_closed();
+        if std::mem::take(&mut frontend.backend.recheck) {
             (0..frontend.backend.shards.len()).for_each(|shard| frontend.review(shard));
-            frontend.stats.ready.set(u64::from(frontend.is_ready()));
+            frontend.env.stats().ready.set(u64::from(frontend.is_ready()));
         }
         frontend.close_resp3_clients();
     }
@@ -260,13 +264,13 @@ impl Backend for RedisShards {
     /// Polls the servers and reconnects.
     fn tick(frontend: &mut RedisFrontend) {
         frontend.tick_servers();
-        frontend.tend_feeds();
+        frontend.tick_feeds();
         frontend.forget_databases();
-        frontend.recheck |= frontend.backpressure.waiting().0 > 0;
+        frontend.backend.recheck |= frontend.backpressure.waiting().0 > 0;
     }
 
     fn expire(frontend: &mut RedisFrontend) {
-        frontend.recheck = true;
+        frontend.backend.recheck = true;
         frontend.expire_requests();
     }
 
@@ -294,13 +298,11 @@ impl FanOut<RedisShards> for Supported {
 
 impl Subscribers<RedisShards> for Supported {
     fn is_subscriber(self, frontend: &RedisFrontend, client: ClientId) -> bool {
-        frontend.clients[client].backend.listening.is_some()
+        frontend.clients[client].backend.topics.is_some()
     }
 
     fn may_listen(self, frontend: &RedisFrontend, client: ClientId, rights: &Rights) -> bool {
-        frontend
-            .topics_of(client)
-            .all(|topic| rights.allows_channel(&topic.name, topic.kind == SubscriptionKind::Pattern))
+        frontend.backend.subscriptions.are_allowed(client, &frontend.clients[client], &frontend.requests, rights)
     }
 }
 
@@ -321,29 +323,6 @@ impl ExternalServers<RedisShards> for Supported {
 
     fn session_changed(self, frontend: &mut RedisFrontend, client: ClientId) {
         frontend.settle_own(client);
-        frontend.mark_aside(client);
-    }
-}
-
-impl Frontend<RedisShards> {
-    /// Whether any server connection has output to send.
-    pub fn has_dirty_nodes(&self) -> bool {
-        !self.backend.dirty_links.is_empty()
-    }
-
-    /// Takes the list of connections with output to send. Each appears once.
-    pub fn dirty_nodes(&mut self) -> Vec<NodeIndex> {
-        let mut list = std::mem::take(&mut self.backend.dirty_links);
-        let links = &mut self.backend.links;
-        list.retain(|link| links.get_mut(link.at()).is_some_and(|link| std::mem::take(&mut link.dirty)));
-        list
-    }
-
-    /// Takes that list back to reuse its allocation.
-    pub fn reuse_dirty_nodes(&mut self, mut list: Vec<NodeIndex>) {
-        if self.backend.dirty_links.is_empty() {
-            list.clear();
-            self.backend.dirty_links = list;
-        }
+        frontend.update_special_routing(client);
     }
 }

@@ -36,7 +36,7 @@ impl Frontend<RedisShards> {
     /// Ends blocking commands in groups that no longer have all their keys, because new elements go to another group. The commands are not
     /// retried there, since a server may already have popped an element for them.
     pub(super) fn end_moved_waits(&mut self) {
-        let waits = self.clients.iter().filter_map(|(_, client)| client.blocked.zip(client.backend.own));
+        let waits = self.clients.iter().filter_map(|(_, client)| client.blocked().zip(client.backend.own));
         let moved = waits.filter(|(blocked, _)| self.place_again(*blocked) != Ok(self.requests[*blocked].shard));
         for (_, own) in moved.collect::<Vec<_>>() {
             self.give_up_link(own, &LinkError::Moved);
@@ -50,7 +50,7 @@ impl Frontend<RedisShards> {
         // A transaction is several requests.
         while let Some(request) = next_request(&mut rest, &mut spans) {
             let args = Args::new(request, &spans);
-            let Some(spec) = self.known_spec(args) else { continue };
+            let Some(spec) = self.backend.learned.known_spec(args) else { continue };
             match self.backend.place(spec, args, self.requests[key].selection) {
                 Ok(Place { shard, slot: Some(_), .. }) if found.replace(shard).is_none_or(|other| other == shard) => {}
                 Ok(Place { slot: None, .. }) | Err(Misplaced::NoOwner) => {}
@@ -59,7 +59,7 @@ impl Frontend<RedisShards> {
         }
         let same = Some(request.shard).filter(|shard| self.backend.shards[shard.at()].listed);
         let database = self.clients[request.client].backend.database;
-        let placed = |shard| self.backend.of_database(database, shard);
+        let placed = |shard| self.backend.databases.pool(database, shard);
         let any = || self.backend.shards().next().map(placed);
         Ok(found.map(placed).or(same).or_else(any).unwrap_or(request.shard))
     }

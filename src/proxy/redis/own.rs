@@ -16,7 +16,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
-use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::proxy::raft::LinkError;
 use crate::topology::Slot;
 
@@ -80,7 +80,7 @@ impl Frontend<RedisShards> {
     /// Releases a client's dedicated connection if it no longer watches anything.
     pub(super) fn settle_own(&mut self, id: ClientId) {
         let Some(client) = self.clients.get_mut(id) else { return };
-        if client.backend.watching && client.session.transaction().is_none() && client.awaited == 0 {
+        if client.backend.watching && client.session.transaction().is_none() && !client.awaits_answer() {
             self.release_own(id);
         }
     }
@@ -95,7 +95,7 @@ impl Frontend<RedisShards> {
     /// Ends the wait of a blocked client.
     pub(super) fn end_own_wait(&mut self, id: ClientId, how: CancelHow) {
         let client = &self.clients[id];
-        let (Some(awaited), own) = (client.blocked, client.backend.own) else { return };
+        let (Some(awaited), own) = (client.blocked(), client.backend.own) else { return };
         let request = &self.requests[awaited];
         match own.and_then(|own| self.backend.links.get(own)) {
             // Without a client ID there is no `CLIENT UNBLOCK`. The server only notices a disconnect.
@@ -104,13 +104,9 @@ impl Frontend<RedisShards> {
             }
             // The server decides: it may have popped something for the client already.
             Some(link) if request.state == State::Handed && link.stage == Stage::Open => {
-                let Some(lane) = self.lane_of(link.server, false) else { return };
+                let Some(lane) = self.backend.lane_of(link.server, false) else { return };
                 let (remote, word) = (link.remote_id.to_string(), unblock_word(how));
-                let mut request = Vec::new();
-                let words: [&[u8]; 4] = [b"CLIENT", b"UNBLOCK", remote.as_bytes(), word];
-                write_array(&mut request, words.into_iter());
-                self.backend.links[lane].put(&request, AnswerTo::Nothing, 1);
-                self.mark_link(lane);
+                self.backend.links.writer(lane).put_command(&["CLIENT", "UNBLOCK", &remote, word], AnswerTo::Nothing);
             }
             _ if request.state == State::Waiting => {
                 let reply = unblocked_reply(request.body(), request.resp3, how);
@@ -122,10 +118,10 @@ impl Frontend<RedisShards> {
     }
 }
 
-const fn unblock_word(how: CancelHow) -> &'static [u8] {
+const fn unblock_word(how: CancelHow) -> &'static str {
     match how {
-        CancelHow::Unblocked => b"ERROR",
-        _ => b"TIMEOUT",
+        CancelHow::Unblocked => "ERROR",
+        _ => "TIMEOUT",
     }
 }
 

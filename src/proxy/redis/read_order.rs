@@ -42,7 +42,7 @@ impl Frontend<RedisShards> {
             if request.write && expected.end <= sent {
                 written.entry(client).or_default().add(body);
                 if self.clients[client].backend.refused > 0 {
-                    self.forsake_refused(client, request.shard.at(), request.backend.sequence);
+                    self.fail_overtaken(client, request.shard.at(), request.backend.sequence);
                 }
             } else if !request.write && written.get_mut(&client).is_some_and(|keys| keys.overlaps(body)) {
                 self.fail(key, Outcome::TimedOut, errors::READ_NOT_RETRIED);

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
+use super::advertised::{CachedInfo, Resp3, advertise};
 use super::group::first_line;
 use super::group::roles::{ServerRole, run_of_info};
 use super::link::{AnswerTo, Link, Stage, Use};
-use super::promises::Resp3;
 use super::refusal::{ServerRefusal, refuses_connection};
+use super::waits::prepare_retry;
 use super::{RedisFrontend, RedisShards};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
@@ -19,6 +20,21 @@ use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
 use crate::protocol::resp::reply_scan::{integer, is_error};
 use crate::proxy::raft::LinkError;
 
+impl RedisShards {
+    fn cluster_node_error(&mut self, server: usize) -> String {
+        let addr = &self.servers[server].addr;
+        let shard = &self.shards[self.servers[server].shard].config.name;
+        let text = format!(
+            "ERR server {addr} of shard {shard} is a node of a Redis Cluster, which a file of Redis shards cannot name"
+        );
+        if self.servers[server].trouble.as_ref() != Some(&text) {
+            tracing::error!("{text}");
+            self.servers[server].trouble = Some(text.clone());
+        }
+        format!("-{text}\r\n")
+    }
+}
+
 impl Frontend<RedisShards> {
     pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
         let key = node.at();
@@ -26,7 +42,7 @@ impl Frontend<RedisShards> {
         if matches!(link.stage, Stage::Opening | Stage::Closed) {
             return;
         }
-        link.heard = self.now;
+        link.heard = self.env.now();
         if link.input.is_empty() {
             match self.take_replies(key, bytes, None) {
                 Ok(taken) => self.keep_rest(key, &bytes[taken..]),
@@ -48,7 +64,7 @@ impl Frontend<RedisShards> {
     /// Handles bytes that were read into that buffer.
     pub fn node_read_on(&mut self, node: NodeIndex) {
         if let Some(link) = self.backend.links.get_mut(node.at()) {
-            link.heard = self.now;
+            link.heard = self.env.now();
             self.take_kept_if_due(node.at());
         }
     }
@@ -60,7 +76,7 @@ impl Frontend<RedisShards> {
             self.take_kept(key, input);
         }
         let kept = self.backend.links.get(key).map_or(0, |link| link.input.len());
-        if kept > self.settings.limits.reply_bytes_max {
+        if kept > self.env.settings().limits.reply_bytes_max {
             self.give_up_link(key, &LinkError::Socket("a reply is too long".to_owned()));
         }
     }
@@ -165,7 +181,7 @@ impl Frontend<RedisShards> {
             self.backend.links.get_mut(key).filter(|link| (link.draining || link.leaving) && link.due.is_empty())
         {
             link.draining = false;
-            self.recheck = true;
+            self.backend.recheck = true;
             if link.leaving {
                 self.give_up_link(key, &LinkError::Moved);
             }
@@ -185,14 +201,14 @@ impl Frontend<RedisShards> {
                     return Err(LinkError::Goodbye(first_line(body)));
                 }
                 self.learn_resp3(key, Resp3::Refused(first_line(body)));
-                self.recheck = true;
+                self.backend.recheck = true;
                 return Err(LinkError::Moved);
             }
-            AnswerTo::Hello => self.learn_resp3(key, Resp3::Spoken),
+            AnswerTo::Hello => self.learn_resp3(key, Resp3::Supported),
             AnswerTo::Select if is_error(body) => {
                 if !refuses_connection(body) && ServerRefusal::of(body).is_none() {
-                    let twin = self.backend.servers[self.backend.links[key].server].shard;
-                    self.refuse_database(twin, first_line(body));
+                    let pool = self.backend.servers[self.backend.links[key].server].shard;
+                    self.refuse_database(pool, first_line(body));
                 }
                 return Err(LinkError::Goodbye(first_line(body)));
             }
@@ -208,7 +224,8 @@ impl Frontend<RedisShards> {
             }
             AnswerTo::Identity => {
                 self.backend.links[key].run = run_of_info(body);
-                self.take_facts(key, body);
+                self.backend.servers[self.backend.links[key].server].info = CachedInfo::of_reply(body, self.env.now());
+                advertise(&self.backend.servers, self.env.server_state());
                 return Ok(());
             }
             AnswerTo::Watched => {
@@ -219,29 +236,29 @@ impl Frontend<RedisShards> {
             AnswerTo::Layout(number) => {
                 // A busy server may know the command, but cannot answer now.
                 if ServerRefusal::of(body).is_some() {
-                    self.mark_unfit(self.backend.links[key].server);
-                    self.forget_layout(number);
+                    self.backend.mark_unfit(self.backend.links[key].server, &self.env);
+                    self.backend.learned.cancel(number, &mut self.clients);
                 } else {
-                    self.take_layout(number, body);
+                    self.backend.learned.take_reply(number, body, &mut self.clients, self.env.now());
                 }
                 return Ok(());
             }
         }
         let link = &mut self.backend.links[key];
-        let greeted = !link
+        let is_handshake_done = !link
             .due
             .iter()
             .any(|e| matches!(e.due, AnswerTo::Auth | AnswerTo::Hello | AnswerTo::Id | AnswerTo::Role(_)));
-        if link.stage == Stage::Greeting && greeted {
+        if link.stage == Stage::Handshake && is_handshake_done {
             link.stage = Stage::Open;
-            self.recheck = true;
+            self.backend.recheck = true;
             let (server, resp3) = (link.server, link.resp3);
             let pending = std::mem::take(&mut link.pending);
             if self.backend.servers[server].lanes[0] != key {
-                self.end_pause(server, resp3);
+                self.backend.servers[server].backoffs[usize::from(resp3)].opened();
             }
             for request in pending {
-                self.hand(key, request);
+                self.send_on(key, request);
             }
             if self.backend.links[key].usage == Use::Feed {
                 self.begin_feed(key);
@@ -251,6 +268,13 @@ impl Frontend<RedisShards> {
             }
         }
         Ok(())
+    }
+
+    /// Records a server's reply to `HELLO 3` on this connection.
+    fn learn_resp3(&mut self, key: usize, resp3: Resp3) {
+        self.backend.servers[self.backend.links[key].server].resp3 = resp3;
+        // These include the clients that wait for this result.
+        self.clients.wake_postponed();
     }
 
     /// Handles an error reply about the request or the server. `error` is the error to classify, and `body` is the reply for the client.
@@ -269,21 +293,24 @@ impl Frontend<RedisShards> {
         }
         let reason =
             if refusal == ServerRefusal::NotLeader { RefusalReason::NotLeader } else { RefusalReason::Loading };
-        self.stats.retries(reason).add(1);
+        self.env.stats().retries(reason).add(1);
         if refusal == ServerRefusal::Cluster {
-            let error = self.cluster_node_error(server);
+            let error = self.backend.cluster_node_error(server);
             return self.take_answer(key, link, error.as_bytes(), None);
         }
         if is_beside_leader && refusal != ServerRefusal::NotLeader {
             return self.repeat(key, server);
         }
         if self.backend.shards[shard].leader == Some(server) {
-            self.doubt(shard);
+            self.backend.doubt(shard, &self.env);
             self.backend.servers[server].role = None;
         }
         if refusal == ServerRefusal::WaitEnded {
             self.give_up_link(link, &LinkError::Moved);
-            return self.wait_elsewhere(key, body);
+            return match prepare_retry(&mut self.requests[key], body, &self.env) {
+                Ok(()) => self.park_refused(key),
+                Err(reply) => self.finish(key, &reply, None),
+            };
         }
         // Only this server has the `WATCH` state, and it is no longer the leader.
         if guarded {
@@ -309,22 +336,9 @@ impl Frontend<RedisShards> {
         is_of_replica
     }
 
-    fn cluster_node_error(&mut self, server: usize) -> String {
-        let addr = &self.backend.servers[server].addr;
-        let shard = &self.backend.shards[self.backend.servers[server].shard].config.name;
-        let text = format!(
-            "ERR server {addr} of shard {shard} is a node of a Redis Cluster, which a file of Redis shards cannot name"
-        );
-        if self.backend.servers[server].trouble.as_ref() != Some(&text) {
-            tracing::error!("{text}");
-            self.backend.servers[server].trouble = Some(text.clone());
-        }
-        format!("-{text}\r\n")
-    }
-
     #[inline]
     fn take_answer(&mut self, key: RequestKey, link: usize, body: &[u8], large: Option<Bytes>) {
-        if self.clients[self.requests[key].client].backend.refused > 0 && self.is_stale(key) {
+        if self.clients[self.requests[key].client].backend.refused > 0 && self.backend.is_stale(key, &self.requests) {
             return self.park_refused(key);
         }
         let outcome = if is_error(body) { Outcome::Error } else { Outcome::Ok };
@@ -332,10 +346,10 @@ impl Frontend<RedisShards> {
         let request = &self.requests[key];
         let (shard, client, sequence) = (request.shard.at(), request.client, request.backend.sequence);
         if !request.write {
-            self.count_read(shard, self.backend.links[link].server);
+            self.backend.count_read(shard, self.backend.links[link].server, &self.env);
         }
         if self.clients[client].backend.refused > 0 {
-            self.forsake_refused(client, shard, sequence);
+            self.fail_overtaken(client, shard, sequence);
         }
         self.finish(key, body, large);
     }
@@ -344,8 +358,20 @@ impl Frontend<RedisShards> {
     pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let stats = &self.backend.shards[request.shard.at()].stats;
-        stats.latencies(request.class, outcome).record(self.now.since(request.born));
+        stats.latencies(request.class, outcome).record(self.env.now().since(request.born));
         self.note_if_slow(key, 0, |request| request.body().into());
+    }
+
+    pub const fn has_dirty_nodes(&self) -> bool {
+        self.backend.links.has_dirty()
+    }
+
+    pub fn dirty_nodes(&mut self) -> Vec<NodeIndex> {
+        self.backend.links.take_dirty()
+    }
+
+    pub fn reuse_dirty_nodes(&mut self, list: Vec<NodeIndex>) {
+        self.backend.links.reuse_dirty(list);
     }
 
     pub fn node_output(&self, node: NodeIndex) -> &Outbox {

@@ -1,7 +1,7 @@
 //! The Redis backend's state for clients and their requests.
 
-use super::Request;
 use super::subscriptions::OwnTopics;
+use super::{Client, Request};
 use crate::frontend::routing::request::Answer;
 use crate::protocol::internal::frame::ReadLevel;
 
@@ -19,7 +19,7 @@ pub struct RedisClient {
     /// Whether keys are watched on that connection.
     pub watching: bool,
     /// Whether its requests need special routing, because it selected a database or is a RESP2 subscriber.
-    pub is_aside: bool,
+    pub has_special_routing: bool,
     /// The database that it selected, or `None` for database 0.
     pub database: Option<usize>,
     /// The ID of its last write.
@@ -27,7 +27,7 @@ pub struct RedisClient {
     /// The ID of its last read that a replica may answer.
     pub last_replica_read: u64,
     /// Its subscriptions, if any.
-    pub listening: Option<Box<OwnTopics>>,
+    pub topics: Option<Box<OwnTopics>>,
 }
 
 #[derive(Debug)]
@@ -47,6 +47,13 @@ pub struct RedisRequest {
 impl Default for RedisRequest {
     fn default() -> Self {
         Self { link: 0, own: false, refused: false, replies: 1, sequence: 0 }
+    }
+}
+
+impl Client {
+    /// Whether it may send only pub/sub commands.
+    pub fn is_resp2_subscriber(&self) -> bool {
+        self.backend.topics.is_some() && !self.session.resp3()
     }
 }
 

@@ -5,13 +5,13 @@
 
 use std::borrow::Cow;
 
+use super::group::Server;
 use super::link::{AnswerTo, Expected, Link, Stage, Use};
 use super::request::{OWN, QUEUES};
-use super::{NO_LINK, RedisShards};
-use crate::cluster_view::routing::NodeIndex;
+use super::{NO_LINK, RedisShards, Request, Requests};
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{ClientId, Frontend};
+use crate::frontend::{Actions, ClientId, Env, Frontend};
 use crate::protocol::deadlines;
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
@@ -19,6 +19,66 @@ use crate::proxy::raft::LinkError;
 
 /// The maximum number of idle dedicated connections per server and protocol version.
 const IDLE_LINKS_MAX: usize = 16;
+
+impl RedisShards {
+    /// The error text for a request that waited until its deadline.
+    pub(super) fn not_sent(&self, request: &Request) -> String {
+        let shard = &self.shards[request.shard.at()];
+        let describe = |server: &Server, reason: Option<&str>| Some(format!("{}: {}", server.addr, reason?));
+        let Some(leader) = shard.leader.map(|leader| &self.servers[leader]) else {
+            let servers = shard.servers.iter().map(|server| &self.servers[*server]);
+            let troubles = servers.filter_map(|server| describe(server, server.trouble.as_deref()));
+            return errors::not_sent(&troubles.collect::<Vec<_>>().join(", "));
+        };
+        errors::not_sent(&describe(leader, leader.backoffs[usize::from(request.resp3)].reason()).unwrap_or_default())
+    }
+
+    /// Opens a connection for this protocol version, if there is none.
+    fn want_lane(&mut self, server: usize, resp3: bool, env: &Env, actions: &mut Actions) {
+        let it = &self.servers[server];
+        if !self.servers[server].may_open(resp3, env.now()) {
+            return;
+        }
+        if resp3 && it.supports_resp3() && it.lanes[1] == NO_LINK && self.lane_of(server, false).is_some() {
+            self.open_lane(server, true, env, actions);
+        }
+    }
+
+    /// Whether this read overtook an earlier, refused write of its client. If so, it is retried behind that write.
+    pub(super) fn is_stale(&self, key: RequestKey, requests: &Requests) -> bool {
+        let request = &requests[key];
+        let ahead = |other: &RequestKey| {
+            let other = &requests[*other];
+            other.client == request.client && other.backend.refused && other.backend.sequence < request.backend.sequence
+        };
+        let is_of_leader = !request.write && !request.is_for_any() && !request.backend.own;
+        is_of_leader && self.shards[request.shard.at()].parked.iter().flatten().any(ahead)
+    }
+
+    /// Whether an overdue request is only queued behind earlier ones that its server is still answering, or its own reply is arriving at
+    /// the minimum rate for large replies.
+    fn is_coming(&self, key: RequestKey, requests: &Requests, env: &Env) -> bool {
+        let request = &requests[key];
+        let link = match request.state {
+            State::Handed => self.links.get(request.backend.link),
+            _ => self.backlogged_lane(key, requests, env),
+        };
+        link.is_some_and(|link| {
+            let is_next = link.due.front().is_some_and(|next| next.due == AnswerTo::Request(request.id(key)));
+            let restarted = link.heard + env.settings().limits.patience(request.body().len());
+            link.heard > request.born && env.now() < restarted
+                || is_next && env.now() < request.deadline + deadlines::for_bytes(link.input.len())
+        })
+    }
+
+    /// The leader connection that a parked request waits for, if it has a backlog of unsent requests.
+    fn backlogged_lane(&self, key: RequestKey, requests: &Requests, env: &Env) -> Option<&Link> {
+        let request = &requests[key];
+        let lane = self.shards[request.shard.at()].lanes[usize::from(request.resp3)];
+        let is_backlogged = |link: &&Link| link.outbox.waiting_bytes() > env.settings().limits.link_bytes_max / 2;
+        self.links.get(lane).filter(|_| !request.backend.own).filter(is_backlogged)
+    }
+}
 
 impl Frontend<RedisShards> {
     /// Sends a request, or parks it.
@@ -36,37 +96,25 @@ impl Frontend<RedisShards> {
         if lane == NO_LINK || !shard.parked[request.queue()].is_empty() {
             return self.park(key);
         }
-        if self.backend.links[lane].outbox.waiting_bytes() > self.settings.limits.link_bytes_max {
+        if self.backend.links[lane].outbox.waiting_bytes() > self.env.settings().limits.link_bytes_max {
             return self.park(key);
         }
-        self.hand(lane, key);
+        self.send_on(lane, key);
     }
 
     /// Appends a request to a connection's output.
     #[inline]
-    pub(super) fn hand(&mut self, lane: usize, key: RequestKey) {
+    pub(super) fn send_on(&mut self, lane: usize, key: RequestKey) {
         let request = &mut self.requests[key];
         request.state = State::Handed;
         request.backend.link = lane;
-        let link = &mut self.backend.links[lane];
+        let link = self.backend.links.writer(lane);
         match &request.large {
             Some(large) => link.outbox.put_shared(large.clone()),
             None => link.outbox.put(&request.bytes),
         }
         let due = AnswerTo::Request(request.id(key));
         link.due.push_back(Expected { due, replies: request.backend.replies, end: link.outbox.position() });
-        if !link.dirty {
-            link.dirty = true;
-            self.backend.dirty_links.push(NodeIndex(lane as u32));
-        }
-    }
-
-    pub(super) fn mark_link(&mut self, lane: usize) {
-        let link = &mut self.backend.links[lane];
-        if !link.dirty {
-            link.dirty = true;
-            self.backend.dirty_links.push(NodeIndex(lane as u32));
-        }
     }
 
     fn dispatch_to_replica(&mut self, key: RequestKey) {
@@ -74,24 +122,13 @@ impl Frontend<RedisShards> {
         let resp3 = request.resp3;
         let replicas = &self.backend.shards[request.shard.at()].replicas;
         let server = replicas[(self.backend.rng.next() % replicas.len() as u64) as usize];
-        match self.lane_of(server, resp3) {
-            Some(lane) => self.hand(lane, key),
+        match self.backend.lane_of(server, resp3) {
+            Some(lane) => self.send_on(lane, key),
             None => {
-                self.want_lane(server, resp3);
+                self.backend.want_lane(server, resp3, &self.env, &mut self.actions);
                 self.requests[key].level = ReadLevel::Strong;
                 self.dispatch(key);
             }
-        }
-    }
-
-    /// Opens a connection for this protocol version, if there is none.
-    fn want_lane(&mut self, server: usize, resp3: bool) {
-        let it = &self.backend.servers[server];
-        if !self.may_open(server, resp3) {
-            return;
-        }
-        if resp3 && it.speaks_resp3() && it.lanes[1] == NO_LINK && self.lane_of(server, false).is_some() {
-            self.open_lane(server, true);
         }
     }
 
@@ -104,8 +141,8 @@ impl Frontend<RedisShards> {
         self.backpressure.add(&mut self.clients[client].backlog, 1, cost);
         if let Some(leader) = self.backend.shards[shard].leader {
             // A request that only waits for buffer space is retried on the next tick.
-            self.want_lane(leader, resp3);
-            if resp3 && !self.backend.servers[leader].speaks_resp3() {
+            self.backend.want_lane(leader, resp3, &self.env, &mut self.actions);
+            if resp3 && !self.backend.servers[leader].supports_resp3() {
                 self.backend.unserved_resp3.push(self.clients.reference(client));
             }
         }
@@ -157,12 +194,12 @@ impl Frontend<RedisShards> {
             self.lose_own(client, key);
         }
         if usage == Use::Feed {
-            self.lose_feed(key);
+            self.backend.subscriptions.feeds.remove(key);
         }
         self.give_up_overtaken(due.iter(), sent);
         for expected in due {
             if let AnswerTo::Layout(number) = expected.due {
-                self.forget_layout(number);
+                self.backend.learned.cancel(number, &mut self.clients);
             }
             let AnswerTo::Request(id) = expected.due else { continue };
             let Some(key) = self.requests.find(id) else { continue };
@@ -181,16 +218,16 @@ impl Frontend<RedisShards> {
 
     /// Retries a read, or a request that was certainly not executed.
     pub(super) fn repeat(&mut self, key: RequestKey, server: usize) {
-        self.stats.repeats.add(1);
+        self.env.stats().repeats.add(1);
         if self.requests[key].is_for_any() {
-            self.mark_unfit(server);
+            self.backend.mark_unfit(server, &self.env);
             let shard = self.requests[key].shard.at();
             self.backend.shards[shard].replicas =
                 self.backend.shards[shard].replicas.iter().copied().filter(|it| *it != server).collect();
             return self.dispatch(key);
         }
         self.park(key);
-        self.recheck = true;
+        self.backend.recheck = true;
     }
 
     /// Parks a refused request ahead of all later ones, which the server may refuse too.
@@ -201,19 +238,8 @@ impl Frontend<RedisShards> {
         self.clients[client].backend.refused += 1;
     }
 
-    /// Whether this read overtook an earlier, refused write of its client. If so, it is retried behind that write.
-    pub(super) fn is_stale(&self, key: RequestKey) -> bool {
-        let request = &self.requests[key];
-        let ahead = |other: &RequestKey| {
-            let other = &self.requests[*other];
-            other.client == request.client && other.backend.refused && other.backend.sequence < request.backend.sequence
-        };
-        let is_of_leader = !request.write && !request.is_for_any() && !request.backend.own;
-        is_of_leader && self.backend.shards[request.shard.at()].parked.iter().flatten().any(ahead)
-    }
-
     /// Fails a client's refused requests that came before an executed one, because a retry would execute them out of order.
-    pub(super) fn forsake_refused(&mut self, client: ClientId, shard: usize, sequence: u64) {
+    pub(super) fn fail_overtaken(&mut self, client: ClientId, shard: usize, sequence: u64) {
         let parked = self.backend.shards[shard].parked.iter().flatten().copied();
         let overtaken = parked.filter(|key| {
             let request = &self.requests[*key];
@@ -232,8 +258,10 @@ impl Frontend<RedisShards> {
         let text = match outcome {
             Outcome::Unknown => errors::OUTCOME_UNKNOWN.into(),
             _ if handed && !request.write => errors::READ_TIMED_OUT.into(),
-            _ if self.backlogged_lane(key).is_some() => Cause::FullLink.not_executed().into(),
-            _ => Cow::from(self.not_sent(key)),
+            _ if self.backend.backlogged_lane(key, &self.requests, &self.env).is_some() => {
+                Cause::FullLink.not_executed().into()
+            }
+            _ => Cow::from(self.backend.not_sent(request)),
         };
         self.fail(key, outcome, &text);
     }
@@ -248,11 +276,15 @@ impl Frontend<RedisShards> {
         let overdue = self.requests.select(|request| {
             let waits = matches!(request.state, State::Waiting | State::Handed);
             let blocks = request.state == State::Handed && matches!(request.answer, Answer::Block);
-            waits && !blocks && self.now >= request.deadline
+            waits && !blocks && self.env.now() >= request.deadline
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
         for id in overdue {
-            let Some(key) = self.requests.find(id).filter(|key| !self.is_coming(*key)) else { continue };
+            let Some(key) =
+                self.requests.find(id).filter(|key| !self.backend.is_coming(*key, &self.requests, &self.env))
+            else {
+                continue;
+            };
             let request = &self.requests[key];
             let (own, client) = (request.backend.own, request.client);
             let outcome = match request.state {
@@ -267,30 +299,6 @@ impl Frontend<RedisShards> {
                 self.give_up_link(link, &LinkError::Silent);
             }
         }
-    }
-
-    /// Whether an overdue request is only queued behind earlier ones that its server is still answering, or its own reply is arriving at
-    /// the minimum rate for large replies.
-    fn is_coming(&self, key: RequestKey) -> bool {
-        let request = &self.requests[key];
-        let link = match request.state {
-            State::Handed => self.backend.links.get(request.backend.link),
-            _ => self.backlogged_lane(key),
-        };
-        link.is_some_and(|link| {
-            let is_next = link.due.front().is_some_and(|next| next.due == AnswerTo::Request(request.id(key)));
-            let restarted = link.heard + self.settings.limits.patience(request.body().len());
-            link.heard > request.born && self.now < restarted
-                || is_next && self.now < request.deadline + deadlines::for_bytes(link.input.len())
-        })
-    }
-
-    /// The leader connection that a parked request waits for, if it has a backlog of unsent requests.
-    fn backlogged_lane(&self, key: RequestKey) -> Option<&Link> {
-        let request = &self.requests[key];
-        let lane = self.backend.shards[request.shard.at()].lanes[usize::from(request.resp3)];
-        let is_backlogged = |link: &&Link| link.outbox.waiting_bytes() > self.settings.limits.link_bytes_max / 2;
-        self.backend.links.get(lane).filter(|_| !request.backend.own).filter(is_backlogged)
     }
 
     /// Removes an abandoned request from its queue.
@@ -315,7 +323,7 @@ impl Frontend<RedisShards> {
         let request = &self.requests[key];
         let (shard, client, resp3) = (request.shard.at(), request.client, request.resp3);
         let can_serve = |leader: &usize| {
-            self.lane_of(*leader, false).is_some() && (!resp3 || self.backend.servers[*leader].speaks_resp3())
+            self.backend.lane_of(*leader, false).is_some() && (!resp3 || self.backend.servers[*leader].supports_resp3())
         };
         let Some(leader) = self.backend.shards[shard].leader.filter(can_serve) else { return self.park(key) };
         if matches!(request.answer, Answer::Exec(_)) {
@@ -332,17 +340,19 @@ impl Frontend<RedisShards> {
                     self.give_up_link(other, &LinkError::Moved);
                 }
                 let idle = self.backend.servers[leader].idle[usize::from(resp3)].pop();
-                if idle.is_none() && !self.may_open(leader, resp3) {
+                if idle.is_none() && !self.backend.servers[leader].may_open(resp3, self.env.now()) {
                     return self.park(key);
                 }
-                let own = idle.unwrap_or_else(|| self.open_link(leader, Use::Own(Some(client)), resp3));
+                let own = idle.unwrap_or_else(|| {
+                    self.backend.open_link(leader, Use::Own(Some(client)), resp3, &self.env, &mut self.actions)
+                });
                 self.backend.links[own].usage = Use::Own(Some(client));
                 self.clients[client].backend.own = Some(own);
                 own
             }
         };
         if self.backend.links[own].stage == Stage::Open {
-            self.hand(own, key);
+            self.send_on(own, key);
         } else {
             self.backend.links[own].pending.push(key);
         }
@@ -352,7 +362,9 @@ impl Frontend<RedisShards> {
     fn dispatch_guarded(&mut self, key: RequestKey, leader: usize) {
         let own = self.clients[self.requests[key].client].backend.own;
         match own.and_then(|own| self.backend.links.get(own)) {
-            Some(link) if link.server == leader && link.stage == Stage::Open => self.hand(own.unwrap_or(NO_LINK), key),
+            Some(link) if link.server == leader && link.stage == Stage::Open => {
+                self.send_on(own.unwrap_or(NO_LINK), key)
+            }
             _ => {
                 let error = format!("-{}\r\n", errors::EXEC_UNGUARDED);
                 self.finish(key, error.as_bytes(), None);
@@ -374,8 +386,7 @@ impl Frontend<RedisShards> {
             link.usage = Use::Own(None);
             idle.push(own);
             if watched {
-                link.put(b"*1\r\n$7\r\nUNWATCH\r\n", AnswerTo::Nothing, 1);
-                self.mark_link(own);
+                self.backend.links.writer(own).put_command(&["UNWATCH"], AnswerTo::Nothing);
             }
         } else {
             self.give_up_link(own, &LinkError::Moved);
@@ -397,7 +408,8 @@ impl Frontend<RedisShards> {
     pub(super) fn close_own_links(&mut self, server: Option<usize>) {
         let Some(server) = server else { return };
         let is_of_clients = |usage| matches!(usage, Use::Own(_) | Use::Feed);
-        let own = self.backend.links.iter().filter(|(_, link)| link.server == server && is_of_clients(link.usage));
-        own.map(|(key, _)| key).collect::<Vec<_>>().into_iter().for_each(|key| self.leave_own_link(key));
+        for key in self.backend.links.select(|link| link.server == server && is_of_clients(link.usage)) {
+            self.leave_own_link(key);
+        }
     }
 }

@@ -11,18 +11,20 @@ use std::sync::Arc;
 
 use slab::Slab;
 
-use super::RedisShards;
-use super::feeds::Feed;
+use super::feeds::{Feeds, TopicName};
+use super::group::first_line;
+use super::link::Links;
+use super::{Client, Requests};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota};
 use crate::frontend::connection::subscriptions::write_change;
-use crate::frontend::routing::request::{RequestKey, State};
-use crate::frontend::{ClientId, Frontend, ShardMap, Taken};
-use crate::protocol::command::CommandSpec;
-use crate::protocol::errors;
-use crate::protocol::internal::transaction::next_request;
+use crate::frontend::routing::request::RequestKey;
+use crate::frontend::{ClientId, ShardMap};
+use crate::net::Moment;
+use crate::protocol::access::Rights;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::proxy::raft::LinkError;
 use crate::topology::Slot;
 
 /// The kinds of subscription. Each has its own namespace.
@@ -36,17 +38,15 @@ pub enum SubscriptionKind {
 
 /// A channel or pattern with current or pending subscribers.
 #[derive(Debug)]
-pub struct Topic {
-    pub kind: SubscriptionKind,
-    /// A channel or a pattern.
-    pub name: Arc<[u8]>,
+struct Topic {
+    name: TopicName,
     /// The group that has it, or `None` for all groups.
-    pub shard: Option<usize>,
-    pub clients: BTreeSet<ClientId>,
+    shard: Option<usize>,
+    clients: BTreeSet<ClientId>,
     /// The number of unanswered subscribe requests.
     wanted: u32,
     /// The error from a server that refused it.
-    pub refusal: Option<String>,
+    refusal: Option<String>,
 }
 
 /// One client's subscriptions.
@@ -72,13 +72,10 @@ struct Waiting {
 /// All subscriptions of a worker.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    pub(super) topics: Slab<Topic>,
+    topics: Slab<Topic>,
     /// The topic indexes, by kind and name.
     names: [HashMap<Arc<[u8]>, u32>; 3],
-    /// The connections that receive messages.
-    pub(super) feeds: Vec<Feed>,
-    /// The number of the last command sent on the feeds.
-    pub(super) number: u64,
+    pub feeds: Feeds,
     /// Requests that wait for one group, or for all of them, in order.
     waiting: BTreeMap<Option<usize>, VecDeque<Waiting>>,
     quota: SubscriptionQuota,
@@ -97,8 +94,12 @@ impl SubscriptionKind {
 
 impl Topic {
     /// Whether it is subscribed to in this group.
-    pub fn is_of(&self, shard: usize) -> bool {
+    fn is_of(&self, shard: usize) -> bool {
         self.shard.is_none_or(|only| only == shard)
+    }
+
+    fn is_unused(&self) -> bool {
+        self.clients.is_empty() && self.wanted == 0
     }
 }
 
@@ -107,285 +108,217 @@ impl OwnTopics {
         if matches!(kind, SubscriptionKind::Sharded) { &mut self.sharded } else { &mut self.shared }
     }
 
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.shared.is_empty() && self.sharded.is_empty()
+    }
+
+    /// Whether the feeds have delivered all that was published before the first call. That call sends the `PING` that shows it.
+    pub fn pass_barrier(&mut self, feeds: &mut Feeds, links: &mut Links, now: Moment) -> bool {
+        let number = self.barrier.unwrap_or_else(|| feeds.ping(links, now));
+        self.barrier = Some(number).filter(|number| !feeds.have_answered(*number));
+        self.barrier.is_none()
     }
 }
 
 impl Subscriptions {
-    pub(super) fn find(&self, kind: SubscriptionKind, name: &[u8]) -> Option<u32> {
+    fn find(&self, kind: SubscriptionKind, name: &[u8]) -> Option<u32> {
         self.names[kind as usize].get(name).copied()
     }
 
-    fn set_listener(&mut self, place: u32, id: ClientId, listens: bool) {
+    fn set_subscriber(&mut self, place: u32, id: ClientId, listens: bool) {
         let topic = &mut self.topics[place as usize];
         let is_change = if listens { topic.clients.insert(id) } else { topic.clients.remove(&id) };
         if is_change {
             let (is_pattern, is_shared) =
-                (topic.kind == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
-            self.quota.count(id, Subscription { name: &topic.name, is_pattern, is_shared }, listens);
+                (topic.name.0 == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
+            self.quota.count(id, Subscription { name: &topic.name.1, is_pattern, is_shared }, listens);
         }
     }
 
-    fn admit(&self, id: ClientId, kind: SubscriptionKind, args: Args<'_>) -> Result<(), String> {
+    /// Checks a subscribe request against the quota.
+    pub fn admit(&self, id: ClientId, kind: SubscriptionKind, args: Args<'_>) -> Result<(), String> {
         let new = args.from(1).filter_map(|name| {
-            let clients = self.find(kind, name).map(|place| &self.topics[place as usize].clients);
+            let clients = self.subscribers(kind, name);
             let (is_pattern, is_shared) = (kind == SubscriptionKind::Pattern, clients.is_some());
             clients.is_none_or(|all| !all.contains(&id)).then_some(Subscription { name, is_pattern, is_shared })
         });
         self.quota.admit(id, new)
     }
-}
 
-impl Frontend<RedisShards> {
-    /// Accepts `SUBSCRIBE` and related commands. Earlier requests are answered first, so that no message precedes the confirmation.
-    pub(super) fn take_subscription(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if self.clients.must_drain(id) {
-            return Taken::Later;
-        }
-        let kind = match spec.name.as_bytes()[0] {
-            b'p' => SubscriptionKind::Pattern,
-            b's' if spec.name != "subscribe" => SubscriptionKind::Sharded,
-            _ => SubscriptionKind::Channel,
+    /// The number of topics with current or pending subscribers.
+    pub fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    pub fn subscribers(&self, kind: SubscriptionKind, name: &[u8]) -> Option<&BTreeSet<ClientId>> {
+        self.find(kind, name).map(|place| &self.topics[place as usize].clients)
+    }
+
+    /// The clients that receive messages from this group.
+    pub fn subscribers_in(&self, shard: usize) -> BTreeSet<ClientId> {
+        let topics = self.topics.iter().filter(|(_, topic)| topic.is_of(shard));
+        topics.flat_map(|(_, topic)| &topic.clients).copied().collect()
+    }
+
+    /// The current and pending subscribers of sharded channels whose slots now belong to another group.
+    pub fn subscribers_of_moved(&self, shards: &impl ShardMap, requests: &Requests) -> BTreeSet<ClientId> {
+        let is_moved = |topic: &Topic| {
+            let owner = shards.owner(Slot::of_key(&topic.name.1));
+            topic.shard.is_some_and(|shard| owner != Some(ShardIndex(shard as u32)))
         };
-        if spec.name == kind.words()[0] {
-            return self.subscribe(id, kind, spec, args);
-        }
-        if let Some(later) = self.await_earlier_messages(id) {
-            return later;
-        }
-        self.unsubscribe(id, kind, args);
-        Taken::Yes
+        let current = self.topics.iter().filter(|(_, topic)| is_moved(topic)).flat_map(|(_, topic)| &topic.clients);
+        let pending = self.pending(requests).filter(|(_, place)| is_moved(&self.topics[*place as usize]));
+        current.copied().chain(pending.map(|(id, _)| id)).collect()
     }
 
-    /// Delays an unsubscribe until the messages that the client published have arrived. They come on the feeds, which replies can
-    /// overtake. Returns `None` if the request can run now.
-    pub(super) fn await_earlier_messages(&mut self, id: ClientId) -> Option<Taken> {
-        let client = &self.clients[id];
-        let barrier = client.backend.listening.as_ref().filter(|_| client.session.resp3())?.barrier;
-        if self.clients.must_drain(id) {
-            return Some(Taken::Later);
-        }
-        let number = barrier.unwrap_or_else(|| self.ping_feeds());
-        let is_passed = self.have_feeds_answered(number);
-        self.clients[id].backend.listening.as_mut()?.barrier = (!is_passed).then_some(number);
-        (!is_passed).then(|| self.clients.postpone(id))
+    /// Whether `rights` allow all of a client's current and pending subscriptions.
+    pub fn are_allowed(&self, id: ClientId, client: &Client, requests: &Requests, rights: &Rights) -> bool {
+        let current = client.backend.topics.iter().flat_map(|own| own.shared.iter().chain(&own.sharded));
+        let pending = self.pending(requests).filter_map(|(other, place)| (other == id).then_some(place));
+        let mut names = current.copied().chain(pending).map(|place| &self.topics[place as usize].name);
+        names.all(|(kind, name)| rights.allows_channel(name, *kind == SubscriptionKind::Pattern))
     }
 
-    fn subscribe(&mut self, id: ClientId, kind: SubscriptionKind, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let Some(any) = self.backend.shards().next() else { return self.refuse_without_owner(id) };
-        let mut owners = args.from(1).map(|name| self.backend.owner(Slot::of_key(name)).unwrap_or(any));
-        let (first, is_sharded) = (owners.next().unwrap_or(any), kind == SubscriptionKind::Sharded);
-        if is_sharded && owners.any(|owner| owner != first) {
-            return self.refuse_cross_slot(id);
-        }
-        if let Err(error) = self.backend.subscriptions.admit(id, kind, args) {
-            return self.reject(id, &error);
-        }
-        let shard = is_sharded.then(|| first.at());
-        let topics = args.from(1).map(|name| self.want_topic(kind, name, shard)).collect();
-        let request = self.claim_whole(id, spec, args.bytes().len());
-        (self.requests[request].state, self.requests[request].shard) = (State::Scattered, first);
-        // Later commands may behave differently once the client is a subscriber.
-        self.await_answer(request);
-        let waiting = Waiting { request: self.requests.id(request), number: self.backend.subscriptions.number, topics };
-        self.backend.subscriptions.waiting.entry(shard).or_default().push_back(waiting);
-        self.open_feeds();
-        self.answer_subscribers();
-        Taken::Yes
+    /// The client and topic of each pending subscription.
+    fn pending(&self, requests: &Requests) -> impl Iterator<Item = (ClientId, u32)> {
+        let client = |waiting: &Waiting| requests.find(waiting.request).map(|request| requests[request].client);
+        let live = self.waiting.values().flatten().filter_map(move |waiting| Some((client(waiting)?, waiting)));
+        live.flat_map(|(id, waiting)| waiting.topics.iter().map(move |place| (id, *place)))
     }
 
-    fn want_topic(&mut self, kind: SubscriptionKind, name: &[u8], shard: Option<usize>) -> u32 {
-        let subscriptions = &mut self.backend.subscriptions;
-        let place = subscriptions.find(kind, name).unwrap_or_else(|| {
-            let name: Arc<[u8]> = name.into();
-            let (clients, refusal) = (BTreeSet::new(), None);
-            let topic = Topic { kind, name: name.clone(), shard, clients, wanted: 0, refusal };
-            let place = subscriptions.topics.insert(topic) as u32;
-            subscriptions.names[kind as usize].insert(name, place);
-            place
-        });
-        let topic = &mut subscriptions.topics[place as usize];
-        topic.wanted += 1;
-        let is_asked = topic.wanted > 1 || !topic.clients.is_empty();
-        // Ask again after a refusal, because the subscription may be allowed by now.
-        if topic.refusal.take().is_some() || !is_asked {
-            self.tell_feeds(place, true);
-        }
-        place
-    }
-
-    /// Answers the subscribe requests that all reachable groups have confirmed.
-    pub(super) fn answer_subscribers(&mut self) {
-        for shard in self.backend.subscriptions.waiting.keys().copied().collect::<Vec<_>>() {
-            while let Some(waiting) = self.next_subscriber(shard) {
-                self.confirm(&waiting);
+    /// Queues a subscribe request for one group or for all, and sends its new topics on the feeds.
+    pub fn request(
+        &mut self,
+        request: u64,
+        kind: SubscriptionKind,
+        args: Args<'_>,
+        shard: Option<usize>,
+        links: &mut Links,
+        now: Moment,
+    ) {
+        let mut topics = Vec::new();
+        for name in args.from(1) {
+            let place = self.find(kind, name).unwrap_or_else(|| {
+                let (name, clients): (Arc<[u8]>, _) = (name.into(), BTreeSet::new());
+                let topic = Topic { name: (kind, name.clone()), shard, clients, wanted: 0, refusal: None };
+                let place = self.topics.insert(topic) as u32;
+                self.names[kind as usize].insert(name, place);
+                place
+            });
+            let topic = &mut self.topics[place as usize];
+            // Ask again after a refusal, because the subscription may be allowed by now.
+            if topic.refusal.take().is_some() || topic.is_unused() {
+                self.feeds.change(&topic.name, topic.shard, true, links, now);
             }
+            topic.wanted += 1;
+            topics.push(place);
         }
-        self.backend.subscriptions.waiting.retain(|_, waiting| !waiting.is_empty());
+        self.waiting.entry(shard).or_default().push_back(Waiting { request, number: self.feeds.last_number(), topics });
     }
 
-    fn next_subscriber(&mut self, shard: Option<usize>) -> Option<Waiting> {
-        let first = self.backend.subscriptions.waiting.get(&shard)?.front()?;
-        let is_over = match self.requests.find(first.request) {
-            Some(request) => self.is_heard(shard, first.number, self.requests[request].born),
-            None => true,
-        };
-        if is_over { self.backend.subscriptions.waiting.get_mut(&shard)?.pop_front() } else { None }
+    /// Sends all of a group's topics on its new feed.
+    pub fn resubscribe(&mut self, shard: usize, links: &mut Links, now: Moment) {
+        let topics = self.topics.iter().filter(|(_, topic)| topic.is_of(shard));
+        self.feeds.begin(shard, topics.map(|(_, topic)| &topic.name), links, now);
     }
 
-    /// Completes a subscribe request, or fails it if a server refused it.
-    fn confirm(&mut self, waiting: &Waiting) {
-        let subscriptions = &mut self.backend.subscriptions;
-        let refusal = waiting.topics.iter().find_map(|topic| subscriptions.topics[*topic as usize].refusal.clone());
-        if let Some(request) = self.requests.find(waiting.request) {
-            let id = self.requests[request].client;
-            let client = &mut self.clients[id];
-            let (mut reply, mut listening) = (Vec::new(), client.backend.listening.take().unwrap_or_default());
-            let mut writer = ReplyWriter::new(&mut reply, client.session.resp3());
-            for place in waiting.topics.iter().filter(|_| refusal.is_none()) {
-                subscriptions.set_listener(*place, id, true);
-                let topic = &subscriptions.topics[*place as usize];
-                let mine = listening.of(topic.kind);
-                mine.insert(*place);
-                write_change(&mut writer, topic.kind.words()[0], Some(&topic.name), mine.len());
-            }
-            if let Some(text) = &refusal {
-                writer.error(text);
-            }
-            client.backend.listening = Some(listening).filter(|listening| !listening.is_empty());
-            self.mark_aside(id);
-            self.answer_with(request, reply);
+    /// Handles the reply to a command on a feed.
+    pub fn take_confirmation(&mut self, link: usize, reply: &[u8]) -> Result<(), LinkError> {
+        if let (Some((kind, name)), b'-') = (self.feeds.take_reply(link)?, reply[0])
+            && let Some(place) = self.find(kind, &name)
+        {
+            self.topics[place as usize].refusal = Some(first_line(reply));
         }
-        self.release_topics(&waiting.topics);
+        Ok(())
     }
 
-    /// Releases a subscribe request's references to its topics.
-    fn release_topics(&mut self, places: &[u32]) {
+    /// The queues of subscribe requests: one for each group that is waited for, and `None` for requests that wait for all.
+    pub fn awaited_groups(&self) -> Vec<Option<usize>> {
+        self.waiting.keys().copied().collect()
+    }
+
+    /// A queue's oldest request, unless it was abandoned or has failed, and the number of the feed command that it waits for.
+    pub fn oldest(&self, shard: Option<usize>, requests: &Requests) -> Option<(Option<RequestKey>, u64)> {
+        self.waiting.get(&shard)?.front().map(|waiting| (requests.find(waiting.request), waiting.number))
+    }
+
+    /// Subscribes the client of a queue's oldest request, unless a server refused one of its topics. Returns the reply.
+    pub fn confirm_oldest(&mut self, shard: Option<usize>, id: ClientId, client: &mut Client) -> Vec<u8> {
+        let (places, mut reply) = (self.waiting[&shard][0].topics.clone(), Vec::new());
+        let mut writer = ReplyWriter::new(&mut reply, client.session.resp3());
+        if let Some(text) = places.iter().find_map(|place| self.topics[*place as usize].refusal.as_ref()) {
+            writer.error(text);
+            return reply;
+        }
         for place in places {
-            self.backend.subscriptions.topics[*place as usize].wanted -= 1;
-            self.forget_if_unheard(*place);
+            self.set_subscriber(place, id, true);
+            let (kind, name) = &self.topics[place as usize].name;
+            let own = client.backend.topics.get_or_insert_default().of(*kind);
+            own.insert(place);
+            write_change(&mut writer, kind.words()[0], Some(name), own.len());
+        }
+        reply
+    }
+
+    /// Removes a queue's oldest request, and releases its references to its topics.
+    pub fn remove_oldest(&mut self, shard: Option<usize>, links: &mut Links, now: Moment) {
+        let Some(waiting) = self.waiting.get_mut(&shard).and_then(VecDeque::pop_front) else { return };
+        if self.waiting[&shard].is_empty() {
+            self.waiting.remove(&shard);
+        }
+        for place in waiting.topics {
+            self.topics[place as usize].wanted -= 1;
+            self.remove_if_unused(place, links, now);
         }
     }
 
-    fn forget_if_unheard(&mut self, place: u32) {
-        let subscriptions = &mut self.backend.subscriptions;
-        let topic = &subscriptions.topics[place as usize];
-        if topic.clients.is_empty() && topic.wanted == 0 {
-            subscriptions.names[topic.kind as usize].remove(&topic.name);
-            self.tell_feeds(place, false);
-            self.backend.subscriptions.topics.remove(place as usize);
+    fn remove_if_unused(&mut self, place: u32, links: &mut Links, now: Moment) {
+        if self.topics[place as usize].is_unused() {
+            let Topic { name, shard, .. } = self.topics.remove(place as usize);
+            self.names[name.0 as usize].remove(&name.1);
+            self.feeds.change(&name, shard, false, links, now);
         }
     }
 
-    /// Unsubscribes from the named topics, or from all of this kind, and writes a confirmation for each.
-    fn unsubscribe(&mut self, id: ClientId, kind: SubscriptionKind, args: Args<'_>) {
-        let client = &mut self.clients[id];
-        let (resp3, topics) = (client.session.resp3(), &self.backend.subscriptions.topics);
-        let mut listening = client.backend.listening.take().unwrap_or_default();
-        let all = listening.of(kind).iter().map(|place| &topics[*place as usize]).filter(|topic| topic.kind == kind);
+    /// Unsubscribes from the named topics, or from all of this kind. Returns the confirmations.
+    pub fn unsubscribe(
+        &mut self,
+        id: ClientId,
+        client: &mut Client,
+        kind: SubscriptionKind,
+        args: Args<'_>,
+        links: &mut Links,
+        now: Moment,
+    ) -> Vec<u8> {
+        let mut topics = client.backend.topics.take().unwrap_or_default();
+        let (own, mut reply) = (topics.of(kind), Vec::new());
+        let all = own.iter().map(|place| &self.topics[*place as usize].name).filter(|name| name.0 == kind);
         let names: Vec<Arc<[u8]>> = if args.len() > 1 {
             args.from(1).map(Arc::from).collect()
         } else {
-            all.map(|topic| topic.name.clone()).collect()
+            all.map(|name| name.1.clone()).collect()
         };
-        let mut reply = Vec::new();
-        let mut writer = ReplyWriter::new(&mut reply, resp3);
+        let mut writer = ReplyWriter::new(&mut reply, client.session.resp3());
         if names.is_empty() {
-            write_change(&mut writer, kind.words()[1], None, listening.of(kind).len());
+            write_change(&mut writer, kind.words()[1], None, own.len());
         }
         for name in names {
-            let place = self.backend.subscriptions.find(kind, &name).filter(|place| listening.of(kind).remove(place));
-            if let Some(place) = place {
-                self.backend.subscriptions.set_listener(place, id, false);
-                self.forget_if_unheard(place);
+            if let Some(place) = self.find(kind, &name).filter(|place| own.remove(place)) {
+                self.set_subscriber(place, id, false);
+                self.remove_if_unused(place, links, now);
             }
-            write_change(&mut writer, kind.words()[1], Some(&name), listening.of(kind).len());
+            write_change(&mut writer, kind.words()[1], Some(&name), own.len());
         }
-        self.clients[id].backend.listening = Some(listening).filter(|listening| !listening.is_empty());
-        self.mark_aside(id);
-        self.stats.answered_here.add(1);
-        self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
-    }
-
-    /// A client's current and pending subscriptions.
-    pub(super) fn topics_of(&self, id: ClientId) -> impl Iterator<Item = &Topic> {
-        let (subscriptions, listening) = (&self.backend.subscriptions, &self.clients[id].backend.listening);
-        let is_own = move |waiting: &&Waiting| {
-            self.requests.find(waiting.request).is_some_and(|request| self.requests[request].client == id)
-        };
-        let asked = subscriptions.waiting.values().flatten().filter(is_own).flat_map(|waiting| &waiting.topics);
-        let heard = listening.iter().flat_map(|listening| listening.shared.iter().chain(&listening.sharded));
-        heard.chain(asked).map(|place| &subscriptions.topics[*place as usize])
+        client.backend.topics = Some(topics).filter(|topics| !topics.is_empty());
+        reply
     }
 
     /// Ends all of a client's subscriptions.
-    pub(super) fn stop_listening(&mut self, id: ClientId) {
-        let Some(listening) = self.clients[id].backend.listening.take() else { return };
-        for place in listening.shared.into_iter().chain(listening.sharded) {
-            self.backend.subscriptions.set_listener(place, id, false);
-            self.forget_if_unheard(place);
+    pub fn leave(&mut self, id: ClientId, client: &mut Client, links: &mut Links, now: Moment) {
+        let Some(own) = client.backend.topics.take() else { return };
+        for place in own.shared.into_iter().chain(own.sharded) {
+            self.set_subscriber(place, id, false);
+            self.remove_if_unused(place, links, now);
         }
-    }
-
-    pub(super) fn expire_subscribers(&mut self) {
-        for shard in self.backend.subscriptions.waiting.keys().copied().collect::<Vec<_>>() {
-            while let Some(first) = self.backend.subscriptions.waiting.get(&shard).and_then(VecDeque::front)
-                && let Some(request) = self.requests.find(first.request)
-                && self.now >= self.requests[request].deadline
-            {
-                let error = format!("-{}\r\n", self.not_sent(request));
-                self.answer_with(request, error.into_bytes());
-                // This removes the entry, whose request no longer exists.
-                self.answer_subscribers();
-            }
-        }
-    }
-
-    /// Disconnects the current and pending subscribers of sharded channels that moved to another group, so that they resubscribe there.
-    pub(super) fn end_moved_subscriptions(&mut self) {
-        let is_moved = |topic: &Topic| {
-            let owner = self.backend.owner(Slot::of_key(&topic.name));
-            topic.shard.is_some_and(|shard| owner != Some(ShardIndex(shard as u32)))
-        };
-        let subscriptions = &self.backend.subscriptions;
-        let topics = subscriptions.topics.iter().filter(|(_, topic)| is_moved(topic));
-        let moved: BTreeSet<u32> = topics.map(|(place, _)| place as u32).collect();
-        let waiting = subscriptions.waiting.values().flatten();
-        let waiting = waiting.filter(|waiting| waiting.topics.iter().any(|topic| moved.contains(topic)));
-        let waiting = waiting.filter_map(|waiting| self.requests.find(waiting.request));
-        let mut clients: BTreeSet<ClientId> = waiting.map(|request| self.requests[request].client).collect();
-        clients.extend(moved.iter().flat_map(|topic| &subscriptions.topics[*topic as usize].clients));
-        clients.into_iter().for_each(|client| self.close_client(client));
-    }
-
-    /// Whether a client is a RESP2 subscriber, which may send only pub/sub commands.
-    pub(super) fn only_listens(&self, id: ClientId) -> bool {
-        let client = &self.clients[id];
-        client.backend.listening.is_some() && !client.session.resp3()
-    }
-
-    /// Refuses a data command from a RESP2 subscriber.
-    pub(super) fn refuse_listener(&mut self, key: RequestKey) {
-        let (mut rest, mut spans) = (self.requests[key].body(), Vec::new());
-        let name = next_request(&mut rest, &mut spans).map(|request| Args::new(request, &spans).name());
-        let name = String::from_utf8_lossy(name.unwrap_or_default()).to_lowercase();
-        let error = format!("-{}\r\n", errors::only_listens(&name));
-        self.finish(key, error.as_bytes(), None);
-    }
-
-    /// Answers `PING` from a RESP2 subscriber.
-    pub(super) fn ping_listener(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
-        if !self.only_listens(id) || args.len() > 2 {
-            return None;
-        }
-        self.stats.answered_here.add(1);
-        self.reply_unless_muted(id, |out| {
-            let mut reply = ReplyWriter::new(out, false);
-            reply.array(2);
-            reply.bulk(b"pong");
-            reply.bulk(if args.len() > 1 { args.get(1) } else { b"" });
-        });
-        Some(Taken::Yes)
     }
 }

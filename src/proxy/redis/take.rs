@@ -1,6 +1,7 @@
 //! Requests that need special handling with Redis servers: commands over all keys, cursors, blocking commands, transactions, and
 //! connection commands that the servers execute.
 
+use super::learned::{Handling, Keys};
 use super::link::AnswerTo;
 use super::{RedisShards, Request};
 use crate::cluster_view::routing::ShardIndex;
@@ -9,7 +10,7 @@ use crate::frontend::routing::route::Place;
 use crate::frontend::routing::scan::{CursorRanges, parse_cursor};
 use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::{ClientId, Frontend, Taken};
-use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::split;
@@ -32,7 +33,7 @@ impl Frontend<RedisShards> {
         match spec.route {
             Route::EveryShard(merge) => {
                 if spec.name == "script|load" {
-                    self.load_at_replicas(args.bytes());
+                    self.backend.load_at_replicas(args.bytes());
                 }
                 self.take_every_shard(id, spec, args, merge)
             }
@@ -50,7 +51,7 @@ impl Frontend<RedisShards> {
     ) -> Option<Taken> {
         let refusal = match spec.id {
             CommandId::Quit => return self.await_earlier_messages(id),
-            _ if self.only_listens(id)
+            _ if self.clients[id].is_resp2_subscriber()
                 && !matches!(spec.id, CommandId::Ping | CommandId::Reset | CommandId::Foreign) =>
             {
                 errors::only_listens(spec.name)
@@ -68,10 +69,10 @@ impl Frontend<RedisShards> {
                     return Some(later);
                 }
                 self.leave_database(id);
-                self.stop_listening(id);
+                self.unsubscribe_all(id);
                 return None;
             }
-            CommandId::Ping => return self.ping_listener(id, args),
+            CommandId::Ping => return self.ping_subscriber(id, args),
             CommandId::Wait => WAIT_REFUSED.to_owned(),
             // The proxy can answer `ACL WHOAMI`, but has nothing else to report unless it has its own users.
             CommandId::Acl if spec.own_name() != "whoami" && !self.has_users() => errors::not_through_proxy("acl"),
@@ -79,7 +80,7 @@ impl Frontend<RedisShards> {
             CommandId::Foreign => return Some(self.take_subscription(id, spec, args)),
             _ => return None,
         };
-        self.stats.answered_here.add(1);
+        self.env.stats().answered_here.add(1);
         Some(self.reject(id, &refusal))
     }
 
@@ -113,17 +114,6 @@ impl Frontend<RedisShards> {
         Taken::Yes
     }
 
-    /// Loads a script on the replicas too, because scripts are not replicated since Redis 7.
-    fn load_at_replicas(&mut self, command: &[u8]) {
-        let replicas = self.backend.order.iter().flat_map(|shard| &self.backend.shards[*shard].replicas);
-        for replica in replicas.copied().collect::<Vec<_>>() {
-            if let Some(lane) = self.lane_of(replica, false) {
-                self.backend.links[lane].put(command, AnswerTo::Nothing, 1);
-                self.mark_link(lane);
-            }
-        }
-    }
-
     /// Sends a command to every shard that has slots, as the parts of `whole`.
     pub(super) fn ask_shards(&mut self, whole: RequestKey, spec: &CommandSpec, command: &[u8]) {
         let places = self.backend.order.iter().copied().map(place_of).collect();
@@ -137,6 +127,76 @@ impl Frontend<RedisShards> {
             Some(_) if self.backend.order.is_empty() => self.reject(id, errors::NO_OWNER),
             _ => self.reject(id, errors::INVALID_CURSOR),
         }
+    }
+
+    /// Accepts `HELLO`. Returns `None`, leaving it to the frontend, if the servers support what it asks for.
+    fn take_hello(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+        let client = &self.clients[id];
+        if args.len() == 1 || args.get(1) != b"3" || client.session.resp3() {
+            return None;
+        }
+        let refusal = match self.backend.resp3_support(&self.env, &mut self.actions) {
+            Some(Ok(())) => None,
+            Some(Err(text)) => Some(text),
+            None if self.env.now().since(self.clients[id].wait_start(self.env.now()))
+                < self.env.settings().limits.request_deadline =>
+            {
+                return Some(self.clients.postpone(id));
+            }
+            None => Some(errors::not_sent("no server could be asked whether it speaks RESP3")),
+        };
+        self.clients[id].stop_waiting();
+        refusal.map(|text| {
+            self.env.stats().answered_here.add(1);
+            self.reject(id, &text)
+        })
+    }
+
+    /// Disconnects the RESP3 clients that need a server without RESP3 support.
+    pub(super) fn close_resp3_clients(&mut self) {
+        for client in std::mem::take(&mut self.backend.unserved_resp3) {
+            if self.clients.find(client).is_some() {
+                tracing::warn!(
+                    client = client.serial,
+                    "client disconnected: it uses RESP3, which a new leader does not support"
+                );
+                self.close_client(client.id);
+            }
+        }
+    }
+
+    /// Handles a command that is not in the table. Returns its row, unless the request was postponed or refused.
+    #[cold]
+    pub(super) fn take_unknown(
+        &mut self,
+        id: ClientId,
+        args: Args<'_>,
+        error: CommandError,
+    ) -> Result<&'static CommandSpec, Taken> {
+        let handling = match error {
+            CommandError::UnknownCommand => {
+                let lane = self.backend.lookup_lane(&self.env);
+                self.backend.learned.handling(args, lane, &mut self.backend.links, &self.env)
+            }
+            _ => Handling::Absent,
+        };
+        let name = || String::from_utf8_lossy(args.name()).to_lowercase();
+        let refusal = match handling {
+            Handling::Row(spec, keys) if keys == Keys::Known || self.backend.order.len() <= 1 => return Ok(spec),
+            Handling::Asked => {
+                self.backend.learned.wait(self.clients.reference(id));
+                return Err(Taken::Later);
+            }
+            Handling::Unasked => return Err(self.clients.postpone(id)),
+            Handling::Absent | Handling::Container => {
+                return Err(self.refuse_unresolved(id, args, error));
+            }
+            Handling::Unreachable => errors::not_sent("no server could be asked where the keys of this command are"),
+            Handling::Row(_, Keys::None) => errors::keyless_for_one_shard(&name()),
+            Handling::Row(..) => errors::keys_unknown(&name()),
+            Handling::Refused => errors::not_through_proxy(&name()),
+        };
+        Err(self.refuse_known(id, &refusal))
     }
 }
 
@@ -167,6 +227,16 @@ impl RedisShards {
     fn rank_of(&self, cursor: u64) -> Option<usize> {
         self.order.iter().position(|shard| cursor == 0 || tagged(*shard, 0) >> CURSOR_BITS == cursor >> CURSOR_BITS)
     }
+
+    /// Loads a script on the replicas too, because scripts are not replicated since Redis 7.
+    fn load_at_replicas(&mut self, command: &[u8]) {
+        let replicas = self.order.iter().flat_map(|shard| &self.shards[*shard].replicas);
+        for replica in replicas.copied().collect::<Vec<_>>() {
+            if let Some(lane) = self.lane_of(replica, false) {
+                self.links.writer(lane).put(command, AnswerTo::Nothing, 1);
+            }
+        }
+    }
 }
 
 const fn tagged(shard: usize, servers_own: u64) -> u64 {
@@ -184,8 +254,8 @@ pub fn fill_transaction(request: &mut Request, transaction: &[u8]) {
     let sent = split(transaction, &mut spans).expect("it was just put together");
     let is_guarded = sent.watched().next().is_some();
     // The leader may just have been demoted without the proxy knowing, so pipeline a `ROLE` check with the transaction.
-    let question = if is_guarded { ROLE } else { &[] };
+    let role_check = if is_guarded { ROLE } else { &[] };
     request.backend.own = is_guarded;
     request.backend.replies = sent.count() as u32 + 2 + u32::from(is_guarded);
-    request.fill_with([question, MULTI, sent.requests(), EXEC].concat());
+    request.fill_with([role_check, MULTI, sent.requests(), EXEC].concat());
 }

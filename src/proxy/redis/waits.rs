@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use super::RedisShards;
+use super::Request;
 use super::own::unblocked_reply;
-use crate::frontend::Frontend;
-use crate::frontend::routing::request::RequestKey;
+use crate::frontend::Env;
 use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, timeout_position};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, parse_array, write_array};
@@ -24,23 +23,20 @@ enum Rest {
     Unknown,
 }
 
-impl Frontend<RedisShards> {
-    /// Retries an interrupted blocking command on the next leader. `told` is the server's error.
-    pub(super) fn wait_elsewhere(&mut self, key: RequestKey, told: &[u8]) {
-        let request = &mut self.requests[key];
-        match rest(request.body(), self.now.since(request.born)) {
-            Rest::Unknown => return self.finish(key, told, None),
-            Rest::Over => {
-                let reply = unblocked_reply(request.body(), request.resp3, CancelHow::Timeout);
-                return self.finish(key, &reply, None);
-            }
-            Rest::Shorter(shorter) => request.fill_with(shorter),
-            Rest::Same => {}
-        }
-        // Restart the deadline, because it waits for a leader again.
-        (request.born, request.deadline) = (self.now, self.now + self.settings.limits.request_deadline);
-        self.park_refused(key);
+/// Prepares an interrupted blocking command for the next leader.
+///
+/// # Errors
+/// The wait cannot continue. The error is the reply for the client, which may be the server's own `error`.
+pub fn prepare_retry(request: &mut Request, error: &[u8], env: &Env) -> Result<(), Vec<u8>> {
+    match rest(request.body(), env.now().since(request.born)) {
+        Rest::Unknown => return Err(error.to_vec()),
+        Rest::Over => return Err(unblocked_reply(request.body(), request.resp3, CancelHow::Timeout)),
+        Rest::Shorter(shorter) => request.fill_with(shorter),
+        Rest::Same => {}
     }
+    // Restart the deadline, because it waits for a leader again.
+    (request.born, request.deadline) = (env.now(), env.now() + env.settings().limits.request_deadline);
+    Ok(())
 }
 
 fn rest(request: &[u8], waited: Duration) -> Rest {

@@ -95,7 +95,7 @@ impl<B: BackendLinks> Worker<B> {
         if let Err(error) = set_up() {
             return tracing::debug!(%error, "a connection failed while being accepted");
         }
-        let connections_max = self.engine.settings.limits.connections_max;
+        let connections_max = self.engine.env.settings().limits.connections_max;
         let clients_max = self.shared.server_state.parameters.clients_max();
         if self.engine.client_count() >= connections_max || self.shared.process.clients() >= clients_max {
             self.stats.connections_rejected.add(1);

@@ -81,7 +81,7 @@ impl<B: BackendLinks> Worker<B> {
         if self.now.since(drain.began) >= GOOD_MOMENT_MAX {
             return self.engine.drain();
         }
-        for id in self.engine.clients_between_requests() {
+        for id in self.engine.clients.between_requests(self.engine.env.now()) {
             if let Some(socket) = self.clients.get(id.index()).and_then(Option::as_ref) {
                 descriptors::send_rest_with_end(&socket.stream);
             }

@@ -341,7 +341,7 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Upstreams(upstreams) => B::follow(&mut self.engine, upstreams),
                 Mail::ListViews(to, client) => {
                     // A worker that has stopped has no waiting client.
-                    self.peers[to].send(Mail::Views(client, self.engine.views()));
+                    self.peers[to].send(Mail::Views(client, self.engine.clients.views(self.engine.env.now())));
                 }
                 Mail::Views(client, views) => self.collect(client, views),
                 Mail::Resolved(name, found) => self.looked_up(&name, found),

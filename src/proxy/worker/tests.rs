@@ -36,7 +36,7 @@ impl BackendLinks for Shards {
     }
     fn lost(side: &mut Frontend<Self>, node: NodeIndex, _: &LinkError) {
         side.backend.links.lost.push(node);
-        side.actions.append(&mut side.backend.links.on_loss);
+        side.backend.links.on_loss.drain(..).for_each(|action| side.actions.push(action));
     }
     fn received(_: &mut Frontend<Self>, _: NodeIndex, _: &[u8]) {}
     fn output(side: &Frontend<Self>, _: NodeIndex) -> &Outbox {
@@ -76,7 +76,7 @@ fn worker() -> (Worker<Shards>, SocketAddr) {
 
 /// What came of the client's request, of which the end is missing.
 fn heard(worker: &Worker<Shards>) -> &[u8] {
-    worker.engine.clients.get(CLIENT).map_or(&[], |client| &client.input)
+    worker.engine.clients.get(CLIENT).map_or(&[], |client| client.input())
 }
 
 /// Turns until `holds`.
@@ -94,11 +94,9 @@ fn turn_until(worker: &mut Worker<Shards>, holds: impl Fn(&Worker<Shards>) -> bo
 fn what_failed_at_once_is_told_when_all_orders_are_carried_out() {
     let (mut worker, _) = worker();
     worker.engine.backend.links.on_loss = vec![Action::Disconnect(OTHER)];
-    worker.engine.actions = vec![
-        Action::Connect(NODE, NOWHERE.to_owned()),
-        Action::Connect(OTHER, NOWHERE.to_owned()),
-        Action::Disconnect(OTHER),
-    ];
+    worker.engine.actions.push(Action::Connect(NODE, NOWHERE.to_owned()));
+    worker.engine.actions.push(Action::Connect(OTHER, NOWHERE.to_owned()));
+    worker.engine.actions.push(Action::Disconnect(OTHER));
     worker.settle();
     assert_eq!(worker.engine.backend.links.lost, [NODE], "the other one was given up by a later order");
     assert!(worker.engine.has_actions(), "what follows from it comes after the orders before it");
@@ -107,9 +105,9 @@ fn what_failed_at_once_is_told_when_all_orders_are_carried_out() {
 #[test]
 fn a_name_that_leads_nowhere_is_a_lost_node() {
     let (mut worker, _) = worker();
-    worker.engine.actions = vec![Action::Connect(NODE, "no port".to_owned())];
+    worker.engine.actions.push(Action::Connect(NODE, "no port".to_owned()));
     turn_until(&mut worker, |worker| worker.engine.backend.links.lost == [NODE]);
-    worker.engine.actions = vec![Action::Connect(NODE, "no port".to_owned())];
+    worker.engine.actions.push(Action::Connect(NODE, "no port".to_owned()));
     turn_until(&mut worker, |worker| worker.engine.backend.links.lost == [NODE, NODE]);
 }
 
@@ -163,21 +161,21 @@ fn a_client_that_reads_nothing_makes_no_progress() {
     let mut client = TcpStream::connect(address).unwrap();
     client.write_all(b"x").unwrap();
     turn_until(&mut worker, |worker| heard(worker) == b"x");
-    worker.engine.clients[CLIENT].output.put(&vec![b'y'; 16 << 20]);
+    worker.engine.clients[CLIENT].ready_output(worker.now, &mut Vec::new()).put(&vec![b'y'; 16 << 20]);
     // As if it were told again and again that there is room, until there is none.
     let is_full = (0..1_000).any(|_| {
-        let before = worker.engine.clients[CLIENT].progress;
+        let before = worker.engine.clients[CLIENT].progress();
         worker.clients[CLIENT.index()].as_mut().unwrap().blocked = false;
         worker.unblocked.clients.push(CLIENT);
         worker.turn().unwrap();
-        worker.engine.clients[CLIENT].progress == before
+        worker.engine.clients[CLIENT].progress() == before
     });
     assert!(is_full, "a write that found no room was told as one that sent something");
     assert!(worker.clients[CLIENT.index()].as_ref().unwrap().blocked);
-    let (sent, left) = (worker.stats.bytes_out.get() as usize, worker.engine.clients[CLIENT].output.waiting_bytes());
+    let (sent, left) = (worker.stats.bytes_out.get() as usize, worker.engine.clients[CLIENT].output().waiting_bytes());
     assert!(left > 0 && sent + left == 16 << 20);
     let reader = std::thread::spawn(move || client.read_exact(&mut vec![0; 16 << 20]));
-    turn_until(&mut worker, |worker| worker.engine.clients[CLIENT].output.is_empty());
+    turn_until(&mut worker, |worker| worker.engine.clients[CLIENT].output().is_empty());
     reader.join().unwrap().unwrap();
 }
 

@@ -17,9 +17,10 @@ pub use port::BeanstalkPort;
 
 use super::codec::Codec;
 use crate::frontend::connection::outbox::KEPT_BYTES_MAX;
+use crate::frontend::connection::table::ClientTable;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::route::command_of;
-use crate::frontend::{Backend, ClientId, Frontend, NOBODY, Taken};
+use crate::frontend::{Backend, ClientId, Env, Frontend, NOBODY, Taken};
 use crate::protocol::beanstalk::reply::{self, EXPECTED_CRLF, INTERNAL_ERROR, JOB_TOO_BIG, TubeReport, error_word};
 use crate::protocol::beanstalk::{JobDemand, JobVerb};
 use crate::protocol::command::CommandId;
@@ -39,7 +40,7 @@ impl<B: Backend> Frontend<B> {
         scratch: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
-        let job_bytes_max = self.process.beanstalk.job_bytes_max;
+        let job_bytes_max = self.env.process.beanstalk.job_bytes_max;
         let parsed = match self.beanstalk(id).0.parser.parse(input, job_bytes_max) {
             Ok(parsed) => parsed,
             Err(bytes_min) => {
@@ -56,7 +57,7 @@ impl<B: Backend> Frontend<B> {
                 client.count(demand.verb, port);
             }
             Some(Err(error)) => {
-                self.stats.beanstalk_bad_requests.add(1);
+                self.env.stats.beanstalk_bad_requests.add(1);
                 if matches!(error, JOB_TOO_BIG | EXPECTED_CRLF) {
                     let (client, port) = self.beanstalk(id);
                     client.count(JobVerb::Put, port);
@@ -65,14 +66,14 @@ impl<B: Backend> Frontend<B> {
             }
             None => {}
         }
-        self.stats.beanstalk_requests.add(parsed.demand.is_some().into());
+        self.env.stats.beanstalk_requests.add(parsed.demand.is_some().into());
         self.beanstalk(id).0.parser = parsed.next;
         Some(parsed.bytes)
     }
 
     fn beanstalk(&mut self, id: ClientId) -> (&mut BeanstalkClient, &BeanstalkPort) {
         let client = self.clients[id].codec.beanstalk();
-        (client.expect("it is a beanstalkd client"), &self.process.beanstalk)
+        (client.expect("it is a beanstalkd client"), &self.env.process.beanstalk)
     }
 
     fn take_demand(
@@ -83,7 +84,7 @@ impl<B: Backend> Frontend<B> {
         spans: &mut Vec<Span>,
     ) -> Taken {
         scratch.clear();
-        let (now, (client, port)) = (self.now, self.beanstalk(id));
+        let (now, (client, port)) = (self.env.now, self.beanstalk(id));
         client.write_command(demand, port, now, scratch);
         if scratch.is_empty() {
             return self.take_demand_here(id, demand, scratch, spans);
@@ -95,7 +96,7 @@ impl<B: Backend> Frontend<B> {
         let taken = self.take_request(id, Args::new(bytes, spans), large.clone());
         let client = &mut self.clients[id];
         client.draining |= taken == Taken::Yes && demand.verb != JobVerb::Put;
-        let (is_waiting, (client, port)) = (client.blocked.is_some(), self.beanstalk(id));
+        let (is_waiting, (client, port)) = (client.blocked().is_some(), self.beanstalk(id));
         client.set_waiting(is_waiting, port);
         taken
     }
@@ -112,8 +113,8 @@ impl<B: Backend> Frontend<B> {
             return Taken::Yes;
         }
         // Check an unauthenticated client as if it listed the tubes, so that it cannot open one.
-        if self.lacks_login(id) {
-            let space = &self.process.beanstalk.space[..];
+        if self.guard.lacks_login(&self.clients[id].session) {
+            let space = &self.env.process.beanstalk.space[..];
             write_array(scratch, [b"BS.TUBES", space, space].into_iter());
             let (spec, args) = command_of(scratch, spans).expect("it is a command");
             if let Some(taken) = self.intercept(id, spec, args) {
@@ -131,14 +132,14 @@ impl<B: Backend> Frontend<B> {
     #[inline(never)]
     pub(in crate::frontend) fn deliver_to_beanstalk(&mut self, key: RequestKey, took: Option<Duration>, answer: &[u8]) {
         let (command, mut text) = (self.requests[key].command, self.clients.take_buffer());
-        self.stats.command_stats.answered(command, took, answer);
-        let (process, port) = (&self.process, &self.process.beanstalk);
+        self.env.stats.command_stats.answered(command, took, answer);
+        let (process, port) = (&self.env.process, &self.env.process.beanstalk);
         let client = self.clients[self.requests[key].client].codec.beanstalk();
         let client = client.expect("it is a beanstalkd client");
         if command.id() != PUT {
             client.set_waiting(false, port);
         }
-        let stats = |reports: &[TubeReport<'_>]| port.stats(reports, &process.server_stats(), &self.settings.name);
+        let stats = |reports: &[TubeReport<'_>]| port.stats(reports, &process.server_stats(), &self.env.settings.name);
         let translated = match answer.strip_prefix(b"-") {
             Some(error) => {
                 reply::line(&mut text, error_word(error));
@@ -148,7 +149,7 @@ impl<B: Backend> Frontend<B> {
                 port.jobs.add(1);
                 reply::line(&mut text, format_args!("INSERTED {id}"));
             }),
-            None => client.translate(answer, port, self.now, stats, &mut text),
+            None => client.translate(answer, port, self.env.now, stats, &mut text),
         };
         if translated.is_none() {
             reply::line(&mut text, INTERNAL_ERROR);
@@ -159,7 +160,7 @@ impl<B: Backend> Frontend<B> {
     /// Releases the reserved jobs of a disconnecting beanstalkd client. If that fails, they become ready when their time to run expires.
     pub(in crate::frontend) fn release_jobs(&mut self, id: ClientId) {
         let Codec::Beanstalk(mut client) = std::mem::take(&mut self.clients[id].codec) else { return };
-        client.close(&self.process.beanstalk);
+        client.close(&self.env.process.beanstalk);
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for job in client.held.all() {
             bytes.clear();
@@ -173,15 +174,15 @@ impl<B: Backend> Frontend<B> {
             }
         }
     }
+}
 
-    /// Counts the jobs whose time to run has expired.
-    pub(in crate::frontend) fn expire_held_jobs(&mut self) {
-        if self.process.beanstalk.space.is_empty() {
-            return;
-        }
-        let clients = self.clients.iter_mut().filter_map(|client| client.codec.beanstalk());
-        let ended: u64 = clients.map(|client| client.held.expire(self.now)).sum();
-        self.stats.beanstalk_timeouts.add(ended);
-        self.process.beanstalk.timeouts.add(ended.cast_signed());
+/// Counts the jobs whose time to run has expired.
+pub(in crate::frontend) fn expire_held_jobs<B: Backend>(clients: &mut ClientTable<B>, env: &Env) {
+    if env.process.beanstalk.space.is_empty() {
+        return;
     }
+    let clients = clients.iter_mut().filter_map(|client| client.codec.beanstalk());
+    let ended: u64 = clients.map(|client| client.held.expire(env.now)).sum();
+    env.stats.beanstalk_timeouts.add(ended);
+    env.process.beanstalk.timeouts.add(ended.cast_signed());
 }

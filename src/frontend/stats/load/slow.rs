@@ -7,11 +7,11 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use super::holds::Hold;
-use crate::frontend::commands::local::text;
+use crate::frontend::connection::client::Client;
 use crate::frontend::routing::request::{Answer, Request, RequestKey};
 use crate::frontend::scripts::{ScriptAnswer, as_named};
 use crate::frontend::stats::metrics::CommandClass;
-use crate::frontend::{Backend, ClientId, Frontend, SlowRequest};
+use crate::frontend::{Backend, ClientId, Env, Frontend, SlowRequest};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::ShardName;
 
@@ -100,17 +100,17 @@ impl<B: Backend> Frontend<B> {
         let waits_for = match () {
             () if self.guard.throttles(client.reference(id)) => WaitedFor::Rate,
             () if client.draining => WaitedFor::EarlierRequests,
-            () if self.pause.holds(self.now, || true) => WaitedFor::Pause,
-            () if client.waits_since.is_some() => WaitedFor::News,
+            () if self.pause.holds(self.env.now, || true) => WaitedFor::Pause,
+            () if client.waits_since().is_some() => WaitedFor::News,
             () if !client.is_answered() => WaitedFor::EarlierRequests,
             () => WaitedFor::Proxy,
         };
-        self.holds.insert(id, Hold { since: self.now, waits_for });
+        self.holds.insert(id, Hold { since: self.env.now, waits_for });
     }
 
     /// Resumes a client's input by calling `take`, which returns the bytes consumed. The first request may be one that was held.
     pub(in crate::frontend) fn take_held(&mut self, id: ClientId, take: impl FnOnce(&mut Self) -> usize) -> usize {
-        let Some(hold) = self.holds.begin_retry(id, self.now, self.slow_from, &mut self.sampler) else {
+        let Some(hold) = self.holds.begin_retry(id, self.env.now, self.env.slow_from, &mut self.sampler) else {
             return take(self);
         };
         let taken = take(self);
@@ -127,8 +127,8 @@ impl<B: Backend> Frontend<B> {
         bytes: impl FnOnce(&'a Request<B>) -> Cow<'a, [u8]>,
     ) {
         let request = &self.requests[key];
-        let took = self.now.since(request.born);
-        if self.slow_from.is_some_and(|slow| took >= slow) {
+        let took = self.env.now.since(request.born);
+        if self.env.slow_from.is_some_and(|slow| took >= slow) {
             self.note_slow(request, took, &bytes(request), reply_bytes);
         }
     }
@@ -142,7 +142,7 @@ impl<B: Backend> Frontend<B> {
         let named;
         let bytes = match &request.answer {
             // Log only the last part, which is the one that the request waited for.
-            Answer::Part(whole) if !self.lacks_one_part(*whole) => return,
+            Answer::Part(whole) if !lacks_one_part(&self.requests[*whole]) => return,
             // A transaction's commands are timed as a whole.
             Answer::Exec(_) => EXEC,
             Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) => return,
@@ -154,32 +154,26 @@ impl<B: Backend> Frontend<B> {
         };
         let mut spans = Vec::new();
         if parse_array(bytes, &mut spans).is_ok() {
-            self.keep_slow(request.client, Args::new(bytes, &spans), took, B::waited_for(self, request, reply_bytes));
+            let cause = B::waited_for(self, request, reply_bytes);
+            log_slow(&self.clients[request.client], Args::new(bytes, &spans), took, cause, &self.env);
         }
     }
+}
 
-    /// Whether only one part is outstanding. False for the parts of `INFO`, which are internal requests.
-    fn lacks_one_part(&self, whole: RequestKey) -> bool {
-        matches!(&self.requests[whole].answer, Answer::Scatter(scatter) if scatter.missing == 1 && !scatter.info)
-    }
+/// Whether only one part is outstanding. False for the parts of `INFO`, which are internal requests.
+fn lacks_one_part<B: Backend>(whole: &Request<B>) -> bool {
+    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.missing == 1 && !scatter.info)
+}
 
-    pub(in crate::frontend) fn keep_slow(
-        &self,
-        id: ClientId,
-        args: Args<'_>,
-        took: Duration,
-        (waited_for, shard): (WaitedFor, Option<ShardName>),
-    ) {
-        let client = &self.clients[id];
-        let request = SlowRequest {
-            args,
-            microseconds: took.as_micros() as u64,
-            wall: self.wall(),
-            address: &text(client.address),
-            name: client.session.name(),
-            waited_for,
-            shard,
-        };
-        self.server_state.slow_log.push(request, self.server_state.parameters.slow_log_entries());
-    }
+/// Adds a client's request to the slow log.
+pub(in crate::frontend) fn log_slow<B: Backend>(
+    client: &Client<B>,
+    args: Args<'_>,
+    took: Duration,
+    (waited_for, shard): (WaitedFor, Option<ShardName>),
+    env: &Env,
+) {
+    let (microseconds, address, name) = (took.as_micros() as u64, &client.address(), client.session.name());
+    let request = SlowRequest { args, microseconds, wall: env.wall(), address, name, waited_for, shard };
+    env.server_state.slow_log.push(request, env.server_state.parameters.slow_log_entries());
 }

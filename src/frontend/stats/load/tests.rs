@@ -35,8 +35,8 @@ impl Metered {
     }
 
     fn connect(&mut self) -> ClientId {
-        let id = self.side.stats.connections_taken.get() + 1;
-        self.side.client_opened(Session::new(id, ReadLevel::Session, self.side.now), None, None)
+        let id = self.side.env.stats.connections_taken.get() + 1;
+        self.side.client_opened(Session::new(id, ReadLevel::Session, self.side.env.now), None, None)
     }
 
     /// Sends requests that are separated by `;`.
@@ -61,14 +61,14 @@ impl Metered {
     }
 
     fn pass(&mut self, ms: u64) {
-        self.side.tick(self.side.now + Duration::from_millis(ms), LogTime(1));
+        self.side.tick(self.side.env.now + Duration::from_millis(ms), LogTime(1));
         self.side.settle();
     }
 
     /// Lets the second end.
     fn look(&mut self) -> Option<LoadReport> {
         self.side.tick(self.meter.looked + LOOK_EVERY, LogTime(1));
-        self.meter.look(self.side.now)
+        self.meter.look(self.side.env.now)
     }
 }
 
@@ -107,7 +107,7 @@ fn users_are_counted_and_what_their_requests_are_held_for_is_told() {
     it.ask(shop, "AUTH shop x;GET shop:1;GET shop:2");
     (0..3).for_each(|_| it.pass(20));
     it.answer(shop, "+OK");
-    it.side.pause(it.side.now + Duration::from_millis(300), true);
+    it.side.pause(it.side.env.now + Duration::from_millis(300), true);
     it.send(admin, "SET held secret");
     (0..15).for_each(|_| it.pass(20));
     it.pass(30);

@@ -1,4 +1,5 @@
-//! Detects dead connections: those that receive nothing although neither side has closed them.
+//! Detects dead connections: those that receive nothing although neither side has closed them. Also opens the connections that
+//! `address_probe` asks for, and switches to one that reaches a leader.
 //!
 //! A server's primary connection is polled with `ROLE` continuously (`group`). The RESP3 connection is sent a `PING` when idle. If the
 //! server answers on the primary connection but not on this one, this one is dead and is closed. Dedicated connections cannot be polled
@@ -6,15 +7,20 @@
 
 use std::time::Duration;
 
-use crate::frontend::Frontend;
+use tracing::info;
+
+use super::roles::ServerRole;
 use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::{Actions, Env, Frontend};
 use crate::net::Moment;
 use crate::protocol::deadlines;
-use crate::protocol::resp::request::write_array;
 use crate::proxy::raft::LinkError;
-use crate::proxy::redis::RedisShards;
+use crate::proxy::redis::advertised::Resp3;
 use crate::proxy::redis::link::{AnswerTo, Link, Stage, Use};
+use crate::proxy::redis::{NO_LINK, RedisShards, Requests};
 
+/// The grace period for a former leader's last replies, including the errors that unblock its clients.
+const GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// A connection is closed if it receives nothing for this long while a reply is outstanding.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long is sent a `PING`.
@@ -22,42 +28,68 @@ const QUIET: Duration = Duration::from_secs(1);
 /// How long `INFO` waits for servers to count their keys. It is short because many clients send `INFO` on connect.
 const COUNTED_WITHIN: Duration = Duration::from_millis(200);
 
-impl Frontend<RedisShards> {
-    pub(super) fn give_up_stuck(&mut self) {
-        let stuck = self.backend.links.iter().filter(|(_, link)| self.is_stuck(link)).map(|(key, _)| key);
-        for key in stuck.collect::<Vec<_>>() {
-            self.give_up_link(key, &LinkError::Silent);
-        }
-    }
-
-    fn is_stuck(&self, link: &Link) -> bool {
-        let connect_max = self.settings.health.connect_max;
+impl RedisShards {
+    fn is_stuck(&self, link: &Link, env: &Env) -> bool {
+        let connect_max = env.settings().health.connect_max;
         match link.stage {
             Stage::Closed => false,
-            _ if link.leaves_by.is_some_and(|by| self.now >= by) => true,
-            Stage::Opening | Stage::Greeting => self.now.since(link.began) >= connect_max,
+            _ if link.leaves_by.is_some_and(|by| env.now() >= by) => true,
+            Stage::Opening | Stage::Handshake => env.now().since(link.began) >= connect_max,
             // A client may block on a dedicated connection for days.
             Stage::Open if matches!(link.usage, Use::Own(_)) => false,
-            Stage::Open => !link.due.is_empty() && self.now.since(link.heard) >= SILENCE_MAX && self.is_overdue(link),
+            Stage::Open => {
+                !link.due.is_empty() && env.now().since(link.heard) >= SILENCE_MAX && self.is_overdue(link, env)
+            }
         }
     }
 
     /// Whether a connection has received nothing since `asked`, for longer than its outstanding bytes can explain.
-    pub(super) fn is_silent(&self, link: &Link, asked: Moment) -> bool {
-        let (quiet, silence_max) = (self.now.since(asked.max(link.heard)), self.settings.health.silence_max);
-        quiet >= silence_max && quiet >= silence_max + deadlines::for_bytes(self.unanswered_bytes(link))
+    pub(super) fn is_silent(&self, link: &Link, asked: Moment, requests: &Requests, env: &Env) -> bool {
+        let (quiet, silence_max) = (env.now().since(asked.max(link.heard)), env.settings().health.silence_max);
+        quiet >= silence_max && quiet >= silence_max + deadlines::for_bytes(self.unanswered_bytes(link, requests))
     }
 
-    fn unanswered_bytes(&self, link: &Link) -> usize {
-        let due = link
-            .due
-            .iter()
-            .filter_map(|e| if let AnswerTo::Request(id) = e.due { self.requests.find(id) } else { None });
-        due.map(|request| self.requests[request].body().len()).sum()
+    fn unanswered_bytes(&self, link: &Link, requests: &Requests) -> usize {
+        let due =
+            link.due.iter().filter_map(|e| if let AnswerTo::Request(id) = e.due { requests.find(id) } else { None });
+        due.map(|request| requests[request].body().len()).sum()
     }
 
-    fn is_overdue(&self, link: &Link) -> bool {
-        link.due.iter().any(|e| matches!(e.due, AnswerTo::Role(asked) if self.now.since(asked) >= SILENCE_MAX))
+    fn is_overdue(&self, link: &Link, env: &Env) -> bool {
+        link.due.iter().any(|e| matches!(e.due, AnswerTo::Role(asked) if env.now().since(asked) >= SILENCE_MAX))
+    }
+
+    /// Probes a server's address, if that might find a leader.
+    pub(super) fn probe(&mut self, at: usize, env: &Env, actions: &mut Actions) {
+        let server = &self.servers[at];
+        let follows = matches!(server.role, Some((ServerRole::Replica { .. }, _)));
+        let may_find_leader = match self.shards[server.shard].leader {
+            None => follows || server.silent,
+            Some(leader) => server.silent && leader == at,
+        };
+        let address = &mut self.servers[at].address;
+        if !may_find_leader {
+            address.reset(env.now());
+        } else if address.advance_if_due(&mut self.rng, env) {
+            let probe = self.open_link(at, Use::Probe, false, env, actions);
+            self.servers[at].address.begun(probe);
+        }
+    }
+
+    /// Whether the leader on this connection is certainly not the server on the old connection.
+    fn is_elsewhere(&self, key: usize) -> bool {
+        let server = &self.servers[self.links[key].server];
+        let [old, new] = [server.lanes[0], key].map(|link| self.links.get(link)?.run.as_ref());
+        // The old server has reported that it is a replica, or has another run ID.
+        !server.silent || old.is_some() && new.is_some() && old != new
+    }
+}
+
+impl Frontend<RedisShards> {
+    pub(super) fn give_up_stuck(&mut self) {
+        for key in self.backend.links.select(|link| self.backend.is_stuck(link, &self.env)) {
+            self.give_up_link(key, &LinkError::Silent);
+        }
     }
 
     /// Gives a request's parts a short deadline, and does not wait for unresponsive servers at all.
@@ -66,33 +98,92 @@ impl Frontend<RedisShards> {
         for part in scatter.parts.clone() {
             let leader = self.backend.shards[self.requests[part].shard.at()].leader;
             let is_silent = leader.is_none_or(|leader| self.backend.servers[leader].silent);
-            self.requests[part].deadline = if is_silent { self.now } else { self.now + COUNTED_WITHIN };
+            self.requests[part].deadline = if is_silent { self.env.now() } else { self.env.now() + COUNTED_WITHIN };
         }
     }
 
     /// Checks that a server's RESP3 connection is alive.
-    pub(super) fn probe_second(&mut self, server: usize) {
+    pub(super) fn ping_secondary(&mut self, server: usize) {
         let [first, second] = self.backend.servers[server].lanes;
         let (Some(first), Some(link)) = (self.backend.links.get(first), self.backend.links.get(second)) else { return };
         if link.stage != Stage::Open {
             return;
         }
         let asked = link.due.iter().find_map(|e| if let AnswerTo::Alive(asked) = e.due { Some(asked) } else { None });
-        let patience = self.settings.health.silence_max;
+        let timeout = self.env.settings().health.silence_max;
         match asked {
-            None if self.now.since(link.heard) >= QUIET => {
-                let (mut request, now) = (Vec::new(), self.now);
-                write_array(&mut request, std::iter::once(&b"PING"[..]));
-                self.backend.links[second].put(&request, AnswerTo::Alive(now), 1);
-                self.mark_link(second);
+            None if self.env.now().since(link.heard) >= QUIET => {
+                self.backend.links.writer(second).put_command(&["PING"], AnswerTo::Alive(self.env.now()));
             }
             Some(asked) => {
-                let is_quiet = self.now.since(asked.max(link.heard)) >= patience;
-                if is_quiet && first.heard.since(asked) >= patience / 2 {
+                let is_quiet = self.env.now().since(asked.max(link.heard)) >= timeout;
+                if is_quiet && first.heard.since(asked) >= timeout / 2 {
                     self.give_up_link(second, &LinkError::Silent);
                 }
             }
             None => {}
         }
+    }
+
+    /// Handles a role reported on a secondary connection. Returns whether that connection becomes the primary one.
+    pub(super) fn take_secondary_role(&mut self, key: usize, role: Option<ServerRole>) -> Result<bool, LinkError> {
+        let (at, usage) = (self.backend.links[key].server, self.backend.links[key].usage);
+        let is_elsewhere = usage == Use::Probe && self.backend.is_elsewhere(key);
+        let server = &mut self.backend.servers[at];
+        match (usage, role) {
+            (Use::Probe, Some(ServerRole::Leader { .. })) => {
+                if !server.address.reached_leader(is_elsewhere, self.env.now()) {
+                    return Err(LinkError::Moved);
+                }
+                self.lead_through(at, key, is_elsewhere);
+                Ok(true)
+            }
+            (Use::Probe, _) => Err(LinkError::Moved),
+            (_, Some(ServerRole::Replica { .. })) if matches!(server.role, Some((ServerRole::Leader { .. }, _))) => {
+                // Either it was just demoted, or its name resolves to several servers.
+                server.poll_at = self.env.now();
+                server.address.rotate();
+                Err(LinkError::Socket("a replica answers at the address of the leader".to_owned()))
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Makes a probe the server's primary connection, and closes all others if they go to a different server.
+    fn lead_through(&mut self, at: usize, key: usize, is_elsewhere: bool) {
+        let shard = self.backend.servers[at].shard;
+        if self.backend.shards[shard].leader == Some(at) {
+            self.backend.shut(shard);
+        }
+        if is_elsewhere {
+            self.close_own_links(Some(at));
+        }
+        self.backend.links[key].usage = Use::Shared;
+        let server = &mut self.backend.servers[at];
+        // A silent server may only have stalled, in which case it answers as soon as the new connection does.
+        let timeout = if server.silent { GRACE_PERIOD } else { self.env.settings().health.silence_max };
+        info!(shard = %self.backend.shards[shard].config.name, server = server.addr, "a leader answers at this address on a new connection");
+        server.resp3 = Resp3::Unknown;
+        let second = if is_elsewhere { NO_LINK } else { server.lanes[1] };
+        for lane in std::mem::replace(&mut server.lanes, [key, second]) {
+            if lane != second {
+                self.leave(lane, timeout);
+            }
+        }
+        self.backend.recheck = true;
+    }
+
+    /// Drains a connection: closes it once its requests are answered, or after `timeout`.
+    fn leave(&mut self, key: usize, timeout: Duration) {
+        let Some(link) = self.backend.links.get_mut(key) else { return };
+        (link.leaving, link.leaves_by) = (true, Some(self.env.now() + timeout));
+        if link.due.iter().all(|expected| !matches!(expected.due, AnswerTo::Request(_))) {
+            self.give_up_link(key, &LinkError::Moved);
+        }
+    }
+
+    /// Drains a dedicated connection whose server lost leadership.
+    pub(in crate::proxy::redis) fn leave_own_link(&mut self, key: usize) {
+        self.leave(key, GRACE_PERIOD);
     }
 }

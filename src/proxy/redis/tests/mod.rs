@@ -1,5 +1,6 @@
 //! The engine among servers that do as the story says: no socket, no clock, every byte through the real buffers.
 
+mod advertised;
 mod breaks;
 mod databases;
 mod edits;
@@ -8,11 +9,10 @@ mod leaders;
 mod learned;
 mod messages;
 mod own;
-mod promises;
+mod probes;
 mod refusals;
-mod scouts;
 mod stories;
-mod unnamed;
+mod undeclared;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IoSlice;

@@ -1,0 +1,187 @@
+//! Applies the file: adds and removes groups, and their servers and sentinels.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::address_probe::AddressProbe;
+use super::roles::Choice;
+use super::{Server, Shard};
+use crate::frontend::{Env, Frontend};
+use crate::net::Moment;
+use crate::proxy::raft::LinkError;
+use crate::proxy::redis::advertised::{CachedInfo, Resp3, advertise};
+use crate::proxy::redis::link::{AnswerTo, Use};
+use crate::proxy::redis::{NO_LINK, NO_OWNER, RedisShards};
+use crate::topology::{NodeName, RedisConfig, RedisShard, SLOT_COUNT};
+
+impl Shard {
+    fn new(config: &RedisShard, env: &Env) -> Self {
+        Self {
+            config: config.clone(),
+            listed: true,
+            database: 0,
+            group: 0,
+            servers: Vec::new(),
+            sentinels: Vec::new(),
+            leader: None,
+            last_leader: None,
+            lanes: [NO_LINK; 2],
+            replicas: Vec::new(),
+            parked: Default::default(),
+            doubted: Moment::default(),
+            told: Choice::None,
+            stats: env.stats().add_shard(config.name.clone()),
+            reads: Vec::new(),
+        }
+    }
+}
+
+impl RedisShards {
+    /// Adds a server, and returns its index.
+    pub(super) fn list(&mut self, shard: usize, addr: String, sentinel: bool, env: &Env) -> usize {
+        let stats = match self.servers.iter().find(|server| server.addr == addr) {
+            Some(server) => server.stats.clone(),
+            None => env.stats().add_node(NodeName::new(&addr)),
+        };
+        let server = Server {
+            addr,
+            shard,
+            sentinel,
+            listed: true,
+            lanes: [NO_LINK; 2],
+            resp3: Resp3::Unknown,
+            info: CachedInfo::default(),
+            idle: Default::default(),
+            role: None,
+            named: None,
+            watched: Vec::new(),
+            poll_at: env.now(),
+            silent: false,
+            retry_at: env.now(),
+            retry_delay: Duration::ZERO,
+            backoffs: Default::default(),
+            address: AddressProbe::default(),
+            unfit_until: Moment::default(),
+            trouble: None,
+            stats,
+        };
+        let free =
+            self.servers.iter().position(|s| !s.listed && s.lanes == [NO_LINK; 2] && s.idle.iter().all(Vec::is_empty));
+        match free.filter(|free| !self.links.any(|link| link.server == *free)) {
+            Some(free) => {
+                // Drop references to the server that had this index before.
+                for shard in &mut self.shards {
+                    shard.reads.retain(|(known, _)| *known != free);
+                    shard.replicas.retain(|known| *known != free);
+                    shard.last_leader = shard.last_leader.filter(|known| *known != free);
+                }
+                self.servers[free] = server;
+                free
+            }
+            None => {
+                self.servers.push(server);
+                self.servers.len() - 1
+            }
+        }
+    }
+}
+
+impl Frontend<RedisShards> {
+    /// Applies a new version of the file.
+    pub fn follow(&mut self, config: &Arc<RedisConfig>) {
+        for shard in &mut self.backend.shards {
+            shard.listed = false;
+        }
+        let places: Vec<usize> = config.shards.iter().map(|shard| self.place_shard(shard, 0)).collect();
+        self.place_all_pools();
+        self.backend.owners = vec![NO_OWNER; SLOT_COUNT];
+        self.backend.order.clear();
+        for run in config.slots() {
+            self.backend.order.push(places[run.shard]);
+            self.backend.owners[usize::from(run.first)..=usize::from(run.last)].fill(places[run.shard] as u16);
+        }
+        self.end_moved_waits();
+        for at in 0..self.backend.shards.len() {
+            if !self.backend.shards[at].listed {
+                self.close_shard(at);
+            }
+        }
+        self.backend.followed = self.env.now();
+        self.env.stats().revision.set(config.version);
+        self.review_watches();
+        advertise(&self.backend.servers, self.env.server_state());
+        self.end_moved_subscriptions();
+        self.follow_users(config.version, || Some(config.users.clone()));
+        self.reroute_parked();
+        self.backend.recheck = true;
+        self.clients.wake_postponed();
+    }
+
+    /// Closes a group that is no longer used.
+    pub(in crate::proxy::redis) fn close_shard(&mut self, at: usize) {
+        self.backend.shut(at);
+        let shard = &mut self.backend.shards[at];
+        let members = [std::mem::take(&mut shard.servers), std::mem::take(&mut shard.sentinels)];
+        members.into_iter().flatten().for_each(|server| self.unlist(server));
+    }
+
+    /// Creates or updates a shard's entry for a database, with the servers that the file lists. Returns its index.
+    pub(in crate::proxy::redis) fn place_shard(&mut self, config: &RedisShard, database: u32) -> usize {
+        let named = |shard: &Shard| shard.config.name == config.name;
+        let is_free = |shard: &Shard| shard.database != 0 && database != 0 && !shard.listed;
+        let shards = &self.backend.shards;
+        let known = shards.iter().position(|shard| named(shard) && shard.database == database);
+        let at = match known.or_else(|| shards.iter().position(|shard| named(shard) && is_free(shard))) {
+            Some(at) => at,
+            None => {
+                self.backend.shards.push(Shard::new(config, &self.env));
+                self.backend.shards.len() - 1
+            }
+        };
+        (self.backend.shards[at].database, self.backend.shards[at].group) = (database, at);
+        let before = std::mem::replace(&mut self.backend.shards[at].config, config.clone());
+        self.backend.shards[at].listed = true;
+        let sentinels_login = |of: &RedisShard| of.sentinels.as_ref().and_then(|sentinels| sentinels.login.clone());
+        let other_login = [before.login != config.login, sentinels_login(&before) != sentinels_login(config)];
+        let wanted: Vec<String> = config.servers.iter().map(ToString::to_string).collect();
+        let watched: Vec<String> =
+            config.sentinels.iter().flat_map(|s| s.addrs.iter().map(ToString::to_string)).collect();
+        for (sentinel, wanted) in [(false, wanted), (true, watched)] {
+            let known = if sentinel { &self.backend.shards[at].sentinels } else { &self.backend.shards[at].servers };
+            let logs_in_otherwise = other_login[usize::from(sentinel)];
+            let (stay, go): (Vec<usize>, Vec<usize>) = known
+                .iter()
+                .partition(|server| wanted.contains(&self.backend.servers[**server].addr) && !logs_in_otherwise);
+            go.into_iter().for_each(|server| self.unlist(server));
+            let mut members = Vec::new();
+            for addr in wanted {
+                let known = stay.iter().copied().find(|server| self.backend.servers[*server].addr == addr);
+                members.push(known.unwrap_or_else(|| self.backend.list(at, addr, sentinel, &self.env)));
+            }
+            if sentinel {
+                self.backend.shards[at].sentinels = members
+            } else {
+                self.backend.shards[at].servers = members
+            }
+        }
+        at
+    }
+
+    /// Removes a server. Its connections are closed once their requests are answered.
+    pub(super) fn unlist(&mut self, server: usize) {
+        self.backend.servers[server].listed = false;
+        self.backend.servers[server].role = None;
+        // Connections for other databases come and go while a server is up.
+        if self.backend.shards[self.backend.servers[server].shard].database == 0 {
+            self.backend.servers[server].stats.up.set(0);
+        }
+        for key in self.backend.links.select(|link| link.server == server) {
+            self.backend.links[key].leaving = true;
+            let client_has_it = matches!(self.backend.links[key].usage, Use::Own(Some(_)));
+            if self.backend.links[key].due.iter().all(|e| !matches!(e.due, AnswerTo::Request(..))) && !client_has_it {
+                self.give_up_link(key, &LinkError::Moved);
+            }
+        }
+        self.backend.recheck = true;
+    }
+}

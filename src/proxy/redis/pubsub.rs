@@ -1,0 +1,248 @@
+//! Pub/sub on the request path: passes clients' commands to `subscriptions`, keeps the `feeds` open, and delivers their messages.
+
+use bytes::Bytes;
+
+use super::RedisShards;
+use super::feeds::parse_message;
+use super::group::first_line;
+use super::link::Use;
+use super::subscriptions::SubscriptionKind;
+use crate::frontend::connection::pushes::UNREAD_BYTES_MAX;
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::{Actions, ClientId, Env, Frontend, ShardMap, Taken};
+use crate::net::Moment;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::errors;
+use crate::protocol::internal::transaction::next_request;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::is_error;
+use crate::protocol::resp::request::Args;
+use crate::proxy::raft::LinkError;
+use crate::topology::Slot;
+
+impl RedisShards {
+    /// Opens the missing feeds. Returns the groups that currently refuse connections.
+    fn open_feeds(&mut self, env: &Env, actions: &mut Actions) -> Vec<usize> {
+        let mut refused = Vec::new();
+        for shard in self.order.clone() {
+            let is_missing = !self.subscriptions.feeds.has(shard);
+            let Some(leader) = self.responsive_leader(shard).filter(|_| is_missing) else { continue };
+            if self.servers[leader].may_open(false, env.now()) {
+                let link = self.open_link(leader, Use::Feed, false, env, actions);
+                self.subscriptions.feeds.add(shard, link, env.now());
+            } else {
+                refused.push(shard);
+            }
+        }
+        refused
+    }
+
+    fn responsive_leader(&self, shard: usize) -> Option<usize> {
+        self.connected_leader(shard).filter(|leader| !self.servers[*leader].silent)
+    }
+
+    /// Whether `only` one group, or every group that can be published to, has answered its commands up to `number`. A group without a
+    /// leader is waited for only briefly.
+    fn is_confirmed(&self, only: Option<usize>, number: u64, since: Moment, env: &Env) -> bool {
+        let is_recent = self.is_discovering(env) || env.now().since(since) < env.settings().health.connect_max;
+        let mut is_confirmed = false;
+        for shard in self.order.iter().filter(|shard| only.is_none_or(|only| only == **shard)) {
+            match self.subscriptions.feeds.has_confirmed(*shard, number) {
+                Some(true) => is_confirmed = true,
+                None if !is_recent && self.responsive_leader(*shard).is_none() => {}
+                _ => return false,
+            }
+        }
+        is_confirmed
+    }
+}
+
+impl Frontend<RedisShards> {
+    /// Accepts `SUBSCRIBE` and related commands. Earlier requests are answered first, so that no message precedes the confirmation.
+    pub(super) fn take_subscription(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        if self.clients.must_drain(id) {
+            return Taken::Later;
+        }
+        let kind = match spec.name.as_bytes()[0] {
+            b'p' => SubscriptionKind::Pattern,
+            b's' if spec.name != "subscribe" => SubscriptionKind::Sharded,
+            _ => SubscriptionKind::Channel,
+        };
+        if spec.name == kind.words()[0] {
+            return self.subscribe(id, kind, spec, args);
+        }
+        if let Some(later) = self.await_earlier_messages(id) {
+            return later;
+        }
+        let (backend, now) = (&mut self.backend, self.env.now());
+        let reply = backend.subscriptions.unsubscribe(id, &mut self.clients[id], kind, args, &mut backend.links, now);
+        self.update_special_routing(id);
+        self.env.stats().answered_here.add(1);
+        self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
+        Taken::Yes
+    }
+
+    /// Delays an unsubscribe until the messages that the client published have arrived. They come on the feeds, which replies can
+    /// overtake. Returns `None` if the request can run now.
+    pub(super) fn await_earlier_messages(&mut self, id: ClientId) -> Option<Taken> {
+        let client = &self.clients[id];
+        if client.backend.topics.is_some() && client.session.resp3() && self.clients.must_drain(id) {
+            return Some(Taken::Later);
+        }
+        let (backend, client) = (&mut self.backend, &mut self.clients[id]);
+        let own = client.backend.topics.as_mut().filter(|_| client.session.resp3())?;
+        let is_passed = own.pass_barrier(&mut backend.subscriptions.feeds, &mut backend.links, self.env.now());
+        (!is_passed).then(|| self.clients.postpone(id))
+    }
+
+    fn subscribe(&mut self, id: ClientId, kind: SubscriptionKind, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let Some(any) = self.backend.shards().next() else { return self.refuse_without_owner(id) };
+        let mut owners = args.from(1).map(|name| self.backend.owner(Slot::of_key(name)).unwrap_or(any));
+        let (first, is_sharded) = (owners.next().unwrap_or(any), kind == SubscriptionKind::Sharded);
+        if is_sharded && owners.any(|owner| owner != first) {
+            return self.refuse_cross_slot(id);
+        }
+        if let Err(error) = self.backend.subscriptions.admit(id, kind, args) {
+            return self.reject(id, &error);
+        }
+        let request = self.claim_whole(id, spec, args.bytes().len());
+        (self.requests[request].state, self.requests[request].shard) = (State::Scattered, first);
+        // Later commands may behave differently once the client is a subscriber.
+        self.await_answer(request);
+        let (request, shard) = (self.requests.id(request), is_sharded.then(|| first.at()));
+        self.backend.subscriptions.request(request, kind, args, shard, &mut self.backend.links, self.env.now());
+        self.backend.open_feeds(&self.env, &mut self.actions);
+        self.answer_subscribers();
+        Taken::Yes
+    }
+
+    /// Answers the subscribe requests that all reachable groups have confirmed.
+    fn answer_subscribers(&mut self) {
+        for shard in self.backend.subscriptions.awaited_groups() {
+            while let Some((request, number)) = self.backend.subscriptions.oldest(shard, &self.requests)
+                && request.is_none_or(|request| {
+                    self.backend.is_confirmed(shard, number, self.requests[request].born, &self.env)
+                })
+            {
+                if let Some(request) = request {
+                    let id = self.requests[request].client;
+                    let reply = self.backend.subscriptions.confirm_oldest(shard, id, &mut self.clients[id]);
+                    self.update_special_routing(id);
+                    self.answer_with(request, reply);
+                }
+                self.backend.subscriptions.remove_oldest(shard, &mut self.backend.links, self.env.now());
+            }
+        }
+    }
+
+    fn expire_subscribers(&mut self) {
+        for shard in self.backend.subscriptions.awaited_groups() {
+            while let Some((Some(request), _)) = self.backend.subscriptions.oldest(shard, &self.requests)
+                && self.env.now() >= self.requests[request].deadline
+            {
+                let error = format!("-{}\r\n", self.backend.not_sent(&self.requests[request]));
+                self.answer_with(request, error.into_bytes());
+                // This removes the entry, whose request no longer exists.
+                self.answer_subscribers();
+            }
+        }
+    }
+
+    /// Ends all of a client's subscriptions.
+    pub(super) fn unsubscribe_all(&mut self, id: ClientId) {
+        self.backend.subscriptions.leave(id, &mut self.clients[id], &mut self.backend.links, self.env.now());
+    }
+
+    /// Disconnects the current and pending subscribers of sharded channels that moved to another group, so that they resubscribe there.
+    pub(super) fn end_moved_subscriptions(&mut self) {
+        let clients = self.backend.subscriptions.subscribers_of_moved(&self.backend, &self.requests);
+        clients.into_iter().for_each(|client| self.close_client(client));
+    }
+
+    /// Sends all subscriptions on a newly opened feed.
+    pub(super) fn begin_feed(&mut self, link: usize) {
+        let Some(shard) = self.backend.subscriptions.feeds.shard_of(link) else { return };
+        self.end_gaps(shard);
+        self.backend.subscriptions.resubscribe(shard, &mut self.backend.links, self.env.now());
+        self.answer_subscribers();
+    }
+
+    /// Disconnects the subscribers of a group whose feed was down, because they may have missed messages.
+    fn end_gaps(&mut self, shard: usize) {
+        let subscribers = self.backend.subscriptions.subscribers_in(shard);
+        if !subscribers.is_empty() {
+            let (shard, clients) = (&self.backend.shards[shard].config.name, subscribers.len());
+            tracing::warn!(%shard, clients, "messages may have been missed: disconnecting subscribers so that they resubscribe");
+        }
+        self.env.stats().listeners_dismissed.add(subscribers.len() as u64);
+        subscribers.into_iter().for_each(|client| self.close_client(client));
+    }
+
+    /// Handles input that is not the reply to a request.
+    pub(super) fn take_message(&mut self, link: usize, body: &[u8], shared: Option<&Bytes>) -> Result<(), LinkError> {
+        if self.backend.links[link].usage != Use::Feed {
+            // An unsolicited error is the server's reason for closing the connection.
+            let reason = if is_error(body) { first_line(body) } else { "it answered what nobody asked".to_owned() };
+            return Err(LinkError::Socket(reason));
+        }
+        let Some((kind, name)) = parse_message(body) else {
+            self.backend.subscriptions.take_confirmation(link, body)?;
+            self.answer_subscribers();
+            return Ok(());
+        };
+        // Messages may still be in flight after the last unsubscribe.
+        let Some(subscribers) = self.backend.subscriptions.subscribers(kind, name) else { return Ok(()) };
+        self.env.stats().messages.add(subscribers.len() as u64);
+        let mut slow = Vec::new();
+        for client in subscribers {
+            if self.clients.push(*client, body, shared, self.env.now()) > UNREAD_BYTES_MAX {
+                slow.push(*client);
+            }
+        }
+        for client in slow {
+            tracing::warn!(client = self.clients[client].serial, "client disconnected: it does not read its messages");
+            self.env.stats().listeners_dismissed.add(1);
+            self.close_client(client);
+        }
+        Ok(())
+    }
+
+    /// Periodic work: opens, pings and closes feeds, and times out subscribe requests.
+    pub(super) fn tick_feeds(&mut self) {
+        self.env.stats().subscriptions.set(self.backend.subscriptions.topic_count() as u64);
+        if self.backend.subscriptions.topic_count() > 0 {
+            self.backend.open_feeds(&self.env, &mut self.actions).into_iter().for_each(|shard| self.end_gaps(shard));
+            self.answer_subscribers();
+            self.expire_subscribers();
+        }
+        let (backend, env) = (&mut self.backend, &self.env);
+        let is_unused = backend.subscriptions.topic_count() == 0;
+        for (link, reason) in backend.subscriptions.feeds.tick(is_unused, &mut backend.links, &backend.servers, env) {
+            self.give_up_link(link, &reason);
+        }
+    }
+
+    /// Refuses a data command from a RESP2 subscriber.
+    pub(super) fn refuse_subscriber(&mut self, key: RequestKey) {
+        let (mut rest, mut spans) = (self.requests[key].body(), Vec::new());
+        let name = next_request(&mut rest, &mut spans).map(|request| Args::new(request, &spans).name());
+        let name = String::from_utf8_lossy(name.unwrap_or_default()).to_lowercase();
+        let error = format!("-{}\r\n", errors::only_listens(&name));
+        self.finish(key, error.as_bytes(), None);
+    }
+
+    /// Answers `PING` from a RESP2 subscriber.
+    pub(super) fn ping_subscriber(&mut self, id: ClientId, args: Args<'_>) -> Option<Taken> {
+        if !self.clients[id].is_resp2_subscriber() || args.len() > 2 {
+            return None;
+        }
+        self.env.stats().answered_here.add(1);
+        self.reply_unless_muted(id, |out| {
+            let mut reply = ReplyWriter::new(out, false);
+            reply.array(2);
+            reply.bulk(b"pong");
+            reply.bulk(if args.len() > 1 { args.get(1) } else { b"" });
+        });
+        Some(Taken::Yes)
+    }
+}
