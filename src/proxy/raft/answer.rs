@@ -4,9 +4,11 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::orphans::waits_for_leader;
 use super::read_order::Logging;
 use super::request::PendingKind;
-use super::{RaftShards, Request};
+use super::straying::Verdict;
+use super::{RaftShards, Request, covering};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
@@ -14,10 +16,11 @@ use crate::frontend::{ClientId, Frontend};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::errors::{self, Cause};
-use crate::protocol::internal::frame::{ReadLevel, ReplyHead};
+use crate::protocol::internal::frame::{FrameError, ReadLevel, ReplyHead, split_numbered};
 use crate::protocol::internal::{coverage, split};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
+use crate::topology::Slot;
 
 impl Frontend<RaftShards> {
     pub(super) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
@@ -28,7 +31,7 @@ impl Frontend<RaftShards> {
             return self.ask_again(key, node, request);
         }
         self.came_back(key);
-        if self.requeue_if_void(key, body) {
+        if self.requests[key].is_in_chain() && self.requeue_if_void(key, body) {
             return;
         }
         if self.clients[self.requests[key].client].session.listens() {
@@ -43,7 +46,9 @@ impl Frontend<RaftShards> {
         let (client_id, shard) = (request.client, request.shard);
         let kind = request.backend.kind;
         let merged = match kind {
-            PendingKind::Cover if self.note_covered(key, body).is_none() => Some(unexpected_reply()),
+            PendingKind::Cover if covering::note_covered(&mut self.requests, key, body).is_none() => {
+                Some(unexpected_reply())
+            }
             PendingKind::Split(parts) => Some(merge_split(body, parts.merge)),
             _ => None,
         };
@@ -135,6 +140,81 @@ impl Frontend<RaftShards> {
         let stats = self.stats.add_reads(names.0, names.1);
         stats.reads.add(1);
         it.read_stats[shard].push((node, stats));
+    }
+
+    /// Continues or finishes a request whose parts are all answered.
+    pub(super) fn finish_parts(&mut self, whole: RequestKey) {
+        if covering::needs_another_round(&self.requests, whole, self.now) {
+            self.launch_round(whole);
+            if self.requests[whole].scatter_mut().missing > 0 {
+                return;
+            }
+        }
+        let left = self.requests[whole].backend.cover.as_ref().map_or(0, |cover| cover.slots_left());
+        let merged = self.merge_parts(whole, |part| !part.backend.probe || is_error(part.body()));
+        self.answer_with(whole, covering::final_reply(merged, left));
+    }
+
+    /// Handles a replica's reply to a task queue request whose shard has no leader.
+    pub(super) fn take_orphan_answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
+        let (id, reply) = split_numbered(payload)?;
+        self.backend.orphan_requests.note_reply(id, self.now);
+        let waits = |key: &RequestKey| waits_for_leader(*key, &self.requests, &self.clients, &self.backend.routing);
+        let Some(key) = self.requests.find(id).filter(|key| !reply.is_empty() && waits(key)) else {
+            return Ok(());
+        };
+        let (client, shard) = (self.requests[key].client, self.requests[key].shard);
+        if self.clients[client].backend.wait_cross_shard.is_some() {
+            self.end_wait_cross_shard(client, reply);
+            return Ok(());
+        }
+        if self.requests[key].state == State::Handed {
+            self.came_back(key);
+        }
+        let gone = self.given_up_wait(key);
+        self.leave_queue(key);
+        self.count_answer(key, Outcome::Ok);
+        self.release_write_id(key);
+        self.finish(key, reply, None);
+        self.reopen_queue(client, shard);
+        gone.into_iter().for_each(|gone| self.tell_gone(gone));
+        Ok(())
+    }
+
+    /// Whether the reply to a request in a chain is void, so that the request was requeued and will be sent again.
+    #[inline(never)]
+    fn requeue_if_void(&mut self, key: RequestKey, reply: &[u8]) -> bool {
+        let (client_id, shard) = (self.requests[key].client, self.requests[key].shard);
+        let client = &mut self.clients[client_id].backend;
+        let at = client.queue_at(shard);
+        let verdict = client.queues[at].judge_reply(&mut self.requests, key, reply, self.now);
+        if verdict == Verdict::Valid {
+            return false;
+        }
+        // The reply is cached, so no attempt under this write ID can take effect.
+        self.release_write_id(key);
+        let request = &mut self.requests[key];
+        (request.backend.maybe_taken, request.backend.is_guarded) = (false, false);
+        if verdict == Verdict::Strayed {
+            self.prepare_rerun(key);
+        } else {
+            self.stats.repeated_behind_strays.add(1);
+        }
+        self.reopen_queue(client_id, shard);
+        true
+    }
+
+    /// Turns a call that has strayed into a cross-shard transaction, at its position in the queue.
+    fn prepare_rerun(&mut self, key: RequestKey) {
+        self.count_stray(key);
+        self.unlog(key);
+        let request = &mut self.requests[key];
+        request.make_cross_shard();
+        request.attach_source();
+        if request.slot.is_none() {
+            request.slot = Slot::all().next();
+            self.clients[request.client].backend.settled_at = u64::MAX;
+        }
     }
 }
 

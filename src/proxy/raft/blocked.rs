@@ -12,10 +12,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::cross_shard_waits::{CrossShardWait, Next};
 use super::dispatch::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
-use crate::cluster_view::routing::{NodeIndex, ShardIndex};
+use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::capabilities::Supported;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::Place;
@@ -160,7 +161,7 @@ impl Frontend<RaftShards> {
     /// Asks the shard to cancel a client's wait. The shard's reply to the blocking request then goes to the client.
     pub(super) fn cancel_wait(&mut self, id: ClientId, how: CancelHow) {
         let Some(wait) = self.clients[id].backend.wait.as_deref().copied() else {
-            return self.cancel_wait_cross_shard(id, how);
+            return self.update_wait(id, |wait, whole, _| wait.cancel(how, whole));
         };
         if wait.cancel.is_some() {
             return;
@@ -301,5 +302,84 @@ impl Frontend<RaftShards> {
             && request.backend.hands > 0;
         let how = if takes { CancelHow::Unread } else { CancelHow::Gone };
         Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?, how))
+    }
+
+    /// Starts a cross-shard wait for a request that is in no queue.
+    pub(super) fn wait_cross_shard(&mut self, whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) {
+        let (request, mut wait) = (&mut self.requests[whole], CrossShardWait::new(whole, until, ending));
+        request.state = State::Scattered;
+        let (id, next) = (request.client, wait.start(request, &self.backend.routing));
+        self.clients[id].backend.wait_cross_shard = Some(Box::new(wait));
+        self.backend.wait_ends.timeouts.extend(until.map(|until| (until, self.clients.reference(id))));
+        self.continue_wait(id, next);
+    }
+
+    /// Passes an event to a client's cross-shard wait, if it has one.
+    fn update_wait<'a>(
+        &mut self,
+        id: ClientId,
+        event: impl FnOnce(&mut CrossShardWait, &mut Request, &RoutingTable) -> Option<Next<'a>>,
+    ) {
+        let Some(wait) = &mut self.clients[id].backend.wait_cross_shard else { return };
+        let whole = &mut self.requests[wait.request()];
+        if let Some(next) = event(wait, whole, &self.backend.routing) {
+            self.continue_wait(id, next);
+        }
+    }
+
+    fn continue_wait(&mut self, id: ClientId, next: Next<'_>) {
+        match next {
+            Next::Send(parts) => {
+                for part in parts {
+                    let Some(wait) = &mut self.clients[id].backend.wait_cross_shard else { return };
+                    let timeout = self.settings.limits.request_deadline;
+                    let key = wait.claim(part, &mut self.requests, &self.backend.routing, timeout, self.now);
+                    self.enter_queue(key);
+                }
+            }
+            Next::Restart => {
+                self.withdraw_stage(id);
+                self.update_wait(id, |wait, whole, routing| Some(wait.look(whole, routing)));
+            }
+            Next::Reply(reply) => self.end_wait_cross_shard(id, &reply),
+        }
+    }
+
+    /// Handles the reply to a request of a cross-shard wait.
+    pub(super) fn stage_answered(&mut self, part: RequestKey, answer: &[u8]) {
+        let id = self.requests[part].client;
+        self.requests.free(part);
+        self.update_wait(id, |wait, whole, routing| wait.answered(part, answer, whole, routing));
+    }
+
+    pub(super) fn end_wait_cross_shard(&mut self, id: ClientId, reply: &[u8]) {
+        let Some(whole) = self.forget_wait_cross_shard(id) else { return };
+        self.doubt_floors(id);
+        self.answer(whole, reply, None);
+    }
+
+    /// Drops a client's cross-shard wait, if it has one, and returns its original request.
+    pub(super) fn forget_wait_cross_shard(&mut self, id: ClientId) -> Option<RequestKey> {
+        self.withdraw_stage(id);
+        let (wait, client) = (self.clients[id].backend.wait_cross_shard.take()?, self.clients.reference(id));
+        wait.until().into_iter().for_each(|until| _ = self.backend.wait_ends.timeouts.remove(&(until, client)));
+        Some(wait.request())
+    }
+
+    fn withdraw_stage(&mut self, id: ClientId) {
+        let Some(wait) = &mut self.clients[id].backend.wait_cross_shard else { return };
+        let mut shards = Vec::new();
+        for part in wait.take_parts() {
+            let request = &self.requests[part];
+            if !shards.contains(&request.shard) {
+                shards.push(request.shard);
+                // Otherwise the node could wake this stale listener instead of a live one.
+                if request.backend.kind == PendingKind::Listen && request.state == State::Handed {
+                    self.stop_listening_at(part);
+                }
+            }
+            self.forget_request(part);
+        }
+        shards.into_iter().for_each(|shard| self.reopen_queue(id, shard));
     }
 }

@@ -37,7 +37,7 @@ pub struct RaftClient {
     /// The output position at which its last grant of tasks ends, and the cancel request that would return them.
     pub last_take: Option<Box<(u64, Abandoned)>>,
     /// The memory poll that its next request waits for.
-    pub memory_question: Option<Box<MemoryPoll>>,
+    pub memory_poll: Option<Box<MemoryPoll>>,
 }
 
 impl RaftClient {
@@ -56,7 +56,7 @@ impl RaftClient {
             cancels: 0,
             sequence: 0,
             last_take: None,
-            memory_question: None,
+            memory_poll: None,
         }
     }
 

@@ -9,15 +9,16 @@
 //!   lost.
 //! - A wait has requests of only one stage at a time.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
-use super::RaftShards;
 use super::request::PendingKind;
+use super::{Request, Requests};
+use crate::cluster_view::routing::RoutingTable;
 use crate::frontend::capabilities::Supported;
-use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::CommandClass;
-use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, KeyPlace};
@@ -30,9 +31,10 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::{Args, Span, request_of};
 use crate::protocol::{deadlines, errors};
+use crate::topology::{Selection, Slot};
 
 /// After this many empty long polls the client looks again, because it is not notified when a group is destroyed.
-const LEASES_MAX: usize = 5;
+const EMPTY_POLLS_MAX: usize = 5;
 
 /// The state of a client's cross-shard wait.
 #[derive(Debug)]
@@ -48,7 +50,7 @@ pub struct CrossShardWait {
     seen: Vec<Option<Vec<u8>>>,
     /// Whether it has reached the listening stage. Timeouts are deferred until then, so even the shortest one finds existing elements.
     has_listened: bool,
-    leases: usize,
+    empty_polls: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,11 +63,22 @@ enum WaitStage {
     Listening,
 }
 
-impl CrossShardWait {
-    /// Whether `request` is this wait's request, and no take is in flight.
-    pub fn may_be_answered(&self, request: RequestKey) -> bool {
-        self.whole == request && !matches!(self.stage, WaitStage::Taking { .. })
-    }
+/// What the frontend does next for a wait.
+pub enum Next<'a> {
+    Send(Vec<Part>),
+    /// Withdraw the outstanding requests, and call [`CrossShardWait::look`].
+    Restart,
+    /// End the wait with this reply.
+    Reply(Cow<'a, [u8]>),
+}
+
+/// One request of a stage, for the shard of one key.
+pub struct Part {
+    number: usize,
+    slot: Slot,
+    spec: &'static CommandSpec,
+    kind: PendingKind,
+    body: Vec<u8>,
 }
 
 /// A blocking command.
@@ -76,15 +89,16 @@ struct Command {
     taking: Option<Taking>,
     /// The argument positions of the keys that it waits for.
     positions: Vec<usize>,
+    selection: Selection,
 }
 
 impl Command {
-    fn of(bytes: &[u8]) -> Self {
-        let mut spans = Vec::new();
+    fn of(request: &Request) -> Self {
+        let (bytes, mut spans) = (request.body(), Vec::new());
         let (spec, args) = command_of(bytes, &mut spans).expect("it was accepted as a command");
         let awaited = if taking(spec) == Some(Taking::Moving) { 1 } else { usize::MAX };
         let positions = spec.key_positions(args).take(awaited).collect();
-        Self { bytes: bytes.into(), spans, spec, taking: taking(spec), positions }
+        Self { bytes: bytes.into(), spans, spec, taking: taking(spec), positions, selection: request.selection }
     }
 
     fn args(&self) -> Args<'_> {
@@ -93,6 +107,18 @@ impl Command {
 
     fn key(&self, number: usize) -> &[u8] {
         self.args().get(self.positions[number])
+    }
+
+    fn slot(&self, number: usize) -> Slot {
+        self.selection.database.slot(self.key(number))
+    }
+
+    fn has_leader(&self, number: usize, routing: &RoutingTable) -> bool {
+        routing.owner(self.slot(number)).and_then(|shard| routing.leader_node(shard)).is_some()
+    }
+
+    fn part(&self, number: usize, kind: PendingKind, body: Vec<u8>) -> Part {
+        Part { number, slot: self.slot(number), spec: self.spec, kind, body }
     }
 
     /// The read that checks whether a key is non-empty. Not for streams.
@@ -109,256 +135,202 @@ impl Command {
     }
 }
 
-impl Frontend<RaftShards> {
-    /// Starts a cross-shard wait for a request that is in no queue.
-    pub(super) fn wait_cross_shard(&mut self, whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) {
-        let request = &mut self.requests[whole];
-        request.state = State::Scattered;
-        let (id, stage, parts, seen) = (request.client, WaitStage::Looking, Vec::new(), Vec::new());
-        let client = &mut self.clients[id];
-        let wait = CrossShardWait { whole, until, ending, stage, parts, seen, has_listened: false, leases: 0 };
-        client.backend.wait_cross_shard = Some(Box::new(wait));
-        self.backend.wait_ends.timeouts.extend(until.map(|until| (until, client.reference(id))));
-        let command = self.command_of(id);
+/// In these methods, `whole` is the client's original request.
+impl CrossShardWait {
+    pub fn new(whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) -> Self {
+        let (stage, parts, seen) = (WaitStage::Looking, Vec::new(), Vec::new());
+        Self { whole, until, ending, stage, parts, seen, has_listened: false, empty_polls: 0 }
+    }
+
+    pub const fn request(&self) -> RequestKey {
+        self.whole
+    }
+
+    pub const fn until(&self) -> Option<Moment> {
+        self.until
+    }
+
+    /// Whether `request` is this wait's request, and no take is in flight.
+    pub fn may_be_answered(&self, request: RequestKey) -> bool {
+        self.whole == request && !matches!(self.stage, WaitStage::Taking { .. })
+    }
+
+    pub fn start(&mut self, whole: &Request, routing: &RoutingTable) -> Next<'static> {
+        let command = Command::of(whole);
         // A busy task queue has tasks in every part, so looking at all of them first would be wasted work.
         let is_likely =
-            command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && self.has_leader(id, &command, 0);
-        if !(is_likely && self.take_from(id, &command, 0)) {
-            self.look(id);
-        }
+            command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && command.has_leader(0, routing);
+        is_likely.then(|| self.take_from(&command, 0)).flatten().unwrap_or_else(|| self.look(whole, routing))
     }
 
-    fn has_leader(&mut self, id: ClientId, command: &Command, number: usize) -> bool {
-        let whole = self.wait_of(id).whole;
-        let (slot, routing) =
-            (self.requests[whole].selection.database.slot(command.key(number)), &self.backend.routing);
-        routing.owner(slot).and_then(|shard| routing.leader_node(shard)).is_some()
-    }
-
-    /// Takes from one key. Returns `false` if the command has no single-key form.
-    fn take_from(&mut self, id: ClientId, command: &Command, number: usize) -> bool {
-        let Some(request) = for_one_key(command.spec, command.args(), command.positions[number]) else { return false };
-        self.wait_of(id).stage = WaitStage::Taking { is_of_one: true };
+    /// Takes from one key. Returns `None` if the command has no single-key form.
+    fn take_from(&mut self, command: &Command, number: usize) -> Option<Next<'static>> {
+        let request = for_one_key(command.spec, command.args(), command.positions[number])?;
+        self.stage = WaitStage::Taking { is_of_one: true };
         // Inside a transaction the command does not block.
         let mut body = Vec::new();
         transaction::put(&mut body, std::iter::empty(), &request);
-        self.launch_stage(id, command, number, PendingKind::Transaction, body);
-        true
+        Some(Next::Send(vec![command.part(number, PendingKind::Transaction, body)]))
     }
 
-    fn wait_of(&mut self, id: ClientId) -> &mut CrossShardWait {
-        self.clients[id].backend.wait_cross_shard.as_mut().expect("its client waits")
-    }
-
-    fn command_of(&mut self, id: ClientId) -> Command {
-        let whole = self.wait_of(id).whole;
-        Command::of(self.requests[whole].body())
-    }
-
-    fn look(&mut self, id: ClientId) {
-        let command = self.command_of(id);
-        let wait = self.wait_of(id);
-        if let Some(how) = wait.ending.filter(|_| wait.has_listened) {
-            return self.end_unserved(id, how);
+    pub fn look(&mut self, whole: &Request, routing: &RoutingTable) -> Next<'static> {
+        if let Some(how) = self.ending.filter(|_| self.has_listened) {
+            return unserved(whole, how);
         }
-        (wait.stage, wait.seen) = (WaitStage::Looking, vec![None; command.positions.len()]);
+        let command = Command::of(whole);
+        (self.stage, self.seen) = (WaitStage::Looking, vec![None; command.positions.len()]);
         // Task workers continue with the queues whose shards have a leader.
         let mut numbers = Vec::from_iter(0..command.positions.len());
-        numbers.retain(|number| !command.is_of_tasks() || self.has_leader(id, &command, *number));
-        for number in if numbers.is_empty() { vec![0] } else { numbers } {
-            let read = if command.is_of_streams() {
-                request_of(&[b"XREVRANGE", command.key(number), b"+", b"-", b"COUNT", b"1"])
-            } else {
-                command.look_at(number)
-            };
-            self.launch_stage(id, &command, number, PendingKind::Command, read);
-        }
+        numbers.retain(|number| !command.is_of_tasks() || command.has_leader(*number, routing));
+        let read = |number| match command.is_of_streams() {
+            true => request_of(&[b"XREVRANGE", command.key(number), b"+", b"-", b"COUNT", b"1"]),
+            false => command.look_at(number),
+        };
+        let numbers = if numbers.is_empty() { vec![0] } else { numbers };
+        Next::Send(numbers.into_iter().map(|number| command.part(number, PendingKind::Command, read(number))).collect())
     }
 
     /// Chooses the next stage once all keys have been looked at.
-    fn choose(&mut self, id: ClientId) {
-        let mut command = self.command_of(id);
+    fn choose(&mut self, whole: &mut Request) -> Next<'static> {
+        let mut command = Command::of(whole);
         if command.is_of_streams() {
-            command = self.fix_ids(id, &command);
+            whole.fill_with(self.fix_ids(&command));
+            command = Command::of(whole);
         }
-        let wait = self.wait_of(id);
-        let found = wait.seen.iter().position(Option::is_some);
+        let found = self.seen.iter().position(Option::is_some);
+        let first = found.filter(|_| command.taking == Some(Taking::First));
+        if let Some(take) = first.and_then(|number| self.take_from(&command, number)) {
+            return take;
+        }
         // Only a shard can validate the options of these commands.
         let has_options = command.spec.keys.iter().any(|keys| matches!(keys.place, KeyPlace::Counted { .. }));
-        let has_listened = wait.has_listened;
-        if found.is_some_and(|number| command.taking == Some(Taking::First) && self.take_from(id, &command, number)) {
-            return;
-        }
-        if found.is_some() || command.is_of_streams() || has_options && !has_listened {
-            self.wait_of(id).stage = WaitStage::Taking { is_of_one: false };
-            self.launch_stage(
-                id,
-                &command,
-                0,
-                PendingKind::CrossShard { is_transaction: false },
-                command.bytes.clone(),
-            );
+        if found.is_some() || command.is_of_streams() || has_options && !self.has_listened {
+            self.stage = WaitStage::Taking { is_of_one: false };
+            Next::Send(vec![command.part(0, PendingKind::CrossShard { is_transaction: false }, command.bytes.clone())])
         } else {
-            self.listen(id);
+            self.listen(whole)
         }
     }
 
     /// Replaces each `$` with its stream's last ID, so that entries added between two long polls are not missed.
-    fn fix_ids(&mut self, client_id: ClientId, command: &Command) -> Command {
-        let wait = self.wait_of(client_id);
+    fn fix_ids(&self, command: &Command) -> Vec<u8> {
         let mut words: Vec<&[u8]> = command.args().from(0).collect();
-        for (position, seen) in command.positions.iter().zip(&wait.seen) {
+        for (position, seen) in command.positions.iter().zip(&self.seen) {
             if let (Some(id @ &mut b"$"), Some(last)) = (words.get_mut(position + command.positions.len()), seen)
                 && !command.spec.is_write()
             {
                 *id = last;
             }
         }
-        let (fixed, whole) = (request_of(&words), wait.whole);
-        let command = Command::of(&fixed);
-        self.requests[whole].fill_with(fixed);
-        command
+        request_of(&words)
     }
 
-    fn listen(&mut self, id: ClientId) {
-        let command = self.command_of(id);
-        let wait = self.wait_of(id);
-        if let Some(how) = wait.ending {
-            return self.end_unserved(id, how);
+    fn listen(&mut self, whole: &Request) -> Next<'static> {
+        if let Some(how) = self.ending {
+            return unserved(whole, how);
         }
-        (wait.stage, wait.has_listened, wait.leases) = (WaitStage::Listening, true, 0);
-        (0..command.positions.len()).for_each(|number| self.listen_to(id, &command, number));
+        (self.stage, self.has_listened, self.empty_polls) = (WaitStage::Listening, true, 0);
+        let command = Command::of(whole);
+        Next::Send((0..command.positions.len()).map(|number| self.long_poll(&command, number)).collect())
     }
 
-    fn listen_to(&mut self, id: ClientId, command: &Command, number: usize) {
+    fn long_poll(&self, command: &Command, number: usize) -> Part {
         let read = if command.is_of_streams() {
-            let last = self.wait_of(id).seen[number].as_deref().unwrap_or(b"0");
+            let last = self.seen[number].as_deref().unwrap_or(b"0");
             request_of(&[b"XREAD", b"COUNT", b"1", b"STREAMS", command.key(number), last])
         } else {
             command.look_at(number)
         };
-        self.launch_stage(id, command, number, PendingKind::Listen, read);
+        command.part(number, PendingKind::Listen, read)
     }
 
-    /// Sends one request of a stage to the shard of a key.
-    fn launch_stage(&mut self, id: ClientId, command: &Command, number: usize, kind: PendingKind, body: Vec<u8>) {
-        let whole = self.wait_of(id).whole;
+    /// Creates the request for a part, which the caller then queues.
+    pub fn claim(
+        &mut self,
+        part: Part,
+        requests: &mut Requests,
+        routing: &RoutingTable,
+        timeout: Duration,
+        now: Moment,
+    ) -> RequestKey {
+        let Part { number, slot, spec, kind, body } = part;
         // A pop must outlast a failover, because an unknown outcome would lose the element.
         let is_take = !matches!(kind, PendingKind::Command | PendingKind::Listen);
-        let is_pop = is_take && command.spec.is_write();
-        let patience =
-            if is_pop { deadlines::LONGEST - Duration::from_secs(5) } else { self.settings.limits.request_deadline };
-        let part = self.requests.claim(id, self.now, self.now + patience);
-        let whole = &self.requests[whole];
-        let (selection, resp3, known) = (whole.selection, whole.resp3, whole.shard);
-        let slot = selection.database.slot(command.key(number));
-        let request = &mut self.requests[part];
-        (request.shard, request.slot) = (self.backend.routing.owner(slot).unwrap_or(known), Some(slot));
+        let timeout = if is_take && spec.is_write() { deadlines::LONGEST - Duration::from_secs(5) } else { timeout };
+        let Request { client, selection, resp3, shard, .. } = requests[self.whole];
+        let key = requests.claim(client, now, now + timeout);
+        let request = &mut requests[key];
+        (request.shard, request.slot) = (routing.owner(slot).unwrap_or(shard), Some(slot));
         (request.answer, request.class, request.command) =
-            (Answer::Backend(Supported), CommandClass::Blocking, command.spec.row());
+            (Answer::Backend(Supported), CommandClass::Blocking, spec.row());
         (request.write, request.selection, request.resp3) = (is_take, selection, resp3 && is_take);
         request.level = if kind == PendingKind::Listen { ReadLevel::Any } else { ReadLevel::Strong };
         (request.backend.kind, request.backend.leader_only) = (kind, kind == PendingKind::Listen);
         request.fill_with(body);
-        self.wait_of(id).parts.push((part, number));
-        self.enter_queue(part);
+        self.parts.push((key, number));
+        key
     }
 
     /// Handles the reply to a request of the current stage.
-    pub(super) fn stage_answered(&mut self, part: RequestKey, answer: &[u8]) {
-        let key = self.requests[part].client;
-        self.requests.free(part);
-        let wait = self.wait_of(key);
-        let Some((_, number)) = wait.parts.extract_if(.., |(other, _)| *other == part).next() else { return };
-        match wait.stage {
+    pub fn answered<'a>(
+        &mut self,
+        part: RequestKey,
+        answer: &'a [u8],
+        whole: &mut Request,
+        routing: &RoutingTable,
+    ) -> Option<Next<'a>> {
+        let (_, number) = self.parts.extract_if(.., |(other, _)| *other == part).next()?;
+        Some(match self.stage {
             WaitStage::Looking => {
-                wait.seen[number] = seen_in(answer);
-                if wait.parts.is_empty() {
-                    self.choose(key);
-                }
+                self.seen[number] = seen_in(answer);
+                self.parts.is_empty().then(|| self.choose(whole))?
             }
-            WaitStage::Listening if answer == NOTHING_CAME && wait.leases < LEASES_MAX * wait.seen.len() => {
-                wait.leases += 1;
-                let command = self.command_of(key);
-                self.listen_to(key, &command, number);
+            WaitStage::Listening if answer == NOTHING_CAME && self.empty_polls < EMPTY_POLLS_MAX * self.seen.len() => {
+                self.empty_polls += 1;
+                Next::Send(vec![self.long_poll(&Command::of(whole), number)])
             }
-            WaitStage::Listening => {
-                self.withdraw_stage(key);
-                self.look(key);
-            }
+            WaitStage::Listening => Next::Restart,
             WaitStage::Taking { is_of_one } => {
                 let reply = answer.strip_prefix(b"*1\r\n").filter(|_| is_of_one).unwrap_or(answer);
                 // A blocked client keeps waiting during an outage.
                 let is_unsent = reply.strip_prefix(b"-").is_some_and(errors::is_not_executed);
                 if is_unsent || is_of_one && is_nothing(reply) {
-                    wait.has_listened |= is_unsent;
-                    self.look(key);
+                    self.has_listened |= is_unsent;
+                    self.look(whole, routing)
                 } else if is_nothing(reply) {
-                    self.listen(key);
+                    self.listen(whole)
                 } else {
-                    self.end_wait_cross_shard(key, reply);
+                    Next::Reply(reply.into())
                 }
             }
-        }
+        })
     }
 
-    /// Cancels a wait after a timeout or `CLIENT UNBLOCK`.
-    pub(super) fn cancel_wait_cross_shard(&mut self, id: ClientId, how: CancelHow) {
-        let Some(wait) = self.clients[id].backend.wait_cross_shard.as_mut() else { return };
-        wait.ending = Some(how);
-        let mut is_taking = matches!(wait.stage, WaitStage::Taking { .. });
+    /// Cancels the wait after a timeout or `CLIENT UNBLOCK`.
+    pub fn cancel(&mut self, how: CancelHow, whole: &Request) -> Option<Next<'static>> {
+        self.ending = Some(how);
+        let mut is_taking = matches!(self.stage, WaitStage::Taking { .. });
         if planted::is(Bug::PopTimedOutEarly) {
             is_taking = false;
         }
-        if wait.has_listened && !is_taking {
-            self.end_unserved(id, how);
-        }
+        (self.has_listened && !is_taking).then(|| unserved(whole, how))
     }
 
-    fn end_unserved(&mut self, id: ClientId, how: CancelHow) {
-        let (whole, mut reply) = (self.wait_of(id).whole, Vec::new());
-        let mut writer = ReplyWriter::new(&mut reply, self.requests[whole].resp3);
-        if how == CancelHow::Unblocked {
-            writer.error(errors::UNBLOCKED)
-        } else {
-            writer.null_array()
-        }
-        self.end_wait_cross_shard(id, &reply);
+    /// Forgets the outstanding requests, and returns them.
+    pub fn take_parts(&mut self) -> Vec<RequestKey> {
+        self.parts.drain(..).map(|(part, _)| part).collect()
     }
+}
 
-    pub(super) fn end_wait_cross_shard(&mut self, id: ClientId, reply: &[u8]) {
-        let whole = self.wait_of(id).whole;
-        self.forget_wait_cross_shard(id);
-        self.doubt_floors(id);
-        self.answer(whole, reply, None);
+fn unserved(whole: &Request, how: CancelHow) -> Next<'static> {
+    let mut reply = Vec::new();
+    let mut writer = ReplyWriter::new(&mut reply, whole.resp3);
+    if how == CancelHow::Unblocked {
+        writer.error(errors::UNBLOCKED)
+    } else {
+        writer.null_array()
     }
-
-    /// Drops a client's cross-shard wait, if it has one.
-    pub(super) fn forget_wait_cross_shard(&mut self, id: ClientId) {
-        let Some(until) = self.clients[id].backend.wait_cross_shard.as_ref().map(|wait| wait.until) else {
-            return;
-        };
-        self.withdraw_stage(id);
-        let client = &mut self.clients[id];
-        client.backend.wait_cross_shard = None;
-        until.into_iter().for_each(|until| _ = self.backend.wait_ends.timeouts.remove(&(until, client.reference(id))));
-    }
-
-    fn withdraw_stage(&mut self, id: ClientId) {
-        let mut shards = Vec::new();
-        for (part, _) in std::mem::take(&mut self.wait_of(id).parts) {
-            let request = &self.requests[part];
-            if !shards.contains(&request.shard) {
-                shards.push(request.shard);
-                // Otherwise the node could wake this stale listener instead of a live one.
-                if request.backend.kind == PendingKind::Listen && request.state == State::Handed {
-                    self.stop_listening_at(part);
-                }
-            }
-            self.forget_request(part);
-        }
-        shards.into_iter().for_each(|shard| self.reopen_queue(id, shard));
-    }
+    Next::Reply(reply.into())
 }
 
 /// Parses the reply to a look: empty for an existing list or sorted set, the last ID for a stream. `None` for a missing key or an error.

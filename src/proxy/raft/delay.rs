@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::dispatch::NODES_LOST_MAX;
 use super::request::PendingKind;
-use super::{RaftShards, Request};
-use crate::frontend::Frontend;
+use super::{RaftClient, Request};
+use crate::cluster_view::routing::RoutingTable;
 use crate::frontend::routing::request::State;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::net::Moment;
@@ -58,47 +58,50 @@ pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
     }
 }
 
-impl Frontend<RaftShards> {
-    pub(super) fn cause_of_failure(&self, request: &Request) -> Cause {
-        let named = request.backend.refused.filter(|reason| reason.is_timeout()).and_then(Cause::of_refusal);
-        let has_leader = self.backend.routing.leader_node(request.shard).is_some();
-        let is_first = request.backend.previous_in_queue.some().is_none();
-        match (self.cause_of_slowness(request, 0), named) {
-            _ if request.backend.read.nodes_lost >= NODES_LOST_MAX => Cause::Slow,
-            (WaitedFor::Leader, _) => Cause::NoLeader,
-            (WaitedFor::BusyShard, _) => Cause::Overload,
-            (_, Some(cause)) => cause,
-            _ if !has_leader => Cause::NoLeader,
-            (WaitedFor::MovingSlot, _) => Cause::MovingSlot,
-            (WaitedFor::FullLink, _) => Cause::FullLink,
-            (WaitedFor::LaggingReplica, _) => Cause::LaggingReplica,
-            (WaitedFor::Locks, _) => Cause::Locks,
-            _ if request.backend.refused == Some(RefusalReason::Busy) => Cause::Overload,
-            _ if request.state != State::Handed && !is_first => Cause::EarlierRequests,
-            _ => Cause::Slow,
-        }
+pub fn cause_of_failure(request: &Request, client: &RaftClient, routing: &RoutingTable, now: Moment) -> Cause {
+    let named = request.backend.refused.filter(|reason| reason.is_timeout()).and_then(Cause::of_refusal);
+    let has_leader = routing.leader_node(request.shard).is_some();
+    let is_first = request.backend.previous_in_queue.some().is_none();
+    match (cause_of_slowness(request, 0, client, routing, now), named) {
+        _ if request.backend.read.nodes_lost >= NODES_LOST_MAX => Cause::Slow,
+        (WaitedFor::Leader, _) => Cause::NoLeader,
+        (WaitedFor::BusyShard, _) => Cause::Overload,
+        (_, Some(cause)) => cause,
+        _ if !has_leader => Cause::NoLeader,
+        (WaitedFor::MovingSlot, _) => Cause::MovingSlot,
+        (WaitedFor::FullLink, _) => Cause::FullLink,
+        (WaitedFor::LaggingReplica, _) => Cause::LaggingReplica,
+        (WaitedFor::Locks, _) => Cause::Locks,
+        _ if request.backend.refused == Some(RefusalReason::Busy) => Cause::Overload,
+        _ if request.state != State::Handed && !is_first => Cause::EarlierRequests,
+        _ => Cause::Slow,
     }
+}
 
-    /// What a request waited for. Called when it is answered or fails.
-    pub(super) fn cause_of_slowness(&self, request: &Request, reply_bytes: usize) -> WaitedFor {
-        let queues = &self.clients[request.client].backend.queues;
-        let delay = queues.iter().find(|queue| queue.shard == request.shard).and_then(|queue| queue.delay.as_ref());
-        let is_overdue = self.now >= request.deadline;
-        match delay.and_then(|delay| delay.of(request.born, self.now)) {
-            Some(waited_for) => waited_for,
-            None if is_overdue && self.backend.routing.leader_node(request.shard).is_none() => WaitedFor::Leader,
-            // Replies are never empty, so the request is failing without even a refusal from its node.
-            None if reply_bytes == 0 && request.state == State::Handed => WaitedFor::SilentNode,
-            None if request.backend.refused == Some(RefusalReason::Locked) => WaitedFor::Locks,
-            None if request.backend.has_moved || request.backend.refused == Some(RefusalReason::SlotMoving) => {
-                WaitedFor::MovingSlot
-            }
-            None if matches!(request.backend.kind, PendingKind::CrossShard { .. }) => WaitedFor::Locks,
-            None => match WaitedFor::by_kind(request, reply_bytes) {
-                WaitedFor::Node if request.backend.read.after_writes => WaitedFor::EarlierRequests,
-                other => other,
-            },
+/// What a request waited for. Called when it is answered or fails.
+pub fn cause_of_slowness(
+    request: &Request,
+    reply_bytes: usize,
+    client: &RaftClient,
+    routing: &RoutingTable,
+    now: Moment,
+) -> WaitedFor {
+    let delay = client.queues.iter().find(|queue| queue.shard == request.shard).and_then(|queue| queue.delay.as_ref());
+    let is_overdue = now >= request.deadline;
+    match delay.and_then(|delay| delay.of(request.born, now)) {
+        Some(waited_for) => waited_for,
+        None if is_overdue && routing.leader_node(request.shard).is_none() => WaitedFor::Leader,
+        // Replies are never empty, so the request is failing without even a refusal from its node.
+        None if reply_bytes == 0 && request.state == State::Handed => WaitedFor::SilentNode,
+        None if request.backend.refused == Some(RefusalReason::Locked) => WaitedFor::Locks,
+        None if request.backend.has_moved || request.backend.refused == Some(RefusalReason::SlotMoving) => {
+            WaitedFor::MovingSlot
         }
+        None if matches!(request.backend.kind, PendingKind::CrossShard { .. }) => WaitedFor::Locks,
+        None => match WaitedFor::by_kind(request, reply_bytes) {
+            WaitedFor::Node if request.backend.read.after_writes => WaitedFor::EarlierRequests,
+            other => other,
+        },
     }
 }
 

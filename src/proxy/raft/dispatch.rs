@@ -9,7 +9,7 @@ use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
 use super::straying::Turn;
-use super::{RaftShards, Request, delay};
+use super::{RaftShards, Request, delay, pacing};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;
@@ -76,14 +76,14 @@ impl Frontend<RaftShards> {
                 target(&self.backend.routing, queue, request, level, &mut self.backend.rng)
             };
             let has_room =
-                |n: &NodeIndex| self.backend.links[n.at()].outbox.waiting_bytes() < self.settings.limits.link_bytes_max;
+                |n: &NodeIndex| self.backend.links[*n].outbox.waiting_bytes() < self.settings.limits.link_bytes_max;
             let Some(node) = target.filter(has_room) else {
                 // A backoff is attributed to the refusal that caused it.
                 if queue.not_before <= self.now {
                     let waited_for = if target.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader };
                     queue.note_delay(waited_for, request.born, self.now);
                 }
-                if target.is_some_and(|node| self.backend.links[node.at()].flow.is_sending(self.now)) {
+                if target.is_some_and(|node| self.backend.links[node].flow.is_sending(self.now)) {
                     queue.pace.note_congestion(request.born, self.now);
                 }
                 if queue.handed == 0 && !queue.listed {
@@ -96,7 +96,7 @@ impl Frontend<RaftShards> {
                 return;
             }
             if request.write
-                && (queue.delays_writes(self.backend.links[node.at()].level)
+                && (queue.delays_writes(self.backend.links[node].level)
                     || queue.has_conflicting_read(&self.requests)
                     || queue.pace.slow_start.holds(queue.handed, || {
                         request.backend.read.logging == Logging::Yes || request.has_unbounded_reply()
@@ -122,18 +122,14 @@ impl Frontend<RaftShards> {
             }
             self.backpressure.remove(&mut client.backlog, request.cost_bytes);
             let log_time = self.backend.routing.shard(queue.shard).log_time;
-            let named = request.name(self.settings.session, &mut self.backend.names, log_time, after);
+            let named = request.name(self.settings.session, &mut self.backend.write_ids, log_time, after);
             let sender = if client_id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
             let head = head(id, sender, request, named, queue, &self.backend.routing, self.now);
             request.backend.refused = None;
-            let link = &mut self.backend.links[node.at()];
+            let link = self.backend.links.for_output(node);
             link.put_request(&head, &request.bytes, request.large.as_ref());
             request.backend.position = link.outbox.position();
             self.backend.routing.node_mut(node).in_flight += u32::from(!request.is_idle());
-            if !link.dirty {
-                link.dirty = true;
-                self.backend.dirty_nodes.push(node);
-            }
         }
     }
 
@@ -143,7 +139,11 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         // Earlier requests may be waiting for one of these.
         let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
-        if is_exempt || !self.is_beyond_window(client_id, request.shard) {
+        let client = &self.clients[client_id];
+        if is_exempt
+            || self.backpressure.has_output_room(client, self.now)
+                && pacing::is_in_window(client, request.shard, &self.requests)
+        {
             return false;
         }
         let client = &mut self.clients[client_id];
@@ -163,8 +163,7 @@ impl Frontend<RaftShards> {
         let (node, client) = (request.backend.node, &mut self.clients[request.client]);
         let at = client.backend.queue_at(request.shard);
         let head = head(0, client.serial, request, None, &client.backend.queues[at], &self.backend.routing, self.now);
-        self.backend.links[node.at()].put_request(&head, &[], None);
-        self.mark_node(node);
+        self.backend.links.for_output(node).put_request(&head, &[], None);
     }
 
     /// Retries every queue that waits for a node or for a backoff to end.
@@ -250,6 +249,21 @@ impl Frontend<RaftShards> {
         self.reopen_queue(client_id, shard);
     }
 
+    /// Extends the deadlines of all queued requests.
+    pub(super) fn extend_deadlines(&mut self) {
+        let soon = self.now + self.settings.limits.request_deadline;
+        let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::Handed);
+        for key in self.requests.select(|request| request.deadline < soon && is_queued(request)) {
+            self.extend_deadline(key);
+        }
+    }
+
+    fn extend_deadline(&mut self, key: RequestKey) {
+        let request = &mut self.requests[key];
+        let queues = &mut self.clients[request.client].backend.queues;
+        pacing::extend_deadline(request, queues, &self.backend.links, &self.settings.limits, self.now);
+    }
+
     /// Whether a request that timed out on its node has had its deadline extended since.
     fn has_time_left(&mut self, key: RequestKey) -> bool {
         self.extend_deadline(key);
@@ -259,7 +273,7 @@ impl Frontend<RaftShards> {
 
     /// Handles a node that stopped responding. A slow read may be the cause, so a read that has stalled two nodes is not sent to a third.
     pub(super) fn give_up_deadly_reads(&mut self, node: NodeIndex) {
-        let sent = self.backend.links[node.at()].outbox.sent_position();
+        let sent = self.backend.links[node].outbox.sent_position();
         let suspects = self.requests.select(|f| {
             f.state == State::Handed && f.backend.node == node && f.backend.position <= sent && f.may_take_long()
         });
@@ -280,7 +294,7 @@ impl Frontend<RaftShards> {
 
     /// Requeues a node's requests, in order, after its connection was lost. Writes are retried under the same write ID.
     pub(super) fn recall(&mut self, node: NodeIndex) {
-        let sent = self.backend.links[node.at()].outbox.sent_position();
+        let sent = self.backend.links[node].outbox.sent_position();
         self.recall_those(|f| f.backend.node == node, |f| f.backend.position <= sent);
         self.backend.routing.node_mut(node).in_flight = 0;
     }
@@ -405,7 +419,9 @@ impl Frontend<RaftShards> {
     pub(super) fn give_up(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let has_leader = self.backend.routing.leader_node(request.shard).is_some();
-        let text = failure_text(outcome, request, has_leader, self.cause_of_failure(request));
+        let client = &self.clients[request.client];
+        let cause = delay::cause_of_failure(request, &client.backend, &self.backend.routing, self.now);
+        let text = failure_text(outcome, request, has_leader, cause);
         self.backend.shard_stats[request.shard.at()].failed.add(1);
         self.note_if_slow(key, 0, original_request);
         self.leave_queue(key);
@@ -422,10 +438,10 @@ impl Frontend<RaftShards> {
         let kind = request.backend.kind;
         let Some(identity) = request.backend.identity.take_if(|_| !kind.is_blocking()) else { return };
         if !matches!(kind, PendingKind::Split(SplitParts { recut: true, .. })) {
-            return self.backend.names.give_back(identity.id.sequence, kind.names());
+            return self.backend.write_ids.give_back(identity.id.sequence, kind.names());
         }
         for ordinal in request.renumber() {
-            self.backend.names.give_back(identity.id.sequence + u64::from(ordinal), 1);
+            self.backend.write_ids.give_back(identity.id.sequence + u64::from(ordinal), 1);
         }
     }
 
@@ -442,7 +458,7 @@ impl Frontend<RaftShards> {
     }
 
     pub(super) fn expire_requests(&mut self) {
-        let (now, grace) = (self.now, ANSWER_GRACE + self.backend.round_trip());
+        let (now, grace) = (self.now, ANSWER_GRACE + self.backend.links.round_trip());
         let overdue = self.requests.select(|f| match f.state {
             State::Waiting | State::Refused => now >= f.deadline,
             State::Handed => now >= f.deadline + grace,
@@ -479,7 +495,7 @@ impl Frontend<RaftShards> {
         if request.state != State::Handed {
             return false;
         }
-        let (link, due) = (&self.backend.links[request.backend.node.at()], request.deadline + ANSWER_GRACE);
+        let (link, due) = (&self.backend.links[request.backend.node], request.deadline + ANSWER_GRACE);
         let is_arriving = |(id, bytes)| id == self.requests.id(key) && self.now < due + deadlines::for_bytes(bytes);
         link.flow.may_bring(due, self.now) || link.coming().is_some_and(is_arriving)
     }
@@ -494,6 +510,46 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let node = self.backend.routing.node_mut(request.backend.node);
         node.in_flight = node.in_flight.saturating_sub(u32::from(!request.is_idle()));
+    }
+
+    /// All requests that a client has sent so far are parsed, or have to wait.
+    #[inline]
+    pub(super) fn end_intake(&mut self, client_id: ClientId) {
+        let client = &mut self.clients[client_id];
+        if std::mem::replace(&mut client.backend.intake, Intake::Idle) == Intake::ReadWaits {
+            self.dispatch_all(client_id);
+        }
+    }
+
+    #[inline(never)]
+    fn dispatch_all(&mut self, client_id: ClientId) {
+        // A queue that is added meanwhile moves later ones up: one may be dispatched twice, and none is left out.
+        let mut at = 0;
+        while let Some(queue) = self.clients.get(client_id).and_then(|it| it.backend.queues.get(at)) {
+            if queue.waiting().is_some() {
+                self.dispatch(client_id, at);
+            }
+            at += 1;
+        }
+    }
+
+    /// Makes a logged read a plain one again. It is not at a node, and is answered or was not executed.
+    pub(super) fn unlog(&mut self, key: RequestKey) {
+        if self.requests[key].backend.read.logging == Logging::Yes {
+            self.release_write_id(key);
+            let request = &mut self.requests[key];
+            (request.write, request.backend.read.logging, request.backend.maybe_taken) = (false, Logging::No, false);
+        }
+    }
+
+    /// Whether the client has no unanswered requests for other shards.
+    pub(super) fn uses_only_queue(&mut self, client_id: ClientId, shard: ShardIndex) -> bool {
+        !self.has_misplaced(client_id)
+            && self.clients[client_id]
+                .backend
+                .queues
+                .iter()
+                .all(|queue| queue.shard == shard || queue.first().is_none())
     }
 }
 

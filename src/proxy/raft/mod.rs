@@ -34,7 +34,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::cluster_view::health::Health;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{AnswerHook, CrossShard, FanOut, PubSub, Subscribers, Supported, Unsupported};
@@ -57,7 +56,7 @@ use crate::protocol::resp::request::Args;
 use crate::topology::{Catalog, DATABASES_FROM, Level, ShardName, Slot, Spread};
 use client::RaftClient;
 pub use nodes::LinkError;
-use nodes::link::Link;
+use nodes::link::Links;
 use request::{PendingKind, RaftRequest, SplitParts};
 use write_ids::WriteIds;
 
@@ -68,6 +67,7 @@ const SOON: Duration = Duration::from_millis(20);
 
 /// One worker's frontend, with Pontoon's own nodes as its backend.
 pub type RaftFrontend = Frontend<RaftShards>;
+type Clients = crate::frontend::connection::table::ClientTable<RaftShards>;
 type Request = crate::frontend::routing::request::Request<RaftShards>;
 type Requests = crate::frontend::routing::request::Requests<RaftShards>;
 
@@ -76,30 +76,31 @@ type Requests = crate::frontend::routing::request::Requests<RaftShards>;
 pub struct RaftShards {
     rng: Random,
     routing: RoutingTable,
-    catalog: Option<(Arc<Catalog>, Vec<u8>)>,
+    catalog: Option<Arc<Catalog>>,
+    /// The catalog as it is pushed to nodes.
+    catalog_json: Vec<u8>,
     /// The feature level whose commands clients may use.
     offered: Level,
-    catalog_sync: nodes::catalog_sync::CatalogSync,
-    told: nodes::report::LastReport,
-    links: Vec<Link>,
-    /// The node addresses in the proxy's local file.
-    filed: nodes::addresses::Filed,
+    catalog_fetch: nodes::catalog_sync::CatalogFetch,
+    last_report: nodes::report::LastReport,
+    load: nodes::report::LoadForwarder,
+    links: Links,
+    local_addresses: nodes::addresses::LocalAddresses,
     node_stats: Vec<Arc<NodeStats>>,
     shard_stats: Vec<Arc<ShardStats>>,
     /// Whether each shard appears in the metrics. It does once more than its ID is known.
     shown: Vec<bool>,
     read_stats: Vec<Vec<(NodeIndex, Arc<ReadStats>)>>,
-    names: WriteIds,
-    messages: Box<pubsub::Messages>,
+    write_ids: WriteIds,
+    pubsub: Box<pubsub::PubSubState>,
     /// The last known leader node of each shard.
     leaders: Vec<Option<NodeIndex>>,
-    dirty_nodes: Vec<NodeIndex>,
     /// Queues that wait for a node or for a backoff to end.
     listed: Vec<(ClientRef, ShardIndex)>,
     wait_ends: blocked::WaitEnds,
     orphan_requests: orphans::OrphanRequests,
     /// The request count at the last tick, and the time of the last activity.
-    asked: (u64, Moment),
+    activity: (u64, Moment),
 }
 
 impl ShardMap for RaftShards {
@@ -118,11 +119,11 @@ impl ShardMap for RaftShards {
 
     #[inline]
     fn spread(&self) -> Spread {
-        self.catalog.as_ref().map_or(Spread::DEFAULT, |(catalog, _)| catalog.spread)
+        self.catalog.as_ref().map_or(Spread::DEFAULT, |catalog| catalog.spread)
     }
 
     fn script_steps(&self) -> Option<u32> {
-        self.catalog.as_ref()?.0.script_steps
+        self.catalog.as_ref()?.script_steps
     }
 
     fn has_databases(&self) -> Option<bool> {
@@ -142,22 +143,22 @@ impl ShardMap for RaftShards {
 impl BackendStats for RaftShards {
     /// If there is a memory limit, also reports the bytes that count against it.
     fn complete(&self, stats: ServerStats) -> ServerStats {
-        let memory = self.memory();
+        let memory = nodes::memory::total(self.catalog.as_deref(), &self.links);
         ServerStats { memory, accounted_bytes: (memory.limit_bytes() > 0).then_some(memory.used_bytes), ..stats }
     }
 
     fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
-        self.known_roster(now)
+        (self.offered >= nodes::roster::ROSTER_FROM).then(|| nodes::roster::known(&self.links, &self.routing, now))
     }
 
     fn replicas_acknowledging(&self) -> usize {
-        self.catalog.as_ref().map_or(0, |(catalog, _)| self.routing.replicas_acknowledging(catalog))
+        self.catalog.as_ref().map_or(0, |catalog| self.routing.replicas_acknowledging(catalog))
     }
 
     fn report(&self, stats: &WorkerStats) {
-        stats.names_open.set(self.names.span() as u64);
+        stats.names_open.set(self.write_ids.span() as u64);
         stats.revision.set(self.routing.revision().0);
-        stats.config_version.set(self.catalog.as_ref().map_or(0, |(catalog, _)| catalog.version));
+        stats.config_version.set(self.catalog.as_ref().map_or(0, |catalog| catalog.version));
         stats.ready.set(u64::from(self.routing.is_ready()));
         for (node, stats) in self.routing.nodes().iter().zip(&self.node_stats) {
             stats.in_flight.set(u64::from(node.in_flight));
@@ -183,22 +184,23 @@ impl Backend for RaftShards {
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
             offered: Level::FIRST,
-            catalog_sync: nodes::catalog_sync::CatalogSync::default(),
-            told: nodes::report::LastReport::default(),
-            links: Vec::new(),
-            filed: nodes::addresses::Filed::new(),
+            catalog_json: Vec::new(),
+            catalog_fetch: nodes::catalog_sync::CatalogFetch::default(),
+            last_report: nodes::report::LastReport::default(),
+            load: nodes::report::LoadForwarder::default(),
+            links: Links::default(),
+            local_addresses: nodes::addresses::LocalAddresses::new(),
             node_stats: Vec::new(),
             shard_stats: Vec::new(),
             shown: Vec::new(),
             read_stats: Vec::new(),
-            names: WriteIds::new(),
-            messages: Box::new(pubsub::Messages::new(now)),
+            write_ids: WriteIds::new(),
+            pubsub: Box::new(pubsub::PubSubState::new(now)),
             leaders: Vec::new(),
-            dirty_nodes: Vec::new(),
             listed: Vec::new(),
             wait_ends: blocked::WaitEnds::default(),
-            orphan_requests: orphans::OrphanRequests::new(),
-            asked: (0, now),
+            orphan_requests: orphans::OrphanRequests::default(),
+            activity: (0, now),
         }
     }
 
@@ -281,14 +283,15 @@ impl Backend for RaftShards {
     #[inline]
     fn launch(frontend: &mut RaftFrontend, request: RequestKey, many: bool) {
         frontend.requests[request].backend.many = many;
-        if frontend.clients[frontend.requests[request].client].session.listens() {
-            frontend.mark_tracked(request);
+        let session = &frontend.clients[frontend.requests[request].client].session;
+        if session.listens() {
+            pubsub::mark_tracked(&mut frontend.requests[request], session);
         }
         frontend.enter_queue(request);
     }
 
     fn parts_answered(frontend: &mut RaftFrontend, whole: RequestKey) {
-        if !frontend.continue_scan(whole) && !frontend.start_next_round(whole) {
+        if !frontend.continue_scan(whole) {
             frontend.finish_parts(whole);
         }
     }
@@ -303,7 +306,9 @@ impl Backend for RaftShards {
     }
 
     fn waited_for(frontend: &RaftFrontend, request: &Request, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
-        (frontend.cause_of_slowness(request, reply_bytes), Some(frontend.backend.shard_name(request.shard).clone()))
+        let (client, routing) = (&frontend.clients[request.client], &frontend.backend.routing);
+        let cause = delay::cause_of_slowness(request, reply_bytes, &client.backend, routing, frontend.now);
+        (cause, Some(frontend.backend.shard_name(request.shard).clone()))
     }
 
     fn withdraw(frontend: &mut RaftFrontend, request: RequestKey) {
@@ -319,7 +324,7 @@ impl Backend for RaftShards {
     fn settle(frontend: &mut RaftFrontend) {
         if std::mem::take(&mut frontend.recheck) {
             frontend.follow_leaders();
-            frontend.review_messages();
+            frontend.review_pubsub();
             frontend.retry_queues();
         }
     }
@@ -327,24 +332,26 @@ impl Backend for RaftShards {
     /// Sends heartbeats, reconnects, and ends waits that have timed out.
     fn tick(frontend: &mut RaftFrontend) {
         let requests = frontend.stats.requests.get();
-        if frontend.requests.used() > 0 || requests != frontend.backend.asked.0 {
-            frontend.backend.asked = (requests, frontend.now);
+        if frontend.requests.used() > 0 || requests != frontend.backend.activity.0 {
+            frontend.backend.activity = (requests, frontend.now);
         }
-        let rests = frontend.is_idle();
+        let rests = frontend.backend.is_idle(&frontend.requests, frontend.now);
         frontend.backend.links.iter_mut().for_each(|link| link.health.rest(rests));
         frontend.tick_nodes();
         frontend.backend.offer_level();
         frontend.expire_waits();
-        frontend.review_messages();
+        frontend.review_pubsub();
         frontend.recheck |= !frontend.backend.listed.is_empty();
     }
 
     fn expire(frontend: &mut RaftFrontend) {
         frontend.extend_deadlines();
         frontend.expire_requests();
-        frontend.ask_orphans();
-        frontend.tell_trouble();
-        frontend.tell_load();
+        let RaftShards { orphan_requests, routing, links, rng, .. } = &mut frontend.backend;
+        orphan_requests.send(&frontend.requests, &frontend.clients, routing, links, rng, frontend.now);
+        let level = frontend.backend.level();
+        frontend.reporter().send_changes(level);
+        frontend.backend.forward_load();
     }
 
     fn tick_rate(frontend: &RaftFrontend) -> TickRate {
@@ -353,7 +360,7 @@ impl Backend for RaftShards {
             || frontend.backend.links.iter().any(|link| !link.health.is_up());
         match is_waiting {
             true => TickRate::Fast,
-            false if frontend.is_idle() => TickRate::Idle,
+            false if frontend.backend.is_idle(&frontend.requests, frontend.now) => TickRate::Idle,
             false => TickRate::Normal,
         }
     }
@@ -390,7 +397,7 @@ impl CrossShard<RaftShards> for Supported {
 
     /// A shard counts even before it owns slots.
     fn has_several_shards(self, backend: &RaftShards) -> bool {
-        backend.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
+        backend.catalog.as_ref().is_none_or(|catalog| catalog.data_shards().len() > 1)
     }
 
     fn uses_only(self, frontend: &mut RaftFrontend, client: ClientId, shard: ShardIndex) -> bool {
@@ -409,7 +416,7 @@ impl Subscribers<RaftShards> for Supported {
     }
 
     fn may_listen(self, frontend: &RaftFrontend, client: ClientId, rights: &Rights) -> bool {
-        frontend.has_rights_to_topics(client, rights)
+        frontend.backend.pubsub.may_listen(client, rights)
     }
 }
 
@@ -426,11 +433,11 @@ impl PubSub<RaftShards> for Supported {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) {
-        frontend.carry_out_messages(client, spec, args, out);
+        frontend.execute_pubsub(client, spec, args, out);
     }
 
     fn has_blanks(self, backend: &RaftShards) -> bool {
-        backend.messages.has_blanks()
+        backend.pubsub.has_placeholders()
     }
 
     fn hold_reply(self, frontend: &mut RaftFrontend, request: RequestKey, reply: Vec<u8>) {
@@ -455,43 +462,8 @@ impl AnswerHook<RaftShards> for Supported {
     }
 }
 
-impl Frontend<RaftShards> {
-    pub const fn routing(&self) -> &RoutingTable {
-        &self.backend.routing
-    }
-
-    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
-        self.backend.catalog.as_ref().map(|(catalog, _)| catalog)
-    }
-
-    /// Whether any node connection has output to send.
-    pub fn has_dirty_nodes(&self) -> bool {
-        !self.backend.dirty_nodes.is_empty()
-    }
-
-    /// Takes the list of nodes with output to send. Each node appears once.
-    pub fn dirty_nodes(&mut self) -> Vec<NodeIndex> {
-        let list = std::mem::take(&mut self.backend.dirty_nodes);
-        list.iter().for_each(|node| self.backend.links[node.at()].dirty = false);
-        list
-    }
-
-    /// Takes that list back to reuse its allocation.
-    pub fn reuse_dirty_nodes(&mut self, mut list: Vec<NodeIndex>) {
-        if self.backend.dirty_nodes.is_empty() {
-            list.clear();
-            self.backend.dirty_nodes = list;
-        }
-    }
-
-    fn is_idle(&self) -> bool {
-        self.requests.used() == 0 && self.now.since(self.backend.asked.1) >= AT_REST_AFTER
-    }
-
-    fn new_link(&mut self, node: NodeIndex) {
-        let it = &mut self.backend;
-        debug_assert_eq!(node.at(), it.links.len());
-        it.links.push(Link::new(Health::new(self.settings.health, self.now)));
-        it.node_stats.push(self.stats.add_node(it.routing.node(node).name.clone()));
+impl RaftShards {
+    fn is_idle(&self, requests: &Requests, now: Moment) -> bool {
+        requests.used() == 0 && now.since(self.activity.1) >= AT_REST_AFTER
     }
 }

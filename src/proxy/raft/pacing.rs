@@ -5,11 +5,14 @@
 
 use std::time::Duration;
 
+use super::nodes::link::Links;
+use super::queue::RequestQueue;
 use super::{RaftShards, Request, Requests};
 use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::connection::client::Client;
+use crate::frontend::limits::WorkerLimits;
 use crate::frontend::limits::window::SlowStart;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
-use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::protocol::deadlines;
 
@@ -84,42 +87,32 @@ impl Flow {
     }
 }
 
-impl Frontend<RaftShards> {
-    /// For a client whose window is overfull, whether its next request for a shard must wait. Replies are sent in order, so only the oldest
-    /// requests are worth dispatching, and only while the client is reading.
-    #[cold]
-    pub(super) fn is_beyond_window(&self, client_id: ClientId, shard: ShardIndex) -> bool {
-        let client = &self.clients[client_id];
-        let oldest = std::iter::successors(client.first.some(), |key| self.requests[*key].next.some());
-        let mut window = oldest.take(client.window.depth() as usize);
-        !self.backpressure.has_output_room(client, self.now) || !window.any(|key| waits_for(&self.requests, key, shard))
-    }
+/// For a client whose window is overfull, whether its next request for a shard is among the oldest ones. Replies are sent in order, so
+/// only those are worth dispatching.
+pub fn is_in_window(client: &Client<RaftShards>, shard: ShardIndex, requests: &Requests) -> bool {
+    let oldest = std::iter::successors(client.first.some(), |key| requests[*key].next.some());
+    oldest.take(client.window.depth() as usize).any(|key| waits_for(requests, key, shard))
+}
 
-    /// Extends the deadlines of all queued requests.
-    pub(super) fn extend_deadlines(&mut self) {
-        let soon = self.now + self.settings.limits.request_deadline;
-        let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::Handed);
-        for key in self.requests.select(|request| request.deadline < soon && is_queued(request)) {
-            self.extend_deadline(key);
+/// Restarts a request's deadline from the last progress of its queue.
+pub fn extend_deadline(
+    request: &mut Request,
+    queues: &mut [RequestQueue],
+    links: &Links,
+    limits: &WorkerLimits,
+    now: Moment,
+) {
+    let Ok(at) = queues.binary_search_by_key(&request.shard, |queue| queue.shard) else { return };
+    let pace = &mut queues[at].pace;
+    if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
+        let link = &links[request.backend.node];
+        if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(now) {
+            pace.note_congestion(request.born, now);
         }
     }
-
-    /// Restarts a request's deadline from the last progress of its queue.
-    pub(super) fn extend_deadline(&mut self, key: RequestKey) {
-        let request = &mut self.requests[key];
-        let queues = &mut self.clients[request.client].backend.queues;
-        let Ok(at) = queues.binary_search_by_key(&request.shard, |queue| queue.shard) else { return };
-        let pace = &mut queues[at].pace;
-        if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
-            let link = &self.backend.links[request.backend.node.at()];
-            if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(self.now) {
-                pace.note_congestion(request.born, self.now);
-            }
-        }
-        let deadline = pace.progress + self.settings.limits.patience(request.body().len());
-        if pace.progress > request.born && deadline > request.deadline {
-            (request.deadline, request.backend.is_extended) = (deadline, true);
-        }
+    let deadline = pace.progress + limits.patience(request.body().len());
+    if pace.progress > request.born && deadline > request.deadline {
+        (request.deadline, request.backend.is_extended) = (deadline, true);
     }
 }
 

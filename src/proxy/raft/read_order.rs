@@ -5,11 +5,10 @@
 //! write queued behind it is *logged*: it is sent like a write, under a write ID, and a retry returns the reply from its place in the log.
 
 use super::request::PendingKind;
-use super::{RaftShards, Request, Requests};
+use super::{Request, Requests};
 use crate::frontend::routing::request::key_set::KeySet;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::scripts::ScriptAnswer;
-use crate::frontend::{ClientId, Frontend};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::resp::request::{Args, Span, parse_array};
@@ -121,36 +120,4 @@ fn can_be_logged(request: &Request, spans: &mut Vec<Span>) -> bool {
         _ => spec.name == "mc.me",
     };
     !reports_idle_time && request.slot.is_some() && spec.slots(args, request.selection).next() == request.slot
-}
-
-impl Frontend<RaftShards> {
-    /// All requests that a client has sent so far are parsed, or have to wait.
-    #[inline]
-    pub(super) fn end_intake(&mut self, client_id: ClientId) {
-        let client = &mut self.clients[client_id];
-        if std::mem::replace(&mut client.backend.intake, Intake::Idle) == Intake::ReadWaits {
-            self.dispatch_all(client_id);
-        }
-    }
-
-    #[inline(never)]
-    fn dispatch_all(&mut self, client_id: ClientId) {
-        // A queue that is added meanwhile moves later ones up: one may be dispatched twice, and none is left out.
-        let mut at = 0;
-        while let Some(queue) = self.clients.get(client_id).and_then(|it| it.backend.queues.get(at)) {
-            if queue.waiting().is_some() {
-                self.dispatch(client_id, at);
-            }
-            at += 1;
-        }
-    }
-
-    /// Makes a logged read a plain one again. It is not at a node, and is answered or was not executed.
-    pub(super) fn unlog(&mut self, key: RequestKey) {
-        if self.requests[key].backend.read.logging == Logging::Yes {
-            self.release_write_id(key);
-            let request = &mut self.requests[key];
-            (request.write, request.backend.read.logging, request.backend.maybe_taken) = (false, Logging::No, false);
-        }
-    }
 }

@@ -15,7 +15,7 @@
 use super::read_order::Logging;
 use super::request::{PendingKind, RaftRequest};
 use super::{RaftShards, Request};
-use crate::cluster_view::routing::{Heard, NodeIndex, ShardIndex, Standing};
+use crate::cluster_view::routing::{Heard, ShardIndex, Standing};
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{ClientId, ClientRef, Frontend};
@@ -74,7 +74,7 @@ impl Frontend<RaftShards> {
         self.recheck = true;
         self.count_new_shards();
         if heard == Heard::Rumour {
-            (0..self.backend.links.len() as u32).for_each(|node| self.ask_at_once(NodeIndex(node)));
+            self.backend.links.nodes().for_each(|node| self.ask_at_once(node));
         }
         true
     }

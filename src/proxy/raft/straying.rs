@@ -9,14 +9,13 @@
 
 use super::queue::RequestQueue;
 use super::request::PendingKind;
-use super::{RaftShards, Request, Requests};
-use crate::cluster_view::routing::ShardIndex;
+use super::{Request, Requests};
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::scripts::ScriptAnswer;
-use crate::frontend::{ClientId, Frontend};
+use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::{GUARDS_FROM, NEEDS_LOCKS, SKIPPED, had_no_effect};
-use crate::topology::{Level, Slot};
+use crate::topology::Level;
 
 /// A queue's *chained* requests: unproven calls, and writes that have been sent with a guard under their current write IDs.
 #[derive(Debug)]
@@ -36,6 +35,15 @@ pub enum Turn {
     /// Guarded by the write with this sequence number.
     After(u64),
     Later,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Valid,
+    /// The request was skipped or answered too early, and must be sent again.
+    Void,
+    /// The call must be rerun under locks.
+    Strayed,
 }
 
 impl Chain {
@@ -63,6 +71,12 @@ impl Request {
     #[inline]
     const fn is_chained(&self) -> bool {
         self.may_stray || self.backend.is_guarded
+    }
+
+    /// Whether its reply may be void.
+    #[inline]
+    pub(super) const fn is_in_chain(&self) -> bool {
+        self.is_chained() || self.backend.read.behind_chain
     }
 
     const fn is_rerun(&self) -> bool {
@@ -109,73 +123,26 @@ impl RequestQueue {
         let can_guard = level >= GUARDS_FROM && write.has_one_record() && request.has_one_record();
         write.backend.identity.filter(|_| can_guard).map_or(Turn::Later, |it| Turn::After(it.id.sequence))
     }
-}
 
-impl Frontend<RaftShards> {
-    /// Whether the client has no unanswered requests for other shards.
-    pub(super) fn uses_only_queue(&mut self, client_id: ClientId, shard: ShardIndex) -> bool {
-        !self.has_misplaced(client_id)
-            && self.clients[client_id]
-                .backend
-                .queues
-                .iter()
-                .all(|queue| queue.shard == shard || queue.first().is_none())
-    }
-
-    /// Whether a reply is void, so that its request was requeued and will be sent again.
-    #[inline]
-    pub(super) fn requeue_if_void(&mut self, key: RequestKey, reply: &[u8]) -> bool {
-        let request = &self.requests[key];
-        (request.is_chained() || request.backend.read.behind_chain) && self.judge_reply(key, reply)
-    }
-
-    #[inline(never)]
-    fn judge_reply(&mut self, key: RequestKey, reply: &[u8]) -> bool {
-        let request = &self.requests[key];
-        let (client_id, shard) = (request.client, request.shard);
-        let client = &mut self.clients[client_id].backend;
-        let at = client.queue_at(shard);
-        let queue = &mut client.queues[at];
-        let mut is_early =
-            !request.write && ahead_of(&self.requests, key).any(|it| queue.chain.is_broken || it.is_chained());
+    /// Checks the reply to a request in a chain. A void one closes the queue.
+    pub fn judge_reply(&mut self, requests: &mut Requests, key: RequestKey, reply: &[u8], now: Moment) -> Verdict {
+        let request = &requests[key];
+        let mut is_early = !request.write && ahead_of(requests, key).any(|it| self.chain.is_broken || it.is_chained());
         if planted::is(Bug::ReadPassesStray) {
             is_early = false;
         }
         let has_strayed = !is_early && request.may_stray && reply == NEEDS_LOCKS;
         if !is_early && !has_strayed && reply != SKIPPED {
             if !request.is_rerun() && !had_no_effect(reply) {
-                queue.chain.depth = queue.chain.depth.saturating_add(1);
+                self.chain.depth = self.chain.depth.saturating_add(1);
                 if let Answer::Script(ScriptAnswer::Call(callee)) = &request.answer {
                     callee.note_staying();
                 }
             }
-            return false;
+            return Verdict::Valid;
         }
-        queue.refuse(&mut self.requests, key);
-        (queue.chain.is_broken, queue.chain.depth, queue.pace.progress) = (true, 1, self.now);
-        // The reply is cached, so no attempt under this write ID can take effect.
-        self.release_write_id(key);
-        let request = &mut self.requests[key];
-        (request.backend.maybe_taken, request.backend.is_guarded) = (false, false);
-        if has_strayed {
-            self.prepare_rerun(key);
-        } else {
-            self.stats.repeated_behind_strays.add(1);
-        }
-        self.reopen_queue(client_id, shard);
-        true
-    }
-
-    /// Turns a call that has strayed into a cross-shard transaction, at its position in the queue.
-    fn prepare_rerun(&mut self, key: RequestKey) {
-        self.count_stray(key);
-        self.unlog(key);
-        let request = &mut self.requests[key];
-        request.make_cross_shard();
-        request.attach_source();
-        if request.slot.is_none() {
-            request.slot = Slot::all().next();
-            self.clients[request.client].backend.settled_at = u64::MAX;
-        }
+        self.refuse(requests, key);
+        (self.chain.is_broken, self.chain.depth, self.pace.progress) = (true, 1, now);
+        if has_strayed { Verdict::Strayed } else { Verdict::Void }
     }
 }

@@ -1,12 +1,19 @@
-//! Puts new requests into their shards' queues, including the special cases: blocking commands and cursors.
+//! Puts new requests into their shards' queues, including the special cases: blocking commands, cursors, commands over all keys, and
+//! connection commands that wait for nodes.
+
+use std::time::Duration;
 
 use super::RaftShards;
+use super::covering::{COUNT_DEADLINE, Cover};
+use super::nodes::memory::{self, MemoryPoll};
+use super::nodes::roster::{self, ROSTER_FROM};
 use crate::frontend::routing::cross_shard::Destination;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::routing::scan::{CursorRanges, parse_cursor};
-use crate::frontend::{ClientId, Frontend, ShardMap, Taken};
-use crate::protocol::command::{CommandSpec, blocking_timeout};
+use crate::frontend::routing::scatter::Scatter;
+use crate::frontend::{ClientId, Frontend, MemoryRequest, ShardMap, Taken};
+use crate::protocol::command::{CommandId, CommandSpec, Merge, blocking_timeout};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
@@ -71,6 +78,92 @@ impl Frontend<RaftShards> {
             Some(_) => self.refuse_without_owner(id),
             None => self.reject(id, errors::INVALID_CURSOR),
         }
+    }
+
+    /// Accepts a command over all keys.
+    pub(super) fn take_covering(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        merge: Merge,
+    ) -> Taken {
+        if !self.backend.routing.is_charted() {
+            return self.refuse_without_owner(id);
+        }
+        if spec.is_write() && self.clients.must_drain(id) {
+            return Taken::Later;
+        }
+        if self.has_misplaced_of(id, Slot::all()) {
+            return self.clients.postpone(id);
+        }
+        let rng = if merge == Merge::AnyOne { self.backend.rng.next() } else { 0 };
+        let scatter = Scatter { rng, ..Scatter::new(merge, spec.is_write()) };
+        let whole = self.claim_scatter(id, spec, args.bytes().len(), scatter);
+        let cover = Cover::new(spec, args.bytes(), self.requests[whole].deadline);
+        self.requests[whole].backend.cover = Some(Box::new(cover));
+        self.await_answer(whole);
+        self.launch_round(whole);
+        Taken::Yes
+    }
+
+    /// Runs a key-counting command on all shards as a part of another request, with a short deadline.
+    pub(super) fn count_keys(&mut self, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
+        let cover = Cover::new(spec, command, self.now + COUNT_DEADLINE + self.backend.links.round_trip() * 3);
+        self.requests[whole].backend.cover = Some(Box::new(cover));
+        self.launch_round(whole);
+    }
+
+    /// Launches the parts of the next round of a command over all keys.
+    pub(super) fn launch_round(&mut self, whole: RequestKey) {
+        let request = &mut self.requests[whole];
+        let Some(cover) = &mut request.backend.cover else { return };
+        let (id, (round, parts)) = (request.client, cover.next_round(&self.backend.routing));
+        let mut claimed = Vec::with_capacity(parts.len());
+        for (place, body) in parts {
+            let part = self.claim_part(id, round.spec, whole);
+            round.prepare(&mut self.requests[part], body);
+            claimed.push((part, place));
+        }
+        claimed.into_iter().for_each(|(part, place)| self.launch(part, place));
+    }
+
+    /// Makes a `CLUSTER` command wait for the roster. Returns `None` if it can be answered now.
+    pub(super) fn await_roster(&mut self, id: ClientId) -> Option<Taken> {
+        // Wait until the feature level is known, because a client that is refused does not retry.
+        let Some(is_offered) = self.backend.offers(ROSTER_FROM) else { return Some(self.refuse_without_owner(id)) };
+        let shares = is_offered && self.server_state.cluster.shared_endpoint().is_some();
+        if !shares || roster::refresh(&mut self.backend.links, &self.backend.routing, self.now) {
+            return None;
+        }
+        self.postpone_within(id, roster::TIMEOUT + self.backend.links.round_trip())
+    }
+
+    /// Makes a connection command wait for the nodes if it concerns memory. Returns `None` if it can be answered now.
+    pub(super) fn await_memory(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
+        let poll = self.clients[id].backend.memory_poll.take();
+        let request = MemoryRequest::of(spec, args, &self.server_state.parameters)?;
+        let (level, RaftShards { catalog, routing, links, .. }) = (self.backend.level(), &mut self.backend);
+        if level.is_first() {
+            // A catalog with a higher feature level may be about to arrive, such as just after the proxy starts.
+            let is_behind = catalog.is_none() || links.iter().any(|link| link.revision > routing.revision());
+            let timeout = memory::TIMEOUT + links.round_trip() * 2;
+            return if spec.id == CommandId::Config && is_behind { self.postpone_within(id, timeout) } else { None };
+        }
+        let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, self.now)) {
+            None if self.clients.must_drain(id) => return Some(Taken::Later),
+            None => MemoryPoll::send(None, self.now + self.settings.limits.request_deadline, links, self.now),
+            Some(Ok(next)) => next?,
+            Some(Err(error)) => return Some(self.refuse_known(id, &error)),
+        };
+        self.clients[id].backend.memory_poll = Some(Box::new(next));
+        Some(self.clients.postpone(id))
+    }
+
+    /// Postpones a client's request, unless it has already waited for `timeout`.
+    fn postpone_within(&mut self, id: ClientId, timeout: Duration) -> Option<Taken> {
+        let since = *self.clients[id].waits_since.get_or_insert(self.now);
+        (self.now.since(since) < timeout).then(|| self.clients.postpone(id))
     }
 
     /// Appends a request to its queue, and dispatches it if possible.

@@ -8,64 +8,54 @@
 use std::time::Duration;
 
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::Frontend;
 use crate::net::Moment;
-use crate::protocol::internal::frame::{Kind, NodeStatus, put_numbered};
-use crate::proxy::raft::RaftShards;
 use crate::topology::Revision;
 
 /// The minimum interval between fetches. Meanwhile refusals report moved slots, but only a catalog describes new shards.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const FETCH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may stay at an old revision before it is sent the new one, and the jitter that keeps all proxies from sending it.
-const STANDS_STILL: Duration = Duration::from_secs(2);
-const CHANCE_MS: u64 = 4_000;
+const PUSH_AFTER: Duration = Duration::from_secs(2);
+const JITTER_MS: u64 = 4_000;
 /// The highest possible revision. A heartbeat with it requests no catalog.
 const NOTHING_WANTED: Revision = Revision(u64::MAX);
 
-/// The state of catalog fetching.
 #[derive(Debug, Default)]
-pub struct CatalogSync {
-    asked: Option<Moment>,
+pub struct CatalogFetch {
+    started: Option<Moment>,
     /// The node whose next heartbeat requests the catalog.
-    asks: Option<NodeIndex>,
+    from: Option<NodeIndex>,
 }
 
-impl Frontend<RaftShards> {
-    /// The catalog revision to put in the next heartbeat to a node.
-    pub(super) fn revision_to_tell(&mut self, node: NodeIndex) -> Revision {
-        match self.backend.catalog_sync.asks.take_if(|asks| *asks == node) {
-            Some(_) => self.backend.routing.revision(),
-            None => NOTHING_WANTED,
+impl CatalogFetch {
+    /// Starts a fetch from a node that has a newer catalog, unless one has just started. Returns whether it did.
+    pub fn start(&mut self, node: NodeIndex, now: Moment) -> bool {
+        let is_due = self.started.is_none_or(|started| now.since(started) >= FETCH_INTERVAL);
+        if is_due {
+            *self = Self { started: Some(now), from: Some(node) };
         }
+        is_due
     }
 
-    /// Compares a node's catalog revision with ours, and fetches or pushes the catalog if needed.
-    pub(in crate::proxy::raft) fn compare_revisions(&mut self, node: NodeIndex, status: &NodeStatus) {
-        if status.revision > self.backend.routing.revision() {
-            if self.backend.catalog_sync.asked.is_none_or(|asked| self.now.since(asked) >= ASK_AGAIN) {
-                self.backend.catalog_sync = CatalogSync { asked: Some(self.now), asks: Some(node) };
-                self.ask_at_once(node);
-            }
-            return;
-        }
-        let patience = STANDS_STILL + Duration::from_millis(self.settings.seed % CHANCE_MS);
-        let (now, link) = (self.now, &mut self.backend.links[node.at()]);
-        if status.revision == self.backend.routing.revision() {
-            link.stands_at = None;
-            return;
-        }
-        if link.stands_at.is_none_or(|(revision, _)| revision != status.revision) {
-            link.stands_at = Some((status.revision, now));
-        }
-        let stands_still = link.stands_at.is_some_and(|(_, since)| now.since(since) >= patience);
-        if let Some((catalog, json)) = &self.backend.catalog
-            && stands_still
-            && status.revision < catalog.revision
-            && link.offered < catalog.revision
-        {
-            link.offered = catalog.revision;
-            link.outbox.put_with(|out| put_numbered(out, Kind::Catalog, catalog.revision.0, json));
-            self.mark_node(node);
-        }
+    /// The catalog revision to put in the next heartbeat to a node.
+    pub fn heartbeat_revision(&mut self, node: NodeIndex, ours: Revision) -> Revision {
+        self.from.take_if(|from| *from == node).map_or(NOTHING_WANTED, |_| ours)
+    }
+}
+
+/// The state of catalog pushes over one connection.
+#[derive(Debug, Default)]
+pub struct CatalogPush {
+    pushed: Revision,
+    /// The outdated revision that the node has, and since when.
+    stalled: Option<(Revision, Moment)>,
+}
+
+impl CatalogPush {
+    /// Records a node's revision, which is not newer than ours. Returns whether the node must be sent the catalog now.
+    pub fn start(&mut self, theirs: Revision, ours: Revision, seed: u64, now: Moment) -> bool {
+        let since = self.stalled.filter(|(revision, _)| *revision == theirs).map_or(now, |(_, since)| since);
+        self.stalled = (theirs != ours).then_some((theirs, since));
+        let has_stalled = theirs != ours && now.since(since) >= PUSH_AFTER + Duration::from_millis(seed % JITTER_MS);
+        has_stalled && std::mem::replace(&mut self.pushed, ours) < ours
     }
 }

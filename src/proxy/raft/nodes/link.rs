@@ -1,15 +1,20 @@
-//! One node connection: its input and output buffers, and the reassembly of fragmented messages.
+//! Node connections: their input and output buffers, and the reassembly of fragmented messages.
 //!
 //! A reply goes to its client only when it is complete, so losing the node connection in the middle costs a retry, not the client's
 //! connection. The reassembly buffer grows only with the bytes actually received.
 
+use std::ops::{Index, IndexMut};
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::addresses::LinkAddress;
+use super::catalog_sync::CatalogPush;
+use super::roster::CachedRoster;
 use crate::cluster_view::health::Health;
 use crate::cluster_view::last_status::LastStatus;
+use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::connection::outbox::{COPY_BYTES_MAX, Outbox};
-use crate::net::Moment;
 use crate::protocol::internal::frame::{
     FLAG_MORE, FrameError, HEADER_BYTES, Kind, PIECE_BYTES_MAX, RawFrame, ReplyHead, RequestHead, put_message,
 };
@@ -35,33 +40,29 @@ pub struct Link {
     pub outbox: Outbox,
     /// Whether it is busy with bulk data.
     pub flow: Flow,
-    /// Whether it is on the list of links with bytes to send.
-    pub dirty: bool,
-    /// The revision of the catalog that was pushed over this connection.
-    pub offered: Revision,
-    /// The outdated catalog revision that the node has, and since when.
-    pub stands_at: Option<(Revision, Moment)>,
+    /// Whether it is on the list of links with output to send.
+    dirty: bool,
+    pub catalog_push: CatalogPush,
     /// The last reported status of the node's replicas.
     pub last_status: LastStatus,
     /// The routing table's `doubts` counter when that status was last merged.
     pub merged_at: Option<u64>,
     /// Whether it is draining: it closes once its in-flight requests are answered, because the node moved or was removed.
     pub leaving: bool,
-    /// The address that it is connected to.
-    pub place: LinkAddress,
+    pub address: LinkAddress,
     /// The feature level that the node supports.
     pub level: Level,
     /// The catalog revision that the node last reported.
-    pub has: Revision,
+    pub revision: Revision,
     /// The number of the last memory poll that the node answered, and its report.
     pub memory: (u64, MemoryReport),
     /// The proxies that are connected to the node.
-    pub roster: super::roster::ToldRoster,
+    pub roster: CachedRoster,
     pub hub: HubLink,
     /// Whether a refused handshake was logged since the last success.
-    pub complained: bool,
+    pub has_logged_refusal: bool,
     /// Whether it was sent the newest load report.
-    pub knows_load: bool,
+    pub has_load_report: bool,
     input: Vec<u8>,
     cut: Option<(Kind, Vec<u8>)>,
 }
@@ -74,34 +75,37 @@ impl Link {
             outbox: Outbox::default(),
             flow: Flow::default(),
             dirty: false,
-            roster: super::roster::ToldRoster::default(),
-            offered: Revision(0),
-            stands_at: None,
+            roster: CachedRoster::default(),
+            catalog_push: CatalogPush::default(),
             last_status: LastStatus::default(),
             merged_at: None,
             leaving: false,
-            place: LinkAddress::default(),
+            address: LinkAddress::default(),
             level: Level::FIRST,
-            has: Revision(0),
+            revision: Revision(0),
             memory: Default::default(),
             hub: HubLink::default(),
-            complained: false,
-            knows_load: false,
+            has_logged_refusal: false,
+            has_load_report: false,
             input: Vec::new(),
             cut: None,
         }
+    }
+
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.stage == Stage::Open
     }
 
     /// Clears the state of the current connection.
     pub fn reset(&mut self) {
         self.stage = Stage::Closed;
         self.leaving = false;
-        self.knows_load = false;
+        self.has_load_report = false;
         self.outbox.clear();
         self.flow = Flow::default();
-        self.offered = Revision(0);
-        self.stands_at = None;
-        self.has = Revision(0);
+        self.catalog_push = CatalogPush::default();
+        self.revision = Revision(0);
         self.last_status = LastStatus::default();
         self.merged_at = None;
         self.input = Vec::new();
@@ -177,6 +181,97 @@ impl Link {
     /// Whether a message is partly received.
     pub const fn is_cut(&self) -> bool {
         self.cut.is_some()
+    }
+}
+
+/// A worker's connections to all nodes, and the list of those with output to send.
+#[derive(Debug, Default)]
+pub struct Links {
+    all: Vec<Link>,
+    dirty: Vec<NodeIndex>,
+}
+
+impl Links {
+    pub fn push(&mut self, link: Link) {
+        self.all.push(link);
+    }
+
+    pub fn nodes(&self) -> impl ExactSizeIterator<Item = NodeIndex> + Clone + use<> {
+        (0..self.all.len() as u32).map(NodeIndex)
+    }
+
+    pub fn open_nodes(&self) -> impl Iterator<Item = NodeIndex> + Clone {
+        self.nodes().filter(|node| self[*node].is_open())
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Link> {
+        self.all.iter()
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.all.iter_mut()
+    }
+
+    /// What a timeout adds for each round trip to the most distant node.
+    pub fn round_trip(&self) -> Duration {
+        self.iter().map(|link| link.health.allowance()).max().unwrap_or_default()
+    }
+
+    /// A link whose output is about to be appended to.
+    #[inline]
+    pub fn for_output(&mut self, node: NodeIndex) -> &mut Link {
+        let link = &mut self.all[node.at()];
+        if !link.dirty {
+            link.dirty = true;
+            self.dirty.push(node);
+        }
+        link
+    }
+
+    pub fn send(&mut self, node: NodeIndex, write: impl FnOnce(&mut Vec<u8>)) {
+        self.for_output(node).outbox.put_with(write);
+    }
+
+    /// Sends to all connected nodes.
+    pub fn broadcast(&mut self, write: impl Fn(&mut Vec<u8>)) {
+        for node in self.nodes() {
+            if self[node].is_open() {
+                self.send(node, &write);
+            }
+        }
+    }
+
+    pub const fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    pub fn take_dirty(&mut self) -> Vec<NodeIndex> {
+        let list = std::mem::take(&mut self.dirty);
+        list.iter().for_each(|node| self[*node].dirty = false);
+        list
+    }
+
+    pub fn reuse_dirty(&mut self, mut list: Vec<NodeIndex>) {
+        if self.dirty.is_empty() {
+            list.clear();
+            self.dirty = list;
+        }
+    }
+}
+
+impl Index<NodeIndex> for Links {
+    type Output = Link;
+
+    #[inline]
+    fn index(&self, node: NodeIndex) -> &Link {
+        &self.all[node.at()]
+    }
+}
+
+impl IndexMut<NodeIndex> for Links {
+    #[inline]
+    fn index_mut(&mut self, node: NodeIndex) -> &mut Link {
+        &mut self.all[node.at()]
     }
 }
 

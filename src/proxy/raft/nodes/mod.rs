@@ -1,11 +1,13 @@
 //! Node connections: the handshake, heartbeats, statuses, catalogs, and the frames that answer requests.
+//!
+//! The submodules own their state and cannot reach the frontend. This file passes events to them.
 
 pub(super) mod addresses;
 pub(super) mod catalog_sync;
 pub(super) mod link;
 pub(super) mod memory;
 pub(super) mod report;
-mod roster;
+pub(super) mod roster;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +16,21 @@ use bytes::Bytes;
 use tracing::{error, info, warn};
 
 use super::RaftShards;
-use crate::cluster_view::health::Due;
-use crate::cluster_view::routing::{NodeChange, NodeIndex, Standing};
+use crate::admin_client::operator::Target;
+use crate::cluster_view::health::{Due, Health};
+use crate::cluster_view::routing::{NodeChange, NodeIndex, RoutingTable, Standing};
 use crate::frontend::connection::outbox::{COPY_BYTES_MAX, Outbox};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::ShardStats;
 use crate::frontend::{Action, Frontend};
 use crate::protocol::internal::control::{Hello, PeerRole, Welcome};
 use crate::protocol::internal::frame::{
-    FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, split_frame,
-    split_numbered,
+    FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, put_numbered,
+    split_frame, split_numbered,
 };
-use crate::topology::{Catalog, CatalogError, Level, NodeName, Release, Revision};
-use link::{FRAME_BYTES_MAX, Stage};
+use crate::topology::{Catalog, CatalogError, Incarnation, Level, NodeName, Release, Revision};
+use link::{FRAME_BYTES_MAX, Link, Stage};
+use report::Reporter;
 
 /// The minimum rate at which an overloaded node processes a large request. It sends nothing meanwhile.
 const WORK_BYTES_PER_MS: usize = 16 * 1024;
@@ -71,19 +75,26 @@ pub enum LinkError {
 }
 
 impl RaftShards {
+    /// The incarnation that the catalog lists for a node.
+    fn incarnation(&self, node: NodeIndex) -> Option<Incarnation> {
+        self.catalog.as_ref()?.nodes.get(&self.routing.node(node).name)?.incarnation
+    }
+
+    pub(super) fn forward_load(&mut self) {
+        self.load.send(self.catalog.as_deref(), &self.routing, &mut self.links);
+    }
+
     /// The cluster's feature level, as far as it is known.
     pub(super) fn level(&self) -> Level {
-        self.catalog.as_ref().map_or(Level::FIRST, |(catalog, _)| catalog.level)
+        self.catalog.as_ref().map_or(Level::FIRST, |catalog| catalog.level)
     }
 
     /// Offers the cluster's feature level to clients once all connected nodes know of it, so that any leader logs at that level.
     /// The offer is never withdrawn, because a node that has just connected has not reported its revision yet.
     pub(super) fn offer_level(&mut self) {
-        let Some((catalog, _)) = self.catalog.as_ref().filter(|(catalog, _)| catalog.level > self.offered) else {
-            return;
-        };
-        let open = self.links.iter().filter(|link| link.stage == Stage::Open);
-        if open.map(|link| link.has).min().is_some_and(|has| has >= catalog.raised) {
+        let Some(catalog) = self.catalog.as_ref().filter(|catalog| catalog.level > self.offered) else { return };
+        let open = self.links.iter().filter(|link| link.is_open());
+        if open.map(|link| link.revision).min().is_some_and(|oldest| oldest >= catalog.raised) {
             self.offered = catalog.level;
         }
     }
@@ -102,9 +113,9 @@ impl Frontend<RaftShards> {
         if known.is_some_and(|c| c != catalog.cluster) || catalog.revision <= self.backend.routing.revision() {
             return;
         }
-        let json = catalog.encode();
+        self.backend.catalog_json = catalog.encode();
         let changes = self.backend.routing.adopt(catalog);
-        self.backend.catalog = Some((catalog.clone(), json));
+        self.backend.catalog = Some(catalog.clone());
         self.leave_older(catalog.level);
         self.count_new_shards();
         self.follow(changes);
@@ -116,11 +127,11 @@ impl Frontend<RaftShards> {
 
     /// Disconnects nodes that do not support a feature level, because they must not be sent the catalog.
     fn leave_older(&mut self, level: Level) {
-        for index in 0..self.backend.links.len() as u32 {
-            let link = &self.backend.links[index as usize];
-            if link.stage == Stage::Open && link.level < level {
+        for node in self.backend.links.nodes() {
+            let link = &self.backend.links[node];
+            if link.is_open() && link.level < level {
                 let reason = format!("the cluster is at level {level} now, which it does not understand");
-                self.give_up_link(NodeIndex(index), &LinkError::Older(reason));
+                self.give_up_link(node, &LinkError::Older(reason));
             }
         }
     }
@@ -142,22 +153,57 @@ impl Frontend<RaftShards> {
     pub(super) fn follow(&mut self, changes: Vec<NodeChange>) {
         for change in changes {
             match change {
-                NodeChange::Added(node) if node.at() == self.backend.links.len() => self.new_link(node),
-                NodeChange::Added(node) => self.leave(node),
-                NodeChange::Moved(node) if self.backend.links[node.at()].stage == Stage::Open => {
-                    self.probe_address(node)
+                NodeChange::Added(node) if node.at() == self.backend.links.nodes().len() => {
+                    self.backend.links.push(Link::new(Health::new(self.settings.health, self.now)));
+                    self.backend.node_stats.push(self.stats.add_node(self.backend.routing.node(node).name.clone()));
                 }
+                NodeChange::Added(node) => self.leave(node),
+                NodeChange::Moved(node) if self.backend.links[node].is_open() => self.probe_address(node),
                 NodeChange::Moved(node) | NodeChange::Removed(node) => self.part_with(node),
             }
         }
     }
 
+    /// Sets the nodes of the proxy's local file, as (name, address, zone). They are the seed nodes until a catalog is known.
+    pub fn seed_nodes(&mut self, nodes: impl IntoIterator<Item = (NodeName, String, Option<String>)>) {
+        let nodes: Vec<_> = nodes.into_iter().collect();
+        self.backend.local_addresses = nodes.iter().map(|(name, addr, _)| (name.clone(), addr.clone())).collect();
+        let changes = self.backend.routing.seed(nodes);
+        self.follow(changes);
+    }
+
+    /// Probes a node's accepted address if it is connected at another one.
+    fn probe_address(&mut self, node: NodeIndex) {
+        let (route, link) = (self.backend.routing.node(node), &mut self.backend.links[node]);
+        if link.is_open() && !link.leaving && link.address.start_probe(&route.addr, self.now) {
+            let (name, addr) = (route.name.clone(), route.addr.clone());
+            let target = Target { incarnation: self.backend.incarnation(node), ..Target::at(name, addr) };
+            self.actions.push(Action::Probe(node, Box::new(target), self.backend.routing.cluster()));
+        }
+    }
+
+    /// Handles a successful probe: moves the connection to `addr` if that is still the accepted address.
+    pub fn node_answers(&mut self, node: NodeIndex, addr: &str) {
+        let (route, link) = (self.backend.routing.node(node), &self.backend.links[node]);
+        if !link.address.is_at(addr) && link.is_open() && route.addr == addr {
+            info!(node = %route.name, addr, "the node answers at its new address");
+            self.part_with(node);
+        }
+    }
+
+    /// Reconnects to a node once its in-flight requests are answered.
+    pub fn renew_link(&mut self, node: NodeIndex) {
+        if self.backend.links[node].is_open() {
+            self.part_with(node);
+        }
+    }
+
     /// Closes a connection, after draining its in-flight writes if there are any.
-    pub(super) fn part_with(&mut self, node: NodeIndex) {
+    fn part_with(&mut self, node: NodeIndex) {
         if self.handed_to(node).iter().any(|key| self.requests[*key].write && !self.requests[*key].is_idle()) {
             // An edit must cause no errors (docs/internals/consistency.md: quiet edits, P5), so in-flight requests finish on the old
             // connection. If there are only reads and blocked clients, they are retried instead.
-            self.backend.links[node.at()].leaving = true;
+            self.backend.links[node].leaving = true;
             self.backend.routing.node_mut(node).up = false;
         } else {
             self.leave(node);
@@ -166,8 +212,8 @@ impl Frontend<RaftShards> {
 
     fn leave(&mut self, node: NodeIndex) {
         self.give_up_link(node, &LinkError::Moved);
-        self.backend.links[node.at()].health.moved(self.now);
-        self.backend.links[node.at()].place.reset();
+        self.backend.links[node].health.moved(self.now);
+        self.backend.links[node].address.reset();
     }
 
     /// Starts the handshake on a new node connection.
@@ -181,19 +227,18 @@ impl Frontend<RaftShards> {
             release: Release::own(),
         };
         let hello = serde_json::to_vec(&hello).expect("a Hello can be written as JSON");
-        let link = &mut self.backend.links[node.at()];
+        let link = self.backend.links.for_output(node);
         link.reset();
         link.stage = Stage::Greeting;
         link.outbox.put(&PREAMBLE);
         link.outbox.put_with(|out| put_message(out, Kind::Hello, |out| out.extend_from_slice(&hello)));
-        self.mark_node(node);
     }
 
     /// Handles a node connection that broke or could not be established.
     pub fn node_lost(&mut self, node: NodeIndex, reason: &LinkError) {
         let jitter = self.backend.rng.next();
-        let link = &mut self.backend.links[node.at()];
-        let was_up = link.stage == Stage::Open;
+        let link = &mut self.backend.links[node];
+        let was_up = link.is_open();
         self.backend.node_stats[node.at()].failures.add(1);
         self.backend.node_stats[node.at()].up.set(0);
         let name = &self.backend.routing.node(node).name;
@@ -203,9 +248,9 @@ impl Frontend<RaftShards> {
             | LinkError::Stranger(_)
             | LinkError::Goodbye(_)
             | LinkError::Older(_)
-                if !link.complained =>
+                if !link.has_logged_refusal =>
             {
-                link.complained = true;
+                link.has_logged_refusal = true;
                 error!(node = %name, %reason, "node connection not used");
             }
             _ if was_up && !matches!(reason, LinkError::Moved) => warn!(node = %name, %reason, "node connection lost"),
@@ -218,7 +263,7 @@ impl Frontend<RaftShards> {
             }
             self.recall(node);
         }
-        let link = &mut self.backend.links[node.at()];
+        let link = &mut self.backend.links[node];
         link.reset();
         link.health.disconnected(self.now, jitter);
     }
@@ -230,11 +275,11 @@ impl Frontend<RaftShards> {
 
     /// Handles bytes from a node. After an error the connection is closed, and the engine already treats it as lost.
     pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
-        if self.backend.links[node.at()].stage == Stage::Closed {
+        if self.backend.links[node].stage == Stage::Closed {
             return;
         }
-        self.backend.links[node.at()].health.heard(self.now);
-        let mut kept = self.backend.links[node.at()].take_input();
+        self.backend.links[node].health.heard(self.now);
+        let mut kept = self.backend.links[node].take_input();
         let taken = if kept.is_empty() {
             self.take_frames(node, bytes)
         } else {
@@ -250,7 +295,7 @@ impl Frontend<RaftShards> {
                     kept
                 };
                 debug_assert!(rest.len() < FRAME_BYTES_MAX);
-                let link = &mut self.backend.links[node.at()];
+                let link = &mut self.backend.links[node];
                 if !rest.is_empty() {
                     link.flow.note_received(self.now);
                 }
@@ -266,12 +311,12 @@ impl Frontend<RaftShards> {
             taken += frame.consumed;
             self.take_frame(node, frame)?;
         }
-        self.confirm_to_hub(node);
+        self.backend.links.confirm_to_hub(node);
         Ok(taken)
     }
 
     fn take_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
-        let link = &mut self.backend.links[node.at()];
+        let link = &mut self.backend.links[node];
         if frame.kind.is_urgent() || (!frame.more && !link.is_cut()) {
             return self.take_message(node, frame.kind, frame.payload, None);
         }
@@ -287,7 +332,7 @@ impl Frontend<RaftShards> {
         payload: &[u8],
         whole: Option<&Bytes>,
     ) -> Result<(), LinkError> {
-        let open = self.backend.links[node.at()].stage == Stage::Open;
+        let open = self.backend.links[node].is_open();
         match kind {
             Kind::Reply if open => {
                 let (head, body) = ReplyHead::decode(payload)?;
@@ -301,13 +346,23 @@ impl Frontend<RaftShards> {
             Kind::Refusal if open => self.take_refusal(node, Refusal::decode(payload)?),
             Kind::Status if open => {
                 let status = NodeStatus::decode(payload)?;
-                self.recognize_again(node, status.revision)?;
+                let is_current = status.revision <= self.backend.routing.revision();
+                if let Some(known) = self.backend.incarnation(node).filter(|_| is_current) {
+                    self.backend.links[node].address.check_again(known)?;
+                }
                 self.take_status(node, &status);
             }
-            Kind::Memory if open => self.take_memory(node, payload)?,
+            Kind::Memory if open => {
+                if memory::receive(node, payload, &mut self.backend.links)? {
+                    self.clients.wake_postponed();
+                }
+            }
             Kind::Messages if open => self.take_from_hub(node, payload)?,
             Kind::Orphan if open => self.take_orphan_answer(payload)?,
-            Kind::Roster if open => self.take_roster(node, payload)?,
+            Kind::Roster if open => {
+                self.backend.links[node].roster.receive(payload, self.now)?;
+                self.clients.wake_postponed();
+            }
             Kind::Catalog if open => self.take_catalog(node, payload)?,
             Kind::Welcome => self.take_welcome(node, payload)?,
             Kind::Goodbye => {
@@ -329,14 +384,14 @@ impl Frontend<RaftShards> {
             return Err(LinkError::WrongNode(welcome.node));
         }
         welcome.release.check(self.backend.level()).map_err(LinkError::Older)?;
-        self.recognize(node, &welcome)?;
-        let link = &mut self.backend.links[node.at()];
+        let (known, link) = (self.backend.incarnation(node), &mut self.backend.links[node]);
+        link.address.check_welcome(&welcome, known)?;
         if link.stage != Stage::Greeting {
             return Err(LinkError::Unexpected(Kind::Welcome));
         }
         link.level = welcome.release.level;
         link.stage = Stage::Open;
-        link.complained = false;
+        link.has_logged_refusal = false;
         if link.health.failures() > 0 {
             info!(node = %welcome.node, failures = link.health.failures(), "node connection is back");
         }
@@ -344,23 +399,23 @@ impl Frontend<RaftShards> {
         self.backend.routing.node_mut(node).up = true;
         self.backend.node_stats[node.at()].up.set(1);
         self.recheck = true;
-        self.introduce(node);
+        self.reporter().send_to(node);
         self.greet_hub(node);
         self.tick_node(node);
         Ok(())
     }
 
     fn take_status(&mut self, node: NodeIndex, status: &NodeStatus) {
-        let link = &mut self.backend.links[node.at()];
+        let link = &mut self.backend.links[node];
         link.health.answered(status.sequence, self.now);
         link.flow.note_status(status.sequence);
         if let Some(round_trip) = link.health.round_trip() {
             self.backend.node_stats[node.at()].round_trip_us.set(round_trip.as_micros() as u64);
         }
-        self.backend.links[node.at()].has = status.revision;
+        link.revision = status.revision;
         self.backend.offer_level();
-        self.compare_revisions(node, status);
-        let (link, doubts) = (&mut self.backend.links[node.at()], self.backend.routing.doubts());
+        self.compare_revisions(node, status.revision);
+        let (link, doubts) = (&mut self.backend.links[node], self.backend.routing.doubts());
         if !link.last_status.take(status) {
             // The next heartbeat requests a full status.
             return;
@@ -371,6 +426,18 @@ impl Frontend<RaftShards> {
         } else {
             self.backend.routing.merge_status(node, link.last_status.replicas())
         };
+    }
+
+    /// Compares a node's catalog revision with ours, and fetches or pushes the catalog if needed.
+    pub(super) fn compare_revisions(&mut self, node: NodeIndex, theirs: Revision) {
+        let ours = self.backend.routing.revision();
+        if theirs > ours {
+            if self.backend.catalog_fetch.start(node, self.now) {
+                self.ask_at_once(node);
+            }
+        } else if self.backend.links[node].catalog_push.start(theirs, ours, self.settings.seed, self.now) {
+            self.backend.links.send(node, |out| put_numbered(out, Kind::Catalog, ours.0, &self.backend.catalog_json));
+        }
     }
 
     fn take_catalog(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
@@ -389,41 +456,40 @@ impl Frontend<RaftShards> {
 
     /// Sends a node its next heartbeat early.
     pub(super) fn ask_at_once(&mut self, node: NodeIndex) {
-        self.backend.links[node.at()].health.hurry(self.now);
+        self.backend.links[node].health.hurry(self.now);
         self.tick_node(node);
     }
 
     pub(super) fn tick_nodes(&mut self) {
-        for index in 0..self.backend.links.len() as u32 {
-            self.tick_node(NodeIndex(index));
-        }
+        self.backend.links.nodes().for_each(|node| self.tick_node(node));
     }
 
     fn tick_node(&mut self, node: NodeIndex) {
-        if self.backend.links[node.at()].leaving && self.backend.routing.node(node).in_flight == 0 {
+        if self.backend.links[node].leaving && self.backend.routing.node(node).in_flight == 0 {
             self.leave(node);
         }
-        if !self.backend.routing.node(node).listed && !self.backend.links[node.at()].leaving {
+        if !self.backend.routing.node(node).listed && !self.backend.links[node].leaving {
             return;
         }
         self.probe_address(node);
-        let due = self.backend.links[node.at()].health.due(self.now);
+        let due = self.backend.links[node].health.due(self.now);
         match due {
             Due::Nothing => {}
             Due::Connect => {
-                let addr = self.next_addr(node);
+                let route = self.backend.routing.node(node);
+                let local = self.backend.local_addresses.get(&route.name);
+                let addr = self.backend.links[node].address.next_attempt(&route.addr, local);
                 self.actions.push(Action::Connect(node, addr));
             }
             Due::GiveUp if self.is_at_work(node) => {}
             Due::GiveUp => self.give_up_link(node, &LinkError::Silent),
             Due::Heartbeat(sequence) => {
                 let mut frame = Vec::with_capacity(40);
-                let (revision, known) =
-                    (self.revision_to_tell(node), self.backend.links[node.at()].last_status.version());
-                Heartbeat { sequence, revision, known }.put(&mut frame);
-                self.backend.links[node.at()].flow.note_heartbeat(sequence, self.now);
-                self.backend.links[node.at()].outbox.put_urgent(&frame);
-                self.mark_node(node);
+                let revision = self.backend.catalog_fetch.heartbeat_revision(node, self.backend.routing.revision());
+                let link = self.backend.links.for_output(node);
+                Heartbeat { sequence, revision, known: link.last_status.version() }.put(&mut frame);
+                link.flow.note_heartbeat(sequence, self.now);
+                link.outbox.put_urgent(&frame);
             }
         }
     }
@@ -435,24 +501,55 @@ impl Frontend<RaftShards> {
     /// Whether an unresponsive node may just be busy with large requests.
     fn is_at_work(&self, node: NodeIndex) -> bool {
         let bytes: usize = self.handed_to(node).into_iter().map(|key| self.requests[key].body().len()).sum();
-        self.backend.links[node.at()].health.overdue(self.now)
-            < Duration::from_millis((bytes / WORK_BYTES_PER_MS) as u64)
+        self.backend.links[node].health.overdue(self.now) < Duration::from_millis((bytes / WORK_BYTES_PER_MS) as u64)
     }
 
-    pub(super) fn mark_node(&mut self, node: NodeIndex) {
-        let link = &mut self.backend.links[node.at()];
-        if !link.dirty {
-            link.dirty = true;
-            self.backend.dirty_nodes.push(node);
-        }
+    pub(super) fn reporter(&mut self) -> Reporter<'_> {
+        let (name, process, server_state) = (&self.settings.name, &self.process, &self.server_state);
+        let RaftShards { last_report: last, links, offered, .. } = &mut self.backend;
+        Reporter { last, links, name, process, server_state, offered: *offered, now: self.now }
+    }
+
+    /// Reports to all nodes that this proxy is shutting down on request.
+    pub(in crate::proxy) fn tell_end(&mut self) {
+        self.reporter().announce_shutdown();
+    }
+
+    /// Replaces the load report with this frame, and sends it.
+    pub fn offer_load(&mut self, frame: Vec<u8>) {
+        self.backend.load.replace(frame, &mut self.backend.links);
+        self.backend.forward_load();
+    }
+
+    pub const fn routing(&self) -> &RoutingTable {
+        &self.backend.routing
+    }
+
+    pub const fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.backend.catalog.as_ref()
+    }
+
+    /// Whether any node connection has output to send.
+    pub const fn has_dirty_nodes(&self) -> bool {
+        self.backend.links.has_dirty()
+    }
+
+    /// Takes the list of nodes with output to send. Each node appears once.
+    pub fn dirty_nodes(&mut self) -> Vec<NodeIndex> {
+        self.backend.links.take_dirty()
+    }
+
+    /// Takes that list back to reuse its allocation.
+    pub fn reuse_dirty_nodes(&mut self, list: Vec<NodeIndex>) {
+        self.backend.links.reuse_dirty(list);
     }
 
     pub fn node_output(&self, node: NodeIndex) -> &Outbox {
-        &self.backend.links[node.at()].outbox
+        &self.backend.links[node].outbox
     }
 
     pub fn node_sent(&mut self, node: NodeIndex, count: usize) {
-        let link = &mut self.backend.links[node.at()];
+        let link = &mut self.backend.links[node];
         link.outbox.advance(count);
         if !link.outbox.is_empty() && count > 0 {
             link.flow.note_sent(self.now);

@@ -8,16 +8,29 @@
 
 use std::collections::BTreeMap;
 
-use super::blanks::Recipient;
 use crate::frontend::routing::request::State;
-use crate::frontend::{ClientId, ClientRef, Frontend, Taken};
+use crate::frontend::{ClientId, ClientRef, Session};
 use crate::protocol::command::{CommandId, CommandSpec};
-use crate::proxy::raft::RaftShards;
+use crate::proxy::raft::{Clients, Requests};
 
 const SUBSCRIBES: [CommandId; 3] =
     [CommandId::named("subscribe"), CommandId::named("psubscribe"), CommandId::named("ssubscribe")];
 pub(super) const UNSUBSCRIBES: [CommandId; 3] =
     [CommandId::named("unsubscribe"), CommandId::named("punsubscribe"), CommandId::named("sunsubscribe")];
+
+/// Why a subscription change cannot run yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// Its client is woken when what it waits for has arrived.
+    Pending,
+    /// The caller must start a `Sync`, and call [`Barriers::pass`] when it completes.
+    NeedsSync,
+}
+
+/// Whether a client has subscriptions and can still send any command.
+pub fn can_receive_own_messages(session: &Session) -> bool {
+    session.resp3() && session.is_subscriber()
+}
 
 /// The clients that have sent a `Sync`, each with its serial number and whether all nodes have answered.
 #[derive(Debug, Default)]
@@ -33,50 +46,43 @@ impl Barriers {
     pub fn remove(&mut self, id: ClientId) {
         self.0.remove(&id);
     }
-}
 
-impl Frontend<RaftShards> {
-    /// Whether a client has subscriptions and can still send any command.
-    pub(super) fn can_hear_itself(&self, id: ClientId) -> bool {
-        let session = &self.clients[id].session;
-        session.resp3() && session.is_subscriber()
-    }
-
-    /// Makes a subscription change wait for earlier messages. Returns `None` if the command can run now.
-    pub(in crate::proxy::raft) fn await_earlier_messages(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
-        let ends_all = matches!(spec.id, CommandId::Reset | CommandId::Quit) && self.can_hear_itself(id);
+    /// Returns `None` if a command can run now.
+    pub fn check(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        clients: &mut Clients,
+        requests: &Requests,
+    ) -> Option<Wait> {
+        let client = &clients[id];
+        let ends_all =
+            matches!(spec.id, CommandId::Reset | CommandId::Quit) && can_receive_own_messages(&client.session);
         let unsubscribes = ends_all || UNSUBSCRIBES.contains(&spec.id);
         if !unsubscribes && !SUBSCRIBES.contains(&spec.id) {
             return None;
         }
-        let client = &self.clients[id];
-        let reference = client.reference(id);
         // A client without queues has never sent a request to a shard.
-        let needs_sync = unsubscribes && self.can_hear_itself(id) && !client.backend.queues.is_empty();
+        let needs_sync = unsubscribes && can_receive_own_messages(&client.session) && !client.backend.queues.is_empty();
         // The change before this one has waited for all that came earlier.
-        let pending = client.last.some().map(|last| &self.requests[last]).filter(|it| it.state == State::Scattered);
+        let pending = client.last.some().map(|last| &requests[last]).filter(|it| it.state == State::Scattered);
         let follows = |changes: [CommandId; 3]| pending.is_some_and(|it| changes.contains(&it.command.id()));
         if !ends_all && (follows(UNSUBSCRIBES) || follows(SUBSCRIBES) && !needs_sync) {
             return None;
         }
-        if self.clients.must_drain(id) {
-            return Some(Taken::Later);
+        if clients.must_drain(id) {
+            return Some(Wait::Pending);
         }
         if !needs_sync {
             return None;
         }
-        let barriers = &mut self.backend.messages.barriers;
-        match barriers.0.get(&id) {
-            Some((_, true)) => {
-                barriers.remove(id);
-                return None;
-            }
-            Some((_, false)) => {}
+        match self.0.get(&id) {
+            Some((_, true)) => self.0.remove(&id).and(None),
+            Some((_, false)) => Some(Wait::Pending),
             None => {
-                barriers.0.insert(id, (reference.serial, false));
-                self.sync_hubs(Recipient::Barrier(reference));
+                self.0.insert(id, (clients[id].serial, false));
+                Some(Wait::NeedsSync)
             }
         }
-        Some(Taken::Later)
     }
 }

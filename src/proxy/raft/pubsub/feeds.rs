@@ -5,18 +5,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::blanks::Recipient;
-use crate::cluster_view::routing::{NodeIndex, Standing};
-use crate::frontend::Frontend;
+use super::placeholders::Recipient;
+use super::subscriptions::Subscriptions;
+use crate::cluster_view::routing::{NodeIndex, RoutingTable, Standing};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::pubsub::{FeedPosition, Notice, NoticeKind, RELAY, ToHub, TopicKind, notices};
-use crate::proxy::raft::RaftShards;
-use crate::proxy::raft::nodes::link::{Link, Stage};
+use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY, ToHub, TopicKind, notices};
+use crate::proxy::raft::nodes::link::{Link, Links};
 use crate::topology::{SessionId, ShardId, Term};
 
 /// The time within which all other workers connect to a new or restarted node.
-const SEASONING: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(3);
 /// A publisher that was idle for this long no longer retries old messages.
 const PUBLISHER_KEPT: Duration = Duration::from_secs(600);
 
@@ -27,13 +26,50 @@ pub type BatchSource = (NodeIndex, ShardId, FeedPosition);
 #[derive(Debug, Default)]
 pub struct HubLink {
     /// The connection number, incremented on each connect.
-    pub(super) number: u64,
+    number: u64,
     /// The time from which the node is fully eligible as a relay.
-    pub(super) seasoned_at: Moment,
+    warm_at: Moment,
     /// The position reached in the node's relay feed, and whether it still has to be confirmed.
     position: FeedPosition,
     owes_confirmation: bool,
     synced: u64,
+}
+
+impl HubLink {
+    pub const fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub const fn note_synced(&mut self, number: u64) {
+        self.synced = number;
+    }
+
+    pub fn is_warm(&self, now: Moment) -> bool {
+        self.warm_at <= now
+    }
+}
+
+impl Links {
+    /// Sends a frame to a node if it is connected. Otherwise the node gets the full state when it reconnects.
+    pub(super) fn send_to_hub(&mut self, node: NodeIndex, frame: ToHub<'_>) {
+        if self[node].is_open() {
+            self.send(node, |out| frame.frame(out));
+        }
+    }
+
+    pub(super) fn send_to_hubs(&mut self, frame: ToHub<'_>) {
+        self.broadcast(|out| frame.frame(out));
+    }
+
+    /// Confirms the position in a node's relay feed, once for all batches that arrived together.
+    #[inline]
+    pub(in crate::proxy::raft) fn confirm_to_hub(&mut self, node: NodeIndex) {
+        let hub = &mut self[node].hub;
+        if std::mem::take(&mut hub.owes_confirmation) {
+            let index = hub.position.index;
+            self.send_to_hub(node, ToHub::Confirm { index });
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -48,8 +84,8 @@ struct ShardFeed {
 /// A worker's positions in all feeds.
 #[derive(Debug, Default)]
 pub struct Feeds {
-    /// Whether any client has used pub/sub.
-    pub is_joined: bool,
+    started: Moment,
+    is_joined: bool,
     shards: BTreeMap<ShardId, ShardFeed>,
     /// The last sequence number of each publisher's lane, and when it arrived.
     publishers: BTreeMap<(SessionId, u8), (u64, Moment)>,
@@ -58,6 +94,15 @@ pub struct Feeds {
 }
 
 impl Feeds {
+    pub fn new(started: Moment) -> Self {
+        Self { started, ..Self::default() }
+    }
+
+    /// Whether any client has used pub/sub.
+    pub const fn is_joined(&self) -> bool {
+        self.is_joined
+    }
+
     /// Deduplicates relayed messages. This works because all relays forward a lane's messages in order.
     fn is_new(&mut self, lane: (SessionId, u8), sequence: u64, now: Moment) -> bool {
         if planted::is(Bug::RepeatsDelivered) {
@@ -66,84 +111,56 @@ impl Feeds {
         match self.publishers.get(&lane) {
             Some((last, _)) if *last >= sequence => return false,
             Some(_) => {}
-            None => self.publishers.retain(|_, (_, heard)| now.since(*heard) < PUBLISHER_KEPT),
+            None => self.publishers.retain(|_, (_, arrived)| now.since(*arrived) < PUBLISHER_KEPT),
         }
         self.publishers.insert(lane, (sequence, now));
         true
     }
-}
 
-impl Frontend<RaftShards> {
-    /// Registers for pub/sub with all nodes, on first use.
-    pub(super) fn join_hubs(&mut self) {
-        if !std::mem::replace(&mut self.backend.messages.feeds.is_joined, true) {
-            (0..self.backend.links.len() as u32).for_each(|node| self.join_hub(NodeIndex(node), None));
-            self.follow_shards(true);
-        }
+    /// Registers for pub/sub with all nodes.
+    pub fn join(&mut self, session: SessionId, subscriptions: &Subscriptions, links: &mut Links) {
+        self.is_joined = true;
+        links.nodes().for_each(|node| register(node, None, session, subscriptions, links));
     }
 
-    /// Restores the pub/sub state on a new node connection.
-    pub(in crate::proxy::raft) fn greet_hub(&mut self, node: NodeIndex) {
-        let hub = &mut self.backend.links[node.at()].hub;
+    /// Restores the registration on a new node connection.
+    pub fn connected(
+        &self,
+        node: NodeIndex,
+        session: SessionId,
+        subscriptions: &Subscriptions,
+        links: &mut Links,
+        now: Moment,
+    ) {
+        let hub = &mut links[node].hub;
         // A starting worker connects to the nodes that the other workers already use.
-        let is_starting = hub.number == 0 && self.now.since(self.backend.messages.started) < SEASONING;
-        hub.seasoned_at = if is_starting { self.now } else { self.now + SEASONING };
+        let is_starting = hub.number == 0 && now.since(self.started) < WARM_UP;
+        hub.warm_at = if is_starting { now } else { now + WARM_UP };
         (hub.number, hub.synced, hub.owes_confirmation) = (hub.number + 1, 0, false);
-        if self.backend.messages.feeds.is_joined {
-            let position = hub.position;
-            self.join_hub(node, Some(position));
-            self.follow_shards(false);
-            self.tell_hub(node, ToHub::Sync { number: self.backend.messages.feeds.last_sync });
+        if self.is_joined {
+            register(node, Some(hub.position), session, subscriptions, links);
         }
-    }
-
-    fn join_hub(&mut self, node: NodeIndex, after: Option<FeedPosition>) {
-        let number = self.backend.links[node.at()].hub.number;
-        self.tell_hub(node, ToHub::Join { session: self.settings.session, number });
-        let topics = std::mem::take(&mut self.backend.messages.topics);
-        for kind in TopicKind::ALL {
-            for (name, clients) in topics.all(kind) {
-                self.tell_hub(node, ToHub::Topic { kind, name, clients: clients.len() as u32 });
-            }
-        }
-        self.backend.messages.topics = topics;
-        self.tell_hub(node, ToHub::Follow { feed: RELAY, after });
-    }
-
-    /// Sends a frame to a node if it is connected. Otherwise the node gets the full state when it reconnects.
-    pub(super) fn tell_hub(&mut self, node: NodeIndex, frame: ToHub<'_>) {
-        let link = &mut self.backend.links[node.at()];
-        if link.stage == Stage::Open {
-            link.outbox.put_with(|out| frame.frame(out));
-            self.mark_node(node);
-        }
-    }
-
-    pub(super) fn tell_hubs(&mut self, frame: ToHub<'_>) {
-        (0..self.backend.links.len() as u32).for_each(|node| self.tell_hub(NodeIndex(node), frame));
     }
 
     /// Follows each shard's feed at its current leader. `is_first` means that there were no subscribers before, so no history is needed.
-    pub(super) fn follow_shards(&mut self, is_first: bool) {
-        for at in 0..self.backend.routing.shards().len() {
-            let RaftShards { routing, links, messages, .. } = &mut self.backend;
-            let (shard, feeds) = (&routing.shards()[at], &mut messages.feeds.shards);
-            let is_open = |node: NodeIndex| links[node.at()].stage == Stage::Open;
+    /// Returns the nodes at which notifications were lost.
+    pub fn follow_shards(&mut self, is_first: bool, routing: &RoutingTable, links: &mut Links) -> Vec<NodeIndex> {
+        let mut gaps = Vec::new();
+        for shard in routing.shards() {
+            let is_open = |node: NodeIndex| links[node].is_open();
             if shard.standing == Standing::Retired {
                 // A retired shard's last notifications are lost, unless its feed was followed to the end.
-                let Some(own) = feeds.get_mut(&shard.id) else { continue };
+                let Some(own) = self.shards.get_mut(&shard.id) else { continue };
                 let broken = own.followed.take().filter(|(node, number, _)| {
-                    !is_open(*node) && routing.node(*node).listed || links[node.at()].hub.number != *number
+                    !is_open(*node) && routing.node(*node).listed || links[*node].hub.number != *number
                 });
-                if let Some(node) = own.unreached.take().or(broken.map(|(node, ..)| node)) {
-                    NoticeKind::ALL.into_iter().for_each(|kind| self.take_gap(node, kind, Duration::ZERO));
-                }
+                gaps.extend(own.unreached.take().or(broken.map(|(node, ..)| node)));
                 continue;
             }
             if shard.id == RELAY {
                 continue;
             }
-            let (feed, own) = (shard.id, feeds.entry(shard.id).or_default());
+            let (feed, own) = (shard.id, self.shards.entry(shard.id).or_default());
             let leader = shard.leader.and_then(|leader| shard.replica(leader)).map(|replica| replica.node);
             let Some(node) = leader.filter(|node| is_open(*node)) else {
                 if own.followed.is_none() {
@@ -153,78 +170,72 @@ impl Frontend<RaftShards> {
                 continue;
             };
             own.unreached = None;
-            let before = own.followed.replace((node, links[node.at()].hub.number, shard.term));
+            let before = own.followed.replace((node, links[node].hub.number, shard.term));
             if before != own.followed {
                 let after = (!is_first).then_some(own.position);
-                before.into_iter().for_each(|(node, ..)| self.tell_hub(node, ToHub::Unfollow { feed }));
-                self.tell_hub(node, ToHub::Follow { feed, after });
+                before.into_iter().for_each(|(node, ..)| links.send_to_hub(node, ToHub::Unfollow { feed }));
+                links.send_to_hub(node, ToHub::Follow { feed, after });
             }
         }
+        gaps
     }
 
-    pub(super) fn take_batch(&mut self, source @ (node, feed, position): BatchSource, age: Duration, batch: &[u8]) {
-        let feeds = &mut self.backend.messages.feeds;
-        let is_new = if feed == RELAY {
-            let hub = &mut self.backend.links[node.at()].hub;
-            (hub.position, hub.owes_confirmation) = (position, true);
-            let Some(Notice::Publisher { session, lane, sequence }) = notices(batch).next() else { return };
-            feeds.is_new((session, lane), sequence, self.now)
-        } else {
-            let known = &mut feeds.shards.entry(feed).or_default().position;
-            std::mem::replace(known, position.max(*known)) < position
-        };
-        if is_new && !batch.is_empty() {
-            self.follow_parameters();
-            self.deliver_messages(node, batch, age);
-            self.invalidate(source, batch);
+    /// Advances a feed past a batch. Returns whether the batch has not been delivered before.
+    pub fn advance(
+        &mut self,
+        (node, feed, position): BatchSource,
+        batch: &[u8],
+        links: &mut Links,
+        now: Moment,
+    ) -> bool {
+        if feed != RELAY {
+            let known = &mut self.shards.entry(feed).or_default().position;
+            return std::mem::replace(known, position.max(*known)) < position;
         }
-    }
-
-    /// The latest time at which an event of this age can have happened. The age comes from another machine's clock, which may run faster.
-    pub(super) fn latest_moment_of(&self, age: Duration) -> Moment {
-        self.now - (age - age / 512)
-    }
-
-    /// Confirms the position in a node's relay feed, once for all batches that arrived together.
-    #[inline]
-    pub(in crate::proxy::raft) fn confirm_to_hub(&mut self, node: NodeIndex) {
-        let hub = &mut self.backend.links[node.at()].hub;
-        if std::mem::take(&mut hub.owes_confirmation) {
-            let index = hub.position.index;
-            self.tell_hub(node, ToHub::Confirm { index });
-        }
+        let hub = &mut links[node].hub;
+        (hub.position, hub.owes_confirmation) = (position, true);
+        let Some(Notice::Publisher { session, lane, sequence }) = notices(batch).next() else { return false };
+        self.is_new((session, lane), sequence, now)
     }
 
     /// Makes `recipient` wait until each node knows all topics or is disconnected. After a reconnect, a node replays what was missed.
-    pub(super) fn sync_hubs(&mut self, recipient: Recipient) {
-        let feeds = &mut self.backend.messages.feeds;
-        feeds.last_sync += 1;
-        let number = feeds.last_sync;
-        feeds.syncing.push_back((number, recipient));
-        self.tell_hubs(ToHub::Sync { number });
-        self.answer_synced();
+    pub fn start_sync(&mut self, recipient: Recipient, links: &mut Links) {
+        self.last_sync += 1;
+        self.syncing.push_back((self.last_sync, recipient));
+        links.send_to_hubs(ToHub::Sync { number: self.last_sync });
     }
 
-    pub(super) fn take_synced(&mut self, node: NodeIndex, number: u64) {
-        self.backend.links[node.at()].hub.synced = number;
-        self.answer_synced();
+    /// Repeats the last `Sync` on a new node connection.
+    pub fn repeat_sync(&self, node: NodeIndex, links: &mut Links) {
+        links.send_to_hub(node, ToHub::Sync { number: self.last_sync });
     }
 
-    pub(super) fn answer_synced(&mut self) {
-        // Also wait for a starting worker's first connection attempt, or `PUBLISH` would not count the subscriber.
-        let counts = |link: &Link, is_listed| {
-            link.stage == Stage::Open || is_listed && link.hub.number == 0 && link.health.failures() == 0
-        };
-        let links = self.backend.links.iter().zip(self.backend.routing.nodes());
-        let mut slowest = links.filter(|(link, node)| counts(link, node.listed)).map(|(link, _)| link.hub.synced).min();
-        if planted::is(Bug::SubscribedUnheard) {
-            slowest = None;
-        }
-        while let Some(&(number, recipient)) = self.backend.messages.feeds.syncing.front()
-            && slowest.is_none_or(|synced| synced >= number)
-        {
-            self.backend.messages.feeds.syncing.pop_front();
-            self.fill(recipient, &[]);
+    /// Removes the oldest `Sync` if [`synced_by_all`] covers it.
+    pub fn next_synced(&mut self, synced: u64) -> Option<Recipient> {
+        let (_, recipient) = self.syncing.front().copied().filter(|(number, _)| *number <= synced)?;
+        self.syncing.pop_front();
+        Some(recipient)
+    }
+}
+
+/// The number of the last `Sync` that all nodes have answered.
+pub fn synced_by_all(routing: &RoutingTable, links: &Links) -> u64 {
+    if planted::is(Bug::SubscribedUnheard) {
+        return u64::MAX;
+    }
+    // Also wait for a starting worker's first connection attempt, or `PUBLISH` would not count the subscriber.
+    let counts =
+        |link: &Link, is_listed| link.is_open() || is_listed && link.hub.number == 0 && link.health.failures() == 0;
+    let links = links.iter().zip(routing.nodes()).filter(|(link, node)| counts(link, node.listed));
+    links.map(|(link, _)| link.hub.synced).min().unwrap_or(u64::MAX)
+}
+
+fn register(node: NodeIndex, after: Option<FeedPosition>, session: SessionId, all: &Subscriptions, links: &mut Links) {
+    links.send_to_hub(node, ToHub::Join { session, number: links[node].hub.number });
+    for kind in TopicKind::ALL {
+        for (name, clients) in all.topics().all(kind) {
+            links.send_to_hub(node, ToHub::Topic { kind, name, clients: clients.len() as u32 });
         }
     }
+    links.send_to_hub(node, ToHub::Follow { feed: RELAY, after });
 }

@@ -1,58 +1,93 @@
-//! One worker's pub/sub (docs/internals/messages.md): its clients' subscriptions (`subscribers`), the feeds that it follows for them
-//! (`feeds`), the messages that they publish (`lanes`), and the keys that they cache (`tracking`).
+//! One worker's pub/sub (docs/internals/messages.md): its clients' topics (`subscriptions`), the feeds that it follows for them (`feeds`),
+//! the messages that they publish (`lanes`), and the keys that they cache (`tracking`).
 //!
+//! Each part owns its state and cannot reach the frontend. This file connects the parts, and passes their results on to clients.
 //! A worker sends no pub/sub frames to nodes until a client first needs them.
 
 mod barriers;
-mod blanks;
 mod feeds;
 mod lanes;
-mod subscribers;
+mod placeholders;
+mod subscriptions;
 mod tracking;
 
-use self::blanks::{Blanks, Errand};
+use std::time::Duration;
+
+use self::barriers::{Barriers, UNSUBSCRIBES, Wait, can_receive_own_messages};
 pub use self::feeds::HubLink;
+use self::feeds::{BatchSource, Feeds};
+use self::lanes::{MESSAGE_BYTES_MAX, PublishLane, lane_of, slot_of};
+use self::placeholders::{Placeholders, Recipient, Step};
+use self::subscriptions::{Subscriber, Subscriptions};
+pub use self::tracking::mark_tracked;
+use self::tracking::{Audience, TrackedKeys};
 use super::RaftShards;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::connection::subscription_quota::SubscriptionQuota;
-use crate::frontend::{ClientId, Frontend};
+use crate::frontend::connection::subscriptions::{Invalidation, Redirected};
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::routing::route::command_of;
+use crate::frontend::stats::metrics::WorkerStats;
+use crate::frontend::{Action, ClientId, Frontend, Session, Taken};
 use crate::net::Moment;
+use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandId, CommandSpec};
-use crate::protocol::internal::frame::FrameError;
-use crate::protocol::internal::pubsub::{FromHub, LANES, TopicKind, Topics, check_channel};
+use crate::protocol::errors;
+use crate::protocol::internal::frame::{FrameError, ReplyHead};
+use crate::protocol::internal::pubsub::{FromHub, LANES, Notice, NoticeKind, TopicKind, check_channel, notices};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::topology::Slot;
 
 #[derive(Debug, Default)]
-pub struct Messages {
-    /// The subscriptions, each with its start time.
-    topics: Topics<Moment, ClientId>,
-    feeds: feeds::Feeds,
-    lanes: [lanes::PublishLane; LANES],
-    blanks: Blanks,
-    barriers: barriers::Barriers,
-    quota: SubscriptionQuota,
-    tracked: tracking::TrackedKeys,
-    /// The value of `notify-keyspace-events`.
-    event_letters: String,
-    /// The parameters' change count when that value was read.
+pub struct PubSubState {
+    subscriptions: Subscriptions,
+    feeds: Feeds,
+    lanes: [PublishLane; LANES],
+    placeholders: Placeholders,
+    barriers: Barriers,
+    tracked: TrackedKeys,
+    /// The value of `tracking-table-max-keys`.
+    tracked_keys_max: Option<usize>,
+    /// The parameters' change count when they were last read.
     parameters_seen: Option<u64>,
-    started: Moment,
 }
 
-impl Messages {
+impl PubSubState {
     pub fn new(started: Moment) -> Self {
-        Self { started, ..Self::default() }
+        Self { feeds: Feeds::new(started), lanes: PublishLane::all(), ..Self::default() }
     }
 
-    pub const fn has_blanks(&self) -> bool {
-        self.blanks.are_open()
+    pub const fn has_placeholders(&self) -> bool {
+        self.placeholders.are_open()
+    }
+
+    pub fn may_listen(&self, id: ClientId, rights: &Rights) -> bool {
+        self.subscriptions.are_allowed(id, rights)
+    }
+
+    /// Whether a subscription change in a transaction must wait for the messages of the commands before it.
+    fn must_defer_change(&self, session: &Session, spec: &CommandSpec, reply: &[u8]) -> bool {
+        // Only inside `EXEC` is the reply non-empty before the command runs.
+        let may_lose_messages =
+            !reply.is_empty() && UNSUBSCRIBES.contains(&spec.id) && can_receive_own_messages(session);
+        may_lose_messages || self.placeholders.have_pending_effects()
+    }
+
+    /// Updates the gauges for `INFO` and the metrics.
+    fn report(&self, stats: &WorkerStats) {
+        let (topics, (keys, items)) = (self.subscriptions.topics(), self.tracked.size());
+        let [channels, patterns, sharded, prefixes, ..] = TopicKind::ALL.map(|kind| topics.all(kind).len());
+        let trackers = topics.listener_count(TopicKind::Reads) + topics.listener_count(TopicKind::Prefix);
+        let counts = [trackers, channels, patterns, sharded, keys, items, prefixes];
+        stats.listeners.iter().zip(counts).for_each(|(counter, count)| counter.set(count as u64));
+        stats.subscriptions.set((channels + patterns + sharded) as u64);
+        stats.tracked_keys.set(keys as u64);
     }
 }
 
 impl Frontend<RaftShards> {
     /// Runs the pub/sub part of a connection command. `out` is the reply so far.
-    pub(super) fn carry_out_messages(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+    pub(super) fn execute_pubsub(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
         self.join_hubs();
         self.follow_parameters();
         if spec.publishes()
@@ -60,77 +95,333 @@ impl Frontend<RaftShards> {
         {
             return ReplyWriter::new(out, false).error(&error);
         }
-        let errand = if spec.publishes() || spec.id == CommandId::PubSub {
-            Errand::Relay(lanes::slot_of(spec, args), args.bytes().to_vec())
+        let step = if spec.publishes() || spec.id == CommandId::PubSub {
+            Step::Relay(slot_of(spec, args), args.bytes().to_vec())
         } else {
             match spec.id {
                 CommandId::Reset => self.stop_listening(id),
                 CommandId::Client => self.follow_tracking(id),
-                _ if self.must_defer_change(id, spec, out) => {
-                    self.backend.messages.blanks.leave(out.len(), Errand::Sync);
-                    self.backend.messages.blanks.leave(out.len(), Errand::Change(args.bytes().to_vec()));
+                _ if self.backend.pubsub.must_defer_change(&self.clients[id].session, spec, out) => {
+                    self.backend.pubsub.placeholders.leave(out.len(), Step::Sync);
+                    self.backend.pubsub.placeholders.leave(out.len(), Step::Change(args.bytes().to_vec()));
                 }
-                _ => self.change_subscriptions(id, spec, args, out),
+                _ => self.edit_topics(id, |topics, session| topics.change(session, spec, args, out)),
             }
-            Errand::Sync
+            Step::Sync
         };
-        self.backend.messages.blanks.leave(out.len(), errand);
+        self.backend.pubsub.placeholders.leave(out.len(), step);
     }
 
-    /// Whether a subscription change in a transaction must wait for the messages of the commands before it.
-    fn must_defer_change(&self, id: ClientId, spec: &CommandSpec, reply: &[u8]) -> bool {
-        // Only inside `EXEC` is the reply non-empty before the command runs.
-        let may_lose_messages =
-            !reply.is_empty() && barriers::UNSUBSCRIBES.contains(&spec.id) && self.can_hear_itself(id);
-        may_lose_messages || self.backend.messages.blanks.have_pending_effects()
+    fn edit_topics(&mut self, id: ClientId, edit: impl FnOnce(&mut Subscriber<'_>, &mut Session)) {
+        let RaftShards { pubsub, links, .. } = &mut self.backend;
+        edit(&mut pubsub.subscriptions.of(id, links, self.now), &mut self.clients[id].session);
+        pubsub.report(&self.stats);
+    }
+
+    fn follow_tracking(&mut self, id: ClientId) {
+        self.edit_topics(id, |topics, session| topics.follow_tracking(session));
+        if self.backend.pubsub.subscriptions.topics().listener_count(TopicKind::Reads) == 0 {
+            self.backend.pubsub.tracked.clear();
+            self.backend.pubsub.report(&self.stats);
+        }
+    }
+
+    /// Ends all of a client's subscriptions and tracking.
+    pub(super) fn stop_listening(&mut self, id: ClientId) {
+        if self.clients[id].session.listens() {
+            self.backend.pubsub.barriers.remove(id);
+            self.clients[id].session.listen(|listening| *listening = Default::default());
+            self.edit_topics(id, |topics, _| TopicKind::ALL.into_iter().for_each(|kind| topics.end_topics(kind)));
+            self.follow_tracking(id);
+        }
+    }
+
+    /// Makes a subscription change wait for earlier messages. Returns `None` if the command can run now.
+    pub(super) fn await_earlier_messages(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
+        if self.backend.pubsub.barriers.check(id, spec, &mut self.clients, &self.requests)? == Wait::NeedsSync {
+            self.sync_hubs(Recipient::Barrier(self.clients.reference(id)));
+        }
+        Some(Taken::Later)
+    }
+
+    /// Accepts `PUBLISH` or `SPUBLISH`. It is sent once the client's earlier requests are answered, so that subscribers see their writes.
+    /// It may also directly follow a message in the same lane.
+    pub(super) fn take_publish(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        if let Err(error) = check_channel(args.get(1)) {
+            return self.reject(id, &error);
+        }
+        let slot = slot_of(spec, args);
+        let last = self.clients[id].last.some().map(|last| &self.requests[last]);
+        let follows = last.is_some_and(|it| {
+            it.state == State::Scattered && it.command.id() == spec.id && lane_of(it.slot) == lane_of(slot)
+        });
+        if !follows && self.clients.must_drain(id) {
+            return Taken::Later;
+        }
+        self.join_hubs();
+        let request = self.claim_whole(id, spec, args.bytes().len());
+        (self.requests[request].state, self.requests[request].slot) = (State::Scattered, slot);
+        self.relay(slot, args.bytes().to_vec(), Recipient::Request(self.requests.id(request)));
+        Taken::Yes
+    }
+
+    fn relay(&mut self, slot: Option<Slot>, request: Vec<u8>, recipient: Recipient) {
+        if request.len() > MESSAGE_BYTES_MAX {
+            return self.fail(recipient, &errors::too_large("the message", MESSAGE_BYTES_MAX));
+        }
+        let RaftShards { pubsub, routing, links, .. } = &mut self.backend;
+        pubsub.lanes[lane_of(slot)].publish(request, recipient, routing, links, self.now);
+        self.stats.relayed.add(1);
+    }
+
+    /// Holds back the reply that was just written, and starts the steps that fill its placeholders.
+    pub(super) fn hold_reply(&mut self, request: RequestKey, bytes: Vec<u8>) {
+        self.requests[request].state = State::Scattered;
+        let held = self.backend.pubsub.placeholders.hold(self.requests.id(request), bytes);
+        self.advance_reply(held);
+    }
+
+    /// Starts the steps that are ready, and answers the client if none remain.
+    fn advance_reply(&mut self, held: usize) {
+        while let Some((step, request, recipient)) = self.backend.pubsub.placeholders.next_step(held) {
+            match step {
+                Step::Sync => self.sync_hubs(recipient),
+                Step::Relay(slot, command) => self.relay(slot, command, recipient),
+                Step::Change(command) => {
+                    let (mut spans, mut lines) = (Vec::new(), Vec::new());
+                    if let Some((key, (spec, args))) = self.requests.find(request).zip(command_of(&command, &mut spans))
+                    {
+                        let id = self.requests[key].client;
+                        self.edit_topics(id, |topics, session| topics.change(session, spec, args, &mut lines));
+                    }
+                    self.fill(recipient, &lines);
+                }
+            }
+        }
+        if let Some((id, reply)) = self.backend.pubsub.placeholders.take_complete(held, || self.clients.take_buffer())
+            && let Some(request) = self.requests.find(id)
+        {
+            self.answer_with(request, reply);
+        }
+    }
+
+    /// Delivers a response to its recipient, whose client may have disconnected.
+    fn fill(&mut self, recipient: Recipient, bytes: &[u8]) {
+        match recipient {
+            Recipient::Request(id) => self.requests.find(id).into_iter().for_each(|it| self.answer(it, bytes, None)),
+            Recipient::Barrier(client) => {
+                self.backend.pubsub.barriers.pass(client);
+                self.clients.wake(client);
+            }
+            Recipient::Placeholder(held, index) => {
+                if self.backend.pubsub.placeholders.fill(held, index, bytes) {
+                    self.advance_reply(held);
+                }
+            }
+        }
+    }
+
+    fn fail(&mut self, recipient: Recipient, error: &str) {
+        self.fill(recipient, format!("-{error}\r\n").as_bytes());
+    }
+
+    fn join_hubs(&mut self) {
+        let RaftShards { pubsub, links, .. } = &mut self.backend;
+        if !pubsub.feeds.is_joined() {
+            pubsub.feeds.join(self.settings.session, &pubsub.subscriptions, links);
+            self.follow_shards(true);
+        }
+    }
+
+    /// Restores the pub/sub state on a new node connection.
+    pub(super) fn greet_hub(&mut self, node: NodeIndex) {
+        let RaftShards { pubsub, links, .. } = &mut self.backend;
+        pubsub.feeds.connected(node, self.settings.session, &pubsub.subscriptions, links, self.now);
+        if pubsub.feeds.is_joined() {
+            self.follow_shards(false);
+            self.backend.pubsub.feeds.repeat_sync(node, &mut self.backend.links);
+        }
+    }
+
+    fn follow_shards(&mut self, is_first: bool) {
+        for node in self.backend.pubsub.feeds.follow_shards(is_first, &self.backend.routing, &mut self.backend.links) {
+            NoticeKind::ALL.into_iter().for_each(|kind| self.take_gap(node, kind, Duration::ZERO));
+        }
+    }
+
+    fn sync_hubs(&mut self, recipient: Recipient) {
+        self.backend.pubsub.feeds.start_sync(recipient, &mut self.backend.links);
+        self.answer_synced();
+    }
+
+    fn answer_synced(&mut self) {
+        let synced = feeds::synced_by_all(&self.backend.routing, &self.backend.links);
+        while let Some(recipient) = self.backend.pubsub.feeds.next_synced(synced) {
+            self.fill(recipient, &[]);
+        }
+    }
+
+    /// Reacts to changes of nodes, leaders and parameters, and fails overdue requests.
+    pub(super) fn review_pubsub(&mut self) {
+        if !self.backend.pubsub.feeds.is_joined() {
+            return;
+        }
+        self.follow_parameters();
+        self.follow_shards(false);
+        for lane in 0..LANES {
+            let RaftShards { pubsub, routing, links, .. } = &mut self.backend;
+            if pubsub.lanes[lane].is_used() {
+                pubsub.lanes[lane].choose_relay(routing, links, self.now);
+            }
+            while let Some((to, error)) = self.backend.pubsub.lanes[lane].next_expired(&self.settings.limits, self.now)
+            {
+                self.fail(to, error);
+            }
+        }
+        self.answer_synced();
+        let PubSubState { subscriptions, tracked, tracked_keys_max, .. } = &mut *self.backend.pubsub;
+        let evicted =
+            tracked_keys_max.map(|max| tracked.evict(max, Audience { subscriptions, clients: &self.clients }));
+        self.send_invalidations(evicted.into_iter().flatten());
+    }
+
+    fn follow_parameters(&mut self) {
+        let (parameters, RaftShards { pubsub, links, .. }) = (&self.server_state.parameters, &mut self.backend);
+        let changes = parameters.changes();
+        if pubsub.parameters_seen.replace(changes) != Some(changes) {
+            pubsub.tracked_keys_max = parameters.value("tracking-table-max-keys").parse().ok().filter(|max| *max > 0);
+            pubsub.subscriptions.set_event_classes(parameters.value("notify-keyspace-events"), links, self.now);
+        }
     }
 
     pub(super) fn take_from_hub(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         match FromHub::decode(payload)? {
             FromHub::Batch { feed, position, age, notices } => self.take_batch((node, feed, position), age, notices),
             FromHub::Gap { kind, age } => self.take_gap(node, kind, age),
-            FromHub::Synced { number } => self.take_synced(node, number),
+            FromHub::Synced { number } => {
+                self.backend.links[node].hub.note_synced(number);
+                self.answer_synced();
+            }
             FromHub::Relayed { lane, sequence, is_settled, reply } => {
                 self.take_relayed(node, (lane, sequence), Some(reply), is_settled);
             }
             FromHub::Settled { lane, sequence } => self.take_relayed(node, (lane, sequence), None, true),
-            FromHub::ReadNothing { request } => self.backend.messages.tracked.read_nothing = Some(request),
+            FromHub::ReadNothing { request } => self.backend.pubsub.tracked.note_read_nothing(request),
         }
         Ok(())
     }
 
-    /// Reacts to changes of nodes, leaders and parameters.
-    pub(super) fn review_messages(&mut self) {
-        if self.backend.messages.feeds.is_joined {
-            self.follow_parameters();
-            self.follow_shards(false);
-            self.review_lanes();
-            self.answer_synced();
-            self.evict_tracked();
-        }
+    fn take_relayed(&mut self, node: NodeIndex, (lane, sequence): (u8, u64), reply: Option<&[u8]>, is_settled: bool) {
+        let Some(lane) = self.backend.pubsub.lanes.get_mut(usize::from(lane)) else { return };
+        let recipient = lane.acknowledge(node, sequence, reply.is_some(), is_settled, &self.backend.links);
+        recipient.zip(reply).into_iter().for_each(|(recipient, reply)| self.fill(recipient, reply));
     }
 
-    fn follow_parameters(&mut self) {
-        let (parameters, messages) = (&self.server_state.parameters, &mut self.backend.messages);
-        let changes = parameters.changes();
-        if messages.parameters_seen.replace(changes) == Some(changes) {
+    /// Delivers the messages and events of a batch, and then its invalidations.
+    fn take_batch(&mut self, source: BatchSource, age: Duration, batch: &[u8]) {
+        if !self.backend.pubsub.feeds.advance(source, batch, &mut self.backend.links, self.now) || batch.is_empty() {
             return;
         }
-        messages.event_letters = parameters.value("notify-keyspace-events");
-        messages.tracked.keys_max = parameters.value("tracking-table-max-keys").parse().ok().filter(|most| *most > 0);
-        let of_patterns = messages.topics.all(TopicKind::Pattern).flat_map(|(_, clients)| clients.keys().copied());
-        of_patterns.collect::<Vec<_>>().into_iter().for_each(|id| self.review_events(id));
+        self.follow_parameters();
+        let mut buffers = [self.clients.take_buffer(), self.clients.take_buffer()];
+        for notice in notices(batch) {
+            match notice {
+                Notice::EventsLost => self.take_gap(source.0, NoticeKind::Events, age),
+                Notice::Message { .. } | Notice::Event { .. } => {
+                    let subscriptions = std::mem::take(&mut self.backend.pubsub.subscriptions);
+                    subscriptions.deliver(notice, latest_time(age, self.now), &mut buffers, |id, message, shared| {
+                        self.push_in_order(id, message, shared);
+                        self.stats.messages.add(1);
+                    });
+                    self.backend.pubsub.subscriptions = subscriptions;
+                }
+                _ => {}
+            }
+        }
+        buffers.into_iter().for_each(|buffer| self.clients.recycle(buffer));
+        let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
+        let outdated = tracked.invalidate(source, batch, Audience { subscriptions, clients: &self.clients }, self.now);
+        self.send_invalidations(outdated);
     }
 
-    /// Updates the counters for `INFO` and the metrics.
-    fn count_listeners(&self) {
-        let Messages { topics, tracked, .. } = &*self.backend.messages;
-        let [channels, patterns, sharded, prefixes, ..] = TopicKind::ALL.map(|kind| topics.all(kind).len());
-        let trackers = topics.listener_count(TopicKind::Reads) + topics.listener_count(TopicKind::Prefix);
-        let (keys, items) = tracked.size();
-        let counts = [trackers, channels, patterns, sharded, keys, items, prefixes];
-        self.stats.listeners.iter().zip(counts).for_each(|(counter, count)| counter.set(count as u64));
-        self.stats.subscriptions.set((channels + patterns + sharded) as u64);
-        self.stats.tracked_keys.set(keys as u64);
+    /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are
+    /// flushed.
+    fn take_gap(&mut self, node: NodeIndex, lost: NoticeKind, age: Duration) {
+        let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
+        let ids = subscriptions.affected_by(lost, latest_time(age, self.now));
+        if ids.is_empty() {
+            return;
+        }
+        let node = &self.backend.routing.node(node).name;
+        tracing::warn!(%node, ?lost, clients = ids.len(), "subscribers missed more messages than nodes retain");
+        self.stats.message_gaps.add(1);
+        if lost != NoticeKind::Changes {
+            return ids.into_iter().for_each(|id| self.clients.dismiss(id, &self.stats));
+        }
+        let outdated = tracked.invalidate_all(true, subscriptions, self.now);
+        self.send_invalidations(outdated);
     }
+
+    /// Tracks the keys that a request has read, just before its reply goes to the client.
+    #[cold]
+    pub(super) fn track(&mut self, key: RequestKey, node: NodeIndex, head: ReplyHead) {
+        let request = &self.requests[key];
+        let (id, origin) = (request.client, (node, self.backend.routing.shard(request.shard).id));
+        let outdated = self.backend.pubsub.tracked.track(request, head, origin, &self.clients);
+        self.send_invalidations(outdated.map(|news| (id, news)));
+    }
+
+    /// Tracks the keys that the scripts of a request have read.
+    #[cold]
+    pub(super) fn track_keys_read(&mut self, key: RequestKey, list: &[u8]) {
+        let (request, id) = (&self.requests[key], self.requests[key].client);
+        let outdated = self.backend.pubsub.tracked.track_listed(self.requests.id(key), request, list, &self.clients);
+        self.send_invalidations(outdated.map(|news| (id, news)));
+    }
+
+    /// Sends the result of a change to the tracking table, and updates the gauges.
+    fn send_invalidations(&mut self, invalidations: impl IntoIterator<Item = (ClientId, Invalidation)>) {
+        for (id, news) in invalidations {
+            let client = &self.clients[id];
+            self.stats.invalidations.add(1);
+            match client.session.tracking().and_then(|tracking| tracking.redirect) {
+                Some(to) => self.actions.push(Action::Redirect(Redirected { to, from: client.serial, news })),
+                None if client.session.resp3() => self.push_invalidation(id, &news),
+                None => {}
+            }
+        }
+        self.backend.pubsub.report(&self.stats);
+    }
+
+    /// Handles a redirected invalidation whose target client belongs to this worker.
+    pub(super) fn take_redirected(&mut self, Redirected { to, from, news }: Redirected) {
+        match (self.backend.pubsub.tracked.redirect_target(to, &self.clients), news) {
+            (None, Invalidation::Undeliverable) => {}
+            (None, _) => {
+                let news = Invalidation::Undeliverable;
+                self.actions.push(Action::Redirect(Redirected { to: from, from: to, news }));
+            }
+            (Some(id), news @ Invalidation::Undeliverable) => {
+                let session = &mut self.clients[id].session;
+                let Some(tracking) = session.tracking_mut().filter(|it| it.redirect == Some(from)) else { return };
+                tracking.is_broken = true;
+                self.push_invalidation(id, &news);
+            }
+            (Some(id), news) => self.push_invalidation(id, &news),
+        }
+    }
+
+    fn push_invalidation(&mut self, id: ClientId, news: &Invalidation) {
+        let mut bytes = self.clients.take_buffer();
+        tracking::write_invalidation(&mut bytes, news, &self.clients[id].session);
+        if !bytes.is_empty() {
+            self.push_in_order(id, &bytes, None);
+        }
+        self.clients.recycle(bytes);
+    }
+}
+
+/// The latest time at which an event of this age can have happened. The age comes from another machine's clock, which may run faster.
+fn latest_time(age: Duration, now: Moment) -> Moment {
+    now - (age - age / 512)
 }

@@ -12,10 +12,11 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::feeds::BatchSource;
+use super::subscriptions::Subscriptions;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::connection::subscriptions::{Invalidation, Redirected, TrackingMode};
-use crate::frontend::routing::request::{Answer, RequestKey};
-use crate::frontend::{Action, ClientId, ClientRef, Frontend};
+use crate::frontend::connection::subscriptions::Invalidation;
+use crate::frontend::routing::request::Answer;
+use crate::frontend::{ClientId, ClientRef, Session};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
@@ -24,7 +25,7 @@ use crate::protocol::internal::pubsub::{Notice, TopicKind, notices};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::listed_keys;
-use crate::proxy::raft::RaftShards;
+use crate::proxy::raft::{Clients, Request};
 use crate::topology::{ShardId, WriteId};
 
 /// The number of hash buckets for recent changes. A collision during a read causes a spurious invalidation.
@@ -49,6 +50,9 @@ struct RecentChange {
 /// The node and shard that answered a read, and the log index at which they did.
 type ReadPosition = ((NodeIndex, ShardId), u64);
 
+/// The invalidations to send, in order.
+pub type Invalidations = Vec<(ClientId, Invalidation)>;
+
 /// The keys that clients of a worker have read.
 #[derive(Debug, Default)]
 pub struct TrackedKeys {
@@ -66,9 +70,7 @@ pub struct TrackedKeys {
     /// The redirect targets, by serial number.
     redirected: HashMap<u64, ClientId>,
     /// The script whose reply comes next, if it has read no key.
-    pub read_nothing: Option<u64>,
-    /// `tracking-table-max-keys`.
-    pub keys_max: Option<usize>,
+    read_nothing: Option<u64>,
 }
 
 impl TrackedKeys {
@@ -97,7 +99,7 @@ impl TrackedKeys {
         readers
     }
 
-    fn clear(&mut self) {
+    pub fn clear(&mut self) {
         (self.readers, self.items) = (HashMap::new(), 0);
     }
 
@@ -131,239 +133,188 @@ impl TrackedKeys {
         let latest = self.flushed.max(last.displaced).max(last.came.filter(|_| is_unseen));
         latest >= Some(born)
     }
-}
 
-impl Frontend<RaftShards> {
-    /// Updates a client's topics to match its tracking options.
-    pub(super) fn follow_tracking(&mut self, id: ClientId) {
-        let tracking = self.clients[id].session.tracking();
-        let tracks_reads = tracking.is_some_and(|it| it.mode != TrackingMode::Broadcast);
-        match tracking.map(|it| it.prefixes.clone()) {
-            Some(prefixes) => prefixes.iter().for_each(|prefix| self.set_topic(id, TopicKind::Prefix, prefix, true)),
-            None => self.end_topics(id, TopicKind::Prefix),
-        }
-        self.set_topic(id, TopicKind::Reads, b"", tracks_reads);
-        if self.backend.messages.topics.listener_count(TopicKind::Reads) == 0 {
-            self.backend.messages.tracked.clear();
-            self.count_listeners();
-        }
+    pub const fn note_read_nothing(&mut self, request: u64) {
+        self.read_nothing = Some(request);
     }
 
-    /// Marks a request as tracked before it is sent, if its client tracks it.
-    #[cold]
-    pub(in crate::proxy::raft) fn mark_tracked(&mut self, key: RequestKey) {
-        let request = &mut self.requests[key];
-        // A queued `CLIENT CACHING` runs after the reads that it applies to. Tracking too many keys is harmless.
-        let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
-        let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
-        if self.clients[request.client].session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
-            (request.backend.is_tracked, request.backend.leader_only, request.level) = (true, true, ReadLevel::Strong);
-        }
-    }
-
-    /// Tracks the keys that a request has read, just before its reply goes to the client.
-    #[cold]
-    pub(in crate::proxy::raft) fn track(&mut self, key: RequestKey, node: NodeIndex, head: ReplyHead) {
-        let request = &self.requests[key];
-        let (client, tracked) = (&self.clients[request.client], &mut self.backend.messages.tracked);
-        let Some(tracking) = client.session.tracking() else { return };
+    /// Tracks the keys that a request has read, just before its reply goes to the client. Returns those that are already outdated.
+    pub fn track(
+        &mut self,
+        request: &Request,
+        head: ReplyHead,
+        origin: (NodeIndex, ShardId),
+        clients: &Clients,
+    ) -> Option<Invalidation> {
+        let (tracking, reader) = (clients[request.client].session.tracking()?, clients.reference(request.client));
         if let Some(identity) = request.backend.identity.filter(|_| tracking.no_loop) {
-            tracked.own_write = Some((identity.id, client.serial));
+            self.own_write = Some((identity.id, reader.serial));
         }
-        let has_read = tracked.read_nothing.take() != Some(head.id) || request.is_transaction();
+        let has_read = self.read_nothing.take() != Some(head.id) || request.is_transaction();
         if !request.backend.is_tracked || !has_read {
-            return;
+            return None;
         }
-        let (reader, origin) = (client.reference(request.client), (node, self.backend.routing.shard(request.shard).id));
         // A retried write may get a cached reply from an earlier index.
         let index = if request.backend.hands > 1 { 0 } else { head.index.0 };
-        tracked.last_reply = Some((head.id, (origin, index)));
+        self.last_reply = Some((head.id, (origin, index)));
         let mut overtaken = Vec::new();
         request.parsed_body().any_command(&mut Vec::new(), |args| {
             let spec = resolve(args).ok().filter(|spec| spec.flags.has(Flag::Read) || spec.route == Route::Script);
             for key in spec.into_iter().flat_map(|spec| spec.key_positions(args)).map(|at| args.get(at)) {
-                match tracked.is_overtaken(key, request.born, Some((origin, index))) {
+                match self.is_overtaken(key, request.born, Some((origin, index))) {
                     true => overtaken.push(key.into()),
-                    false => tracked.add(key, reader),
+                    false => self.add(key, reader),
                 }
             }
             false
         });
-        if !overtaken.is_empty() {
-            self.tell_tracker(reader.id, Invalidation::Keys(overtaken));
-        }
-        self.count_listeners();
+        (!overtaken.is_empty()).then_some(Invalidation::Keys(overtaken))
     }
 
-    /// Tracks the keys that the scripts of a request have read, declared or not. The reply is about to be passed on.
-    #[cold]
-    pub(in crate::proxy::raft) fn track_keys_read(&mut self, key: RequestKey, list: &[u8]) {
-        let request = &self.requests[key];
-        let (id, client) = (request.client, &self.clients[request.client]);
-        if !request.backend.is_tracked || client.session.tracking().is_none() {
-            return;
-        }
-        let Some(keys) = listed_keys(list) else { return self.tell_tracker(id, Invalidation::All) };
-        let (request_id, tracked) = (self.requests.id(key), &mut self.backend.messages.tracked);
-        let position = tracked.last_reply.filter(|(answered, _)| *answered == request_id).map(|(_, position)| position);
+    /// Like [`Self::track`], for the keys that the scripts of a request have read, declared or not.
+    pub fn track_listed(&mut self, id: u64, request: &Request, list: &[u8], clients: &Clients) -> Option<Invalidation> {
+        clients[request.client].session.tracking().filter(|_| request.backend.is_tracked)?;
+        let Some(keys) = listed_keys(list) else { return Some(Invalidation::All) };
+        let position = self.last_reply.filter(|(answered, _)| *answered == id).map(|(_, position)| position);
         let mut overtaken = Vec::new();
         for key in keys {
-            match tracked.is_overtaken(key, request.born, position) {
+            match self.is_overtaken(key, request.born, position) {
                 true => overtaken.push(key.into()),
-                false => tracked.add(key, client.reference(id)),
+                false => self.add(key, clients.reference(request.client)),
             }
         }
-        if !overtaken.is_empty() {
-            self.tell_tracker(id, Invalidation::Keys(overtaken));
-        }
-        self.count_listeners();
+        (!overtaken.is_empty()).then_some(Invalidation::Keys(overtaken))
     }
 
-    /// Sends invalidations for the changes in a batch.
-    pub(super) fn invalidate(&mut self, source: BatchSource, batch: &[u8]) {
-        let has_prefixes = self.backend.messages.topics.listener_count(TopicKind::Prefix) > 0;
-        let (mut writer, mut changes) = (None, Vec::new());
+    /// Applies the changes in a batch.
+    pub fn invalidate(
+        &mut self,
+        source: BatchSource,
+        batch: &[u8],
+        audience: Audience<'_>,
+        now: Moment,
+    ) -> Invalidations {
+        let has_prefixes = audience.subscriptions.topics().listener_count(TopicKind::Prefix) > 0;
+        let (mut writer, mut changes, mut out) = (None, Vec::new(), Vec::new());
         for notice in notices(batch) {
-            let tracked = &mut self.backend.messages.tracked;
             match notice {
                 Notice::Writer { session, sequence } => {
-                    writer = tracked.own_write.filter(|(id, _)| *id == WriteId { session, sequence }).map(|(_, id)| id);
+                    writer = self.own_write.filter(|(id, _)| *id == WriteId { session, sequence }).map(|(_, id)| id);
                 }
                 Notice::Changed { key, by_writer } => {
-                    tracked.note_change(key, source, self.now);
+                    self.note_change(key, source, now);
                     let spared = writer.filter(|_| by_writer);
-                    self.tell_readers(key, spared);
+                    self.invalidate_key(key, spared, audience, &mut out);
                     changes.extend(has_prefixes.then_some((key, spared)));
                 }
                 Notice::Flushed => {
-                    let is_repeat = tracked.repeats_flush(source.1, self.now);
-                    self.invalidate_all_for(!is_repeat);
+                    let is_repeat = self.repeats_flush(source.1, now);
+                    out.extend(self.invalidate_all(!is_repeat, audience.subscriptions, now));
                 }
                 _ => {}
             }
         }
         if !changes.is_empty() {
-            self.broadcast(&changes);
+            audience.broadcast(&changes, &mut out);
         }
+        out
     }
 
     /// Invalidates a key for all readers except client `spared`. That one keeps tracking it, as it may have read it in the same
     /// transaction.
-    fn tell_readers(&mut self, key: &[u8], spared: Option<u64>) {
-        for reader in self.backend.messages.tracked.take(key) {
+    fn invalidate_key(&mut self, key: &[u8], spared: Option<u64>, audience: Audience<'_>, out: &mut Invalidations) {
+        for reader in self.take(key) {
             if spared == Some(reader.serial) {
-                self.backend.messages.tracked.add(key, reader);
-            } else if self.backend.messages.topics.has(TopicKind::Reads, b"", reader.id)
-                && self.clients.find(reader).is_some()
+                self.add(key, reader);
+            } else if audience.subscriptions.topics().has(TopicKind::Reads, b"", reader.id)
+                && audience.clients.get(reader.id).is_some_and(|it| it.serial == reader.serial)
             {
-                self.tell_tracker(reader.id, Invalidation::Keys(vec![key.into()]));
+                out.push((reader.id, Invalidation::Keys(vec![key.into()])));
             }
-            self.count_listeners();
         }
     }
 
-    /// Sends one invalidation per prefix and client.
-    fn broadcast(&mut self, changes: &[(&[u8], Option<u64>)]) {
-        let topics = std::mem::take(&mut self.backend.messages.topics);
-        for (prefix, clients) in topics.all(TopicKind::Prefix) {
+    /// Clients in broadcast mode are always notified, because the worker does not know what they have read.
+    pub fn invalidate_all(&mut self, notifies_readers: bool, all: &Subscriptions, now: Moment) -> Invalidations {
+        self.clear();
+        self.flushed = Some(now);
+        let readers = all.topics().all(TopicKind::Reads).filter(|_| notifies_readers);
+        let topics = readers.chain(all.topics().all(TopicKind::Prefix));
+        let ids: BTreeSet<ClientId> = topics.flat_map(|(_, clients)| clients.keys().copied()).collect();
+        ids.into_iter().map(|id| (id, Invalidation::All)).collect()
+    }
+
+    /// Invalidates keys until at most `keys_max` are left.
+    pub fn evict(&mut self, keys_max: usize, audience: Audience<'_>) -> Invalidations {
+        let (excess, mut out) = (self.readers.len().saturating_sub(keys_max), Vec::new());
+        let keys: Vec<Box<[u8]>> = self.readers.keys().take(excess).cloned().collect();
+        keys.iter().for_each(|key| self.invalidate_key(key, None, audience, &mut out));
+        out
+    }
+
+    /// The client of this worker that has this serial number.
+    pub fn redirect_target(&mut self, serial: u64, clients: &Clients) -> Option<ClientId> {
+        let is_it = |id: &ClientId| clients.get(*id).is_some_and(|it| it.serial == serial && !it.closing);
+        let ids = &mut self.redirected;
+        ids.get(&serial).copied().filter(is_it).or_else(|| {
+            ids.retain(|serial, id| clients.get(*id).is_some_and(|client| client.serial == *serial));
+            clients.iter().map(|(id, _)| id).find(is_it).inspect(|id| _ = ids.insert(serial, *id))
+        })
+    }
+}
+
+/// What decides who receives an invalidation.
+#[derive(Clone, Copy)]
+pub struct Audience<'a> {
+    pub subscriptions: &'a Subscriptions,
+    pub clients: &'a Clients,
+}
+
+impl Audience<'_> {
+    /// Adds one invalidation per prefix and client.
+    fn broadcast(self, changes: &[(&[u8], Option<u64>)], out: &mut Invalidations) {
+        for (prefix, clients) in self.subscriptions.topics().all(TopicKind::Prefix) {
             let fitting: Vec<_> = changes.iter().filter(|(key, _)| key.starts_with(prefix)).collect();
             for id in clients.keys().take_while(|_| !fitting.is_empty()) {
                 let serial = Some(self.clients[*id].serial);
                 let keys: BTreeSet<&[u8]> =
                     fitting.iter().filter(|(_, spared)| *spared != serial).map(|(key, _)| *key).collect();
                 if !keys.is_empty() {
-                    self.tell_tracker(*id, Invalidation::Keys(keys.into_iter().map(Box::from).collect()));
+                    out.push((*id, Invalidation::Keys(keys.into_iter().map(Box::from).collect())));
                 }
             }
         }
-        self.backend.messages.topics = topics;
     }
+}
 
-    pub(super) fn invalidate_all(&mut self) {
-        self.invalidate_all_for(true);
+/// Marks a request as tracked before it is sent, if its client tracks it.
+#[cold]
+pub fn mark_tracked(request: &mut Request, session: &Session) {
+    // A queued `CLIENT CACHING` runs after the reads that it applies to. Tracking too many keys is harmless.
+    let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
+    let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
+    if session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
+        (request.backend.is_tracked, request.backend.leader_only, request.level) = (true, true, ReadLevel::Strong);
     }
+}
 
-    /// Clients in broadcast mode are always notified, because the worker does not know what they have read.
-    fn invalidate_all_for(&mut self, tells_readers: bool) {
-        let messages = &mut self.backend.messages;
-        messages.tracked.clear();
-        messages.tracked.flushed = Some(self.now);
-        let all = messages
-            .topics
-            .all(TopicKind::Reads)
-            .filter(|_| tells_readers)
-            .chain(messages.topics.all(TopicKind::Prefix));
-        let ids: BTreeSet<ClientId> = all.flat_map(|(_, clients)| clients.keys().copied()).collect();
-        ids.into_iter().for_each(|id| self.tell_tracker(id, Invalidation::All));
-        self.count_listeners();
-    }
-
-    /// Invalidates keys until the table is within its limit.
-    pub(super) fn evict_tracked(&mut self) {
-        let TrackedKeys { readers, keys_max, .. } = &self.backend.messages.tracked;
-        let excess = keys_max.map_or(0, |most| readers.len().saturating_sub(most));
-        let keys: Vec<Box<[u8]>> = readers.keys().take(excess).cloned().collect();
-        keys.iter().for_each(|key| self.tell_readers(key, None));
-    }
-
-    fn tell_tracker(&mut self, id: ClientId, news: Invalidation) {
-        let client = &self.clients[id];
-        self.stats.invalidations.add(1);
-        match client.session.tracking().and_then(|tracking| tracking.redirect) {
-            Some(to) => self.actions.push(Action::Redirect(Redirected { to, from: client.serial, news })),
-            None if client.session.resp3() => self.push_invalidation(id, &news),
-            None => {}
+/// Writes nothing if the client cannot receive the invalidation.
+pub fn write_invalidation(out: &mut Vec<u8>, news: &Invalidation, session: &Session) {
+    let words: &[&[u8]] = match (news, session.resp3()) {
+        (Invalidation::Undeliverable, true) => &[b"tracking-redir-broken"],
+        (_, true) => &[b"invalidate"],
+        (Invalidation::Keys(_) | Invalidation::All, _) if session.only_listens() => &[b"message", CHANNEL],
+        _ => return,
+    };
+    let mut writer = ReplyWriter::new(out, session.resp3());
+    writer.array(words.len() + 1);
+    words.iter().for_each(|word| writer.bulk(word));
+    match news {
+        Invalidation::Keys(keys) => {
+            writer.array(keys.len());
+            keys.iter().for_each(|key| writer.bulk(key));
         }
-    }
-
-    /// Handles a redirected invalidation whose target client belongs to this worker.
-    pub(in crate::proxy::raft) fn take_redirected(&mut self, Redirected { to, from, news }: Redirected) {
-        let is_it = |id: &ClientId| self.clients.get(*id).is_some_and(|it| it.serial == to && !it.closing);
-        let ids = &mut self.backend.messages.tracked.redirected;
-        let found = ids.get(&to).copied().filter(is_it).or_else(|| {
-            ids.retain(|serial, id| self.clients.get(*id).is_some_and(|client| client.serial == *serial));
-            self.clients.iter().map(|(id, _)| id).find(is_it).inspect(|id| _ = ids.insert(to, *id))
-        });
-        match (found, news) {
-            (None, Invalidation::Undeliverable) => {}
-            (None, _) => {
-                self.actions.push(Action::Redirect(Redirected {
-                    to: from,
-                    from: to,
-                    news: Invalidation::Undeliverable,
-                }));
-            }
-            (Some(id), news @ Invalidation::Undeliverable) => {
-                let session = &mut self.clients[id].session;
-                let Some(tracking) = session.tracking_mut().filter(|it| it.redirect == Some(from)) else { return };
-                tracking.is_broken = true;
-                self.push_invalidation(id, &news);
-            }
-            (Some(id), news) => self.push_invalidation(id, &news),
-        }
-    }
-
-    fn push_invalidation(&mut self, id: ClientId, news: &Invalidation) {
-        let mut bytes = self.clients.take_buffer();
-        let session = &self.clients[id].session;
-        let words: &[&[u8]] = match (news, session.resp3()) {
-            (Invalidation::Undeliverable, true) => &[b"tracking-redir-broken"],
-            (_, true) => &[b"invalidate"],
-            (Invalidation::Keys(_) | Invalidation::All, _) if session.only_listens() => &[b"message", CHANNEL],
-            _ => return self.clients.recycle(bytes),
-        };
-        let mut writer = ReplyWriter::new(&mut bytes, session.resp3());
-        writer.array(words.len() + 1);
-        words.iter().for_each(|word| writer.bulk(word));
-        match news {
-            Invalidation::Keys(keys) => {
-                writer.array(keys.len());
-                keys.iter().for_each(|key| writer.bulk(key));
-            }
-            Invalidation::All => writer.null(),
-            Invalidation::Undeliverable => writer.integer(session.redirect()),
-        }
-        self.push_in_order(id, &bytes, None);
-        self.clients.recycle(bytes);
+        Invalidation::All => writer.null(),
+        Invalidation::Undeliverable => writer.integer(session.redirect()),
     }
 }

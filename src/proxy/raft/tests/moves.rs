@@ -262,7 +262,7 @@ fn r10_a_split_write_is_cut_again_under_the_names_that_its_slots_had() {
     w.reply(1, &moved, 13, ":1\r\n");
     w.reply(1, &low, 14, ":1\r\n");
     assert_eq!(w.read(c), ":3\r\n:1\r\n");
-    assert_eq!(w.engine.backend.names.span(), 0);
+    assert_eq!(w.engine.backend.write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -287,7 +287,7 @@ fn a_split_write_of_one_shard_becomes_one_of_several() {
     w.reply(0, &stays, 12, "+OK\r\n");
     w.reply(1, &moved, 14, "+OK\r\n");
     assert_eq!(w.read(c), "+OK\r\n:2\r\n");
-    assert_eq!(w.engine.backend.names.span(), 0);
+    assert_eq!(w.engine.backend.write_ids.span(), 0);
     w.nothing_left();
 }
 
@@ -573,7 +573,7 @@ fn r15_nothing_before_or_behind_a_flush_goes_past_it() {
     let behind = w.take(0);
     w.reply(0, &behind, 12, ":1\r\n");
     assert_eq!(w.read(c), ":1\r\n+OK\r\n:1\r\n");
-    assert_eq!(w.engine.backend.names.span(), 0);
+    assert_eq!(w.engine.backend.write_ids.span(), 0);
     w.nothing_left();
 }
 
