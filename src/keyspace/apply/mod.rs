@@ -12,6 +12,7 @@ pub(super) mod entry;
 pub(super) mod events;
 pub(super) mod exactly_once;
 pub(super) mod keys;
+pub(super) mod origin;
 pub(super) mod pack;
 pub(super) mod prefetch;
 pub(super) mod reach;

@@ -6,29 +6,18 @@
 
 use std::sync::Arc;
 
-use crate::keyspace::commands::tasks::SlotClocks;
+use super::origin::Origin;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{ExpireAt, Record};
-use crate::keyspace::store::slot_time::{AGREEING_MS, shifted};
 use crate::keyspace::store::table::Table;
 use crate::keyspace::value::Value;
 use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
-use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::Database;
 
 /// The most keys that one shard receives in a swap. Each gets a new record, which takes over a microsecond, so more could cause an
 /// election.
 pub const SWAPPED_KEYS_MAX: u64 = 200_000;
-
-wire_struct! {
-    /// The clocks of the slot that keys come from.
-    pub struct Origin {
-        pub clocks: SlotClocks,
-        /// How far the wall clock was ahead of that slot's time.
-        pub distance_ms: i64,
-    }
-}
 
 /// A copy-on-write copy of a whole database.
 #[derive(Debug)]
@@ -49,9 +38,9 @@ impl Contents {
 impl Store {
     pub(in crate::keyspace) fn contents(&self, database: Database) -> Contents {
         let home = FullKey::new(database, b"");
-        let (time, clocks) = (self.time_of(Some(home), self.log_time()), self.slot_clocks(home, self.log_time()));
+        let expired_until_ms = self.time_of(Some(home), self.log_time()).now_ms;
         let table = self.slot(home.slot()).and_then(|data| data.table(database)).cloned().unwrap_or_default();
-        Contents { origin: Origin { clocks, distance_ms: time.distance_ms }, table, expired_until_ms: time.now_ms }
+        Contents { origin: self.origin_of(home), table, expired_until_ms }
     }
 }
 
@@ -67,19 +56,12 @@ impl KeyWriter<'_> {
         let Some(old) = self.slots()[slot.index()].clone() else { return };
         self.entry.journal.keep_slot(slot, &old);
         let here = self.time_of(Some(home), self.log_time());
-        let by_duration_ms = here.present_ms().cast_signed().saturating_sub(origin.clocks.elapsed_ms.cast_signed());
-        let by_date_ms = origin.distance_ms.saturating_sub(here.distance_ms);
-        let by_ms = if by_date_ms.abs_diff(by_duration_ms) < AGREEING_MS { by_date_ms } else { by_duration_ms };
         let (mut table, mut version) = (Table::default(), old.version() + 1);
         if planted::is(Bug::SwapKeepsVersion) {
             version = old.version();
         }
         for (key, mut value, expire_at) in keys {
-            if by_ms != 0 {
-                value.shift_expiries(by_ms);
-            }
-            // A key that was live at the source must be live here.
-            let expire_at = expire_at.and_then(|at| Some(shifted(at, by_ms)).max(ExpireAt::new(here.now_ms + 1)));
+            let expire_at = origin.shift_to(here, &mut value, expire_at);
             let key = self.selected(key);
             self.put_moved(key, value, origin.clocks, |it, value| {
                 let record = Record::new(it.position(key.bytes), key.bytes, value, expire_at, version);

@@ -7,9 +7,10 @@ use crate::keyspace::apply::Applied;
 use crate::keyspace::apply::reply_cache::{CacheLookup, CachedAnswer, Reply};
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
-use crate::protocol::command::resolve;
+use crate::protocol::command::{WaiterEffect, resolve};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::{DecidedWrite, Directive, Operation};
+use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::Database;
@@ -58,6 +59,8 @@ pub struct AwaitedKeys(BTreeMap<(Database, Vec<u8>), EarlierWrites>);
 /// What the operations so far have done to an awaited key.
 #[derive(Debug, Default)]
 struct EarlierWrites {
+    /// Whether there were any.
+    exist: bool,
     /// An upper bound on the stream entries that they added.
     entries: u64,
     /// A hash of the last one, if it was a `ZADD`.
@@ -67,31 +70,43 @@ struct EarlierWrites {
 }
 
 impl EarlierWrites {
-    /// Notes a write. Returns whether it certainly leaves what earlier ones added for a blocked client.
-    fn note(&mut self, name: &str, args: Args<'_>, request: &[u8]) -> bool {
-        let last_zadd = self.last_zadd.take();
-        match name {
-            "expire" | "pexpire" => number_at(args, 2).is_some_and(|time| time > 0),
-            "xadd" | "xtrim" => {
+    /// Notes a write. Returns whether it certainly leaves what earlier ones added for a blocked client. `is_only_popped_at` tells
+    /// whether all blocked clients pop from the left end (`true`) or the right end (`false`).
+    fn note(
+        &mut self,
+        effect: WaiterEffect,
+        args: Args<'_>,
+        request: &[u8],
+        is_only_popped_at: impl FnOnce(bool) -> bool,
+    ) -> bool {
+        let (is_first, last_zadd) = (!std::mem::replace(&mut self.exist, true), self.last_zadd.take());
+        let is_harmless = match effect {
+            WaiterEffect::SetsTimeToLive => number_at(args, 2).is_some_and(|time| time > 0),
+            WaiterEffect::TrimsStream => {
                 self.entries = self.entries.saturating_add(1);
                 keeps_entries(args, self.entries)
             }
             // Job queues wake their workers by adding the same marker again and again.
-            "zadd" => {
+            WaiterEffect::SetsScores => {
                 self.last_zadd = Some(xxhash_rust::xxh3::xxh3_64(request));
                 self.last_zadd == last_zadd && !(2..args.len()).any(|at| args.get(at).eq_ignore_ascii_case(b"incr"))
             }
-            _ => {
+            WaiterEffect::Pushes { is_left } => {
+                self.entries = u64::MAX;
+                is_first || *self.is_popped_at[usize::from(!is_left)].get_or_insert_with(|| is_only_popped_at(!is_left))
+            }
+            WaiterEffect::MayTake => {
                 self.entries = u64::MAX;
                 false
             }
-        }
+        };
+        is_first || is_harmless
     }
 }
 
 fn number_at(args: Args<'_>, at: usize) -> Option<u64> {
     let word = (at < args.len()).then(|| args.get(at))?;
-    std::str::from_utf8(word).ok()?.parse().ok()
+    u64::try_from(parse_i64(word)?).ok()
 }
 
 /// Whether an `XADD` or `XTRIM` certainly keeps this many of the newest entries.
@@ -125,23 +140,16 @@ impl AwaitedKeys {
                     let Some(spec) = resolve(args).ok().filter(|spec| spec.is_write()) else { continue };
                     for (database, key, _) in spec.full_keys(args, selection) {
                         if keyspace.is_awaited(database, key) {
-                            let is_first = !self.0.contains_key(&(database, key.to_vec()));
                             let earlier = self.0.entry((database, key.to_vec())).or_default();
-                            let mut is_harmless = earlier.note(spec.name, args, request);
-                            if !is_first && matches!(spec.name, "lpush" | "rpush") {
-                                // A push is harmless if the blocked clients pop from the other end.
-                                let is_left = spec.name == "rpush";
-                                is_harmless = *earlier.is_popped_at[usize::from(is_left)]
-                                    .get_or_insert_with(|| keyspace.is_awaited_only_at(database, key, is_left));
-                            }
-                            is_taken |= !is_first && !is_harmless;
+                            let is_only_popped_at = |is_left| keyspace.is_awaited_only_at(database, key, is_left);
+                            is_taken |= !earlier.note(spec.waiter_effect, args, request, is_only_popped_at);
                         }
                     }
                 }
                 Operation::Put { database, key, .. } | Operation::Remove { database, key }
                     if keyspace.is_awaited(database, key) =>
                 {
-                    let replaced = EarlierWrites { entries: u64::MAX, ..EarlierWrites::default() };
+                    let replaced = EarlierWrites { exist: true, entries: u64::MAX, ..EarlierWrites::default() };
                     is_taken |= self.0.insert((database, key.to_vec()), replaced).is_some();
                 }
                 Operation::Flush { .. } => is_taken |= !self.0.is_empty(),

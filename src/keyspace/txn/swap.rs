@@ -5,7 +5,8 @@
 
 use super::commands::{PendingReply, TxnCall};
 use super::parts::{Halt, Purpose};
-use crate::keyspace::apply::replace::{Origin, SWAPPED_KEYS_MAX};
+use crate::keyspace::apply::origin::Origin;
+use crate::keyspace::apply::replace::SWAPPED_KEYS_MAX;
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::value::{StreamPlace, ValueBuilder};
 use crate::keyspace::{KeyWriter, Store};

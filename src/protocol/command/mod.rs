@@ -87,6 +87,22 @@ pub enum QueueHandling {
     BeanstalkOnly,
 }
 
+/// What a write can do to the elements that earlier writes added to its key for blocked clients. Group commit needs to know, because
+/// these clients are served only after the whole group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaiterEffect {
+    /// It may take or displace them.
+    MayTake,
+    /// It leaves them if the time to live in its second argument is positive.
+    SetsTimeToLive,
+    /// It adds at most one stream entry, and removes entries only as `MAXLEN` or `MINID` directs.
+    TrimsStream,
+    /// It sets scores, so without `INCR` an exact repetition changes nothing.
+    SetsScores,
+    /// It displaces them only for clients that pop from this end of the list.
+    Pushes { is_left: bool },
+}
+
 /// One command, or one subcommand of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSpec {
@@ -103,6 +119,7 @@ pub struct CommandSpec {
     pub route: Route,
     /// `None` unless it is a task queue command.
     pub queue: Option<QueueHandling>,
+    pub waiter_effect: WaiterEffect,
     pub categories: flags::Categories,
     /// Hints for clients that route.
     pub tips: &'static [&'static str],

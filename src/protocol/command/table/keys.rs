@@ -28,7 +28,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(CommandGroup::Generic, "1.0.0", "O(N) where N is the number of keys to check.",
             "Counts how many of the keys exist."),
-    command("expire", -3).flags(&[Write, Fast])
+    command("expire", -3).flags(&[Write, Fast]).waiter_effect(WaiterEffect::SetsTimeToLive)
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Sets the time to live of a key in seconds."),
     command("expireat", -3).flags(&[Write, Fast])
@@ -81,7 +81,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
     command("persist", 2).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "2.2.0", "O(1)", "Removes the time to live of a key."),
-    command("pexpire", -3).flags(&[Write, Fast])
+    command("pexpire", -3).flags(&[Write, Fast]).waiter_effect(WaiterEffect::SetsTimeToLive)
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "2.6.0", "O(1)", "Sets the time to live of a key in milliseconds."),
     command("pexpireat", -3).flags(&[Write, Fast])

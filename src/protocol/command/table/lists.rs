@@ -32,7 +32,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "6.0.6", "O(N)",
             "Returns where elements of a value are in a list."),
-    command("lpush", -3).flags(&[Write, DenyOom, Fast])
+    command("lpush", -3).flags(&[Write, DenyOom, Fast]).waiter_effect(WaiterEffect::Pushes { is_left: true })
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
             "Puts elements at the head of a list."),
@@ -65,7 +65,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .docs(CommandGroup::List, "1.2.0", "O(1)",
             "Takes the last element of a list and puts it at the head of another one.")
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
-    command("rpush", -3).flags(&[Write, DenyOom, Fast])
+    command("rpush", -3).flags(&[Write, DenyOom, Fast]).waiter_effect(WaiterEffect::Pushes { is_left: false })
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
             "Puts elements at the tail of a list."),

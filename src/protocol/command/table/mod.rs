@@ -31,7 +31,9 @@ use super::flags::Category::{
 use super::flags::Flag::*;
 use super::flags::KeyFlag::*;
 use super::flags::{Categories, Category, Flag, Flags, KeyFlag, KeyFlags};
-use super::{CommandGroup, CommandId, CommandRow, CommandSpec, KeyPlace, KeySpec, Merge, QueueHandling, Route};
+use super::{
+    CommandGroup, CommandId, CommandRow, CommandSpec, KeyPlace, KeySpec, Merge, QueueHandling, Route, WaiterEffect,
+};
 use crate::topology::Level;
 
 const TABLES: &[&[CommandSpec]] = &[
@@ -69,6 +71,7 @@ const fn command(name: &'static str, arity: i8) -> CommandSpec {
         keys: &[],
         route: Route::Connection,
         queue: None,
+        waiter_effect: WaiterEffect::MayTake,
         categories: Categories::of(&[Slow]),
         tips: &[],
         group: CommandGroup::Generic,
@@ -110,6 +113,11 @@ impl CommandSpec {
 
     const fn queue(mut self, handling: QueueHandling) -> Self {
         self.queue = Some(handling);
+        self
+    }
+
+    const fn waiter_effect(mut self, effect: WaiterEffect) -> Self {
+        self.waiter_effect = effect;
         self
     }
 

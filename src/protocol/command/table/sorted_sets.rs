@@ -4,7 +4,7 @@ use super::*;
 
 #[rustfmt::skip]
 pub(super) const SORTED_SETS: &[CommandSpec] = &[
-    command("zadd", -4).flags(&[Write, DenyOom, Fast])
+    command("zadd", -4).flags(&[Write, DenyOom, Fast]).waiter_effect(WaiterEffect::SetsScores)
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "1.2.0", "O(log(N))",
             "Adds members to a sorted set or changes their scores."),

@@ -35,7 +35,8 @@ const RUN: &str = "O(log(N)+M) for M entries";
 #[rustfmt::skip]
 pub(super) const STREAMS: &[CommandSpec] = &[
     row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that a group has got."),
-    row("xadd", -5, &[Write, DenyOom, Fast], ADDS).tips(VARIES).about("5.0.0", ONE, "Appends an entry to a stream."),
+    row("xadd", -5, &[Write, DenyOom, Fast], ADDS).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
+        .about("5.0.0", ONE, "Appends an entry to a stream."),
     row("xautoclaim", -6, &[Write, Fast], DELETES).tips(VARIES)
         .about("6.2.0", EACH, "Gives a consumer the entries that have been pending for long."),
     row("xclaim", -6, &[Write, Fast], UPDATES).tips(VARIES).about("5.0.0", EACH, "Gives pending entries to another consumer."),
@@ -63,5 +64,6 @@ pub(super) const STREAMS: &[CommandSpec] = &[
         .about("5.0.0", EACH, "Delivers entries to a consumer of a group, waiting for one if need be."),
     row("xrevrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids, the last first."),
     row("xsetid", -3, &[Write, DenyOom, Fast], UPDATES).about("5.0.0", ONE, "Sets the last id of a stream."),
-    row("xtrim", -4, &[Write], DELETES).tips(VARIES).about("5.0.0", RUN, "Deletes the oldest entries of a stream."),
+    row("xtrim", -4, &[Write], DELETES).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
+        .about("5.0.0", RUN, "Deletes the oldest entries of a stream."),
 ];
