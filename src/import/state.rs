@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
 
 use std::fs::{self, File, TryLockError};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::storage::WholeFile;
+use crate::storage::Disk;
 
 const LOCK: &str = "import.lock";
 
@@ -65,12 +65,8 @@ impl StateDirectory {
 
     /// Replaces a file atomically. It is durable when this returns.
     pub fn save(&self, name: &str, value: &impl Serialize) -> Result<()> {
-        let (path, new) = (self.path.join(name), self.path.join(format!("{name}.new")));
-        let write = || {
-            let whole = WholeFile::create_as(new, path.clone(), File::options().create(true).truncate(true))?;
-            whole.file().write_all(&serde_json::to_vec(value)?)?;
-            whole.finish()
-        };
+        let path = self.path.join(name);
+        let write = || anyhow::Ok(Disk::system().replace(&path, &serde_json::to_vec(value)?)?);
         write().with_context(|| format!("{} cannot be written", path.display()))
     }
 }

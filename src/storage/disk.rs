@@ -191,7 +191,8 @@ impl Disk {
         }
     }
 
-    /// Creates or replaces a file, durably and atomically: a crash leaves either the old content or the new.
+    /// Creates or replaces a file, durably and atomically: a crash leaves either the old content or the new. Only for
+    /// directories that Pontoon owns; an operator's files need a [`WholeFile`](super::WholeFile).
     pub fn replace(&self, path: &Path, content: &[u8]) -> Result<(), StorageError> {
         let file = self.create(&temporary_path(path))?;
         file.write_at(0, content)?;

@@ -1,5 +1,9 @@
-//! A file that appears atomically on an operator's own disk. A node's data uses [`Disk::replace`](super::Disk::replace) instead, which can be
-//! simulated.
+//! A file that appears atomically among an operator's own files.
+//!
+//! In a directory that Pontoon owns, use [`Disk::replace`](super::Disk::replace), which the simulation can interrupt at every step. It
+//! truncates a temporary file of a fixed name, which is safe only there. Elsewhere, a temporary name must be created exclusively and removed
+//! on failure, the destination may be a symbolic link or a pipe, and its owner and mode may have to be kept. A
+//! [`Volume`](super::disk::Volume) models none of that.
 
 #![allow(clippy::disallowed_methods, reason = "no node's data, so never on a simulated disk")]
 
@@ -34,7 +38,7 @@ impl WholeFile {
     }
 
     /// Opens `temporary` for writing with these options. It must be in the same directory as `destination`.
-    pub fn create_as(temporary: PathBuf, destination: PathBuf, options: &mut OpenOptions) -> Result<Self> {
+    pub(super) fn create_as(temporary: PathBuf, destination: PathBuf, options: &mut OpenOptions) -> Result<Self> {
         Ok(Self { file: options.write(true).open(&temporary)?, paths: Some((temporary, destination)) })
     }
 
