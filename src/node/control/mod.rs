@@ -240,6 +240,7 @@ fn report(node: &Node) -> NodeReport {
                 clients_blocked: keyspace.attached_count() + replica.txn().listeners.count() as u64,
                 clients_detached: keyspace.detached_count(),
                 locks: keyspace.ledger().report(status.log_time),
+                transactions: replica.txn().counts().report(),
                 queues: replica.queue_reports(now, node.clock.wall(), QUEUES_MAX),
                 scripts: keyspace.scripts_report(),
                 backup_until_ms: replica.backups().until_ms(),

@@ -46,6 +46,7 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::txn::{TxnBody, TxnMessage, TxnStep};
+use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, Level, LogIndex, ReplicaId, ShardId, Slot, Term};
@@ -170,6 +171,14 @@ pub struct TxnCounts {
     pub grouped: u64,
     /// Transactions refused early, because they could not have met their deadline.
     pub shed: u64,
+}
+
+impl TxnCounts {
+    /// `None` if there is nothing to report.
+    pub fn report(&self) -> Option<TransactionsReport> {
+        let Self { decided, grouped, shed, .. } = *self;
+        (decided > 0 || shed > 0).then_some(TransactionsReport { decided, grouped, shed })
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -463,6 +463,9 @@ pub struct ActivityReport {
     /// Its locked slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<LockReport>,
+    /// The cross-shard requests that it has coordinated, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transactions: Option<crate::protocol::reports::transactions::TransactionsReport>,
     /// The latest restorable point in time that a backup has reported, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_until_ms: Option<u64>,

@@ -6,6 +6,7 @@ pub mod measures;
 pub mod memory;
 pub mod queues;
 pub mod tls;
+pub mod transactions;
 pub mod users;
 pub mod verification;
 pub mod vitals;

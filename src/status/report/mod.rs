@@ -21,6 +21,8 @@ use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::{joined, named, table};
+use crate::protocol::reports::transactions::TransactionsReport;
+use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 use crate::topology::{
     Catalog, CatalogOutcome, ClusterId, Epoch, Level, NodeName, ReplicaRecord, Revision, ShardId, ShardName,
     ShardRecord, ShardsConfig, Slot, Term,
@@ -71,7 +73,7 @@ pub struct StatusReport {
     upgrade: Option<String>,
 }
 
-/// The data that clients store in the cluster.
+/// What clients store and run in the cluster.
 #[derive(Debug, Serialize)]
 struct Contents {
     /// The databases that have keys.
@@ -79,6 +81,9 @@ struct Contents {
     /// The task queues.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     queues: Vec<crate::protocol::reports::queues::QueueReport>,
+    /// The step limit of a script, unless it is the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    script_steps: Option<u32>,
 }
 
 /// A file that differs from the accepted one.
@@ -134,6 +139,9 @@ pub struct ShardStatus {
     /// Its locked slots, by coordinator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     locks: Vec<LockStatus>,
+    /// The cross-shard requests that its live replicas have coordinated, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transactions: Option<TransactionsReport>,
     /// Its leader's spool, while a replica or a backup lags far behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     catch_up: Option<crate::protocol::reports::catch_up::CatchUpReport>,
@@ -185,7 +193,11 @@ impl StatusReport {
             nodes: nodes(gathered),
             shards: catalog.map_or(Vec::new(), |c| c.data_shards().iter().map(|s| shard(gathered, c, s)).collect()),
             catalog: catalog.map(|c| shard(gathered, c, c.catalog_shard())),
-            contents: Contents { databases: DatabaseStatus::all(gathered), queues: super::queues::all(gathered) },
+            contents: Contents {
+                databases: DatabaseStatus::all(gathered),
+                queues: super::queues::all(gathered),
+                script_steps: catalog.and_then(|c| c.script_steps),
+            },
             changes: catalog.map_or_else(Vec::new, |c| {
                 c.shards.iter().flat_map(|s| MemberInTransit::of(s, &reports(gathered, s))).collect()
             }),
@@ -269,6 +281,8 @@ impl StatusReport {
         let shards = self.catalog.iter().chain(&self.shards).map(ShardStatus::row);
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
+        let steps = self.contents.script_steps;
+        let steps = steps.map(|steps| format!("script step limit: {steps} (the default is {SCRIPT_STEPS_DEFAULT})"));
         let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
         let sections = [
             vec![title],
@@ -277,7 +291,8 @@ impl StatusReport {
             self.shards.iter().filter_map(spool).collect(),
             DatabaseStatus::lines(&self.contents.databases),
             super::queues::lines(&self.contents.queues),
-            scripts.chain(super::subscribers::line(&self.proxies)).collect(),
+            self.shards.iter().filter_map(ShardStatus::contention).collect(),
+            scripts.chain(steps).chain(super::subscribers::line(&self.proxies)).collect(),
             other_ports(&self.proxies),
             self.balance.lines(),
             self.backup.iter().map(BackupStatus::line).collect(),
@@ -308,6 +323,11 @@ impl NodeSummary {
 }
 
 impl ShardStatus {
+    fn contention(&self) -> Option<String> {
+        let counts = self.transactions.filter(|counts| counts.shows_contention())?;
+        Some(format!("cross-shard requests of shard {}: {counts}", self.name))
+    }
+
     fn row(&self) -> Vec<String> {
         let leader = self.leader.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string);
         let slots = match self.slots_wanted {
@@ -492,6 +512,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         clients_detached: best.map_or(0, |(_, replica)| replica.activity.clients_detached),
         scripts: best.and_then(|(_, replica)| replica.activity.scripts),
         locks: locks.map(|locks| LockStatus::of(locks, gathered, catalog)).collect(),
+        transactions: TransactionsReport::sum(reports.iter().filter_map(|(_, replica)| replica.activity.transactions)),
         catch_up: leader.and_then(|(_, replica)| replica.activity.catch_up.clone()),
         voters: leader.map(|(_, replica)| replica.voters.len()),
         replicas_wanted: record.replicas.len(),

@@ -128,6 +128,44 @@ fn a_node_with_a_wrong_clock_is_told_of() {
 }
 
 #[test]
+fn grouped_and_shed_requests_are_summed_over_former_and_current_leaders() {
+    let status = |counts: [(u64, u64, u64); 2]| {
+        let mut gathered = gathered();
+        for (answer, (decided, grouped, shed)) in gathered.answers.iter_mut().zip(counts) {
+            answer.report.as_mut().unwrap().replicas[0].activity.transactions =
+                Some(TransactionsReport { decided, grouped, shed });
+        }
+        StatusReport::of(&gathered)
+    };
+    let line = |counts| {
+        let table = status(counts).table();
+        table.lines().find_map(|line| line.strip_prefix("cross-shard requests of shard a: ")).map(str::to_owned)
+    };
+    assert_eq!(line([(5, 0, 0), (7, 0, 0)]), None);
+    assert_eq!(line([(5, 4, 0), (7, 2, 0)]).unwrap(), "12 decided, 6 of them in group commits");
+    assert_eq!(line([(5, 0, 3), (7, 0, 0)]).unwrap(), "12 decided; 3 shed under overload");
+    let json = serde_json::to_value(status([(5, 4, 3), (7, 2, 1)])).unwrap();
+    assert_eq!(json["shards"][0]["transactions"], json!({"decided": 12, "grouped": 6, "shed": 4}));
+}
+
+#[test]
+fn a_report_of_an_older_release_has_no_transaction_counts() {
+    let activity: crate::protocol::internal::control::ActivityReport =
+        serde_json::from_value(json!({"clients_blocked": 1})).unwrap();
+    assert_eq!(activity.transactions, None);
+}
+
+#[test]
+fn the_step_limit_is_shown_unless_it_is_the_default() {
+    let mut gathered = gathered();
+    assert!(serde_json::to_value(StatusReport::of(&gathered)).unwrap().get("script_steps").is_none());
+    gathered.catalog.as_mut().unwrap().script_steps = Some(20_000_000);
+    let report = StatusReport::of(&gathered);
+    assert!(report.table().contains("\nscript step limit: 20000000 (the default is 15000000)\n"));
+    assert_eq!(serde_json::to_value(report).unwrap()["script_steps"], 20_000_000);
+}
+
+#[test]
 fn the_table_shows_what_is_down_and_who_leads() {
     let table = StatusReport::of(&gathered()).table();
     let expected = "\
