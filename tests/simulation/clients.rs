@@ -13,6 +13,7 @@ use super::streams::{Host, Parcel, StreamId};
 use super::workload::{self, Action, Key, Keys, Mood, Wish, command};
 use super::workloads::consumers::{self, Consumers};
 use super::workloads::cross_shard;
+use super::workloads::housekeepers::{self, Housekeepers};
 use super::workloads::subscribers::{self, Listeners};
 use super::workloads::takers::{self, Takers};
 use super::workloads::workers::{self, Staff};
@@ -64,6 +65,7 @@ pub struct Clients {
     pub consumers: Consumers,
     pub staff: Staff,
     pub takers: Takers,
+    pub housekeepers: Housekeepers,
     clients: Vec<Option<Connection>>,
     /// By id, from one on.
     pub operations: Vec<Operation>,
@@ -86,6 +88,7 @@ impl Clients {
             consumers: Consumers::default(),
             staff: Staff::default(),
             takers: Takers::default(),
+            housekeepers: Housekeepers::default(),
             think_max_us,
             wanted: None,
             stopped: false,
@@ -111,6 +114,9 @@ impl Clients {
 
     /// A client does the next thing.
     pub fn act(&mut self, world: &mut World, client: usize) {
+        if client >= housekeepers::FIRST {
+            return self.housekeepers.act(world, client);
+        }
         if client >= takers::FIRST {
             return self.takers.act(world, client, self.stopped);
         }
@@ -231,6 +237,9 @@ impl Clients {
 
     /// Handles input on a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
+        if client >= housekeepers::FIRST {
+            return self.housekeepers.hear(world, client, stream, parcel);
+        }
         if client >= takers::FIRST {
             return self.takers.hear(world, client, stream, parcel);
         }

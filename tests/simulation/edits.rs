@@ -171,7 +171,9 @@ impl World {
         let mut catalog = Catalog::clone(&self.catalog);
         let outcome = catalog.apply(command);
         if matches!(outcome, CatalogOutcome::Accepted { .. }) {
-            hand_over_unused(&mut catalog);
+            if !self.has_all_slots {
+                hand_over_unused(&mut catalog);
+            }
             catalog.validate().expect("a catalog that keeps its invariants");
             self.tell(|| format!("catalog {}: {command:?}", catalog.revision));
             self.catalog = Arc::new(catalog);

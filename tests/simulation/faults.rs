@@ -184,6 +184,14 @@ impl Plan {
         let (pause_min_us, pause_max_us) = if random.per_mille(500) { (20_000, 300_000) } else { (100_000, 1_500_000) };
         Self { pause_min_us, pause_max_us, chances }
     }
+
+    /// The same without the edits that move slots.
+    pub fn without_resharding(mut self) -> Self {
+        let edits =
+            self.chances.iter_mut().zip(KINDS).filter(|(_, (kind, ..))| matches!(kind, Kind::Weights | Kind::Shards));
+        edits.for_each(|(chance, _)| *chance = 0);
+        self
+    }
 }
 
 /// Injects a fault and schedules the next one.

@@ -13,6 +13,8 @@ use super::scenarios::catch_up::SpoolRule;
 
 /// States are compared at one in this many indexes, the same on all replicas, because reading a whole state is slow.
 const COMPARED_ONE_IN: u64 = 4;
+/// The same where the shards own all slots.
+const LARGE_COMPARED_ONE_IN: u64 = 128;
 
 #[derive(Default)]
 pub struct Invariants {
@@ -28,6 +30,8 @@ pub struct Invariants {
     dropped: BTreeMap<ShardId, Vec<(ReplicaId, LogIndex)>>,
     /// The ownerships that were seen.
     pub ownerships: usize,
+    /// The slots whose owners are checked, in a run that has too many to check them all at every step.
+    pub watched_slots: Option<Vec<Slot>>,
     pub spools: SpoolRule,
     pub snapshots: u64,
     pub states_sent: u64,
@@ -79,7 +83,8 @@ impl Invariants {
                 !replica.log().has_diverged(),
                 "node {node} at {now_us} us: scripts of shard {shard} ran differently"
             );
-            if mixed(applied).is_multiple_of(COMPARED_ONE_IN) && replica.log().backlog().is_empty() {
+            let one_in = if self.watched_slots.is_some() { LARGE_COMPARED_ONE_IN } else { COMPARED_ONE_IN };
+            if mixed(applied).is_multiple_of(one_in) && replica.log().backlog().is_empty() {
                 self.compare_state(&format!("node {node} at {now_us} us"), shard, applied, replica.machine());
             }
         }
@@ -89,7 +94,7 @@ impl Invariants {
     /// A slot has one owner per epoch, on every replica and at all times.
     fn note_owned(&mut self, node: usize, now_us: u64, replica: &Replica) {
         let Some(keyspace) = replica.keyspace() else { return };
-        for slot in keyspace.owned().iter() {
+        for slot in self.watched_slots.clone().unwrap_or_else(|| keyspace.owned().iter().collect()) {
             let Some(epoch) = keyspace.owns(slot) else { continue };
             let owner = *self.owners.entry((slot, epoch)).or_insert(replica.shard());
             assert_eq!(

@@ -41,6 +41,8 @@ pub struct Setting {
     pub transfer_every_us: Option<u64>,
     /// Whether log time counts elapsed time from the start. If so, expiries are checked even though clocks are set.
     pub counts_elapsed: bool,
+    /// Whether the shards own all slots. Otherwise they own only those of the workload, which is much quicker.
+    pub has_all_slots: bool,
 }
 
 impl Setting {
@@ -75,6 +77,7 @@ impl Setting {
             think_max_us: random.within(10_000, 80_000),
             transfer_every_us: random.per_mille(150).then_some(2_000_000),
             counts_elapsed,
+            has_all_slots: false,
         }
     }
 }
@@ -106,15 +109,31 @@ impl Setting {
             think_max_us: 15_000,
             transfer_every_us: None,
             counts_elapsed: false,
+            has_all_slots: false,
         }
     }
+
+    /// Two shards that own all slots, for commands that lock them all.
+    pub fn of_all_slots() -> Self {
+        let setting = Self::of_two_shards_at(3, Level::NEWEST);
+        let catalog = Arc::new(founded(setting.nodes, &setting.shards, Level::NEWEST));
+        // One lock entry is larger than the usual limits.
+        let limits = Limits { snapshot_entries: 400, window_bytes: 200_000, spool_bytes: 400_000, ..setting.limits };
+        Self { catalog, limits, has_all_slots: true, ..setting }
+    }
+}
+
+fn founded(nodes: usize, shards: &[Vec<usize>], level: Level) -> Catalog {
+    let config = ShardsConfig::parse(&Draft::new(shards, level).text(nodes), "shards.toml").expect("a valid file");
+    let incarnations = config.nodes.iter().map(|node| (node.name.clone(), INCARNATION)).collect();
+    let mut catalog = Catalog::found(ClusterId(7), 42, &config, &incarnations);
+    catalog.level = level;
+    catalog
 }
 
 /// Shards on neighbouring nodes, which own no more slots than the workload needs.
 fn catalog(nodes: usize, shards: &[Vec<usize>], level: Level) -> Arc<Catalog> {
-    let config = ShardsConfig::parse(&Draft::new(shards, level).text(nodes), "shards.toml").expect("a valid file");
-    let incarnations = config.nodes.iter().map(|node| (node.name.clone(), INCARNATION)).collect();
-    let mut catalog = Catalog::found(ClusterId(7), 42, &config, &incarnations);
+    let mut catalog = founded(nodes, shards, level);
     let slots = used_slots();
     let owners: Vec<_> = slots.iter().map(|slot| catalog.owner(*slot).id).collect();
     for shard in &mut catalog.shards[1..] {
@@ -124,6 +143,5 @@ fn catalog(nodes: usize, shards: &[Vec<usize>], level: Level) -> Arc<Catalog> {
             .map(|(slot, _)| SlotRange { first: slot.number(), last: slot.number(), owner: shard.id, epoch })
             .collect();
     }
-    catalog.level = level;
     Arc::new(catalog)
 }

@@ -1,5 +1,6 @@
 //! Runs that are about one mechanism, and the rules that they add to all runs.
 
+pub mod all_keys;
 pub mod catch_up;
 pub mod contention;
 pub mod distance;

@@ -34,11 +34,11 @@ const SCRIPT: &str = "local replies = {} for i, line in ipairs(ARGV) do local wo
 
 type Words = Vec<String>;
 
-fn words(line: &str) -> Words {
+pub fn words(line: &str) -> Words {
     line.split(' ').map(str::to_owned).collect()
 }
 
-fn bytes_of(words: &[String]) -> Vec<u8> {
+pub fn bytes_of(words: &[String]) -> Vec<u8> {
     command(&words.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
@@ -154,7 +154,7 @@ pub fn outcome(action: &Action, key: &Key, answer: Answer) -> Outcome {
     })
 }
 
-fn joined(parts: &[Reply]) -> Reply {
+pub fn joined(parts: &[Reply]) -> Reply {
     let all: Vec<Reply> = parts.iter().flat_map(|part| part.list().expect("members")).cloned().collect();
     assert!(all.iter().enumerate().all(|(at, it)| !all[..at].contains(it)), "a member is in two places: {parts:?}");
     Reply::List(all)
