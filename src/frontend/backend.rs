@@ -138,7 +138,7 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
     type ExternalServers: ExternalServers<Self>;
     type AnswerHook: AnswerHook<Self>;
 
-    /// Whether requests wait for an unknown slot owner, and are retried if refused. If so, a script call can first omit its source.
+    /// Whether requests wait for an unknown slot owner, and are retried if refused.
     const RETRIES: bool = false;
 
     fn new(settings: &Settings, now: Moment) -> Self;

@@ -56,7 +56,7 @@ pub use migration::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
 };
 pub use random::Random;
-pub use scripts::{ScriptCounts, SourceKind, is_panic_caught};
+pub use scripts::{ScriptCounts, SourceKind, SourcePin, is_panic_caught};
 pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};
 pub use state::Keyspace;

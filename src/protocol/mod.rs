@@ -7,6 +7,7 @@ pub mod cron;
 pub mod deadlines;
 pub mod errors;
 pub mod glob;
+pub mod help;
 pub mod internal;
 pub mod memcached;
 pub mod numbers;

@@ -1,8 +1,8 @@
 //! The texts of `HELP`: pairs of a subcommand with its arguments and what it does.
 
 use super::Call;
-
-type Help = &'static [(&'static str, &'static str)];
+use crate::protocol::help::{Help, write_help};
+pub(super) use crate::protocol::help::{XGROUP, XINFO};
 
 pub(super) const ACL: Help = &[
     ("CAT [<category>]", "Return the categories, or the commands of one."),
@@ -128,35 +128,9 @@ pub(super) const SLOW_LOG: Help = &[
     ("RESET", "Clear the slow log."),
 ];
 
-pub(super) const XGROUP: Help = &[
-    (
-        "CREATE <key> <group> (<id>|$) [MKSTREAM] [ENTRIESREAD <count>]",
-        "Create a group that reads what follows the id.",
-    ),
-    ("CREATECONSUMER <key> <group> <consumer>", "Create a consumer."),
-    ("DELCONSUMER <key> <group> <consumer>", "Delete a consumer and its pending entries."),
-    ("DESTROY <key> <group>", "Delete a group."),
-    ("SETID <key> <group> (<id>|$) [ENTRIESREAD <count>]", "Set the last delivered id of a group."),
-];
-
-pub(super) const XINFO: Help = &[
-    ("CONSUMERS <key> <group>", "Describe the consumers of a group."),
-    ("GROUPS <key>", "Describe the groups of a stream."),
-    ("STREAM <key> [FULL [COUNT <count>]]", "Describe a stream."),
-];
-
 impl Call<'_, '_> {
     /// Answers `HELP` in Redis's form.
     pub(super) fn help(&mut self, help: Help) {
-        let command = self.args.name().to_ascii_uppercase();
-        let command = String::from_utf8_lossy(&command).into_owned();
-        self.reply.array(1 + 2 * help.len() + 2);
-        self.reply.simple(&format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
-        for (usage, text) in help {
-            self.reply.simple(usage);
-            self.reply.simple(&format!("    {text}"));
-        }
-        self.reply.simple("HELP");
-        self.reply.simple("    Print this help.");
+        write_help(self.args.name(), help, &mut self.reply);
     }
 }

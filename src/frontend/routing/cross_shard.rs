@@ -72,7 +72,7 @@ impl<B: Backend> Frontend<B> {
             Destination::Coordinator(place, cross_shard) => {
                 let request = &mut self.requests[key];
                 (request.shard, request.slot) = (place.shard, place.slot);
-                request.attach_source();
+                request.attach_source_early(self.backend.offered_level());
                 self.await_answer(key);
                 cross_shard.launch(self, key);
             }

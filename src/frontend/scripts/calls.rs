@@ -10,7 +10,7 @@ use super::{Callee, NotSent, ScriptAnswer};
 use crate::frontend::capabilities::Capabilities;
 use crate::frontend::connection::subscriptions::TrackingMode;
 use crate::frontend::routing::cross_shard::Destination;
-use crate::frontend::routing::request::{Answer, Request, RequestKey};
+use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::{Backend, ClientId, Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
@@ -18,7 +18,7 @@ use crate::protocol::internal::txn::GUARDS_FROM;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::protocol::script::{
-    CallHead, KEYS_READ_FROM, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha,
+    BY_HASH_FROM, CallHead, KEYS_READ_FROM, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha,
 };
 use crate::topology::{Database, Slot};
 
@@ -26,6 +26,8 @@ use crate::topology::{Database, Slot};
 const CALL_AFTER_CHANGE: &str = "ERR FCALL cannot follow a change of functions in the same transaction";
 /// A larger call is always tried on its shard first, where fewer size limits apply.
 const COORDINATED_BYTES_MAX: usize = 64 << 10;
+/// A transaction omits at most this many bytes of sources. It carries the others, so that they count against its size limit.
+const OMITTED_BYTES_MAX: usize = 16 << 20;
 
 /// What a call is expected to access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +66,12 @@ impl<B: Backend> Frontend<B> {
         let client = &self.clients[id];
         let (database, in_multi) = (self.next_selection(id).database, client.session.in_multi());
         let is_unplaced = key_count == 0 && !database.is_whole();
-        let can_send_again = B::RETRIES && !in_multi;
-        let has_source = is_given || !can_send_again || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
+        // A node's own port pins the sources of its calls, so it needs no feature level.
+        let may_omit = client.session.transaction().filter(|_| in_multi).is_none_or(|transaction| {
+            (!B::RETRIES || self.backend.offered_level() >= BY_HASH_FROM)
+                && transaction.scripts.omitted_bytes + callee.source.len() <= OMITTED_BYTES_MAX
+        });
+        let has_source = is_given || !may_omit || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
         let forecast = self.forecast(&callee, database, args, key_count);
         let may_stray = forecast != Forecast::Stays;
@@ -91,7 +97,7 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients[id].session.transaction_mut().scripts.may_stray |= may_stray;
         self.share_script(id, spec, &callee);
-        Ok(self.queue_call(id, spec, args, head))
+        Ok(self.queue_call(id, spec, args, head, &callee))
     }
 
     fn forecast(&self, callee: &Callee, database: Database, args: Args<'_>, key_count: usize) -> Forecast {
@@ -144,17 +150,21 @@ impl<B: Backend> Frontend<B> {
         spec: &'static CommandSpec,
         args: Args<'_>,
         mut head: CallHead<'_>,
+        callee: &Arc<Callee>,
     ) -> Taken {
-        let is_long = head.source.is_some_and(|source| source.len() > SHORT_SOURCE_BYTES_MAX);
-        if self.clients[id].session.transaction_mut().scripts.sources.contains(&head.sha) {
-            head.source = None;
-        }
+        let is_first = !self.clients[id].session.transaction_mut().scripts.sources.contains(&head.sha);
+        head.source = head.source.filter(|_| is_first);
         let (mut call, mut spans) = (Vec::new(), Vec::new());
         head.write(args, &mut call);
         parse_array(&call, &mut spans).expect("a call is a request");
         let taken = self.take_queued(id, spec, Args::new(&call, &spans));
-        if taken == Taken::Yes && is_long {
-            self.clients[id].session.transaction_mut().scripts.sources.insert(head.sha);
+        if taken == Taken::Yes && is_first && callee.source.len() > SHORT_SOURCE_BYTES_MAX {
+            let scripts = &mut self.clients[id].session.transaction_mut().scripts;
+            scripts.sources.insert(head.sha);
+            if head.source.is_none() {
+                scripts.omitted.push(Arc::clone(callee));
+                scripts.omitted_bytes += callee.source.len();
+            }
         }
         taken
     }
@@ -216,31 +226,16 @@ impl<B: Backend> Frontend<B> {
             return self.answer_with(key, format!("-{}\r\n", errors::NO_OWNER).into());
         };
         let request = self.requests.restart(key);
-        request.rewrite_call(|head, args, out| CallHead { home: Some(slot), may_move: false, ..head }.write(args, out));
+        let (mut call, mut spans) = (Vec::new(), Vec::new());
+        parse_array(request.body(), &mut spans).expect("a call is a request");
+        let args = Args::new(request.body(), &spans);
+        let head = CallHead::of(args).expect("it was written as a call");
+        CallHead { home: Some(slot), may_move: false, ..head }.write(args, &mut call);
+        request.bytes.clear();
+        request.fill_with(call);
         request.answer = Answer::Script(ScriptAnswer::Call(callee));
         self.stats.reroutes.add(1);
         self.launch(key, place);
-    }
-}
-
-impl<B: Backend> Request<B> {
-    /// Adds the source to a call, because a replica has refused the call without it, or could not do so in order.
-    pub fn attach_source(&mut self) {
-        let Answer::Script(ScriptAnswer::Call(callee)) = &self.answer else { return };
-        if callee.source.len() <= SHORT_SOURCE_BYTES_MAX {
-            return;
-        }
-        let source = Arc::clone(&callee.source);
-        self.rewrite_call(|head, args, out| CallHead { source: Some(&source), ..head }.write(args, out));
-    }
-
-    fn rewrite_call(&mut self, write: impl FnOnce(CallHead<'_>, Args<'_>, &mut Vec<u8>)) {
-        let (mut call, mut spans) = (Vec::new(), Vec::new());
-        parse_array(self.body(), &mut spans).expect("a call is a request");
-        let args = Args::new(self.body(), &spans);
-        write(CallHead::of(args).expect("it was written as a call"), args, &mut call);
-        self.bytes.clear();
-        self.fill_with(call);
     }
 }
 

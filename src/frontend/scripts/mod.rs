@@ -2,7 +2,7 @@
 //!
 //! The proxy resolves the script or function (`cache`, `lookup`), and sends a [call](crate::protocol::script::CallHead) (`calls`). So a
 //! syntax error or an unknown SHA never reaches a log. `SCRIPT` and `FUNCTION` go to the registry's shard, as do the scripts of `EVAL`
-//! (`sharing`). `registry` sends the lookups and offers.
+//! (`sharing`). `registry` sends the lookups and offers, and `sources` adds a source that a shard lacks.
 
 mod cache;
 mod calls;
@@ -10,6 +10,7 @@ mod lookup;
 mod proof;
 mod registry;
 mod sharing;
+mod sources;
 
 use std::sync::Arc;
 
@@ -242,8 +243,10 @@ impl<B: Backend> Frontend<B> {
 /// A transaction's script-related state.
 #[derive(Debug, Default)]
 pub struct QueuedScripts {
-    /// The long sources that it carries. Each is in the first call that needs it.
+    /// The long sources that it uses. Each is either in the first call that needs it, or in `omitted`.
     sources: std::collections::BTreeSet<Sha>,
+    pub omitted: Vec<Arc<Callee>>,
+    omitted_bytes: usize,
     changes_functions: bool,
     /// Whether it changes libraries or flushes scripts.
     pub changes_registry: bool,

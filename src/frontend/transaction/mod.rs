@@ -155,6 +155,8 @@ pub struct ReplyPlan {
     bytes: Vec<u8>,
     /// Whether the transaction changes libraries or flushes scripts.
     pub(super) changes_registry: bool,
+    /// The scripts and functions whose sources the transaction does not carry.
+    pub(super) omitted: Vec<std::sync::Arc<super::scripts::Callee>>,
 }
 
 impl Transaction {
@@ -351,7 +353,7 @@ impl Transaction {
     pub fn send(self, out: &mut Vec<u8>) -> ReplyPlan {
         let queue = self.queue.unwrap_or_default();
         put(out, self.watched.iter().map(|((database, key), version)| (*database, &**key, *version)), &queue.requests);
-        ReplyPlan { changes_registry: self.scripts.changes_registry, ..queue.plan }
+        ReplyPlan { changes_registry: self.scripts.changes_registry, omitted: self.scripts.omitted, ..queue.plan }
     }
 }
 

@@ -71,6 +71,11 @@ pub const fn of_search(len: usize) -> usize {
     2 + (len + 1).ilog2() as usize
 }
 
+/// The cost of drawing `count` times from `len` members.
+pub const fn of_draws(count: usize, len: usize) -> usize {
+    count.saturating_mul(of_search(len))
+}
+
 pub const fn of_sorting(count: usize) -> usize {
     count * of_search(count)
 }

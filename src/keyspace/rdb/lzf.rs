@@ -1,5 +1,7 @@
 //! LZF decompression: literal runs and back-references.
 
+use crate::keyspace::commands::meter;
+
 /// A control byte below this is the length of a literal run, minus one.
 const LITERALS_END: u8 = 1 << 5;
 /// This value in a back-reference's three length bits means that the length continues in the next byte.
@@ -14,7 +16,7 @@ const COMMAND_EXPANDED_BYTES_MAX: usize = LONG + u8::MAX as usize + REFERENCE_BY
 pub fn expand(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
     // Never allocate more than the input can expand to, whatever length it claims.
     let possible = (compressed.len() / COMMAND_BYTES + 1).saturating_mul(COMMAND_EXPANDED_BYTES_MAX);
-    if length > possible {
+    if length > possible || !meter::spend(compressed.len() / 4 + length / 16) {
         return None;
     }
     let mut out = Vec::with_capacity(length);

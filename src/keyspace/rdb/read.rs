@@ -8,6 +8,7 @@ use super::listpack::Listpack;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
 use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST, SCORE_NONE, form, stream};
+use crate::keyspace::commands::meter::{self, BUILD_STEPS, ITEM_STEPS};
 use crate::keyspace::store::record::ExpireAt;
 use crate::protocol::command::STREAMS_FROM;
 use crate::topology::Level;
@@ -69,6 +70,11 @@ fn strings<'a, 'b>(
     Ok((0..count).map(move |_| input.string()))
 }
 
+/// Reports work to the meter of a script, and ends the decoding once its budget is spent.
+pub(super) fn charge(steps: usize) -> Result<(), RdbError> {
+    if meter::spend(steps) { Ok(()) } else { Err(RdbError::TooLarge) }
+}
+
 /// Rejects an empty collection.
 fn filled<C: Collection>(collection: C) -> Result<C, RdbError> {
     if collection.is_empty() { Err(RdbError::Malformed("a collection without items")) } else { Ok(collection) }
@@ -76,6 +82,7 @@ fn filled<C: Collection>(collection: C) -> Result<C, RdbError> {
 
 fn append<'a>(list: &mut List, elements: impl Iterator<Item = Result<Element<'a>, RdbError>>) -> Result<(), RdbError> {
     for element in elements {
+        charge(2 * ITEM_STEPS)?;
         element?.with_bytes(|bytes| list.push(End::Right, bytes));
     }
     Ok(())
@@ -92,6 +99,7 @@ fn list<'a>(elements: impl Iterator<Item = Result<Element<'a>, RdbError>>) -> Re
 fn quicklist(input: &mut Input<'_>, has_kinds: bool) -> Result<List, RdbError> {
     let mut list = List::default();
     for _ in 0..input.count()? {
+        charge(2 * ITEM_STEPS)?;
         if !has_kinds {
             append(&mut list, Ziplist::new(&input.packed()?)?)?;
             continue;
@@ -109,6 +117,7 @@ fn quicklist(input: &mut Input<'_>, has_kinds: bool) -> Result<List, RdbError> {
 fn set<'a>(members: impl Iterator<Item = Result<Element<'a>, RdbError>>, order: ItemOrder) -> Result<Set, RdbError> {
     let mut set = Set::new(order);
     for member in members {
+        charge(BUILD_STEPS)?;
         if !member?.with_bytes(|bytes| set.insert(bytes)) {
             return Err(TWICE);
         }
@@ -138,6 +147,7 @@ fn hash<'a>(
 ) -> Result<Hash, RdbError> {
     let mut hash = Hash::new(order);
     while let Some((name, value)) = pair(&mut strings)? {
+        charge(BUILD_STEPS)?;
         if !name.with_bytes(|name| value.with_bytes(|value| hash.put(name, value, None))) {
             return Err(TWICE);
         }
@@ -149,6 +159,7 @@ fn hash<'a>(
 fn hash_with_expiries(input: &mut Input<'_>) -> Result<Hash, RdbError> {
     let mut hash = Hash::default();
     for _ in 0..input.count()? {
+        charge(BUILD_STEPS)?;
         let (name, value) = (input.string()?, input.string()?);
         let expire_at = match i64::from_le_bytes(input.chunk()?) {
             NO_EXPIRY => None,
@@ -185,6 +196,7 @@ fn sorted_set_of_pairs<'a>(
 }
 
 fn put(set: &mut SortedSet, member: &Element<'_>, score: f64) -> Result<(), RdbError> {
+    charge(BUILD_STEPS)?;
     if member.with_bytes(|bytes| set.put(bytes, score)) { Ok(()) } else { Err(TWICE) }
 }
 

@@ -10,8 +10,10 @@ use super::super::value::{ConsumerGroup, LastDelivery, Stream, StreamEntry, Stre
 use super::element::Element;
 use super::input::Input;
 use super::listpack::{Listpack, ListpackWriter};
+use super::read::charge;
 use super::write::{write_length, write_raw, write_string};
 use super::{EXPANDED_BYTES_MAX, RdbError, form};
+use crate::keyspace::commands::meter::{BUILD_STEPS, ITEM_STEPS, TASK_STEPS, of_bytes};
 use crate::keyspace::commands::streams::entries_up_to;
 
 const WRONG: RdbError = RdbError::Malformed("a stream that contradicts itself");
@@ -65,6 +67,7 @@ impl Nodes {
         }
         let mut added = 0;
         for _ in 0..live + deleted {
+            charge(BUILD_STEPS + of_bytes(shared_bytes))?;
             let flags = number(&mut node)?;
             let ms = base.ms.wrapping_add_signed(number(&mut node)?);
             let id = StreamId { ms, sequence: base.sequence.wrapping_add_signed(number(&mut node)?) };
@@ -94,6 +97,7 @@ impl Nodes {
 }
 
 fn read_group(input: &mut Input<'_>, form: u8, stream: &mut Stream) -> Result<(), RdbError> {
+    charge(TASK_STEPS)?;
     let (name, last) = (input.string()?.into_bytes(), id(input)?);
     let read = if form >= form::STREAM_2 { known(input.length()?) } else { entries_up_to(stream, last) };
     if stream.group(&name).is_some() {
@@ -102,12 +106,14 @@ fn read_group(input: &mut Input<'_>, form: u8, stream: &mut Stream) -> Result<()
     let group = stream.add_group(&name, last, read).ok_or(RdbError::TooLarge)?;
     let mut unowned = BTreeMap::new();
     for _ in 0..input.length()? {
+        charge(TASK_STEPS)?;
         let id = StreamId::from_bytes(input.chunk()?);
         if unowned.insert(id, (u64::from_le_bytes(input.chunk()?), input.length()?)).is_some() {
             return Err(WRONG);
         }
     }
     for _ in 0..input.length()? {
+        charge(BUILD_STEPS)?;
         let (name, seen_ms) = (input.string()?.into_bytes(), u64::from_le_bytes(input.chunk()?));
         if stream.consumer(group, &name).is_some() {
             return Err(WRONG);
@@ -133,6 +139,7 @@ fn known(number: u64) -> Option<u64> {
 }
 
 fn element<'a>(node: &mut Listpack<'a>) -> Result<Element<'a>, RdbError> {
+    charge(ITEM_STEPS)?;
     node.next().ok_or(WRONG)?
 }
 

@@ -19,6 +19,7 @@ use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
+use crate::protocol::help::{SCRIPT_HELP_FROM, XGROUP, XINFO, write_help};
 use crate::protocol::internal::pubsub::check_channel;
 use crate::protocol::internal::txn::ALL_KEYS_FROM;
 use crate::protocol::numbers::parse_i64;
@@ -324,6 +325,8 @@ impl<'a> ScriptHost<'a> {
                 let text = format!("# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n");
                 reply.verbatim("txt", text.as_bytes());
             }
+            (CommandId::XGroup, _) if self.level() >= SCRIPT_HELP_FROM => write_help(args.name(), XGROUP, &mut reply),
+            (CommandId::XInfo, _) if self.level() >= SCRIPT_HELP_FROM => write_help(args.name(), XINFO, &mut reply),
             _ => reply.error(NOT_ALLOWED),
         }
     }

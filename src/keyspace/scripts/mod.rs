@@ -8,7 +8,7 @@
 //!
 //! `interpreter` runs one call. `api`, `host` and `library` implement the `redis` table, and `convert` translates between RESP and Lua.
 //! `registry` stores loaded scripts and libraries, and `shared` those that proxies received by `EVAL`. `sources` and `state` are per shard.
-//! `loaded` keeps the libraries whose bodies have run.
+//! `loaded` keeps the libraries whose bodies have run, and `pins` the sources of waiting calls.
 
 mod api;
 mod budget;
@@ -18,6 +18,7 @@ mod host;
 mod interpreter;
 mod library;
 mod loaded;
+mod pins;
 mod prices;
 mod registry;
 mod shared;
@@ -36,11 +37,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use budget::Budget;
 pub use fault::is_panic_caught;
+pub use pins::SourcePin;
 pub use registry::library_sources;
 pub use sources::SourceKind;
 pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
 
 use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
+use self::pins::PinnedSources;
 use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
 use self::work::WORK_PRICED_FROM;
@@ -139,6 +142,7 @@ pub struct Scripts {
     /// The keys read by calls that request this. The caller takes them after each run, so this is empty between requests.
     keys_read: RefCell<KeysRead>,
     compiled: RefCell<CompiledCache>,
+    pinned: RefCell<PinnedSources>,
     buffers: RefCell<CallBuffers>,
     counts: Cell<ScriptCounts>,
 }
@@ -232,7 +236,8 @@ impl Keyspace {
     /// The source of a call, if this replica has it. Apply must not use this, because it depends on a local cache.
     pub fn source_for(&self, head: &CallHead<'_>) -> Option<Arc<[u8]>> {
         let compiled = self.scripts.compiled.borrow().get(head.sha, kind_of(head)).map(|it| Arc::clone(&it.source));
-        compiled.or_else(|| self.scripts.state.sources.get(&head.sha).cloned())
+        let logged = || self.scripts.state.sources.get(&head.sha).cloned();
+        compiled.or_else(logged).or_else(|| self.scripts.pinned.borrow().get(head.sha))
     }
 
     /// Answers a read-only script call or registry request whose slots are served here.

@@ -13,6 +13,7 @@ use crate::protocol::command::CommandSpec;
 use crate::protocol::glob;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, Level, SLOT_COUNT};
 
@@ -56,7 +57,7 @@ impl CommandPrices {
     /// The cost charged after a command has run. `before` is the memory usage before it.
     pub fn after(&mut self, store: &Store, command: PricedCommand<'_>, before: u64, reply: &[u8]) -> u64 {
         let (PricedCommand { database, spec, args }, now) = (command, store.usage().bytes);
-        if store.level() < WORK_PRICED_FROM || Work::of(spec) == Work::Decodes {
+        if store.level() < WORK_PRICED_FROM {
             return prices::of_change(store, database, spec, args, before, reply);
         }
         match spec.name {
@@ -65,7 +66,10 @@ impl CommandPrices {
                 self.peak_bytes = paid.max(now);
                 now.saturating_sub(paid) / SHARED_BYTES_PER_STEP
             }
-            // The new list may have replaced one of equal size.
+            // The new value may have replaced one of equal size.
+            "restore" | "restore-asking" if !is_error(reply) => {
+                command.value(store, 1).map_or(0, |value| of_stored_bytes(value.heap_bytes() as u64))
+            }
             "sort" => {
                 let stored = SortWork::of(args).target.and_then(|at| command.value(store, at));
                 stored.map_or(0, |list| of_stored_bytes(list.heap_bytes() as u64))
@@ -98,13 +102,18 @@ impl CommandPrices {
             }
             (Work::Passes, "hgetall" | "hkeys" | "hvals" | "smembers") => len(),
             (Work::Combines, "dump") => first().map_or(0, |it| 2 * ITEM_STEPS * items(it) + it.heap_bytes() as u64 / 8),
-            // There is nothing to draw from, or the count is out of range.
-            (Work::Draws, _) if len() == 0 || args.len() > 2 && parse_i64(args.get(2)) == Some(i64::MIN) => 0,
+            // There is nothing to draw from, or the count is negative and the command reports its draws.
+            (Work::Draws, _)
+                if len() == 0 || args.len() > 2 && parse_i64(args.get(2)).is_some_and(i64::is_negative) =>
+            {
+                0
+            }
             (Work::Draws, _) if args.len() > 2 && parse_i64(args.get(2)) >= Some(len().cast_signed()) => len(),
             (Work::Sorts, _) => first().map_or(0, |value| SortWork::of(args).steps(value)),
             // It skips a table's chunks, which hold at least some dozens of keys.
             (Work::Slots, "randomkey") => slots() + keys() / 256,
             (Work::Slots, _) => SLOT_SET_STEPS + store.occupied().len() as u64 * SEARCH_STEPS,
+            (Work::Scans, "scan") if !database.is_whole() => SLOT_SET_STEPS,
             (Work::Keys, _) => slots() + keys() * ITEM_STEPS,
             (Work::Streams, _) => {
                 let find = |key: &[u8]| Stream::of(&store.record(FullKey::new(database, key))?.value);
@@ -114,8 +123,8 @@ impl CommandPrices {
             (Work::Tasks, "task.info") if args.len() == 2 => 10 * PLACE_STEPS + len() / 32,
             (Work::Tasks | Work::Searches, _) => (args.len() as u64 + 8) * PLACE_STEPS,
             (Work::Combines, name) if name.starts_with("group.") => 8 * PLACE_STEPS,
-            (Work::Little | Work::Passes | Work::Compares, _)
-            | (Work::Scans, "hscan" | "sscan" | "zscan")
+            (Work::Little | Work::Passes | Work::Compares | Work::Scans | Work::Decodes | Work::Observes, _)
+            | (Work::Unites, "pfcount" | "pfmerge")
             | (
                 _,
                 "bitop" | "sdiff" | "sdiffstore" | "sinter" | "sintercard" | "sinterstore" | "sunion" | "sunionstore",

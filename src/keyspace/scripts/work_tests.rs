@@ -131,6 +131,52 @@ fn fields_and_tasks_that_have_become_due_are_paid_for() {
 }
 
 #[test]
+fn sketches_payloads_scans_and_draws_cost_their_work() {
+    let fill = "local many = {} for i = 1, 3000 do many[i] = i end \
+        redis.call('pfadd', 'dense', unpack(many)) redis.call('pfadd', 'sparse', 1, 2, 3) \
+        redis.call('sadd', 'set', unpack(many)) redis.call('sadd', 'few', 1, 2, 3) redis.call('zadd', 'zset', 1, 1) \
+        redis.call('hset', 'hash', 1, 1) redis.call('setrange', 'text', 100000, 'x')";
+    let [mut old, mut new] = [of_all_slots(), at_level_2()];
+    assert_eq!([eval(&mut old, fill), eval(&mut new, fill)], ["$-1"; 2]);
+    let restored = |key: &str, to: &str| format!("redis.pcall('restore', '{to}', 0, redis.call('dump', '{key}'))");
+    let elements: String = (0..200).map(|number| format!(" {number}")).collect();
+    let sparse = "redis.call('pfadd', 'new', unpack(redis.call('smembers', 'set')))";
+    // The least and the most that each costs now. At level 1, each costs more than that.
+    for (source, least, most) in [
+        (script_of("pfcount sparse"), 0, 400),
+        (script_of("pfcount dense"), 2000, 3000),
+        (script_of("pfcount dense sparse none"), 4000, 5000),
+        (script_of("pfmerge both dense sparse"), 6000, 9000),
+        (script_of(&format!("pfadd small{elements}")), 15_000, 40_000),
+        (sparse.to_owned(), 500_000, 2_000_000),
+        (restored("text", "copy"), 25_000, 80_000),
+        (restored("set", "set"), 0, 60_000),
+        (restored("set", "twin"), 120_000, 200_000),
+        (script_of("scan 0"), 0, 700),
+        (script_of("srandmember few -1000"), 4000, 20_000),
+        (script_of("zrandmember zset -1000"), 3000, 20_000),
+        (script_of("hrandfield hash -1000"), 3000, 20_000),
+    ] {
+        let mut loaded = reloaded(&new);
+        if least > 0 {
+            let limited = CallHead { steps_limit: Some(least as u32), ..head(&source) };
+            begins(&log(&mut reloaded(&new), &call(limited)), TOO_LONG);
+        }
+        let steps = [&mut old, &mut new, &mut loaded].map(|keyspace| steps_of(keyspace, head(&source)));
+        assert!(steps[1] <= most && most < steps[0] && steps[1] == steps[2], "{source:.60}: {steps:?}");
+    }
+}
+
+#[test]
+fn scripts_get_the_help_of_stream_commands_from_level_2() {
+    for command in ["XINFO", "XGROUP"] {
+        let source = format!("return redis.call('{}', 'help')[1]", command.to_lowercase());
+        begins(&eval(&mut of_all_slots(), &source), "-ERR This Redis command is not allowed from script");
+        begins(&eval(&mut at_level_2(), &source), &format!("+{command} <subcommand>"));
+    }
+}
+
+#[test]
 fn level_1_keeps_its_prices() {
     let drain = "for i = 1, 400 do redis.call('sinter', 'set', 'few') end";
     for (mut keyspace, reply) in [(of_all_slots(), TOO_LONG), (at_level_2(), "$-1")] {

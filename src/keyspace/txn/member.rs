@@ -298,7 +298,8 @@ impl Member {
         run: &mut Run<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Interruption> {
-        let Some((head, source)) = CallHead::of(args).and_then(|head| Some((head, self.source_of(&head)?))) else {
+        let found = CallHead::of(args).and_then(|head| Some((head, self.source_of(&head, run.keyspace)?)));
+        let Some((head, source)) = found else {
             ReplyWriter::new(out, false).error(NO_SCRIPT);
             return Ok(());
         };
@@ -348,10 +349,10 @@ impl Member {
         )
     }
 
-    /// A transaction carries each long source only in its first call, so it is remembered for later calls.
-    fn source_of(&mut self, head: &CallHead<'_>) -> Option<Arc<[u8]>> {
+    /// A transaction carries each long source only in its first call, so it is remembered for later calls. Other sources are pinned.
+    fn source_of(&mut self, head: &CallHead<'_>, keyspace: &Keyspace) -> Option<Arc<[u8]>> {
         if !self.sources.iter().any(|(sha, _)| *sha == head.sha) {
-            self.sources.push((head.sha, head.source?.into()));
+            self.sources.push((head.sha, head.source.map(Arc::from).or_else(|| keyspace.source_for(head))?));
         }
         self.sources.iter().find(|(sha, _)| *sha == head.sha).map(|(_, source)| Arc::clone(source))
     }

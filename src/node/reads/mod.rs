@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use super::answers::Ticket;
 use crate::consensus::Reign;
+use crate::keyspace::SourcePin;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Selection, SlotEpoch};
@@ -50,6 +51,8 @@ pub struct WaitingRead {
     /// When the read arrived.
     pub came: Moment,
     pub deadline: Moment,
+    /// The source of a script call that must not be refused for lack of it.
+    pub sources: Vec<SourcePin>,
 }
 
 #[derive(Debug)]
@@ -272,6 +275,7 @@ mod tests {
             floor,
             came,
             deadline,
+            sources: Vec::new(),
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{AppliedLog, Context, Incoming, Migration};
 use crate::consensus::Group;
-use crate::keyspace::{Read, ReadAt};
+use crate::keyspace::{Read, ReadAt, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::TICK;
@@ -23,7 +23,7 @@ use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
 use crate::protocol::resp::request::{Args, Span, parse_array};
-use crate::protocol::script::may_have_calls;
+use crate::protocol::script::{is_read_call, may_have_calls};
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
 /// The default staleness bound for `any` reads (read levels, P3).
@@ -171,11 +171,15 @@ impl ReadPath {
         if self.count() >= READS_WAITING_MAX {
             return cx.refuse(ticket, RefusalReason::Busy);
         }
+        // A refusal at its position in the log would come after later writes have overtaken it (in order, R1).
+        let Some(sources) = (if after_writes { pin_source(body, cx) } else { Some(Vec::new()) }) else {
+            return cx.refuse(ticket, RefusalReason::NoSource);
+        };
         let (request, resp3, at) = (body.to_vec(), head.resp3, known(head));
         let floor = if head.level == ReadLevel::Any { LogIndex(0) } else { head.floor };
         let came = cx.turn.now;
         let mut read =
-            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline };
+            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, sources };
         if planted::is(Bug::WaitingReadLosesDatabase) {
             read.selection = Selection::DEFAULT;
         }
@@ -250,8 +254,9 @@ impl ReadPath {
     fn defer(&mut self, asked: ReadRequest<'_>, cx: &mut Context<'_, '_>) {
         let ReadRequest { body, resp3, selection, covers, at, ticket, deadline } = asked;
         let (request, floor, came) = (body.to_vec(), cx.log.applied(), cx.turn.now);
+        let (after_writes, sources) = (true, pin_source(body, cx).unwrap_or_default());
         let read =
-            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes: true, floor, came, deadline };
+            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, sources };
         self.after_proposals.push((cx.proposals.seal(), read));
     }
 
@@ -506,6 +511,12 @@ impl ReadPath {
         self.leaderless = group.leader().is_none().then(|| self.leaderless.unwrap_or(now));
         self.lease.tick(leases, now, wall);
     }
+}
+
+/// Pins the source that a read refers to, if it is a script call. Returns `None` if the replica lacks it.
+#[inline]
+fn pin_source(body: &[u8], cx: &mut Context<'_, '_>) -> Option<Vec<SourcePin>> {
+    if is_read_call(body) { cx.log.keyspace()?.pin_sources_of(body, cx.turn.spans) } else { Some(Vec::new()) }
 }
 
 fn refuse_read(ticket: Ticket, reason: RefusalReason, cx: &mut Context<'_, '_>) -> bool {

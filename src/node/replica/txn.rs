@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::proposals::EntryWaiter;
 use super::{Context, Incoming, Replica, Turn, migration, timing};
-use crate::keyspace::{Entry, ExecutionStart};
+use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::Room;
@@ -15,8 +15,10 @@ use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, TxnKind, WriteKind};
+use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{ACROSS_FROM, NOTHING_CAME, TxnMessage};
 use crate::protocol::resp::request::{Args, Span};
+use crate::protocol::script::may_have_calls;
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot};
 
 /// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
@@ -185,15 +187,28 @@ pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKin
     if cx.log.entry_level() < ACROSS_FROM {
         return cx.refuse(ticket, RefusalReason::Busy);
     }
+    let Some(sources) = pin_sources(body, kind, cx) else { return cx.refuse(ticket, RefusalReason::NoSource) };
     let mut slots = Vec::from_iter(head.slot);
     kind.body(body).put_slots(head.selection, cx.turn.spans, &mut slots);
     let (TxnKind { named, is_transaction }, RequestHead { selection, resp3, .. }) = (kind, *head);
     let start =
         ExecutionStart { body: body.into(), is_transaction, selection, resp3, slots, seed: cx.turn.seed, date_us: 0 };
     let mut request = TxnRequest::new(named.identity, ticket, cx.turn.now, deadline, start);
-    request.is_retry = named.retried;
+    (request.sources, request.is_retry) = (sources, named.retried);
     request.is_light = body.len() <= LIGHT_BYTES_MAX && !kind.body(body).any_command(cx.turn.spans, may_take_long);
     txn.coordinate(request);
+}
+
+/// Pins the script sources that a request refers to, before it takes any lock. Returns `None` if the replica lacks one.
+fn pin_sources(body: &[u8], kind: TxnKind, cx: &mut Context<'_, '_>) -> Option<Vec<SourcePin>> {
+    if !may_have_calls(body) {
+        return Some(Vec::new());
+    }
+    let requests = match kind.is_transaction {
+        true => transaction::split(body, cx.turn.spans).map_or(&[][..], |sent| sent.requests()),
+        false => body,
+    };
+    cx.log.keyspace()?.pin_sources_of(requests, cx.turn.spans)
 }
 
 /// Whether a command may need several round trips, further locks or whole values from other shards.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::super::answers::Ticket;
 use super::queue::Group;
 use super::{Addressee, PATIENCE, TxnActions, TxnContext, time_for};
-use crate::keyspace::{Execution, ExecutionStart};
+use crate::keyspace::{Execution, ExecutionStart, SourcePin};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
@@ -37,6 +37,8 @@ pub struct TxnRequest {
     pub deadline: Moment,
     /// The input of the execution. Slots that an attempt discovers are added to it.
     pub start: ExecutionStart,
+    /// The script sources that it refers to by their hashes.
+    pub sources: Vec<SourcePin>,
     /// Whether an earlier copy of the request may have been decided.
     pub is_retry: bool,
     /// Whether it is so quick that it may share a group with requests that it does not conflict with.
@@ -68,6 +70,7 @@ impl TxnRequest {
             came,
             deadline,
             start,
+            sources: Vec::new(),
             is_retry: false,
             is_light: false,
             is_alone: false,

@@ -8,9 +8,11 @@ use super::{ScriptFlags, Sha};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::topology::Slot;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
+use crate::topology::{Level, Slot};
 
+/// The feature level from which calls in transactions, and read-only calls behind writes, may omit their source.
+pub const BY_HASH_FROM: Level = Level(2);
 /// A source up to this length is included in every call, even in the log. That is cheaper than tracking it.
 pub const SHORT_SOURCE_BYTES_MAX: usize = 256;
 
@@ -163,11 +165,21 @@ pub(super) fn split_sized(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Whether a canonical request is a call that may write. Avoids a full parse.
 #[inline]
 pub fn is_call(request: &[u8]) -> bool {
-    let name = match request {
+    from_name(request).starts_with(b"$7\r\nEVALSHA")
+}
+
+/// Like [`is_call`], for a call that may only read.
+#[inline]
+pub fn is_read_call(request: &[u8]) -> bool {
+    from_name(request).starts_with(b"$10\r\nEVALSHA_RO")
+}
+
+#[inline]
+fn from_name(request: &[u8]) -> &[u8] {
+    match request {
         [_, _, b'\r', b'\n', name @ ..] => name,
         _ => &request[request.iter().position(|byte| *byte == b'$').unwrap_or(0)..],
-    };
-    name.starts_with(b"$7\r\nEVALSHA")
+    }
 }
 
 /// Whether it is worth parsing a transaction for calls.

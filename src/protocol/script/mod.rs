@@ -12,7 +12,8 @@ mod shebang;
 mod trace;
 
 pub use call::{
-    CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, calls_max, is_call, may_have_calls, read_elsewhere, write_elsewhere,
+    BY_HASH_FROM, CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, calls_max, is_call, is_read_call, may_have_calls,
+    read_elsewhere, write_elsewhere,
 };
 pub use keys_read::{KEYS_READ_FROM, KeysRead, listed_keys, split_keys_read};
 pub use lookup::{FunctionRecord, LibraryRecord, LookupReply, write_lookup};

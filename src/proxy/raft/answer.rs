@@ -210,7 +210,7 @@ impl Frontend<RaftShards> {
         self.unlog(key);
         let request = &mut self.requests[key];
         request.make_cross_shard();
-        request.attach_source();
+        request.attach_source_early(self.backend.offered);
         if request.slot.is_none() {
             request.slot = Slot::all().next();
             self.clients[request.client].backend.settled_at = u64::MAX;

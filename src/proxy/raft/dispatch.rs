@@ -116,9 +116,8 @@ impl Frontend<RaftShards> {
             let id = self.requests.id(key);
             let request = &mut self.requests[key];
             request.backend.handed_at = self.backend.routing.changes();
-            // A refusal for lack of the source would come after later writes have overtaken this read.
             if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
-                request.attach_source();
+                request.attach_source_early(self.backend.offered);
             }
             self.backpressure.remove(&mut client.backlog, request.cost_bytes);
             let log_time = self.backend.routing.shard(queue.shard).log_time;

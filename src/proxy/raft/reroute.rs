@@ -195,7 +195,7 @@ impl Frontend<RaftShards> {
                     self.unlog(key);
                     self.release_write_id(key);
                     self.requests[key].make_cross_shard();
-                    self.requests[key].attach_source();
+                    self.requests[key].attach_source_early(self.backend.offered);
                     self.move_to(key, to, &mut queues);
                 }
                 Place::Parted => parted.push(self.requests.id(key)),

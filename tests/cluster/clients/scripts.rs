@@ -138,6 +138,50 @@ fn scripts_find_their_shard_and_do_without_the_other() {
     cluster.end();
 }
 
+#[test]
+fn a_shard_gets_the_sources_that_it_lacks_on_every_path() {
+    let cluster = Cluster::start(1, &[&[1], &[1]], &[]);
+    let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    for (address, key_count) in [(&cluster.proxies[0].address, "8"), (&cluster.nodes["n1"].address, "1")] {
+        let [queued, other, across, queued_across, read, logged] =
+            [(0, INCR), (1, INCR), (2, INCR), (3, INCR), (4, GET), (5, GET)].map(|(number, source)| {
+                let (source, sha) = long(&format!("{source} --{number} {address}"));
+                talk(address, &[(&["SCRIPT", "LOAD", &source], "$40|")]);
+                sha
+            });
+        let [across, queued_across] =
+            [&across, &queued_across].map(|sha| [&["EVALSHA", sha, key_count][..], &keys].concat());
+        // The first round finds no source on the shard, and the second finds all.
+        for _ in 0..2 {
+            talk(
+                address,
+                &[
+                    (&["SET", "a", "0"], "+OK"),
+                    (&["WATCH", "a"], "+OK"),
+                    (&["MULTI"], "+OK"),
+                    (&["INCR", "a"], "+QUEUED"),
+                    (&["EVALSHA", &queued, "1", "a"], "+QUEUED"),
+                    (&["EVALSHA", &other, "1", "a"], "+QUEUED"),
+                    (&["EVALSHA", &queued, "1", "a"], "+QUEUED"),
+                    (&["EXEC"], "*4|:1|:2|:3|:4"),
+                    (&["INCR", "a"], ":5"),
+                    (&across, ":6"),
+                    (&["MULTI"], "+OK"),
+                    (&["INCR", "a"], "+QUEUED"),
+                    (&queued_across, "+QUEUED"),
+                    (&queued_across, "+QUEUED"),
+                    (&["EXEC"], "*3|:7|:8|:9"),
+                    (&["INCR", "a"], ":10"),
+                    (&["EVALSHA_RO", &logged, "1", "a"], ":10"),
+                    (&["INCR", "a"], ":11"),
+                ],
+            );
+            talk(address, &[(&["INCR", "a"], ":12"), (&["EVALSHA_RO", &read, "1", "a"], ":12")]);
+        }
+    }
+    cluster.end();
+}
+
 /// The clients share their slots, so calls also meet the locks of each other's reruns on their own shard.
 #[test]
 fn pipelines_keep_their_order_whichever_calls_stray() {

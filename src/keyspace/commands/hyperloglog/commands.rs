@@ -1,9 +1,10 @@
 //! PFADD, PFCOUNT and PFMERGE.
 
 use super::registers::{Observation, REGISTERS, Ranks, count_ranks, estimate};
-use super::sketch::{DENSE_BYTES, Sketch, add_in_place};
+use super::sketch::{DENSE_BYTES, ESTIMATE_STEPS, PASS_STEPS, Sketch, add_in_place};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::Text;
 
 pub const COMMANDS: Commands = &[("pfadd", Write(pfadd)), ("pfmerge", Write(pfmerge)), ("pfcount", Read(pfcount))];
@@ -17,7 +18,7 @@ fn pfadd(call: &mut WriteCall<'_>) -> CommandResult {
     sketch.bound_runs();
     // Most elements change no register, so avoid copying the sketch for them.
     let mut all = args.from(2).map(Observation::of);
-    let first = all.find(|seen| !sketch.covers(*seen));
+    let first = all.find(|seen| !meter::spend(1) || !sketch.covers(*seen));
     let changes = is_new || first.is_some();
     if changes {
         let rest = first.into_iter().chain(all);
@@ -38,6 +39,7 @@ fn pfcount(call: &mut ReadCall<'_>) -> CommandResult {
     let count = if call.args.len() == 2 {
         call.text(call.args.get(1))?.map(Sketch::of).transpose()?.map_or(0, |sketch| sketch.count())
     } else {
+        meter::charge(PASS_STEPS + ESTIMATE_STEPS)?;
         let mut ranks = [0; REGISTERS];
         unite(call.args.from(1).map(|key| call.text(key)), &mut ranks)?;
         estimate(&count_ranks(ranks.iter().copied()))
@@ -69,6 +71,7 @@ fn unite<'a>(
 ) -> Result<bool, ErrorReply> {
     let mut has_dense = false;
     for text in texts.filter_map(Result::transpose) {
+        meter::charge(meter::ITEM_STEPS)?;
         let sketch = Sketch::of(text?)?;
         sketch.unite_into(ranks);
         has_dense |= sketch.is_dense();

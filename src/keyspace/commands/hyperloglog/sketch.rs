@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use super::dense;
-use super::registers::{Observation, RankCounts, Ranks, count_ranks, estimate};
+use super::registers::{Observation, REGISTERS, RankCounts, Ranks, count_ranks, estimate};
 use super::sparse::{self, RankRun, RunStart};
 use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Text, Value};
 
 const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
@@ -23,6 +24,9 @@ const STALE: u8 = 0x80;
 const SPARSE_BYTES_MAX: usize = 3000;
 /// The length of a dense sketch.
 pub const DENSE_BYTES: usize = HEAD_BYTES + dense::BYTES;
+/// What a script pays for a pass over all registers, and for computing an estimate from their histogram.
+pub const PASS_STEPS: usize = REGISTERS / 8;
+pub const ESTIMATE_STEPS: usize = 50;
 
 /// A validated sketch.
 #[derive(Clone, Debug)]
@@ -66,6 +70,8 @@ impl<'a> Sketch<'a> {
         if self.0[HEAD_BYTES - 1] & STALE == 0 {
             return i64::from_le_bytes(self.0[COUNT_AT..HEAD_BYTES].try_into().expect("eight bytes"));
         }
+        meter::spend(ESTIMATE_STEPS);
+        self.report_pass();
         if self.is_dense() {
             return estimate(&count_ranks(dense::ranks(self.registers())));
         }
@@ -76,6 +82,7 @@ impl<'a> Sketch<'a> {
 
     /// Merges this sketch's registers into `ranks`.
     pub fn unite_into(&self, ranks: &mut Ranks) {
+        self.report_pass();
         if self.is_dense() {
             dense::ranks(self.registers()).enumerate().for_each(|(at, own)| ranks[at] = own.max(ranks[at]));
         }
@@ -86,12 +93,13 @@ impl<'a> Sketch<'a> {
 
     /// Adds the observations of some elements.
     pub fn add(&mut self, all: impl Iterator<Item = Observation>) {
-        all.for_each(|seen| self.raise(&mut RunStart::default(), seen));
+        all.take_while(|_| meter::spend(meter::ITEM_STEPS)).for_each(|seen| self.raise(&mut RunStart::default(), seen));
         self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
     }
 
     /// Merges `ranks` into this sketch.
     pub fn merge(&mut self, ranks: &Ranks) {
+        meter::spend(2 * PASS_STEPS);
         let (mut from, ranked) = (RunStart::default(), ranks.iter().enumerate().filter(|(_, rank)| **rank > 0));
         ranked.for_each(|(index, &rank)| self.raise(&mut from, Observation { index, rank }));
         self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
@@ -102,6 +110,7 @@ impl<'a> Sketch<'a> {
         if self.is_dense() {
             return;
         }
+        meter::spend(meter::of_bytes(DENSE_BYTES) + self.registers().len());
         let mut bytes = vec![0; DENSE_BYTES];
         bytes[..HEAD_BYTES].copy_from_slice(&self.0[..HEAD_BYTES]);
         bytes[ENCODING_AT] = DENSE;
@@ -123,6 +132,14 @@ impl<'a> Sketch<'a> {
     /// Converts to a new string for the key. Runs shift and shrink, which an in-place edit of a string must not do.
     pub fn into_text(self) -> Text {
         Text::raw(self.0.into_owned())
+    }
+
+    fn report_pass(&self) {
+        if self.is_dense() {
+            meter::spend(PASS_STEPS);
+        } else {
+            sparse::report_scan(self.registers().len());
+        }
     }
 
     fn registers(&self) -> &[u8] {

@@ -9,6 +9,7 @@
 //! The same registers have many valid encodings. Runs are split and joined exactly as in Redis, so that the bytes match.
 
 use super::registers::{Observation, REGISTERS};
+use crate::keyspace::commands::meter;
 
 /// All registers are empty.
 pub const EMPTY: [u8; 2] = [0x7f, 0xff];
@@ -17,6 +18,9 @@ const RANKED_LENGTH_MAX: usize = 4;
 const SHORT_LENGTH_MAX: usize = 64;
 /// How many runs are checked after a change for merging with their successor.
 const JOINS_TRIED: usize = 5;
+
+/// The bytes of runs that are scanned in one step of a script.
+const BYTES_PER_STEP: usize = 2;
 
 /// Consecutive registers with the same rank.
 #[derive(Clone, Copy, Debug)]
@@ -67,14 +71,21 @@ fn runs_from(bytes: &[u8], start: RunStart) -> impl Iterator<Item = RankRun> {
     std::iter::successors(RankRun::at(bytes, start), |run| RankRun::at(bytes, run.end()))
 }
 
+/// Reports a scan over this many bytes of runs to the meter of a script.
+pub fn report_scan(bytes: usize) {
+    meter::spend(bytes / BYTES_PER_STEP);
+}
+
 /// Whether the bytes are runs that cover exactly all registers.
 pub fn is_whole(bytes: &[u8]) -> bool {
     let end = runs(bytes).map(RankRun::end).find(|end| end.index >= REGISTERS);
+    report_scan(end.map_or(bytes.len(), |end| end.offset));
     end.is_some_and(|end| end.index == REGISTERS && end.offset == bytes.len())
 }
 
 pub fn get(bytes: &[u8], index: usize) -> u8 {
-    runs(bytes).find(|run| index < run.end().index).map_or(0, |run| run.rank)
+    let found = runs(bytes).find(|run| index < run.end().index);
+    found.inspect(|run| report_scan(run.start.offset)).map_or(0, |run| run.rank)
 }
 
 /// Raises a register to at least this rank. The runs must be valid, and begin at `runs_at` in `bytes`.
@@ -87,7 +98,7 @@ pub fn raise(
     Observation { index, rank }: Observation,
     bytes_max: usize,
 ) -> Result<(), Outgrown> {
-    let (mut before, mut found) = (*from, None);
+    let (start, mut before, mut found) = (from.offset, *from, None);
     for run in runs_from(&bytes[runs_at..], *from) {
         if index < run.end().index {
             found = Some(run);
@@ -96,6 +107,7 @@ pub fn raise(
         // The run before the changed one may be joined with it. The one before that stays as it is.
         *from = std::mem::replace(&mut before, run.start);
     }
+    report_scan(before.offset - start);
     let Some(run) = found.filter(|run| run.rank < rank) else { return Ok(()) };
     if rank > RANK_MAX {
         return Err(Outgrown);

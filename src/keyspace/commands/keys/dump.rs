@@ -4,6 +4,7 @@ use crate::keyspace::apply::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
 };
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::commands::meter;
 use crate::keyspace::eviction::Stamp;
 use crate::keyspace::rdb::file::{Untaken, translate};
 use crate::keyspace::rdb::{RdbError, decode, dump, unseal};
@@ -19,6 +20,9 @@ pub const COMMANDS: Commands =
 
 /// The feature level from which payloads of Redis 7.4 and later are accepted.
 const TRANSLATED_FROM: Level = Level(1);
+
+/// The bytes of a payload that are verified and copied in one step of a script. The decoder reports its work on items.
+const PAYLOAD_BYTES_PER_STEP: usize = 4;
 
 const NO_FORM: &str = "ERR DUMP has no form for queues and groups: use COPY, or a backup";
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
@@ -99,6 +103,7 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     if expire_at.is_some_and(|at| i64::try_from(at.get()).is_err()) {
         return Err(errors::invalid_expire("restore").into());
     }
+    meter::charge(call.args.get(3).len() / PAYLOAD_BYTES_PER_STEP)?;
     let string_bytes_max = call.keyspace.limits().value_bytes_max as usize;
     let value = value_of(call.args.get(3), string_bytes_max, call.keyspace.level()).map_err(text_of)?;
     let left = live(value, time).filter(|_| expire_at.is_none_or(|at| at.get() > time.now_ms));

@@ -7,6 +7,7 @@
 
 use super::super::element_scan::{ScanOptions, begin_page};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
+use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::table::{Table, at_or_after};
 use crate::protocol::resp::request::Args;
@@ -95,6 +96,7 @@ fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnM
     };
     let (mut visited, mut last) = (0, None);
     while let Some(slot) = keyspace.occupied().next_in(from.slot).filter(|slot| slot.index() < end) {
+        meter::spend(meter::ITEM_STEPS);
         let start = if slot.index() == from.slot { from.position } else { 0 };
         let data = keyspace.slot(slot);
         let records = data.and_then(|data| data.table(database)).map(Table::records);
@@ -102,7 +104,7 @@ fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnM
         let start = u32::try_from(start).ok().map(HashPosition);
         let rest = records.zip(start).into_iter().flat_map(|(records, start)| records.range_from(at_or_after(start)));
         for record in rest {
-            if visited >= count && last != Some(record.position) {
+            if visited >= count && last != Some(record.position) || !meter::spend(meter::ITEM_STEPS) {
                 return Cursor { slot: slot.index(), position: u64::from(record.position.0) };
             }
             (visited, last) = (visited + 1, Some(record.position));

@@ -3,6 +3,7 @@
 use super::super::arguments::sample_count;
 use super::range::reply_members;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated};
+use crate::keyspace::commands::meter;
 use crate::keyspace::value::SortedSet;
 
 pub const COMMANDS: Commands = &[("zrandmember", Read(zrandmember))];
@@ -30,6 +31,7 @@ fn reply_some(call: &mut ReadCall<'_>, count: i64, with_scores: bool) -> Command
     let member = |rank: usize| set.nth(rank).expect("a rank below the length");
     if count < 0 {
         check_repeated(set.heap_bytes(), set.len(), count.unsigned_abs())?;
+        meter::charge(meter::of_draws(wanted, set.len()))?;
         let drawn = (0..wanted).map(|_| member(random.below(set.len())));
         reply_members(&mut call.reply, drawn, with_scores);
     } else if wanted >= set.len() {

@@ -2,12 +2,22 @@
 
 use super::*;
 use crate::node::machine::MachineLoader;
+use crate::protocol::internal::request_kind::TxnKind;
+use crate::protocol::internal::transaction;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, Sha};
 
 /// Exceeds one tick's step budget but takes no time: each log line costs 2,000 steps.
 pub(super) const LONG: &str = "for i = 1, 2500 do redis.log(redis.LOG_NOTICE, '') end return redis.call('get', 'k')";
 const READS: &str = "return redis.call('get', 'k')";
+
+fn call_of(head: CallHead<'_>) -> Vec<u8> {
+    let (asked, mut spans, mut body) =
+        (b"*4\r\n$4\r\nEVAL\r\n$0\r\n\r\n$1\r\n1\r\n$1\r\nk\r\n", Vec::new(), Vec::new());
+    parse_array(asked, &mut spans).unwrap();
+    head.write(Args::new(asked, &spans), &mut body);
+    body
+}
 
 impl Trio {
     pub(super) fn with_scripts() -> Self {
@@ -20,12 +30,8 @@ impl Trio {
     }
 
     pub(super) fn call(&mut self, node: usize, source: &str, kind: RequestKind) -> u64 {
-        let (asked, mut spans, mut body) =
-            (b"*4\r\n$4\r\nEVAL\r\n$0\r\n\r\n$1\r\n1\r\n$1\r\nk\r\n", Vec::new(), Vec::new());
-        parse_array(asked, &mut spans).unwrap();
         let (sha, source) = (Sha::of(source.as_bytes()), Some(source.as_bytes()));
-        CallHead { sha, source, read_only: !kind.is_write(), ..CallHead::default() }
-            .write(Args::new(asked, &spans), &mut body);
+        let body = call_of(CallHead { sha, source, read_only: !kind.is_write(), ..CallHead::default() });
         self.ask_body(node, &body, Slot::of_key(b"k"), |head| head.kind = kind)
     }
 
@@ -123,4 +129,45 @@ fn replicas_that_differ_from_their_leader_answer_no_reads_until_they_have_its_st
             "and then it is quiet"
         );
     }
+}
+
+#[test]
+fn a_missing_source_is_refused_on_arrival_and_needed_only_once() {
+    let mut trio = Trio::with_scripts();
+    let born = trio.told_time(0);
+    let named = |sequence| {
+        let identity = Identity { id: WriteId { session: SessionId(1), sequence }, low: 0, born };
+        Named { identity, retried: false, after: None }
+    };
+    let kinds: [&dyn Fn(u64) -> RequestKind; 4] = [
+        &|sequence| RequestKind::Write(WriteKind::Transaction(Some(named(sequence)))),
+        &|sequence| RequestKind::CrossShard(TxnKind { named: named(sequence), is_transaction: true }),
+        &|sequence| RequestKind::Write(WriteKind::Command(Some(named(sequence)))),
+        &|_| FOLLOWS,
+    ];
+    for (at, kind) in (0_u64..).zip(kinds) {
+        let (source, is_transaction) = (format!("{READS} --{at}{}", " ".repeat(1000)), at < 2);
+        let by_hash = CallHead { sha: Sha::of(source.as_bytes()), read_only: !is_transaction, ..CallHead::default() };
+        let ask = |trio: &mut Trio, sequence: u64, head| {
+            let mut body = call_of(head);
+            if is_transaction {
+                let requests = [&b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n"[..], &std::mem::take(&mut body)].concat();
+                transaction::put(&mut body, std::iter::empty(), &requests);
+            }
+            trio.ask_body(0, &body, Slot::of_key(b"k"), |head| head.kind = kind(2 * at + sequence))
+        };
+        trio.write(0, "1");
+        let refused = ask(&mut trio, 0, by_hash);
+        assert_eq!(trio.refusal(refused), Some(RefusalReason::NoSource), "{at}");
+        // The retry has the same write ID.
+        for (sequence, head) in [(0, CallHead { source: Some(source.as_bytes()), ..by_hash }), (1, by_hash)] {
+            let id = ask(&mut trio, sequence, head);
+            trio.ticks(4);
+            let count = sequence + 2;
+            let expected = if is_transaction { &format!("*2\r\n:{count}\r\n$1\r\n{count}\r\n") } else { "$1\r\n1\r\n" };
+            assert_eq!(trio.reply(id), Some(expected), "{at}: {:?}", trio.refusal(id));
+        }
+    }
+    let sums = [0, 1, 2].map(|node| trio.replica(node).keyspace().unwrap().script_sum());
+    assert_eq!(sums, [sums[0]; 3]);
 }

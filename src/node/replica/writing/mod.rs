@@ -116,7 +116,7 @@ impl Admission {
             return cx.refuse(ticket, RefusalReason::Forgotten);
         }
         let rewritten;
-        let body = if scripts::may_call(kind, body) {
+        let body = if scripts::may_call(kind, body) || scripts::is_read_by_hash(kind, body, cx.turn.spans) {
             // Another replica is about to lead.
             let yields = self.room.room < Room::Enough && self.room.is_elsewhere;
             let shortage = if yields { Err(RefusalReason::Busy) } else { Ok(self.shortage()) };

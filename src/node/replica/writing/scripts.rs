@@ -11,8 +11,8 @@ use crate::node::replica::{AppliedLog, Context};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::transaction::{self, next_request};
-use crate::protocol::resp::request::Args;
-use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, may_have_calls};
+use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, is_read_call, may_have_calls};
 use crate::topology::{LogTime, Term};
 
 /// When a shard's logged sources exceed this size, the next source replaces them all.
@@ -34,6 +34,15 @@ pub fn may_call(kind: &WriteKind, body: &[u8]) -> bool {
         WriteKind::Transaction(_) => may_have_calls(body),
         _ => false,
     }
+}
+
+/// Whether a write is a logged read-only call without its source. It has to go through [`prepare_calls`] too.
+#[inline]
+pub fn is_read_by_hash(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
+    matches!(kind, WriteKind::Command(_))
+        && is_read_call(body)
+        && parse_array(body, spans).is_ok()
+        && CallHead::of(Args::new(body, spans)).is_some_and(|head| head.source.is_none())
 }
 
 /// Logs the long script sources that a write needs. Returns the write's logged form, if that differs: without those sources, and with

@@ -18,6 +18,7 @@ use crate::frontend::routing::route::Place;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Settings, Taken};
+use crate::keyspace::SourcePin;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::Engine;
@@ -82,6 +83,8 @@ pub struct OwnRequest {
     pub(super) wait: Option<WriteId>,
     /// Whether its replica has accepted it, so that it may remain blocked in the log.
     is_held: bool,
+    /// The sources of its script calls. They are pinned in its replica, because a refused request is not retried here.
+    sources: Vec<SourcePin>,
 }
 
 impl ShardMap for OwnReplicas {
@@ -276,6 +279,7 @@ pub struct Sent {
     pub ticket: Ticket,
     bytes: Vec<u8>,
     large: Option<Bytes>,
+    has_callees: bool,
 }
 
 impl Clients {
@@ -346,9 +350,9 @@ impl Clients {
             (true, false) => RequestKind::Write(WriteKind::Command(None)),
             (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
         };
-        let large = request.large.clone();
+        let (large, has_callees) = (request.large.clone(), !request.callees().is_empty());
         let addressed = self.addressed(key, id, kind, serial);
-        Sent { bytes: self.requests.lend(key), large, ..addressed }
+        Sent { bytes: self.requests.lend(key), large, has_callees, ..addressed }
     }
 
     /// A request without a body, addressed to the shard of the request `key`.
@@ -371,7 +375,16 @@ impl Clients {
         };
         let ticket =
             Ticket { connection: NO_CONNECTION, connection_generation: 0, id, client: serial, generation: 0, shard };
-        Sent { head, ticket, bytes: Vec::new(), large: None }
+        Sent { head, ticket, bytes: Vec::new(), large: None, has_callees: false }
+    }
+
+    #[inline(never)]
+    fn pin_sources(&mut self, ticket: Ticket, engine: &Engine) {
+        let keyspace = engine.replica(ticket.shard).and_then(|replica| replica.keyspace());
+        let Some((key, keyspace)) = self.find(ticket).zip(keyspace) else { return };
+        let request = &mut self.requests[key];
+        let pins = request.callees().iter().map(|callee| keyspace.pin_source(callee.sha, Arc::clone(&callee.source)));
+        request.backend.sources = pins.collect();
     }
 
     /// Whether a client still awaits the reply.
@@ -446,6 +459,11 @@ pub fn answer_requests<S>(
             && let Some(replica) = engine.replica(sent.head.shard)
         {
             named.identity.born = replica.status(now, wall).log_time;
+        }
+        if sent.has_callees
+            && let Some(clients) = &mut connections.clients
+        {
+            clients.pin_sources(sent.ticket, engine);
         }
         let body = sent.large.as_deref().unwrap_or(&sent.bytes);
         engine.request(&sent.head, body, sent.ticket, now, wall, connections);
