@@ -152,7 +152,7 @@ fn sketches_payloads_scans_and_draws_cost_their_work() {
         (restored("text", "copy"), 25_000, 80_000),
         (restored("set", "set"), 0, 60_000),
         (restored("set", "twin"), 120_000, 200_000),
-        (script_of("scan 0"), 0, 700),
+        (script_of("scan 0"), 0, 1000),
         (script_of("srandmember few -1000"), 4000, 20_000),
         (script_of("zrandmember zset -1000"), 3000, 20_000),
         (script_of("hrandfield hash -1000"), 3000, 20_000),

@@ -52,6 +52,7 @@ pub struct WaitingRead {
     pub came: Moment,
     pub deadline: Moment,
     /// The source of a script call that must not be refused for lack of it.
+    #[expect(dead_code, reason = "a pin is only held")]
     pub sources: Vec<SourcePin>,
 }
 

@@ -33,10 +33,10 @@ fn many(call: &mut ReadCall<'_>, count: i64, with_values: bool) -> CommandResult
     };
     let (mut random, live) = (call.random(), hash.live_len(call.time.now_ms));
     if count < 0 {
-        check_repeated(hash.heap_bytes(), hash.len(), count.unsigned_abs())?;
         // A draw that hits an expired field is repeated.
         let tries = if draw.live.is_some() { 1 } else { hash.len() / live };
-        meter::charge(meter::of_draws(count.unsigned_abs() as usize * tries, hash.len()))?;
+        meter::charge(meter::of_draws(tries.saturating_mul(count.unsigned_abs() as usize), hash.len()))?;
+        check_repeated(hash.heap_bytes(), hash.len(), count.unsigned_abs())?;
     }
     let wanted = count.unsigned_abs() as usize;
     let total = if count < 0 { wanted } else { wanted.min(live) };

@@ -104,8 +104,8 @@ fn several_of(call: &mut ReadCall<'_>) -> CommandResult {
     };
     let (size, wanted, mut random) = (set.len(), count.unsigned_abs(), call.random());
     if count < 0 {
-        check_repeated(set.heap_bytes(), set.len(), wanted)?;
         meter::charge(meter::of_draws(wanted as usize, size))?;
+        check_repeated(set.heap_bytes(), set.len(), wanted)?;
         call.reply.array(wanted as usize);
         for _ in 0..wanted {
             set.nth(random.below(size)).into_iter().for_each(|member| call.reply.bulk(member));

@@ -30,8 +30,8 @@ fn reply_some(call: &mut ReadCall<'_>, count: i64, with_scores: bool) -> Command
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let member = |rank: usize| set.nth(rank).expect("a rank below the length");
     if count < 0 {
-        check_repeated(set.heap_bytes(), set.len(), count.unsigned_abs())?;
         meter::charge(meter::of_draws(wanted, set.len()))?;
+        check_repeated(set.heap_bytes(), set.len(), count.unsigned_abs())?;
         let drawn = (0..wanted).map(|_| member(random.below(set.len())));
         reply_members(&mut call.reply, drawn, with_scores);
     } else if wanted >= set.len() {
