@@ -82,7 +82,7 @@ impl<B: Backend> Frontend<B> {
             // In a transaction, it runs on the shard of the other requests.
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && may_stray && self.backend.forwards_calls(),
-            is_traced: !in_multi && self.server_state.is_monitored(),
+            is_traced: !in_multi && self.env.server_state.is_monitored(),
             reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
                 && self.backend.offered_level() >= KEYS_READ_FROM,
             may_lock: self.backend.coordinates() == Some(true),
@@ -136,7 +136,7 @@ impl<B: Backend> Frontend<B> {
 
     fn named_function(&mut self, id: ClientId, name: &[u8]) -> Result<Arc<Callee>, NotSent> {
         let function = self.registry.function(name);
-        if function.is_none() || self.registry.is_outdated(&self.server_state.scripts) {
+        if function.is_none() || self.registry.is_outdated(&self.env.server_state.scripts) {
             self.require_lookup(id, &[])?;
         } else {
             self.prefer_fresh(id, &[])?;
@@ -177,7 +177,7 @@ impl<B: Backend> Frontend<B> {
         (head, forecast): (&CallHead<'_>, Forecast),
         callee: &Arc<Callee>,
     ) -> Taken {
-        if self.pause.holds(self.now, || !head.read_only) {
+        if self.pause.holds(self.env.now, || !head.read_only) {
             return self.clients.postpone(id);
         }
         if head.may_move && self.clients.must_drain(id) {
@@ -234,7 +234,7 @@ impl<B: Backend> Frontend<B> {
         request.bytes.clear();
         request.fill_with(call);
         request.answer = Answer::Script(ScriptAnswer::Call(callee));
-        self.stats.reroutes.add(1);
+        self.env.stats.reroutes.add(1);
         self.launch(key, place);
     }
 }

@@ -92,24 +92,24 @@ impl<B: Backend> Frontend<B> {
             write(&mut reply);
             return self.queue_reply(id, &reply);
         }
-        self.stats.answered_here.add(1);
+        self.env.stats.answered_here.add(1);
         self.reply_unless_muted(id, write);
         Taken::Yes
     }
 
     fn known_script(&mut self, sha: Sha) -> Option<Arc<Callee>> {
-        let script = self.registry.script(&self.server_state.scripts, sha)?;
-        script.note_used(self.wall().get());
+        let script = self.registry.script(&self.env.server_state.scripts, sha)?;
+        script.note_used(self.env.wall().get());
         Some(script)
     }
 
     /// Returns the script with this source, compiling and caching it if necessary.
     fn given_script(&mut self, id: ClientId, source: &[u8]) -> Result<Arc<Callee>, NotSent> {
-        if self.registry.is_outdated(&self.server_state.scripts) {
+        if self.registry.is_outdated(&self.env.server_state.scripts) {
             // Its timestamp must be later than this process's own flush.
             self.prefer_fresh(id, &[])?;
         }
-        let (sha, date_ms) = (Sha::of(source), self.server_state.scripts.after_flushes(self.wall().get()));
+        let (sha, date_ms) = (Sha::of(source), self.env.server_state.scripts.after_flushes(self.env.wall().get()));
         if let Some(script) = self.known_script(sha) {
             script.note_given(date_ms);
             return Ok(script);
@@ -118,8 +118,8 @@ impl<B: Backend> Frontend<B> {
         SourceKind::Script.compile(source)?;
         let script = Callee::new(sha, source.into(), flags, Vec::new());
         script.note_given(date_ms);
-        script.note_used(self.wall().get());
-        Ok(self.server_state.scripts.add(script))
+        script.note_used(self.env.wall().get());
+        Ok(self.env.server_state.scripts.add(script))
     }
 
     fn take_exists(&mut self, id: ClientId, args: Args<'_>) -> Result<Taken, NotSent> {
@@ -198,7 +198,7 @@ impl<B: Backend> Frontend<B> {
         match kind {
             ScriptAnswer::Call(callee) => {
                 if is_error(answer) {
-                    self.script_failed(client, answer);
+                    self.guard.script_failed(&self.clients[client], answer, &self.env);
                 }
                 let Some(slot) = read_elsewhere(answer) else { return true };
                 self.call_elsewhere(key, callee, slot);
@@ -216,14 +216,14 @@ impl<B: Backend> Frontend<B> {
             }
             ScriptAnswer::Loaded(sha) => {
                 if answer.strip_prefix(b"-").is_some_and(|error| error.starts_with(TOO_MANY_SCRIPTS.as_bytes())) {
-                    self.server_state.scripts.forget(sha);
+                    self.env.server_state.scripts.forget(sha);
                 }
                 true
             }
             ScriptAnswer::Changed | ScriptAnswer::Flushed => {
-                self.server_state.scripts.note_change();
+                self.env.server_state.scripts.note_change();
                 if matches!(kind, ScriptAnswer::Flushed) && !is_error(answer) {
-                    self.server_state.scripts.clear();
+                    self.env.server_state.scripts.clear();
                 }
                 true
             }

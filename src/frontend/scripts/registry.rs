@@ -24,7 +24,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Succeeds if the view is fresh, or the registry is unreachable. `wanted` is fetched too, since it may have been flushed and reloaded.
     pub(super) fn prefer_fresh(&mut self, id: ClientId, wanted: &[Sha]) -> Result<(), NotSent> {
-        match self.registry.freshness(&self.server_state.scripts, self.now) {
+        match self.registry.freshness(&self.env.server_state.scripts, self.env.now) {
             Freshness::Usable => {}
             Freshness::Aging => self.send_lookup(),
             Freshness::Stale => {
@@ -38,9 +38,9 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn send_lookup(&mut self) {
-        let Some(body) = self.registry.begin(&self.server_state.scripts, self.now) else { return };
+        let Some(body) = self.registry.begin(&self.env.server_state.scripts, self.env.now) else { return };
         let Some(place) = self.backend.place_of(registry_slot()) else {
-            return self.registry.end(&Err(errors::NO_OWNER.into()), &mut self.clients, self.now);
+            return self.registry.end(&Err(errors::NO_OWNER.into()), &mut self.clients, self.env.now);
         };
         let key = self.prepare_internal(body, ScriptAnswer::Lookup);
         self.requests[key].level = ReadLevel::Strong;
@@ -48,9 +48,9 @@ impl<B: Backend> Frontend<B> {
     }
 
     pub(super) fn lookup_answered(&mut self, answer: &[u8]) {
-        let wall_ms = self.wall().get();
-        let result = self.registry.take_answer(answer, &self.server_state.scripts, wall_ms);
-        self.registry.end(&result, &mut self.clients, self.now);
+        let wall_ms = self.env.wall().get();
+        let result = self.registry.take_answer(answer, &self.env.server_state.scripts, wall_ms);
+        self.registry.end(&result, &mut self.clients, self.env.now);
     }
 
     /// Offers the script of a call that is about to be sent or queued, if that is due.
@@ -60,9 +60,9 @@ impl<B: Backend> Frontend<B> {
         if !is_given && !script.is_evictable() || self.backend.offered_level() < SHARING_FROM {
             return;
         }
-        let times = (self.now, self.wall().get());
+        let times = (self.env.now, self.env.wall().get());
         let placeholder = || {
-            let key = self.requests.claim(id, self.now, self.now);
+            let key = self.requests.claim(id, self.env.now, self.env.now);
             (self.requests[key].state, self.requests[key].command) = (State::Scattered, spec.row());
             self.clients[id].enlist(&mut self.requests, key);
             self.requests.id(key)
@@ -74,15 +74,15 @@ impl<B: Backend> Frontend<B> {
 
     fn send_offers(&mut self) {
         let Some(place) = self.backend.place_of(registry_slot()) else { return };
-        let Some(body) = self.offers.next_request(self.now) else { return };
+        let Some(body) = self.offers.next_request(self.env.now) else { return };
         let key = self.prepare_internal(body, ScriptAnswer::Offers);
         self.set_write(key, true);
         self.launch(key, place);
     }
 
     pub(super) fn offers_answered(&mut self, reply: &[u8]) {
-        let wall_ms = self.wall().get();
-        let released = self.offers.answered(reply, self.now, wall_ms);
+        let wall_ms = self.env.wall().get();
+        let released = self.offers.answered(reply, self.env.now, wall_ms);
         self.release_placeholders(released);
         if !self.offers.is_failing() {
             self.send_offers();
@@ -91,10 +91,10 @@ impl<B: Backend> Frontend<B> {
 
     /// Releases overdue replies, and sends the offers for which no reply waits.
     pub(in crate::frontend) fn tick_offers(&mut self) {
-        let released = self.offers.expire(self.now);
+        let released = self.offers.expire(self.env.now);
         self.release_placeholders(released);
         // During shutdown, a new request would delay the exit.
-        if !self.process.is_ending.load(Relaxed) {
+        if !self.env.process.is_ending.load(Relaxed) {
             self.send_offers();
         }
     }

@@ -283,7 +283,12 @@ fn report(node: &Node) -> NodeReport {
         leaders: node.engine.leaders_report(),
         proxies: proxies(node),
         tls: if node.engine.level().is_first() { node.keyring().load().report() } else { node.links.table.report() },
-        users: node.connections.clients.as_ref().map(|clients| clients.process.access.report(now)).unwrap_or_default(),
+        users: node
+            .connections
+            .clients
+            .as_ref()
+            .map(|clients| clients.env.process().access.report(now))
+            .unwrap_or_default(),
         release: Release::own(),
         up_ms: u64::try_from(node.clock.now().since(node.vitals.started).as_millis()).unwrap_or(u64::MAX),
     }

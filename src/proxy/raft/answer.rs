@@ -68,13 +68,13 @@ impl Frontend<RaftShards> {
         self.note_if_slow(key, body.len(), original_request);
         let client = &mut self.clients[client_id];
         if self.requests[key].backend.holds {
-            client.backend.queues.iter_mut().for_each(|queue| queue.pace.progress = self.now);
+            client.backend.queues.iter_mut().for_each(|queue| queue.pace.progress = self.env.now());
         }
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.remove(&mut self.requests, key);
         queue.floor = queue.floor.max(head.index);
-        queue.pace.progress = self.now;
+        queue.pace.progress = self.env.now();
         let request = &self.requests[key];
         if request.write || request.backend.read.strong {
             queue.confirmed_at = queue.confirmed_at.max(request.backend.handed_at);
@@ -124,7 +124,7 @@ impl Frontend<RaftShards> {
     pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let shard = &self.backend.shard_stats[request.shard.at()];
-        shard.latencies(request.class, outcome).record(self.now.since(request.born));
+        shard.latencies(request.class, outcome).record(self.env.now().since(request.born));
         let is_read = !request.write || request.backend.read.logging == Logging::Yes;
         if is_read && matches!(outcome, Outcome::Ok | Outcome::Error) {
             self.count_read(request.shard.at(), request.backend.node);
@@ -137,14 +137,14 @@ impl Frontend<RaftShards> {
             return stats.reads.add(1);
         }
         let names = (it.routing.shards()[shard].name.clone(), it.routing.node(node).name.clone());
-        let stats = self.stats.add_reads(names.0, names.1);
+        let stats = self.env.stats().add_reads(names.0, names.1);
         stats.reads.add(1);
         it.read_stats[shard].push((node, stats));
     }
 
     /// Continues or finishes a request whose parts are all answered.
     pub(super) fn finish_parts(&mut self, whole: RequestKey) {
-        if covering::needs_another_round(&self.requests, whole, self.now) {
+        if covering::needs_another_round(&self.requests, whole, self.env.now()) {
             self.launch_round(whole);
             if self.requests[whole].scatter_mut().missing > 0 {
                 return;
@@ -158,7 +158,7 @@ impl Frontend<RaftShards> {
     /// Handles a replica's reply to a task queue request whose shard has no leader.
     pub(super) fn take_orphan_answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
         let (id, reply) = split_numbered(payload)?;
-        self.backend.orphan_requests.note_reply(id, self.now);
+        self.backend.orphan_requests.note_reply(id, self.env.now());
         let waits = |key: &RequestKey| waits_for_leader(*key, &self.requests, &self.clients, &self.backend.routing);
         let Some(key) = self.requests.find(id).filter(|key| !reply.is_empty() && waits(key)) else {
             return Ok(());
@@ -187,7 +187,7 @@ impl Frontend<RaftShards> {
         let (client_id, shard) = (self.requests[key].client, self.requests[key].shard);
         let client = &mut self.clients[client_id].backend;
         let at = client.queue_at(shard);
-        let verdict = client.queues[at].judge_reply(&mut self.requests, key, reply, self.now);
+        let verdict = client.queues[at].judge_reply(&mut self.requests, key, reply, self.env.now());
         if verdict == Verdict::Valid {
             return false;
         }
@@ -198,7 +198,7 @@ impl Frontend<RaftShards> {
         if verdict == Verdict::Strayed {
             self.prepare_rerun(key);
         } else {
-            self.stats.repeated_behind_strays.add(1);
+            self.env.stats().repeated_behind_strays.add(1);
         }
         self.reopen_queue(client_id, shard);
         true

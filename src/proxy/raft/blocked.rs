@@ -75,13 +75,13 @@ impl Frontend<RaftShards> {
     /// Blocks a client on a request that has not been dispatched yet.
     pub(super) fn wait_for(&mut self, client_id: ClientId, request_key: RequestKey, timeout: Option<Duration>) {
         self.block(request_key);
-        let until = timeout.map(|timeout| self.now + timeout);
+        let until = timeout.map(|timeout| self.env.now() + timeout);
         let id = self.next_write_id(client_id);
         let request = &mut self.requests[request_key];
         // Even `XREAD` waits through the log.
         (request.write, request.backend.kind) = (true, PendingKind::Block);
         request.backend.identity = Some(Identity { id, low: id.sequence, born: LogTime(0) });
-        request.deadline = self.now + FOREVER;
+        request.deadline = self.env.now() + FOREVER;
         let client = &mut self.clients[client_id];
         client.backend.wait = Some(Box::new(Wait { request: request_key, cancel: None, ending: None, until }));
         if let Some(until) = until {
@@ -94,7 +94,7 @@ impl Frontend<RaftShards> {
     fn next_write_id(&mut self, id: ClientId) -> WriteId {
         let client = &mut self.clients[id];
         client.backend.sequence += 1;
-        let session = SessionId(self.settings.session.0.wrapping_add(client.serial.into()));
+        let session = SessionId(self.env.settings().session.0.wrapping_add(client.serial.into()));
         WriteId { session, sequence: client.backend.sequence }
     }
 
@@ -107,7 +107,7 @@ impl Frontend<RaftShards> {
         // A proxy that has stalled first has to notice which of its clients closed meanwhile.
         let client = &mut self.clients[request.client].backend;
         let at = client.queue_at(request.shard);
-        client.queues[at].not_before = client.queues[at].not_before.max(self.now + REFUSAL_PAUSE_MIN);
+        client.queues[at].not_before = client.queues[at].not_before.max(self.env.now() + REFUSAL_PAUSE_MIN);
         match reason {
             // Only a request that was sent before may have been executed.
             RefusalReason::Forgotten if request.backend.hands > 1 => return true,
@@ -145,7 +145,7 @@ impl Frontend<RaftShards> {
     /// Cancels the waits that have timed out.
     pub(super) fn expire_waits(&mut self) {
         while let Some((_, client)) =
-            self.backend.wait_ends.timeouts.first().copied().filter(|(at, ..)| *at <= self.now)
+            self.backend.wait_ends.timeouts.first().copied().filter(|(at, ..)| *at <= self.env.now())
         {
             self.backend.wait_ends.timeouts.pop_first();
             if self.clients.find(client).is_some() {
@@ -155,7 +155,7 @@ impl Frontend<RaftShards> {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Duration> {
-        self.backend.wait_ends.timeouts.first().map(|(at, ..)| at.since(self.now))
+        self.backend.wait_ends.timeouts.first().map(|(at, ..)| at.since(self.env.now()))
     }
 
     /// Asks the shard to cancel a client's wait. The shard's reply to the blocking request then goes to the client.
@@ -181,7 +181,7 @@ impl Frontend<RaftShards> {
             self.count_answer(wait.request, Outcome::Ok);
             return self.finish(wait.request, &reply, None);
         }
-        let deadline = self.now + self.settings.limits.request_deadline;
+        let deadline = self.env.now() + self.env.settings().limits.request_deadline;
         self.requests[wait.request].deadline = deadline;
         // A blocking request always has a key, and gets its write ID before dispatch.
         let (Some(slot), Some(identity)) = (slot, identity) else { return };
@@ -205,7 +205,8 @@ impl Frontend<RaftShards> {
 
     fn claim_cancel(&mut self, id: ClientId, how: CancelHow, slot: Slot, identity: Identity) -> RequestKey {
         self.clients[id].backend.cancels += 1;
-        let request_key = self.requests.claim(id, self.now, self.now + self.settings.limits.request_deadline);
+        let request_key =
+            self.requests.claim(id, self.env.now(), self.env.now() + self.env.settings().limits.request_deadline);
         let request = &mut self.requests[request_key];
         request.answer = Answer::Backend(Supported);
         (request.write, request.selection) = (true, Selection::DEFAULT);
@@ -261,7 +262,7 @@ impl Frontend<RaftShards> {
             cancels.into_iter().for_each(|cancel| self.forget_request(cancel));
         }
         let client = &mut self.clients[id];
-        let unread = client.backend.last_take.take().filter(|take| take.0 > client.output.sent_position());
+        let unread = client.backend.last_take.take().filter(|take| take.0 > client.output().sent_position());
         self.backend.wait_ends.abandoned.extend(unread.map(|take| take.1));
         let abandoned = std::mem::take(&mut self.backend.wait_ends.abandoned);
         abandoned.into_iter().for_each(|gone| self.tell_gone(gone));
@@ -271,7 +272,7 @@ impl Frontend<RaftShards> {
     pub(super) fn tell_gone(&mut self, (shard, slot, identity, how): Abandoned) {
         let shard = self.backend.routing.owner(slot).unwrap_or(shard);
         let cancel = self.claim_cancel(NOBODY, how, slot, identity);
-        self.requests[cancel].deadline = self.now + GONE_PATIENCE;
+        self.requests[cancel].deadline = self.env.now() + GONE_PATIENCE;
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
     }
 
@@ -283,7 +284,7 @@ impl Frontend<RaftShards> {
         let is_grant = reply.starts_with(b":") || reply.starts_with(b"*") && !is_nothing(reply);
         let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && is_grant);
         let client = &mut self.clients[self.requests[key].client];
-        client.backend.last_take = take.map(|take| Box::new((client.output.position() + reply.len() as u64, take)));
+        client.backend.last_take = take.map(|take| Box::new((client.output().position() + reply.len() as u64, take)));
     }
 
     /// The cancel to send when a request is abandoned. Without it, the shard would pop elements that no client receives.
@@ -332,8 +333,8 @@ impl Frontend<RaftShards> {
             Next::Send(parts) => {
                 for part in parts {
                     let Some(wait) = &mut self.clients[id].backend.wait_cross_shard else { return };
-                    let timeout = self.settings.limits.request_deadline;
-                    let key = wait.claim(part, &mut self.requests, &self.backend.routing, timeout, self.now);
+                    let timeout = self.env.settings().limits.request_deadline;
+                    let key = wait.claim(part, &mut self.requests, &self.backend.routing, timeout, self.env.now());
                     self.enter_queue(key);
                 }
             }

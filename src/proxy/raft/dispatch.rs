@@ -66,25 +66,26 @@ impl Frontend<RaftShards> {
                     return;
                 }
                 let logged = queue.decide_logging(&mut self.requests, client.window.depth());
-                self.stats.logged_reads.add(logged);
+                self.env.stats().logged_reads.add(logged);
                 request = &self.requests[key];
             }
             let level = level_of(&self.backend.routing, queue, request);
-            let target = if queue.not_before > self.now {
+            let target = if queue.not_before > self.env.now() {
                 None
             } else {
                 target(&self.backend.routing, queue, request, level, &mut self.backend.rng)
             };
-            let has_room =
-                |n: &NodeIndex| self.backend.links[*n].outbox.waiting_bytes() < self.settings.limits.link_bytes_max;
+            let has_room = |n: &NodeIndex| {
+                self.backend.links[*n].outbox.waiting_bytes() < self.env.settings().limits.link_bytes_max
+            };
             let Some(node) = target.filter(has_room) else {
                 // A backoff is attributed to the refusal that caused it.
-                if queue.not_before <= self.now {
+                if queue.not_before <= self.env.now() {
                     let waited_for = if target.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader };
-                    queue.note_delay(waited_for, request.born, self.now);
+                    queue.note_delay(waited_for, request.born, self.env.now());
                 }
-                if target.is_some_and(|node| self.backend.links[node].flow.is_sending(self.now)) {
-                    queue.pace.note_congestion(request.born, self.now);
+                if target.is_some_and(|node| self.backend.links[node].flow.is_sending(self.env.now())) {
+                    queue.pace.note_congestion(request.born, self.env.now());
                 }
                 if queue.handed == 0 && !queue.listed {
                     queue.listed = true;
@@ -121,9 +122,9 @@ impl Frontend<RaftShards> {
             }
             self.backpressure.remove(&mut client.backlog, request.cost_bytes);
             let log_time = self.backend.routing.shard(queue.shard).log_time;
-            let named = request.name(self.settings.session, &mut self.backend.write_ids, log_time, after);
+            let named = request.name(self.env.settings().session, &mut self.backend.write_ids, log_time, after);
             let sender = if client_id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
-            let head = head(id, sender, request, named, queue, &self.backend.routing, self.now);
+            let head = head(id, sender, request, named, queue, &self.backend.routing, self.env.now());
             request.backend.refused = None;
             let link = self.backend.links.for_output(node);
             link.put_request(&head, &request.bytes, request.large.as_ref());
@@ -140,7 +141,7 @@ impl Frontend<RaftShards> {
         let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
         let client = &self.clients[client_id];
         if is_exempt
-            || self.backpressure.has_output_room(client, self.now)
+            || self.backpressure.has_output_room(client, self.env.now())
                 && pacing::is_in_window(client, request.shard, &self.requests)
         {
             return false;
@@ -148,7 +149,7 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[client_id];
         let queue = &mut client.backend.queues[at];
         if queue.handed == 0 {
-            queue.pace.progress = self.now;
+            queue.pace.progress = self.env.now();
             if !std::mem::replace(&mut queue.listed, true) {
                 self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
             }
@@ -161,7 +162,8 @@ impl Frontend<RaftShards> {
         let request = &self.requests[listener];
         let (node, client) = (request.backend.node, &mut self.clients[request.client]);
         let at = client.backend.queue_at(request.shard);
-        let head = head(0, client.serial, request, None, &client.backend.queues[at], &self.backend.routing, self.now);
+        let head =
+            head(0, client.serial, request, None, &client.backend.queues[at], &self.backend.routing, self.env.now());
         self.backend.links.for_output(node).put_request(&head, &[], None);
     }
 
@@ -179,7 +181,7 @@ impl Frontend<RaftShards> {
     pub(super) fn take_refusal(&mut self, node: NodeIndex, refusal: Refusal) {
         let Some(key) = self.requests.find(refusal.id).filter(|k| self.is_handed_to(*k, node)) else { return };
         self.came_back(key);
-        self.stats.retries(refusal.reason).add(1);
+        self.env.stats().retries(refusal.reason).add(1);
         let request = &mut self.requests[key];
         request.backend.refused = Some(refusal.reason);
         let (client_id, shard, write) = (request.client, request.shard, request.write);
@@ -211,17 +213,17 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let is_full = refusal.reason == RefusalReason::DiskFull && !request.backend.maybe_taken;
         if refusal.reason == RefusalReason::Backpressure {
-            queue.pace.note_congestion(request.born, self.now);
+            queue.pace.note_congestion(request.born, self.env.now());
         }
         if refusal.reason != RefusalReason::Superseded && !goes_on && !is_full {
             queue.pace.refusals += 1;
             let pause = pause_after(refusal.reason, queue.pace.refusals, write);
-            queue.not_before = queue.not_before.max(self.now + pause);
+            queue.not_before = queue.not_before.max(self.env.now() + pause);
         }
         // If the node is still the leader, it was only too slow to commit.
         let is_slow = refusal.reason == RefusalReason::Unknown && self.backend.routing.leader_node(shard) == Some(node);
         if let Some(waited_for) = if is_slow { Some(WaitedFor::BusyShard) } else { delay::of_refusal(refusal.reason) } {
-            queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.now));
+            queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.env.now()));
         }
         let is_late = refusal.reason.is_timeout() && !self.has_time_left(key);
         let request = &self.requests[key];
@@ -250,7 +252,7 @@ impl Frontend<RaftShards> {
 
     /// Extends the deadlines of all queued requests.
     pub(super) fn extend_deadlines(&mut self) {
-        let soon = self.now + self.settings.limits.request_deadline;
+        let soon = self.env.now() + self.env.settings().limits.request_deadline;
         let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::Handed);
         for key in self.requests.select(|request| request.deadline < soon && is_queued(request)) {
             self.extend_deadline(key);
@@ -260,14 +262,14 @@ impl Frontend<RaftShards> {
     fn extend_deadline(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         let queues = &mut self.clients[request.client].backend.queues;
-        pacing::extend_deadline(request, queues, &self.backend.links, &self.settings.limits, self.now);
+        pacing::extend_deadline(request, queues, &self.backend.links, &self.env.settings().limits, self.env.now());
     }
 
     /// Whether a request that timed out on its node has had its deadline extended since.
     fn has_time_left(&mut self, key: RequestKey) -> bool {
         self.extend_deadline(key);
         let request = &mut self.requests[key];
-        std::mem::take(&mut request.backend.is_extended) && self.now < request.deadline
+        std::mem::take(&mut request.backend.is_extended) && self.env.now() < request.deadline
     }
 
     /// Handles a node that stopped responding. A slow read may be the cause, so a read that has stalled two nodes is not sent to a third.
@@ -352,7 +354,7 @@ impl Frontend<RaftShards> {
             let request = &self.requests[key];
             let is_up = self.backend.routing.node(request.backend.node).up;
             let waited_for = if is_up { WaitedFor::Leader } else { WaitedFor::SilentNode };
-            client.backend.queues[at].note_delay(waited_for, request.born, self.now);
+            client.backend.queues[at].note_delay(waited_for, request.born, self.env.now());
             queues.push((client_id, shard));
         }
         queues.sort_unstable();
@@ -419,7 +421,7 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let has_leader = self.backend.routing.leader_node(request.shard).is_some();
         let client = &self.clients[request.client];
-        let cause = delay::cause_of_failure(request, &client.backend, &self.backend.routing, self.now);
+        let cause = delay::cause_of_failure(request, &client.backend, &self.backend.routing, self.env.now());
         let text = failure_text(outcome, request, has_leader, cause);
         self.backend.shard_stats[request.shard.at()].failed.add(1);
         self.note_if_slow(key, 0, original_request);
@@ -457,7 +459,7 @@ impl Frontend<RaftShards> {
     }
 
     pub(super) fn expire_requests(&mut self) {
-        let (now, grace) = (self.now, ANSWER_GRACE + self.backend.links.round_trip());
+        let (now, grace) = (self.env.now(), ANSWER_GRACE + self.backend.links.round_trip());
         let overdue = self.requests.select(|f| match f.state {
             State::Waiting | State::Refused => now >= f.deadline,
             State::Handed => now >= f.deadline + grace,
@@ -495,8 +497,9 @@ impl Frontend<RaftShards> {
             return false;
         }
         let (link, due) = (&self.backend.links[request.backend.node], request.deadline + ANSWER_GRACE);
-        let is_arriving = |(id, bytes)| id == self.requests.id(key) && self.now < due + deadlines::for_bytes(bytes);
-        link.flow.may_bring(due, self.now) || link.coming().is_some_and(is_arriving)
+        let is_arriving =
+            |(id, bytes)| id == self.requests.id(key) && self.env.now() < due + deadlines::for_bytes(bytes);
+        link.flow.may_bring(due, self.env.now()) || link.coming().is_some_and(is_arriving)
     }
 
     pub(super) fn is_handed_to(&self, key: RequestKey, node: NodeIndex) -> bool {

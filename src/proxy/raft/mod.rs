@@ -101,6 +101,8 @@ pub struct RaftShards {
     orphan_requests: orphans::OrphanRequests,
     /// The request count at the last tick, and the time of the last activity.
     activity: (u64, Moment),
+    /// Whether `settle` has work to do.
+    recheck: bool,
 }
 
 impl ShardMap for RaftShards {
@@ -201,6 +203,7 @@ impl Backend for RaftShards {
             wait_ends: blocked::WaitEnds::default(),
             orphan_requests: orphans::OrphanRequests::default(),
             activity: (0, now),
+            recheck: false,
         }
     }
 
@@ -302,12 +305,12 @@ impl Backend for RaftShards {
 
     fn has_unsent_grant(frontend: &RaftFrontend, client: ClientId) -> bool {
         let client = &frontend.clients[client];
-        client.backend.last_take.as_ref().is_some_and(|take| take.0 > client.output.sent_position())
+        client.backend.last_take.as_ref().is_some_and(|take| take.0 > client.output().sent_position())
     }
 
     fn waited_for(frontend: &RaftFrontend, request: &Request, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
         let (client, routing) = (&frontend.clients[request.client], &frontend.backend.routing);
-        let cause = delay::cause_of_slowness(request, reply_bytes, &client.backend, routing, frontend.now);
+        let cause = delay::cause_of_slowness(request, reply_bytes, &client.backend, routing, frontend.env.now());
         (cause, Some(frontend.backend.shard_name(request.shard).clone()))
     }
 
@@ -321,8 +324,13 @@ impl Backend for RaftShards {
         frontend.stop_listening(client);
     }
 
+    #[inline]
+    fn has_deferred_work(&self) -> bool {
+        self.recheck
+    }
+
     fn settle(frontend: &mut RaftFrontend) {
-        if std::mem::take(&mut frontend.recheck) {
+        if std::mem::take(&mut frontend.backend.recheck) {
             frontend.follow_leaders();
             frontend.review_pubsub();
             frontend.retry_queues();
@@ -331,24 +339,24 @@ impl Backend for RaftShards {
 
     /// Sends heartbeats, reconnects, and ends waits that have timed out.
     fn tick(frontend: &mut RaftFrontend) {
-        let requests = frontend.stats.requests.get();
+        let requests = frontend.env.stats().requests.get();
         if frontend.requests.used() > 0 || requests != frontend.backend.activity.0 {
-            frontend.backend.activity = (requests, frontend.now);
+            frontend.backend.activity = (requests, frontend.env.now());
         }
-        let rests = frontend.backend.is_idle(&frontend.requests, frontend.now);
+        let rests = frontend.backend.is_idle(&frontend.requests, frontend.env.now());
         frontend.backend.links.iter_mut().for_each(|link| link.health.rest(rests));
         frontend.tick_nodes();
         frontend.backend.offer_level();
         frontend.expire_waits();
         frontend.review_pubsub();
-        frontend.recheck |= !frontend.backend.listed.is_empty();
+        frontend.backend.recheck |= !frontend.backend.listed.is_empty();
     }
 
     fn expire(frontend: &mut RaftFrontend) {
         frontend.extend_deadlines();
         frontend.expire_requests();
         let RaftShards { orphan_requests, routing, links, rng, .. } = &mut frontend.backend;
-        orphan_requests.send(&frontend.requests, &frontend.clients, routing, links, rng, frontend.now);
+        orphan_requests.send(&frontend.requests, &frontend.clients, routing, links, rng, frontend.env.now());
         let level = frontend.backend.level();
         frontend.reporter().send_changes(level);
         frontend.backend.forward_load();
@@ -360,7 +368,7 @@ impl Backend for RaftShards {
             || frontend.backend.links.iter().any(|link| !link.health.is_up());
         match is_waiting {
             true => TickRate::Fast,
-            false if frontend.backend.is_idle(&frontend.requests, frontend.now) => TickRate::Idle,
+            false if frontend.backend.is_idle(&frontend.requests, frontend.env.now()) => TickRate::Idle,
             false => TickRate::Normal,
         }
     }

@@ -90,7 +90,7 @@ impl Flow {
 /// For a client whose window is overfull, whether its next request for a shard is among the oldest ones. Replies are sent in order, so
 /// only those are worth dispatching.
 pub fn is_in_window(client: &Client<RaftShards>, shard: ShardIndex, requests: &Requests) -> bool {
-    let oldest = std::iter::successors(client.first.some(), |key| requests[*key].next.some());
+    let oldest = std::iter::successors(client.oldest(), |key| requests[*key].next.some());
     oldest.take(client.window.depth() as usize).any(|key| waits_for(requests, key, shard))
 }
 

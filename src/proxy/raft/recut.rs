@@ -94,7 +94,7 @@ impl Frontend<RaftShards> {
         } else {
             client.backend.queues[at].put(&mut self.requests, part_key);
             queues.push(to);
-            self.stats.reroutes.add(1);
+            self.env.stats().reroutes.add(1);
         }
     }
 

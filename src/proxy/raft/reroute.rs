@@ -70,8 +70,8 @@ impl Frontend<RaftShards> {
         if heard == Heard::Known {
             return false;
         }
-        self.stats.moves_learned.add(1);
-        self.recheck = true;
+        self.env.stats().moves_learned.add(1);
+        self.backend.recheck = true;
         self.count_new_shards();
         if heard == Heard::Rumour {
             self.backend.links.nodes().for_each(|node| self.ask_at_once(node));
@@ -241,7 +241,7 @@ impl Frontend<RaftShards> {
         self.requests[key].backend.holds = true;
         let client = &mut self.clients[self.requests[key].client];
         client.backend.held += 1;
-        client.awaited += 1;
+        client.begin_await();
         client.backend.settled_at = u64::MAX;
     }
 
@@ -251,13 +251,13 @@ impl Frontend<RaftShards> {
         let client_id = self.requests[key].client;
         let client = &mut self.clients[client_id];
         client.backend.held -= 1;
-        client.awaited -= 1;
+        client.end_await();
         client.backend.settled_at = u64::MAX;
         for queue in client.backend.queues.iter_mut().filter(|queue| queue.waiting().is_some() && !queue.listed) {
             queue.listed = true;
             self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
         }
-        self.recheck = true;
+        self.backend.recheck = true;
     }
 
     fn place_of(&self, key: RequestKey) -> Place {
@@ -307,7 +307,7 @@ impl Frontend<RaftShards> {
         }
         queue.put(&mut self.requests, key);
         queues.push(to);
-        self.stats.reroutes.add(1);
+        self.env.stats().reroutes.add(1);
     }
 
     /// Converts a blocked client's wait into a cross-shard wait, because its keys now span several shards.
@@ -326,13 +326,13 @@ impl Frontend<RaftShards> {
 
     /// Fails a request whose keys now span several shards.
     fn answer_parted(&mut self, key: RequestKey) {
-        self.stats.cross_slot.add(1);
+        self.env.stats().cross_slot.add(1);
         // If it still waited on one of them, it would pop an element that no client receives.
         let gone = self.given_up_wait(key);
         let request = &self.requests[key];
         let is_transaction = request.is_transaction();
         let stats = &self.backend.shard_stats[request.shard.at()];
-        stats.latencies(request.class, Outcome::Error).record(self.now.since(request.born));
+        stats.latencies(request.class, Outcome::Error).record(self.env.now().since(request.born));
         self.leave_queue(key);
         self.release_write_id(key);
         let mut reply = Vec::new();

@@ -55,7 +55,7 @@ impl Frontend<RaftShards> {
                 self.block(request);
                 self.wait_cross_shard(
                     request,
-                    timeout.map(|timeout| self.now + timeout),
+                    timeout.map(|timeout| self.env.now() + timeout),
                     (!spec.may_wait(args)).then_some(CancelHow::Timeout),
                 );
                 return Taken::Yes;
@@ -109,7 +109,7 @@ impl Frontend<RaftShards> {
 
     /// Runs a key-counting command on all shards as a part of another request, with a short deadline.
     pub(super) fn count_keys(&mut self, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        let cover = Cover::new(spec, command, self.now + COUNT_DEADLINE + self.backend.links.round_trip() * 3);
+        let cover = Cover::new(spec, command, self.env.now() + COUNT_DEADLINE + self.backend.links.round_trip() * 3);
         self.requests[whole].backend.cover = Some(Box::new(cover));
         self.launch_round(whole);
     }
@@ -132,8 +132,8 @@ impl Frontend<RaftShards> {
     pub(super) fn await_roster(&mut self, id: ClientId) -> Option<Taken> {
         // Wait until the feature level is known, because a client that is refused does not retry.
         let Some(is_offered) = self.backend.offers(ROSTER_FROM) else { return Some(self.refuse_without_owner(id)) };
-        let shares = is_offered && self.server_state.cluster.shared_endpoint().is_some();
-        if !shares || roster::refresh(&mut self.backend.links, &self.backend.routing, self.now) {
+        let shares = is_offered && self.env.server_state().cluster.shared_endpoint().is_some();
+        if !shares || roster::refresh(&mut self.backend.links, &self.backend.routing, self.env.now()) {
             return None;
         }
         self.postpone_within(id, roster::TIMEOUT + self.backend.links.round_trip())
@@ -142,7 +142,7 @@ impl Frontend<RaftShards> {
     /// Makes a connection command wait for the nodes if it concerns memory. Returns `None` if it can be answered now.
     pub(super) fn await_memory(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
         let poll = self.clients[id].backend.memory_poll.take();
-        let request = MemoryRequest::of(spec, args, &self.server_state.parameters)?;
+        let request = MemoryRequest::of(spec, args, &self.env.server_state().parameters)?;
         let (level, RaftShards { catalog, routing, links, .. }) = (self.backend.level(), &mut self.backend);
         if level.is_first() {
             // A catalog with a higher feature level may be about to arrive, such as just after the proxy starts.
@@ -150,9 +150,14 @@ impl Frontend<RaftShards> {
             let timeout = memory::TIMEOUT + links.round_trip() * 2;
             return if spec.id == CommandId::Config && is_behind { self.postpone_within(id, timeout) } else { None };
         }
-        let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, self.now)) {
+        let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, self.env.now())) {
             None if self.clients.must_drain(id) => return Some(Taken::Later),
-            None => MemoryPoll::send(None, self.now + self.settings.limits.request_deadline, links, self.now),
+            None => MemoryPoll::send(
+                None,
+                self.env.now() + self.env.settings().limits.request_deadline,
+                links,
+                self.env.now(),
+            ),
             Some(Ok(next)) => next?,
             Some(Err(error)) => return Some(self.refuse_known(id, &error)),
         };
@@ -162,8 +167,8 @@ impl Frontend<RaftShards> {
 
     /// Postpones a client's request, unless it has already waited for `timeout`.
     fn postpone_within(&mut self, id: ClientId, timeout: Duration) -> Option<Taken> {
-        let since = *self.clients[id].waits_since.get_or_insert(self.now);
-        (self.now.since(since) < timeout).then(|| self.clients.postpone(id))
+        let since = self.clients[id].wait_start(self.env.now());
+        (self.env.now().since(since) < timeout).then(|| self.clients.postpone(id))
     }
 
     /// Appends a request to its queue, and dispatches it if possible.

@@ -57,6 +57,8 @@ pub struct OwnReplicas {
     awaiting_facts: Vec<ClientRef>,
     facts: Option<NodeFacts>,
     pub(super) waits: OwnWaits,
+    /// Whether `settle` has work to do.
+    recheck: bool,
 }
 
 /// Node-wide statistics for `INFO` and `WAIT`.
@@ -217,7 +219,7 @@ impl Backend for OwnReplicas {
     }
 
     fn end_wait(frontend: &mut Clients, client: ClientId, how: CancelHow) {
-        frontend.clients[client].blocked.into_iter().for_each(|key| frontend.end_wait_now(key, how));
+        frontend.clients[client].blocked().into_iter().for_each(|key| frontend.end_wait_now(key, how));
     }
 
     fn waited_for(frontend: &Clients, request: &Request<Self>, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
@@ -235,12 +237,17 @@ impl Backend for OwnReplicas {
     fn output_sent(frontend: &mut Clients, client: ClientId) {
         if frontend.clients[client].backend.resume() {
             frontend.backend.due.push(client);
-            frontend.recheck = true;
+            frontend.backend.recheck = true;
         }
     }
 
+    #[inline]
+    fn has_deferred_work(&self) -> bool {
+        self.recheck
+    }
+
     fn settle(frontend: &mut Clients) {
-        frontend.recheck = false;
+        frontend.backend.recheck = false;
     }
 
     fn tick(frontend: &mut Clients) {
@@ -326,7 +333,7 @@ impl Clients {
         // The client may have gone.
         let client = self.clients.get(client_id)?;
         let is_unbounded = self.requests[client.backend.front()?].has_unbounded_reply();
-        let has_output_room = self.backpressure.has_output_room(client, self.now);
+        let has_output_room = self.backpressure.has_output_room(client, self.env.now());
         let client = &mut self.clients[client_id];
         if client.backend.pauses(is_unbounded, &client.window, has_output_room) {
             return None;

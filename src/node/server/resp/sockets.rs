@@ -120,7 +120,7 @@ fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRef {
     clients.at(clock.now());
     node.sockets.meter.get_or_insert_with(|| {
         let (name, run_id) = (node.name.to_string(), format!("{:032x}", Entropy::system().next_u128()));
-        Box::new(LoadMeter::new(name, run_id, Arc::clone(&clients.process), Arc::clone(server_state)))
+        Box::new(LoadMeter::new(name, run_id, Arc::clone(clients.env.process()), Arc::clone(server_state)))
     });
     node.sockets.opened += 1;
     let serial = node.sockets.opened;

@@ -146,7 +146,7 @@ fn a_client_that_waits_for_replicas_is_answered_after_its_writes() {
 fn what_is_set_for_the_node_is_set_after_what_came_before() {
     let mut port = Port::new(&["a"]);
     let sent = port.say("SET k 1\r\nCONFIG SET maxmemory 1\r\n");
-    let taken = |port: &Port| port.connections.clients.as_ref().unwrap().stats.requests.get();
+    let taken = |port: &Port| port.connections.clients.as_ref().unwrap().env.stats().requests.get();
     assert_eq!((sent.len(), taken(&port)), (1, 1), "else the limit would be that of the write before it");
     port.answer(&sent[0], 1, "+OK\r\n");
     assert!(port.sent().is_empty());

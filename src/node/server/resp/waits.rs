@@ -43,10 +43,12 @@ impl Clients {
         let waits = &mut self.backend.waits;
         waits.sequence += 1;
         // Each client is a session of its own, as at a proxy.
-        let session = SessionId(self.settings.session.0.wrapping_add(self.clients[client].serial.into()));
+        let session = SessionId(self.env.settings().session.0.wrapping_add(self.clients[client].serial.into()));
         let request = &mut self.requests[key];
         (request.write, request.backend.wait) = (true, Some(WriteId { session, sequence: waits.sequence }));
-        waits.endings.extend(timeout.map(|timeout| (self.requests.id(key), (self.now + timeout, CancelHow::Timeout))));
+        waits
+            .endings
+            .extend(timeout.map(|timeout| (self.requests.id(key), (self.env.now() + timeout, CancelHow::Timeout))));
         self.launch(key, place);
         Taken::Yes
     }
@@ -57,7 +59,7 @@ impl Clients {
     }
 
     pub(super) fn end_wait_now(&mut self, key: RequestKey, how: CancelHow) {
-        self.backend.waits.endings.insert(self.requests.id(key), (self.now, how));
+        self.backend.waits.endings.insert(self.requests.id(key), (self.env.now(), how));
         self.find_due_waits();
     }
 
@@ -79,10 +81,10 @@ impl Clients {
 
     pub(super) fn find_due_waits(&mut self) {
         let OwnWaits { endings, due, .. } = &mut self.backend.waits;
-        for (id, (at, how)) in endings.iter_mut().filter(|(_, (at, _))| *at <= self.now) {
+        for (id, (at, how)) in endings.iter_mut().filter(|(_, (at, _))| *at <= self.env.now()) {
             // A request that is queued behind its client's reads has not reached its shard yet.
             if self.requests.find(*id).is_some_and(|key| self.requests[key].state == State::Handed) {
-                *at = self.now + REPEAT;
+                *at = self.env.now() + REPEAT;
                 due.push((*id, *how));
             }
         }

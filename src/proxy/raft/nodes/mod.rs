@@ -120,7 +120,7 @@ impl Frontend<RaftShards> {
         self.count_new_shards();
         self.follow(changes);
         self.follow_users(catalog.version, || catalog.users());
-        self.recheck = true;
+        self.backend.recheck = true;
         self.clients.wake_postponed();
         self.actions.push(Action::CatalogLearned(catalog.clone()));
     }
@@ -145,7 +145,7 @@ impl Frontend<RaftShards> {
                 self.backend.shown.push(false);
             }
             if shard.standing != Standing::Unconfirmed && !std::mem::replace(&mut self.backend.shown[at], true) {
-                self.backend.shard_stats[at] = self.stats.add_shard(shard.name.clone());
+                self.backend.shard_stats[at] = self.env.stats().add_shard(shard.name.clone());
             }
         }
     }
@@ -154,8 +154,10 @@ impl Frontend<RaftShards> {
         for change in changes {
             match change {
                 NodeChange::Added(node) if node.at() == self.backend.links.nodes().len() => {
-                    self.backend.links.push(Link::new(Health::new(self.settings.health, self.now)));
-                    self.backend.node_stats.push(self.stats.add_node(self.backend.routing.node(node).name.clone()));
+                    self.backend.links.push(Link::new(Health::new(self.env.settings().health, self.env.now())));
+                    self.backend
+                        .node_stats
+                        .push(self.env.stats().add_node(self.backend.routing.node(node).name.clone()));
                 }
                 NodeChange::Added(node) => self.leave(node),
                 NodeChange::Moved(node) if self.backend.links[node].is_open() => self.probe_address(node),
@@ -175,7 +177,7 @@ impl Frontend<RaftShards> {
     /// Probes a node's accepted address if it is connected at another one.
     fn probe_address(&mut self, node: NodeIndex) {
         let (route, link) = (self.backend.routing.node(node), &mut self.backend.links[node]);
-        if link.is_open() && !link.leaving && link.address.start_probe(&route.addr, self.now) {
+        if link.is_open() && !link.leaving && link.address.start_probe(&route.addr, self.env.now()) {
             let (name, addr) = (route.name.clone(), route.addr.clone());
             let target = Target { incarnation: self.backend.incarnation(node), ..Target::at(name, addr) };
             self.actions.push(Action::Probe(node, Box::new(target), self.backend.routing.cluster()));
@@ -212,7 +214,7 @@ impl Frontend<RaftShards> {
 
     fn leave(&mut self, node: NodeIndex) {
         self.give_up_link(node, &LinkError::Moved);
-        self.backend.links[node].health.moved(self.now);
+        self.backend.links[node].health.moved(self.env.now());
         self.backend.links[node].address.reset();
     }
 
@@ -221,7 +223,7 @@ impl Frontend<RaftShards> {
         let hello = Hello {
             role: PeerRole::Proxy,
             cluster: self.backend.routing.cluster(),
-            name: self.settings.name.clone(),
+            name: self.env.settings().name.clone(),
             incarnation: None,
             to: Some(self.backend.routing.node(node).name.clone()),
             release: Release::own(),
@@ -265,7 +267,7 @@ impl Frontend<RaftShards> {
         }
         let link = &mut self.backend.links[node];
         link.reset();
-        link.health.disconnected(self.now, jitter);
+        link.health.disconnected(self.env.now(), jitter);
     }
 
     fn give_up_link(&mut self, node: NodeIndex, reason: &LinkError) {
@@ -278,7 +280,7 @@ impl Frontend<RaftShards> {
         if self.backend.links[node].stage == Stage::Closed {
             return;
         }
-        self.backend.links[node].health.heard(self.now);
+        self.backend.links[node].health.heard(self.env.now());
         let mut kept = self.backend.links[node].take_input();
         let taken = if kept.is_empty() {
             self.take_frames(node, bytes)
@@ -297,7 +299,7 @@ impl Frontend<RaftShards> {
                 debug_assert!(rest.len() < FRAME_BYTES_MAX);
                 let link = &mut self.backend.links[node];
                 if !rest.is_empty() {
-                    link.flow.note_received(self.now);
+                    link.flow.note_received(self.env.now());
                 }
                 link.keep_input(rest);
             }
@@ -320,8 +322,8 @@ impl Frontend<RaftShards> {
         if frame.kind.is_urgent() || (!frame.more && !link.is_cut()) {
             return self.take_message(node, frame.kind, frame.payload, None);
         }
-        link.flow.note_received(self.now);
-        let Some(whole) = link.gather(frame, self.settings.limits.reply_bytes_max)? else { return Ok(()) };
+        link.flow.note_received(self.env.now());
+        let Some(whole) = link.gather(frame, self.env.settings().limits.reply_bytes_max)? else { return Ok(()) };
         self.take_message(node, frame.kind, &whole, Some(&whole))
     }
 
@@ -360,7 +362,7 @@ impl Frontend<RaftShards> {
             Kind::Messages if open => self.take_from_hub(node, payload)?,
             Kind::Orphan if open => self.take_orphan_answer(payload)?,
             Kind::Roster if open => {
-                self.backend.links[node].roster.receive(payload, self.now)?;
+                self.backend.links[node].roster.receive(payload, self.env.now())?;
                 self.clients.wake_postponed();
             }
             Kind::Catalog if open => self.take_catalog(node, payload)?,
@@ -395,10 +397,10 @@ impl Frontend<RaftShards> {
         if link.health.failures() > 0 {
             info!(node = %welcome.node, failures = link.health.failures(), "node connection is back");
         }
-        link.health.connected(self.now);
+        link.health.connected(self.env.now());
         self.backend.routing.node_mut(node).up = true;
         self.backend.node_stats[node.at()].up.set(1);
-        self.recheck = true;
+        self.backend.recheck = true;
         self.reporter().send_to(node);
         self.greet_hub(node);
         self.tick_node(node);
@@ -407,7 +409,7 @@ impl Frontend<RaftShards> {
 
     fn take_status(&mut self, node: NodeIndex, status: &NodeStatus) {
         let link = &mut self.backend.links[node];
-        link.health.answered(status.sequence, self.now);
+        link.health.answered(status.sequence, self.env.now());
         link.flow.note_status(status.sequence);
         if let Some(round_trip) = link.health.round_trip() {
             self.backend.node_stats[node.at()].round_trip_us.set(round_trip.as_micros() as u64);
@@ -421,7 +423,7 @@ impl Frontend<RaftShards> {
             return;
         }
         // A status omits what is unchanged. If the routing table may have diverged since the last merge, merge all of it again.
-        self.recheck |= if link.merged_at.replace(doubts) == Some(doubts) {
+        self.backend.recheck |= if link.merged_at.replace(doubts) == Some(doubts) {
             self.backend.routing.merge_status(node, link.last_status.replicas_of(status))
         } else {
             self.backend.routing.merge_status(node, link.last_status.replicas())
@@ -432,10 +434,10 @@ impl Frontend<RaftShards> {
     pub(super) fn compare_revisions(&mut self, node: NodeIndex, theirs: Revision) {
         let ours = self.backend.routing.revision();
         if theirs > ours {
-            if self.backend.catalog_fetch.start(node, self.now) {
+            if self.backend.catalog_fetch.start(node, self.env.now()) {
                 self.ask_at_once(node);
             }
-        } else if self.backend.links[node].catalog_push.start(theirs, ours, self.settings.seed, self.now) {
+        } else if self.backend.links[node].catalog_push.start(theirs, ours, self.env.settings().seed, self.env.now()) {
             self.backend.links.send(node, |out| put_numbered(out, Kind::Catalog, ours.0, &self.backend.catalog_json));
         }
     }
@@ -456,7 +458,7 @@ impl Frontend<RaftShards> {
 
     /// Sends a node its next heartbeat early.
     pub(super) fn ask_at_once(&mut self, node: NodeIndex) {
-        self.backend.links[node].health.hurry(self.now);
+        self.backend.links[node].health.hurry(self.env.now());
         self.tick_node(node);
     }
 
@@ -472,7 +474,7 @@ impl Frontend<RaftShards> {
             return;
         }
         self.probe_address(node);
-        let due = self.backend.links[node].health.due(self.now);
+        let due = self.backend.links[node].health.due(self.env.now());
         match due {
             Due::Nothing => {}
             Due::Connect => {
@@ -488,7 +490,7 @@ impl Frontend<RaftShards> {
                 let revision = self.backend.catalog_fetch.heartbeat_revision(node, self.backend.routing.revision());
                 let link = self.backend.links.for_output(node);
                 Heartbeat { sequence, revision, known: link.last_status.version() }.put(&mut frame);
-                link.flow.note_heartbeat(sequence, self.now);
+                link.flow.note_heartbeat(sequence, self.env.now());
                 link.outbox.put_urgent(&frame);
             }
         }
@@ -501,13 +503,14 @@ impl Frontend<RaftShards> {
     /// Whether an unresponsive node may just be busy with large requests.
     fn is_at_work(&self, node: NodeIndex) -> bool {
         let bytes: usize = self.handed_to(node).into_iter().map(|key| self.requests[key].body().len()).sum();
-        self.backend.links[node].health.overdue(self.now) < Duration::from_millis((bytes / WORK_BYTES_PER_MS) as u64)
+        self.backend.links[node].health.overdue(self.env.now())
+            < Duration::from_millis((bytes / WORK_BYTES_PER_MS) as u64)
     }
 
     pub(super) fn reporter(&mut self) -> Reporter<'_> {
-        let (name, process, server_state) = (&self.settings.name, &self.process, &self.server_state);
+        let (name, process, server_state) = (&self.env.settings().name, self.env.process(), self.env.server_state());
         let RaftShards { last_report: last, links, offered, .. } = &mut self.backend;
-        Reporter { last, links, name, process, server_state, offered: *offered, now: self.now }
+        Reporter { last, links, name, process, server_state, offered: *offered, now: self.env.now() }
     }
 
     /// Reports to all nodes that this proxy is shutting down on request.
@@ -552,7 +555,7 @@ impl Frontend<RaftShards> {
         let link = &mut self.backend.links[node];
         link.outbox.advance(count);
         if !link.outbox.is_empty() && count > 0 {
-            link.flow.note_sent(self.now);
+            link.flow.note_sent(self.env.now());
         }
     }
 }

@@ -65,7 +65,7 @@ impl Barriers {
         // A client without queues has never sent a request to a shard.
         let needs_sync = unsubscribes && can_receive_own_messages(&client.session) && !client.backend.queues.is_empty();
         // The change before this one has waited for all that came earlier.
-        let pending = client.last.some().map(|last| &requests[last]).filter(|it| it.state == State::Scattered);
+        let pending = client.newest().map(|last| &requests[last]).filter(|it| it.state == State::Scattered);
         let follows = |changes: [CommandId; 3]| pending.is_some_and(|it| changes.contains(&it.command.id()));
         if !ends_all && (follows(UNSUBSCRIBES) || follows(SUBSCRIBES) && !needs_sync) {
             return None;

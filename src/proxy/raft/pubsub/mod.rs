@@ -114,15 +114,15 @@ impl Frontend<RaftShards> {
 
     fn edit_topics(&mut self, id: ClientId, edit: impl FnOnce(&mut Subscriber<'_>, &mut Session)) {
         let RaftShards { pubsub, links, .. } = &mut self.backend;
-        edit(&mut pubsub.subscriptions.of(id, links, self.now), &mut self.clients[id].session);
-        pubsub.report(&self.stats);
+        edit(&mut pubsub.subscriptions.of(id, links, self.env.now()), &mut self.clients[id].session);
+        pubsub.report(self.env.stats());
     }
 
     fn follow_tracking(&mut self, id: ClientId) {
         self.edit_topics(id, |topics, session| topics.follow_tracking(session));
         if self.backend.pubsub.subscriptions.topics().listener_count(TopicKind::Reads) == 0 {
             self.backend.pubsub.tracked.clear();
-            self.backend.pubsub.report(&self.stats);
+            self.backend.pubsub.report(self.env.stats());
         }
     }
 
@@ -151,7 +151,7 @@ impl Frontend<RaftShards> {
             return self.reject(id, &error);
         }
         let slot = slot_of(spec, args);
-        let last = self.clients[id].last.some().map(|last| &self.requests[last]);
+        let last = self.clients[id].newest().map(|last| &self.requests[last]);
         let follows = last.is_some_and(|it| {
             it.state == State::Scattered && it.command.id() == spec.id && lane_of(it.slot) == lane_of(slot)
         });
@@ -170,8 +170,8 @@ impl Frontend<RaftShards> {
             return self.fail(recipient, &errors::too_large("the message", MESSAGE_BYTES_MAX));
         }
         let RaftShards { pubsub, routing, links, .. } = &mut self.backend;
-        pubsub.lanes[lane_of(slot)].publish(request, recipient, routing, links, self.now);
-        self.stats.relayed.add(1);
+        pubsub.lanes[lane_of(slot)].publish(request, recipient, routing, links, self.env.now());
+        self.env.stats().relayed.add(1);
     }
 
     /// Holds back the reply that was just written, and starts the steps that fill its placeholders.
@@ -228,7 +228,7 @@ impl Frontend<RaftShards> {
     fn join_hubs(&mut self) {
         let RaftShards { pubsub, links, .. } = &mut self.backend;
         if !pubsub.feeds.is_joined() {
-            pubsub.feeds.join(self.settings.session, &pubsub.subscriptions, links);
+            pubsub.feeds.join(self.env.settings().session, &pubsub.subscriptions, links);
             self.follow_shards(true);
         }
     }
@@ -236,7 +236,7 @@ impl Frontend<RaftShards> {
     /// Restores the pub/sub state on a new node connection.
     pub(super) fn greet_hub(&mut self, node: NodeIndex) {
         let RaftShards { pubsub, links, .. } = &mut self.backend;
-        pubsub.feeds.connected(node, self.settings.session, &pubsub.subscriptions, links, self.now);
+        pubsub.feeds.connected(node, self.env.settings().session, &pubsub.subscriptions, links, self.env.now());
         if pubsub.feeds.is_joined() {
             self.follow_shards(false);
             self.backend.pubsub.feeds.repeat_sync(node, &mut self.backend.links);
@@ -271,9 +271,10 @@ impl Frontend<RaftShards> {
         for lane in 0..LANES {
             let RaftShards { pubsub, routing, links, .. } = &mut self.backend;
             if pubsub.lanes[lane].is_used() {
-                pubsub.lanes[lane].choose_relay(routing, links, self.now);
+                pubsub.lanes[lane].choose_relay(routing, links, self.env.now());
             }
-            while let Some((to, error)) = self.backend.pubsub.lanes[lane].next_expired(&self.settings.limits, self.now)
+            while let Some((to, error)) =
+                self.backend.pubsub.lanes[lane].next_expired(&self.env.settings().limits, self.env.now())
             {
                 self.fail(to, error);
             }
@@ -286,11 +287,11 @@ impl Frontend<RaftShards> {
     }
 
     fn follow_parameters(&mut self) {
-        let (parameters, RaftShards { pubsub, links, .. }) = (&self.server_state.parameters, &mut self.backend);
+        let (parameters, RaftShards { pubsub, links, .. }) = (&self.env.server_state().parameters, &mut self.backend);
         let changes = parameters.changes();
         if pubsub.parameters_seen.replace(changes) != Some(changes) {
             pubsub.tracked_keys_max = parameters.value("tracking-table-max-keys").parse().ok().filter(|max| *max > 0);
-            pubsub.subscriptions.set_event_classes(parameters.value("notify-keyspace-events"), links, self.now);
+            pubsub.subscriptions.set_event_classes(parameters.value("notify-keyspace-events"), links, self.env.now());
         }
     }
 
@@ -319,7 +320,9 @@ impl Frontend<RaftShards> {
 
     /// Delivers the messages and events of a batch, and then its invalidations.
     fn take_batch(&mut self, source: BatchSource, age: Duration, batch: &[u8]) {
-        if !self.backend.pubsub.feeds.advance(source, batch, &mut self.backend.links, self.now) || batch.is_empty() {
+        if !self.backend.pubsub.feeds.advance(source, batch, &mut self.backend.links, self.env.now())
+            || batch.is_empty()
+        {
             return;
         }
         self.follow_parameters();
@@ -329,10 +332,15 @@ impl Frontend<RaftShards> {
                 Notice::EventsLost => self.take_gap(source.0, NoticeKind::Events, age),
                 Notice::Message { .. } | Notice::Event { .. } => {
                     let subscriptions = std::mem::take(&mut self.backend.pubsub.subscriptions);
-                    subscriptions.deliver(notice, latest_time(age, self.now), &mut buffers, |id, message, shared| {
-                        self.push_in_order(id, message, shared);
-                        self.stats.messages.add(1);
-                    });
+                    subscriptions.deliver(
+                        notice,
+                        latest_time(age, self.env.now()),
+                        &mut buffers,
+                        |id, message, shared| {
+                            self.push_in_order(id, message, shared);
+                            self.env.stats().messages.add(1);
+                        },
+                    );
                     self.backend.pubsub.subscriptions = subscriptions;
                 }
                 _ => {}
@@ -340,7 +348,8 @@ impl Frontend<RaftShards> {
         }
         buffers.into_iter().for_each(|buffer| self.clients.recycle(buffer));
         let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
-        let outdated = tracked.invalidate(source, batch, Audience { subscriptions, clients: &self.clients }, self.now);
+        let outdated =
+            tracked.invalidate(source, batch, Audience { subscriptions, clients: &self.clients }, self.env.now());
         self.send_invalidations(outdated);
     }
 
@@ -348,17 +357,17 @@ impl Frontend<RaftShards> {
     /// flushed.
     fn take_gap(&mut self, node: NodeIndex, lost: NoticeKind, age: Duration) {
         let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
-        let ids = subscriptions.affected_by(lost, latest_time(age, self.now));
+        let ids = subscriptions.affected_by(lost, latest_time(age, self.env.now()));
         if ids.is_empty() {
             return;
         }
         let node = &self.backend.routing.node(node).name;
         tracing::warn!(%node, ?lost, clients = ids.len(), "subscribers missed more messages than nodes retain");
-        self.stats.message_gaps.add(1);
+        self.env.stats().message_gaps.add(1);
         if lost != NoticeKind::Changes {
-            return ids.into_iter().for_each(|id| self.clients.dismiss(id, &self.stats));
+            return ids.into_iter().for_each(|id| self.clients.dismiss(id, self.env.stats()));
         }
-        let outdated = tracked.invalidate_all(true, subscriptions, self.now);
+        let outdated = tracked.invalidate_all(true, subscriptions, self.env.now());
         self.send_invalidations(outdated);
     }
 
@@ -383,14 +392,14 @@ impl Frontend<RaftShards> {
     fn send_invalidations(&mut self, invalidations: impl IntoIterator<Item = (ClientId, Invalidation)>) {
         for (id, news) in invalidations {
             let client = &self.clients[id];
-            self.stats.invalidations.add(1);
+            self.env.stats().invalidations.add(1);
             match client.session.tracking().and_then(|tracking| tracking.redirect) {
                 Some(to) => self.actions.push(Action::Redirect(Redirected { to, from: client.serial, news })),
                 None if client.session.resp3() => self.push_invalidation(id, &news),
                 None => {}
             }
         }
-        self.backend.pubsub.report(&self.stats);
+        self.backend.pubsub.report(self.env.stats());
     }
 
     /// Handles a redirected invalidation whose target client belongs to this worker.

@@ -254,7 +254,7 @@ impl TrackedKeys {
 
     /// The client of this worker that has this serial number.
     pub fn redirect_target(&mut self, serial: u64, clients: &Clients) -> Option<ClientId> {
-        let is_it = |id: &ClientId| clients.get(*id).is_some_and(|it| it.serial == serial && !it.closing);
+        let is_it = |id: &ClientId| clients.get(*id).is_some_and(|it| it.serial == serial && !it.is_closing());
         let ids = &mut self.redirected;
         ids.get(&serial).copied().filter(is_it).or_else(|| {
             ids.retain(|serial, id| clients.get(*id).is_some_and(|client| client.serial == *serial));

@@ -13,7 +13,7 @@ fn after(story: impl FnOnce(&mut World, &Got)) -> String {
     let got = w.take(0);
     story(&mut w, &got);
     assert_ne!(w.read(c), "");
-    let [slow] = &w.engine.server_state.slow_log.newest(9)[..] else { panic!("not one slow request") };
+    let [slow] = &w.engine.env.server_state().slow_log.newest(9)[..] else { panic!("not one slow request") };
     assert_eq!((&*slow.command, &slow.key, slow.shard.is_some()), ("set", &Some(key_of(0, 1)), true));
     slow.waited_for.clone()
 }
@@ -76,7 +76,7 @@ fn of_a_request_in_parts_the_last_is_the_slow_one() {
         let got = w.take(node);
         w.reply(node, &got, 11, "*1\r\n$-1\r\n");
     }
-    let slow = w.engine.server_state.slow_log.newest(9);
+    let slow = w.engine.env.server_state().slow_log.newest(9);
     assert_eq!(slow.iter().map(|it| (it.key.clone(), it.took_us)).collect::<Vec<_>>(), [(Some(key_of(1, 1)), 200_000)]);
 }
 

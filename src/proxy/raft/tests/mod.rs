@@ -173,7 +173,7 @@ impl World {
 
     /// The engine forgets what it heard of the shards' leaders.
     fn stranger(&mut self) {
-        let engine = RaftFrontend::new(self.engine.settings.clone(), shared(), self.now);
+        let engine = RaftFrontend::new(self.engine.env.settings().clone(), shared(), self.now);
         *self = Self { engine, nodes: (0..3).map(|_| FakeNode::default()).collect(), ..Self::new() };
         self.engine.learn_catalog(&self.catalog.clone());
         self.tick(1);

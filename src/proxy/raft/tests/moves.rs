@@ -84,7 +84,7 @@ fn one_refusal_moves_a_request_and_all_behind_it_in_order() {
     let fifth = w.take(1);
     w.reply(1, &fifth, 13, ":5\r\n");
     assert_eq!(w.read(c), ":5\r\n");
-    assert_eq!((w.engine.stats.reroutes.get(), w.engine.stats.moves_learned.get()), (3, 1));
+    assert_eq!((w.engine.env.stats().reroutes.get(), w.engine.env.stats().moves_learned.get()), (3, 1));
     w.nothing_left();
 }
 
@@ -339,7 +339,7 @@ fn keys_that_parted_are_told_of_and_counted() {
     assert_eq!(w.read(c), format!("{cross}:1\r\n"));
     w.send(c, &["RENAME", &a, &b]);
     assert_eq!(w.read(c), cross);
-    assert_eq!(w.engine.stats.cross_slot.get(), 2);
+    assert_eq!(w.engine.env.stats().cross_slot.get(), 2);
     w.teach(&a, 2, 9);
     w.send(c, &["RENAME", &a, &b]);
     let rename = w.take(1);
@@ -462,7 +462,7 @@ fn a_transaction_follows_its_slots_or_is_aborted_where_they_part() {
     w.redirect(1, &exec, Some(at(&b, 1, 10)));
     let read = w.read(c);
     assert!(read.ends_with("+QUEUED\r\n-EXECABORT Transaction discarded because of: CROSSSLOT Keys in request don't hash to the same slot\r\n"), "{read}");
-    assert_eq!((w.engine.stats.transactions_aborted.get(), w.engine.stats.cross_slot.get()), (1, 1));
+    assert_eq!((w.engine.env.stats().transactions_aborted.get(), w.engine.env.stats().cross_slot.get()), (1, 1));
     w.nothing_left();
 }
 
@@ -618,7 +618,7 @@ fn r15_what_was_not_covered_in_time_is_said() {
         w.cover(1, &second, &[], reply);
         w.cover(0, &first, &[slot_of(&k)], reply);
         // The slot is where it was, and then again it is not, until it is too late.
-        let deadline = w.engine.settings.limits.request_deadline;
+        let deadline = w.engine.env.settings().limits.request_deadline;
         let probe = w.take(0);
         w.now = w.now + deadline;
         w.reply(0, &probe, 12, "*2\r\n$1\r\n0\r\n*0\r\n");

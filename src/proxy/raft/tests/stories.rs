@@ -512,7 +512,7 @@ fn a_node_of_another_cluster_is_not_used() {
 #[test]
 fn before_a_catalog_is_known_requests_wait_and_the_proxy_answers_for_itself() {
     let mut w = World::patient();
-    let settings = w.engine.settings.clone();
+    let settings = w.engine.env.settings().clone();
     w.engine = RaftFrontend::new(settings, shared(), w.now);
     let c = w.client();
     w.send(c, &["PING"]);
