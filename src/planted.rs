@@ -124,7 +124,7 @@ pub enum Bug {
     /// A cross-shard blocking pop times out while its pop is in flight.
     PopTimedOutEarly,
     /// A follower whose node is out of memory does not report its eviction target to the leader.
-    DebtsUntold,
+    EvictionTargetsUnsent,
     /// When a snapshot replaces a log, the writes waiting in that log are reported as dropped
     /// (docs/internals/consistency.md: whole states, R12).
     DroppedBySnapshot,
@@ -243,7 +243,7 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::StrayBesideOtherShard, "stray-beside-other-shard"),
     (Bug::FirstReadsWeak, "first-reads-weak"),
     (Bug::PopTimedOutEarly, "pop-timed-out-early"),
-    (Bug::DebtsUntold, "debts-untold"),
+    (Bug::EvictionTargetsUnsent, "eviction-targets-unsent"),
     (Bug::DroppedBySnapshot, "dropped-by-snapshot"),
     (Bug::CompactedBeforeSnapshot, "compacted-before-snapshot"),
     (Bug::DamageCut, "damage-cut"),

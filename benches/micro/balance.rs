@@ -23,7 +23,7 @@ fn cluster(crowd: usize) -> Situation {
         LedShard {
             name: format!("s{number}"),
             leader: Some(members[0]),
-            heirs: members[1..].iter().copied().filter(|heir| *heir != members[0]).collect(),
+            successors: members[1..].iter().copied().filter(|successor| *successor != members[0]).collect(),
             members,
             held: None,
             writes: (number as u64 * 7_919) % 5_000,

@@ -47,18 +47,18 @@ impl Leaders {
                     .and_then(|replica| numbers.get(&replica.node).copied())
             };
             let members: Vec<usize> = shard.all_replicas().filter_map(|replica| home(replica.id)).collect();
-            let known = leader.and_then(|leader| leader.heirs.as_ref());
-            let heirs: Vec<usize> = known.into_iter().flatten().filter_map(|id| home(*id)).collect();
+            let known = leader.and_then(|leader| leader.successors.as_ref());
+            let successors: Vec<usize> = known.into_iter().flatten().filter_map(|id| home(*id)).collect();
             let led_by = leader.and_then(|leader| home(leader.replica));
             if led_by.is_some() && known.is_some() {
                 let wanted = shard.replicas.iter().filter_map(|replica| home(replica.id));
-                behind.extend(wanted.filter(|node| Some(*node) != led_by && !heirs.contains(node)));
+                behind.extend(wanted.filter(|node| Some(*node) != led_by && !successors.contains(node)));
             }
             leaders.situation.shards.push(LedShard {
                 name: shard.name.to_string(),
                 leader: led_by,
                 members,
-                heirs,
+                successors,
                 held: held(shard, leader, &moving),
                 writes: leader.map_or(0, |leader| leader.writes_per_second),
             });
@@ -74,7 +74,7 @@ impl Leaders {
 
     /// Whether a leader was elected so recently that it does not know yet which replicas could take over.
     pub fn has_new(&self) -> bool {
-        self.reports.iter().flatten().any(|leader| leader.heirs.is_none())
+        self.reports.iter().flatten().any(|leader| leader.successors.is_none())
     }
 
     /// A shard's replica on a node, and its leader's report with the term. A leadership transfer request needs both.
@@ -105,7 +105,7 @@ fn held(shard: &ShardRecord, leader: Option<&LeaderReport>, moving: &BTreeSet<Sh
     let held = leader.and_then(|leader| leader.held.clone());
     let known = (shard.closing || moving.contains(&shard.id)).then(|| "its slots are moving".to_owned());
     let changes = (!shard.leaving.is_empty()).then(|| "its members are changing".to_owned());
-    let is_new = leader.is_some_and(|leader| leader.heirs.is_none()).then(|| "its leader is new".to_owned());
+    let is_new = leader.is_some_and(|leader| leader.successors.is_none()).then(|| "its leader is new".to_owned());
     held.or(known).or(changes).or(is_new)
 }
 
@@ -128,14 +128,14 @@ mod tests {
         Catalog::found(ClusterId(1), 2, &file(1, [1, 1]), &BTreeMap::new())
     }
 
-    fn leads(catalog: &Catalog, shard: usize, node: &str, term: u64, heirs: &[&str]) -> LeaderReport {
+    fn leads(catalog: &Catalog, shard: usize, node: &str, term: u64, successors: &[&str]) -> LeaderReport {
         let record = &catalog.data_shards()[shard];
         let id = |node: &str| record.replica_on(&NodeName::new(node)).unwrap().id;
         LeaderReport {
             shard: record.id,
             replica: id(node),
             term: Term(term),
-            heirs: Some(heirs.iter().map(|node| id(node)).collect()),
+            successors: Some(successors.iter().map(|node| id(node)).collect()),
             held: None,
             writes_per_second: 7,
         }
@@ -163,7 +163,7 @@ mod tests {
         let (to, leader) = leaders.place(&catalog, transfer.shard, transfer.to).unwrap();
         assert_eq!((placement.transfers.len(), to, leader.term), (1, ReplicaId(5), Term(5)));
         // n3 has not caught up with b: it gets nothing, and who is silent neither.
-        leading[0].1[1].heirs.as_mut().unwrap().pop();
+        leading[0].1[1].successors.as_mut().unwrap().pop();
         leading.remove(1);
         let leaders = Leaders::of(&catalog, &reports(leading));
         let unfit: Vec<_> = leaders.situation.candidates.iter().map(|candidate| candidate.unfit).collect();

@@ -31,7 +31,7 @@ impl MetricsSource for ProxyMetrics {
 
     fn not_ready(&self) -> Option<String> {
         if self.0.is_ending.load(std::sync::atomic::Ordering::Relaxed) {
-            return Some("the proxy is about to end".to_owned());
+            return Some("the proxy is shutting down".to_owned());
         }
         (!self.0.is_ready()).then(|| "a shard has no leader that can be reached".to_owned())
     }

@@ -95,8 +95,8 @@ impl UsersOverview {
     /// A notice, with the next step, if clients can connect without authenticating.
     pub fn notice(&self) -> Option<String> {
         let next = match (self.users.is_empty(), self.without_login.is_empty()) {
-            (true, _) => "; `pontoon user add` makes the first user".to_owned(),
-            (false, true) => "; `pontoon user set default off` ends that".to_owned(),
+            (true, _) => "; `pontoon user add` creates the first user".to_owned(),
+            (false, true) => "; `pontoon user set default off` requires a login".to_owned(),
             (false, false) => format!(", and these did in the last hour: {}", listed(&self.without_login)),
         };
         self.open.then(|| format!("open: clients get in without a login{next}"))
@@ -166,7 +166,7 @@ impl UsersPlan {
             ));
             lines.extend((*closed > 0).then(|| format!("warning: closes connections of user {name}: up to {closed}")));
         }
-        lines.extend(self.opens.then(|| "warning: clients need no login any more".to_owned()));
+        lines.extend(self.opens.then(|| "warning: clients no longer need a login".to_owned()));
         lines.extend(self.closes.then(|| match &self.shut_out {
             None => "warning: shuts out clients without a login; `INFO pontoon` of each proxy names them".to_owned(),
             Some(seen) if seen.is_empty() => {

@@ -293,7 +293,9 @@ impl World {
                     Ok(Some(message)) if message.kind == Kind::Clock => engine.peer_clock(message.payload, now, wall),
                     Ok(Some(message)) if message.kind == Kind::Acknowledged => engine.peer_reminds(message.payload),
                     Ok(Some(message)) if message.kind == Kind::Reads => engine.peer_reads(message.payload, now, wall),
-                    Ok(Some(message)) if message.kind == Kind::Debt => engine.peer_debt(message.payload),
+                    Ok(Some(message)) if message.kind == Kind::EvictionTarget => {
+                        engine.peer_eviction_target(message.payload)
+                    }
                     Ok(Some(message)) if message.kind == Kind::Move => {
                         engine.peer_move(message.payload, now, wall, &mut running.connections);
                     }

@@ -151,8 +151,7 @@ pub(super) fn tell_incident(entry: &AclLogEntry, users: &Users, client: &str) {
 
 /// Logs which users were added, changed or removed, and whether the process is now open to unauthenticated clients.
 pub(super) fn tell_changes(before: &Users, after: &Users, is_exposed: bool) {
-    const OPEN: &str =
-        "clients get in without a login: `pontoon user add` makes users, `pontoon user set default off` ends that";
+    const OPEN: &str = "clients get in without a login: `pontoon user add` creates users, and `pontoon user set default off` requires a login";
     let is_first = matches!(before.source, UsersSource::Awaited { .. });
     match !after.needs_login && (is_first || before.needs_login) {
         true if is_exposed => tracing::warn!("{OPEN}"),

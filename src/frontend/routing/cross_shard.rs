@@ -84,7 +84,7 @@ impl<B: Backend> Frontend<B> {
         if let Answer::Script(ScriptAnswer::Call(callee)) = &self.requests[key].answer
             && callee.note_straying()
         {
-            tracing::info!(script = %callee.name(), "a script uses keys that it does not declare; with a {{hash tag}} it would be quicker");
+            tracing::info!(script = %callee.name(), "a script uses keys that it does not declare; with a {{hash tag}} it would be faster");
         }
         self.env.stats.straying_calls.add(1);
     }

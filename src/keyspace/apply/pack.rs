@@ -84,7 +84,7 @@ impl<'a> Iterator for Unpacked<'a> {
         let split = rest
             .split_first_chunk()
             .and_then(|(length, rest)| rest.split_at_checked(u32::from_le_bytes(*length) as usize));
-        let Some((entry, rest)) = split else { return Some(Err(EntryError::Malformed("a pack that is cut short"))) };
+        let Some((entry, rest)) = split else { return Some(Err(EntryError::Malformed("a truncated pack"))) };
         self.rest = rest;
         Some(Ok(entry))
     }

@@ -13,7 +13,7 @@ use crate::keyspace::store::record::ExpireAt;
 use crate::protocol::command::STREAMS_FROM;
 use crate::topology::Level;
 
-const TWICE: RdbError = RdbError::Malformed("an item that is there twice");
+const TWICE: RdbError = RdbError::Malformed("a duplicate item");
 /// A quicklist node that holds a single element.
 const NODE_PLAIN: u64 = 1;
 /// A quicklist node that holds a listpack.

@@ -16,7 +16,7 @@ use super::{EXPANDED_BYTES_MAX, RdbError, form};
 use crate::keyspace::commands::meter::{BUILD_STEPS, ITEM_STEPS, TASK_STEPS, of_bytes};
 use crate::keyspace::commands::streams::entries_up_to;
 
-const WRONG: RdbError = RdbError::Malformed("a stream that contradicts itself");
+const WRONG: RdbError = RdbError::Malformed("an inconsistent stream");
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 /// The encoder ends a node at this many entries, or once it exceeds this many bytes.

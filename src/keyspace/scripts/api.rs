@@ -169,9 +169,9 @@ pub fn log(lua: &mut Lua, is_muted: bool) -> LuaResult<()> {
     let text = String::from_utf8_lossy(line.trim_ascii_end());
     match level {
         _ if is_muted => {}
-        3 => tracing::warn!(?text, "a script says"),
-        2 => tracing::info!(?text, "a script says"),
-        _ => tracing::debug!(?text, "a script says"),
+        3 => tracing::warn!(?text, "script log message"),
+        2 => tracing::info!(?text, "script log message"),
+        _ => tracing::debug!(?text, "script log message"),
     }
     Ok(())
 }

@@ -62,6 +62,6 @@ impl ScriptStateLoader {
     }
 
     pub fn finish(self) -> Result<ScriptState, &'static str> {
-        if self.reader.is_cut() { Err("a script that is cut") } else { Ok(self.state.unwrap_or_default()) }
+        if self.reader.is_cut() { Err("a truncated script") } else { Ok(self.state.unwrap_or_default()) }
     }
 }

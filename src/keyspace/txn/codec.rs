@@ -60,7 +60,7 @@ impl LedgerLoader {
                 LedgerItem::Lock { lock, slots, .. }
                     if lock > ledger.last_lock || slots.iter().any(|it| ledger.closes(it)) =>
                 {
-                    return Err("a lock that cannot be");
+                    return Err("an invalid lock");
                 }
                 LedgerItem::Lock { lock, name, time, distance_ms, slots } => {
                     let moment = ShardClock { time, distance_ms };
@@ -73,6 +73,6 @@ impl LedgerLoader {
     }
 
     pub fn finish(self) -> Result<LockLedger, &'static str> {
-        if self.reader.is_cut() { Err("a lock or a decision that is cut") } else { Ok(self.ledger) }
+        if self.reader.is_cut() { Err("a truncated lock or decision") } else { Ok(self.ledger) }
     }
 }

@@ -113,7 +113,7 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             if node.marks.list(shard, mark, slot, from, ticket) {
                 return Ok(());
             }
-            ControlReply::Error("nothing is kept of this mark any more".to_owned())
+            ControlReply::Error("the snapshot for this mark has been discarded".to_owned())
         }
         Ok(ControlRequest::Export { id: mark, question }) => {
             let (reply, bytes) = export::answer(node, mark, question);
@@ -213,7 +213,7 @@ fn release_locks(node: &mut Node, shard: ShardId, coordinator: ShardId) -> Contr
 fn report(node: &Node) -> NodeReport {
     /// Maximum queues reported per shard.
     const QUEUES_MAX: usize = 1000;
-    const DIFFERS: &str = "scripts ran differently there than on the leader, whose state it is being sent";
+    const DIFFERS: &str = "scripts ran differently there than on the leader, so it is receiving the leader's snapshot";
     let catalog = node.engine.catalog();
     let now = node.clock.now();
     let replicas = node.engine.replicas().map(|replica| {

@@ -232,7 +232,7 @@ impl Engine {
             let has_more = |id| of(id) > own;
             let leads = replica.group().leads_surely();
             let is_elsewhere = if leads {
-                majority > own || replica.heirs().any(has_more)
+                majority > own || replica.successors().any(has_more)
             } else {
                 replica.group().members().all_voters().any(has_more)
             };

@@ -2,7 +2,7 @@
 //!
 //! The limit is per node, but keys belong to shards. So the node splits its excess into an eviction target for each replica,
 //! according to where the policy's best victims are. A leader meets its target by [evicting](Replica::evict), and a follower sends its
-//! target to the leader (`Kind::Debt`). Replicas also report which keys were read (`Kind::Reads`), so that any future leader knows what is
+//! target to the leader (`Kind::EvictionTarget`). Replicas also report which keys were read (`Kind::Reads`), so that any future leader knows what is
 //! in use.
 //!
 //! Both messages are advisory. A lost or late one leads to worse victims, but never makes replicas diverge.
@@ -71,7 +71,7 @@ impl Engine {
     }
 
     /// Handles a follower's eviction target.
-    pub fn peer_debt(&mut self, payload: &[u8]) {
+    pub fn peer_eviction_target(&mut self, payload: &[u8]) {
         let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
         let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
         if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.memory.policy().evicts()) {
@@ -140,7 +140,7 @@ impl Engine {
     }
 
     fn send_eviction_targets(&mut self) {
-        if planted::is(Bug::DebtsUntold) {
+        if planted::is(Bug::EvictionTargetsUnsent) {
             return;
         }
         let with_target = self.replicas().filter(|replica| replica.share().target_bytes() > 0);
@@ -149,7 +149,7 @@ impl Engine {
             .collect();
         for (shard, leader, target) in targets {
             let numbers = [target.bytes, target.held_bytes, target.index.0].map(u64::to_le_bytes);
-            self.advise(leader, Kind::Debt, shard, numbers.as_flattened());
+            self.advise(leader, Kind::EvictionTarget, shard, numbers.as_flattened());
         }
     }
 

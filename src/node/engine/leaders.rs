@@ -129,8 +129,8 @@ impl Engine {
     }
 
     /// Whether the node still leads a group that has a possible successor.
-    pub fn has_heirs(&self) -> bool {
-        self.replicas().any(|replica| replica.group().leads_surely() && replica.heirs().next().is_some())
+    pub fn has_successors(&self) -> bool {
+        self.replicas().any(|replica| replica.group().leads_surely() && replica.successors().next().is_some())
     }
 
     /// Reports this node's leaders and their possible successors.
@@ -141,7 +141,7 @@ impl Engine {
             shard: replica.shard(),
             replica: replica.id(),
             term: replica.group().term(),
-            heirs: replica.pulse().knows().then(|| replica.heirs().collect()),
+            successors: replica.pulse().knows().then(|| replica.successors().collect()),
             held: replica.holds_leader(self.catalog.as_deref()),
             writes_per_second: replica.pulse().writes_per_second(),
         };
@@ -167,7 +167,7 @@ impl Engine {
         if let Some(reason) = replica.holds_leader(catalog.as_deref()) {
             return Err(reason);
         }
-        if !replica.heirs().any(|heir| heir == to) {
+        if !replica.successors().any(|successor| successor == to) {
             return Err(format!("replica {to} is not a voter that is caught up"));
         }
         replica.group_mut().transfer(to);
@@ -195,7 +195,7 @@ impl Replica {
     }
 
     /// The voters that could take over now.
-    pub(super) fn heirs(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+    pub(super) fn successors(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let voters = &self.group().members().voters;
         self.pulse().in_step().filter(move |id| *id != self.id() && voters.contains(id))
     }

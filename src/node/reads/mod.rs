@@ -390,14 +390,14 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_made_anew_does_not_take_the_answers_to_the_one_before_it() {
-        let (mut before, mut anew) = (Reads::default(), Reads::default());
+    fn a_rebuilt_replica_ignores_responses_to_its_predecessor() {
+        let (mut before, mut rebuilt) = (Reads::default(), Reads::default());
         before.begin_at(7);
-        anew.begin_at(1 << 60);
+        rebuilt.begin_at(1 << 60);
         before.ask(read(1));
-        anew.ask(read(2));
+        rebuilt.ask(read(2));
         let old = before.next_request(at(0), None).unwrap();
-        anew.next_request(at(1), None).unwrap();
-        assert_eq!(anew.confirmed(old, LogIndex(5), |_, _, _| ()), None);
+        rebuilt.next_request(at(1), None).unwrap();
+        assert_eq!(rebuilt.confirmed(old, LogIndex(5), |_, _, _| ()), None);
     }
 }

@@ -349,7 +349,7 @@ impl Node {
                 proxy_link::take_for_hub(&self.engine, &mut self.connections, key, message.payload, now, wall)?;
             }
             Kind::Reads => self.engine.peer_reads(message.payload, now, wall),
-            Kind::Debt => self.engine.peer_debt(message.payload),
+            Kind::EvictionTarget => self.engine.peer_eviction_target(message.payload),
             Kind::Acknowledged => self.engine.peer_reminds(message.payload),
             Kind::Move => self.engine.peer_move(message.payload, now, wall, &mut self.connections),
             Kind::CrossShard => self.engine.peer_cross_shard(message.payload, now, wall, &mut self.connections),

@@ -244,7 +244,7 @@ async fn hand_over(shared: &SharedNode) {
     }
     let mut ticks = tokio::time::interval(TICK);
     let handed_over = async {
-        while shared.borrow().engine.has_heirs() {
+        while shared.borrow().engine.has_successors() {
             ticks.tick().await;
         }
     };

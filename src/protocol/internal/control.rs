@@ -411,7 +411,8 @@ pub struct LeaderReport {
     pub replica: ReplicaId,
     pub term: Term,
     /// The live, caught-up voters that could take over. `None` if the leader was just elected and does not know yet.
-    pub heirs: Option<Vec<ReplicaId>>,
+    #[serde(rename = "heirs")]
+    pub successors: Option<Vec<ReplicaId>>,
     /// The reason why leadership must not be transferred now, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<String>,

@@ -109,7 +109,10 @@ impl<B: BackendLinks> Worker<B> {
             let Some(stream) = link.stream.as_ref().filter(|_| link.is_open) else { continue };
             let proven = link.tls.as_ref().and_then(|session| session.key());
             if !credentials.admits_link(proven) {
-                self.link_broke(node, &LinkError::Socket("it has proven no secret that is accepted now".to_owned()));
+                self.link_broke(
+                    node,
+                    &LinkError::Socket("it did not authenticate with a currently accepted secret".to_owned()),
+                );
             } else if let Some(key) = credentials.renewal(proven).filter(|_| !has_probed)
                 && let Ok(addr) = stream.peer_addr()
             {

@@ -185,7 +185,7 @@ h1    1       0        0      0         n1
 h2    1       0        0      0         n2
 h3    1       0        0      0         n3 (does not answer)
 
-open: clients get in without a login; `pontoon user add` makes the first user
+open: clients get in without a login; `pontoon user add` creates the first user
 ";
     assert_eq!(table, expected);
 }
@@ -354,9 +354,9 @@ fn a_shard_is_lost_when_nobody_is_left_who_was_there_when_it_was_formed_or_has_a
 fn a_replica_that_stopped_says_why() {
     let mut gathered = gathered();
     let report = gathered.answers[1].report.as_mut().unwrap();
-    report.replicas[0].failed = Some("index 9: an entry cannot be understood".to_owned());
+    report.replicas[0].failed = Some("index 9: an entry cannot be decoded".to_owned());
     let text = StatusReport::of(&gathered).table();
-    assert!(text.ends_with("\nshard a: the replica on n2 stopped: index 9: an entry cannot be understood\n"), "{text}");
+    assert!(text.ends_with("\nshard a: the replica on n2 stopped: index 9: an entry cannot be decoded\n"), "{text}");
 }
 
 #[test]

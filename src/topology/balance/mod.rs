@@ -96,7 +96,7 @@ pub struct LedShard {
     /// All candidates with a replica, dead or alive. They determine the islands.
     pub members: Vec<usize>,
     /// The possible successors according to the leader: live, caught-up voters.
-    pub heirs: Vec<usize>,
+    pub successors: Vec<usize>,
     /// The reason why leadership must not move, if any.
     pub held: Option<String>,
     pub writes: u64,
@@ -307,7 +307,7 @@ impl IslandParts {
         let mut inside = situation.clone();
         for shard in &mut inside.shards {
             let host = shard.leader.map(|leader| hosts.of_candidate[leader]);
-            shard.heirs.retain(|heir| Some(hosts.of_candidate[*heir]) == host);
+            shard.successors.retain(|successor| Some(hosts.of_candidate[*successor]) == host);
         }
         let mut led: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for shard in &self.shards {

@@ -78,8 +78,11 @@ impl IslandLoads {
             let shard = &situation.shards[*number];
             let Some(leader) = shard.leader else { continue };
             let (host, keeps) = (hosts.of_candidate[leader], situation.candidates[leader].keeps());
-            let takers = shard.heirs.iter().filter(|heir| shard.held.is_none() && situation.candidates[**heir].takes());
-            let mut to: Vec<Bin> = takers.map(|heir| real[&hosts.of_candidate[*heir]]).collect();
+            let takers = shard
+                .successors
+                .iter()
+                .filter(|successor| shard.held.is_none() && situation.candidates[**successor].takes());
+            let mut to: Vec<Bin> = takers.map(|successor| real[&hosts.of_candidate[*successor]]).collect();
             to.sort_unstable();
             to.dedup();
             if keeps {
@@ -230,11 +233,11 @@ impl IslandLoads {
             let (movable, bin) = left.swap_remove(at);
             let shard = &situation.shards[movable.shard];
             let from = shard.leader.expect("it moves");
-            let there =
-                shard.heirs.iter().copied().filter(|heir| {
-                    situation.candidates[*heir].takes() && hosts.of_candidate[*heir] == self.bins[bin].0
-                });
-            let to = there.min_by_key(|heir| (held[*heir], *heir)).expect("the bin is one of an heir");
+            let there = shard.successors.iter().copied().filter(|successor| {
+                situation.candidates[*successor].takes() && hosts.of_candidate[*successor] == self.bins[bin].0
+            });
+            let to =
+                there.min_by_key(|successor| (held[*successor], *successor)).expect("the bin is one of a successor");
             loads[movable.from] -= 1;
             loads[bin] += 1;
             (held[from], held[to]) = (held[from] - 1, held[to] + 1);
@@ -250,8 +253,8 @@ fn weights(situation: &Situation, hosts: &Hosts, shards: &[usize]) -> BTreeMap<u
     for number in shards {
         let shard = &situation.shards[*number];
         let keeps = shard.leader.filter(|leader| situation.candidates[*leader].keeps());
-        let takers = shard.heirs.iter().copied();
-        let takers = takers.filter(|heir| situation.candidates[*heir].takes() && shard.leader.is_some());
+        let takers = shard.successors.iter().copied();
+        let takers = takers.filter(|successor| situation.candidates[*successor].takes() && shard.leader.is_some());
         for able in keeps.into_iter().chain(takers) {
             let weight = weights.entry(hosts.of_candidate[able]).or_default();
             *weight = (*weight).max(u64::from(situation.candidates[able].weight));

@@ -19,7 +19,7 @@ fn situation(hosts: &[&str], shards: &[&[usize]]) -> Situation {
         name: format!("s{number}"),
         leader: members.first().copied(),
         members: members.to_vec(),
-        heirs: members[1..].to_vec(),
+        successors: members[1..].to_vec(),
         held: None,
         writes: 0,
     };
@@ -104,7 +104,7 @@ fn who_is_dead_evicted_or_behind_gets_nothing() {
     );
     // A replica that is out of step, on a node that is well.
     let mut lagging = situation(ABC, &crowd);
-    lagging.shards.iter_mut().for_each(|shard| shard.heirs = vec![1]);
+    lagging.shards.iter_mut().for_each(|shard| shard.successors = vec![1]);
     assert_eq!(story(&lagging), "a 4->2/2, b 0->2/2, c 0->0/0: s0 n0-n1, s1 n0-n1");
     // One that must stay counts where it is.
     let mut held = situation(ABC, &crowd);
@@ -211,8 +211,8 @@ fn assignments(situation: &Situation) -> Vec<Vec<usize>> {
     let mut all = vec![Vec::new()];
     for shard in &situation.shards {
         let leader = shard.leader.expect("all are led");
-        let able = |heir: &&usize| shard.held.is_none() && situation.candidates[**heir].unfit.is_none();
-        let ways: Vec<usize> = std::iter::once(&leader).chain(shard.heirs.iter().filter(able)).copied().collect();
+        let able = |successor: &&usize| shard.held.is_none() && situation.candidates[**successor].unfit.is_none();
+        let ways: Vec<usize> = std::iter::once(&leader).chain(shard.successors.iter().filter(able)).copied().collect();
         all = all.iter().flat_map(|before| ways.iter().map(|way| [before.as_slice(), &[*way]].concat())).collect();
     }
     all
@@ -224,9 +224,9 @@ fn after(situation: &Situation, transfers: &[Transfer]) -> Situation {
     for transfer in transfers {
         let shard = &mut after.shards[transfer.shard];
         assert_eq!(shard.leader, Some(transfer.from));
-        assert!(shard.held.is_none() && shard.heirs.contains(&transfer.to));
-        shard.heirs.retain(|heir| *heir != transfer.to);
-        shard.heirs.push(transfer.from);
+        assert!(shard.held.is_none() && shard.successors.contains(&transfer.to));
+        shard.successors.retain(|successor| *successor != transfer.to);
+        shard.successors.push(transfer.from);
         shard.leader = Some(transfer.to);
     }
     after
@@ -282,7 +282,7 @@ proptest! {
                 loads(leaders).iter().filter(|(number, _)| here.contains(number)).map(|(_, load)| *load).max().unwrap_or(0)
             };
             let able = |n: &&usize| situation.shards.iter().any(|shard| {
-                let takes = shard.heirs.contains(n) && situation.candidates[**n].unfit.is_none();
+                let takes = shard.successors.contains(n) && situation.candidates[**n].unfit.is_none();
                 shard.leader == Some(**n) || takes
             });
             let hosts = here.iter().filter(able).count().max(1) as u64;

@@ -33,7 +33,7 @@ fn a_follower_that_was_away_gets_its_entries_although_the_leader_has_died() {
     cluster.await_health();
     let leader = cluster.leader("a");
     let followers: Vec<_> = cluster.nodes.keys().filter(|name| **name != leader).cloned().collect();
-    let [away, heir] = followers.as_slice() else { panic!("{followers:?}") };
+    let [away, successor] = followers.as_slice() else { panic!("{followers:?}") };
     cluster.nodes.get_mut(away).unwrap().kill();
     let (mut client, next) = (cluster.connect(), AtomicU64::new(0));
     (0..60).for_each(|_| write(&mut client, &next, u64::MAX));
@@ -52,7 +52,7 @@ fn a_follower_that_was_away_gets_its_entries_although_the_leader_has_died() {
     until("a write that needs the follower", || redis::cmd("DEL").arg(0).exec(&mut client).map_err(|e| e.to_string()));
     cluster.start_node(&leader);
     cluster.await_health();
-    assert_eq!(snapshots_received(&cluster, away), 0, "{}", cluster.log(heir));
+    assert_eq!(snapshots_received(&cluster, away), 0, "{}", cluster.log(successor));
     until("the spools are removed", || {
         let left: Vec<_> = cluster.nodes.keys().flat_map(|node| files(&cluster, node, "spool")).collect();
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }

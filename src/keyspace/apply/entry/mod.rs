@@ -344,7 +344,7 @@ impl<'a> Entry<'a> {
 
     /// Decodes one entry, which must span all of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
-        let [first, kind, rest @ ..] = bytes else { return Err(EntryError::Malformed("shorter than its head")) };
+        let [first, kind, rest @ ..] = bytes else { return Err(EntryError::Malformed("shorter than its header")) };
         let level = level_of(*first)?;
         let (time, rest) = take(rest)?;
         let time = LogTime(u64::from_le_bytes(time));
@@ -361,7 +361,7 @@ impl<'a> Entry<'a> {
                 let (seen, rest) = take_seen(rest, flags)?;
                 let (selection, bytes) = take_selection(rest, flags)?;
                 let (seed, resp3) = (u64::from_le_bytes(seed), flags & FLAG_RESP3 != 0);
-                let named = identity.ok_or(EntryError::Malformed("a write that needs a name and has none"));
+                let named = identity.ok_or(EntryError::Malformed("a write without its required write ID"));
                 Ok(match *kind {
                     KIND_EXEC => Self::Exec { time, seed, resp3, identity, seen, selection, body: bytes },
                     KIND_SPLIT => Self::Split { time, seed, resp3, identity: named?, seen, selection, body: bytes },
@@ -510,7 +510,7 @@ fn take_seen(bytes: &[u8], flags: u8) -> Result<(u64, &[u8]), EntryError> {
     }
     let (seen, rest) = take(bytes)?;
     match u64::from_le_bytes(seen) {
-        0 => Err(EntryError::Malformed("seen nothing, and said so")),
+        0 => Err(EntryError::Malformed("the `seen` flag with a value of zero")),
         seen => Ok((seen, rest)),
     }
 }

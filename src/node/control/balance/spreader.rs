@@ -192,8 +192,8 @@ impl Spreader {
                 led.leader = expected.nodes.iter().position(|node| *node == action.to);
                 led.held = Some("its leadership is being transferred".to_owned());
             }
-            led.heirs.retain(|heir| {
-                let shunned = self.shunned.get(&(*shard, expected.nodes[*heir].clone()));
+            led.successors.retain(|successor| {
+                let shunned = self.shunned.get(&(*shard, expected.nodes[*successor].clone()));
                 shunned.is_none_or(|shunned| now >= shunned.until)
             });
         }
@@ -251,7 +251,7 @@ mod tests {
                     shard: self.catalog.data_shards()[shard].id,
                     replica: id(shard, node),
                     term: Term(*term),
-                    heirs: Some(
+                    successors: Some(
                         (0..3)
                             .filter(|n| *n != node && !self.dead.contains(n) && !self.behind.contains(n))
                             .map(|n| id(shard, n))

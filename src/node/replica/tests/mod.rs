@@ -218,7 +218,7 @@ impl Trio {
                     match message.kind {
                         Kind::Clock => engine.peer_clock(payload, now, wall),
                         Kind::Reads => engine.peer_reads(payload, now, wall),
-                        Kind::Debt => engine.peer_debt(payload),
+                        Kind::EvictionTarget => engine.peer_eviction_target(payload),
                         Kind::Room => engine.peer_room(payload),
                         Kind::Acknowledged => engine.peer_reminds(payload),
                         Kind::LongRaft => {

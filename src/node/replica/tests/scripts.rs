@@ -92,8 +92,8 @@ fn a_new_leader_takes_nothing_before_it_has_applied_the_scripts_of_the_old_one()
         trio.call(0, LONG, WRITE);
     }
     trio.exchange();
-    let heir = trio.replica(1).id();
-    trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(heir);
+    let successor = trio.replica(1).id();
+    trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(successor);
     trio.exchange();
     let early = trio.write(1, "2");
     assert_eq!((trio.leaders(), trio.refusal(early)), (vec![1], Some(RefusalReason::NotLeader)));

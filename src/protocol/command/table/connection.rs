@@ -7,7 +7,7 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
     command("auth", -2).flags(&[NoScript, Loading, Stale, Fast, NoAuth, AllowBusy]).categories(&[Connection])
         .docs(CommandGroup::Connection, "1.0.0", "O(N)", "Authenticates the connection."),
     command("client", -2)
-        .docs(CommandGroup::Connection, "2.4.0", "Depends on subcommand.", "Looks at client connections and sets them up.")
+        .docs(CommandGroup::Connection, "2.4.0", "Depends on subcommand.", "Inspects and configures client connections.")
         .subcommands(&[
             command("client|caching", 3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "6.0.0", "O(1)", "Tells the server to track the keys of the next request."),
@@ -36,15 +36,15 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
                 .docs(CommandGroup::Connection, "7.2.0", "O(1)",
                     "Keeps the commands of the connection from marking keys as used."),
             command("client|pause", -3).flags(&[Admin, NoScript, Loading, Stale]).categories(&[Connection])
-                .docs(CommandGroup::Connection, "3.0.0", "O(1)", "Holds back the commands of all connections."),
+                .docs(CommandGroup::Connection, "3.0.0", "O(1)", "Suspends the commands of all connections."),
             command("client|reads", -2).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "7.2.0", "O(1)",
-                    "Returns or chooses what the reads of the connection promise: strong, session or any."),
+                    "Returns or sets the read level of the connection: strong, session or any."),
             command("client|reply", 3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "3.2.0", "O(1)", "Switches replies off and on."),
             command("client|setinfo", 4).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Connection, "7.2.0", "O(1)", "Says which library the client uses."),
+                .docs(CommandGroup::Connection, "7.2.0", "O(1)", "Sets the client's library name or version."),
             command("client|setname", 3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .docs(CommandGroup::Connection, "2.6.9", "O(1)", "Names the connection."),
@@ -73,10 +73,10 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
     command("readwrite", 1).flags(&[Fast, Loading, Stale]).categories(&[Connection])
         .docs(CommandGroup::Cluster, "3.0.0", "O(1)", "Reads of the connection are linearizable: CLIENT READS strong."),
     command("reset", 1).flags(&[NoScript, Loading, Stale, Fast, NoAuth, AllowBusy]).categories(&[Connection])
-        .docs(CommandGroup::Connection, "6.2.0", "O(1)", "Brings the connection back to how it started."),
+        .docs(CommandGroup::Connection, "6.2.0", "O(1)", "Resets the connection to its initial state."),
     command("select", 2).flags(&[Loading, Stale, Fast]).categories(&[Connection])
         .docs(CommandGroup::Connection, "1.0.0", "O(1)", "Selects a database."),
     command("wait", 3).categories(&[Connection])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .docs(CommandGroup::Generic, "3.0.0", "O(1)", "Says on how many replicas the writes of the connection are."),
+        .docs(CommandGroup::Generic, "3.0.0", "O(1)", "Returns the number of replicas that hold the connection's writes."),
 ];

@@ -26,27 +26,27 @@ const fn target(options: u8) -> KeySpec {
 #[rustfmt::skip]
 pub(super) const GEO: &[CommandSpec] = &[
     row("geoadd", -5, WRITES, &[key(1, &[Rw, Update])])
-        .docs(CommandGroup::Geo, "3.2.0", "O(log(N))", "Adds places to a sorted set or moves them."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(log(N))", "Adds locations to a sorted set or updates them."),
     row("geodist", -4, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the distance between two places."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the distance between two locations."),
     row("geohash", -2, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the geohashes of places."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the geohashes of locations."),
     row("geopos", -2, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns longitude and latitude of places."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns longitude and latitude of locations."),
     row("georadius", -6, MAY_STORE, RADIUS_KEYS)
-        .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the places within a distance of a point.")
+        .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the locations within a distance of a point.")
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
     row("georadius_ro", -6, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the places within a distance of a point.")
+        .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the locations within a distance of a point.")
         .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS`"),
     row("georadiusbymember", -5, MAY_STORE, BY_MEMBER_KEYS)
-        .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the places within a distance of another.")
+        .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the locations within a distance of another.")
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`"),
     row("georadiusbymember_ro", -5, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the places within a distance of another.")
+        .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the locations within a distance of another.")
         .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS` and `FROMMEMBER`"),
     row("geosearch", -7, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Returns the places within a circle or a box."),
+        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Returns the locations within a circle or a box."),
     row("geosearchstore", -8, WRITES, &[key(1, &[Ow, Update]), key(2, &[Ro, Access])])
-        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Stores the places within a circle or a box."),
+        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Stores the locations within a circle or a box."),
 ];

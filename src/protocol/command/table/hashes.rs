@@ -11,7 +11,7 @@ pub(super) const HASHES: &[CommandSpec] = &[
     command("hexists", 3).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.0.0", "O(1)",
-            "Tells whether a field is in a hash."),
+            "Checks whether a field is in a hash."),
     command("hget", 3).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.0.0", "O(1)",
@@ -56,7 +56,7 @@ pub(super) const HASHES: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Hash, "2.8.0", "O(1)",
-            "Walks over the fields of a hash."),
+            "Iterates over the fields of a hash."),
     command("hset", -4).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.0.0", "O(1)",
@@ -78,15 +78,15 @@ pub(super) const HASHES: &[CommandSpec] = &[
     command("hexpire", -6).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Sets after how many seconds fields of a hash expire."),
+            "Sets the time to live of hash fields in seconds."),
     command("hexpireat", -6).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Sets at which second fields of a hash expire."),
+            "Sets when hash fields expire, as Unix time in seconds."),
     command("hexpiretime", -5).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Returns at which second fields of a hash expire."),
+            "Returns when hash fields expire, as Unix time in seconds."),
     command("hgetdel", -5).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.1.0", "O(N)",
@@ -102,19 +102,19 @@ pub(super) const HASHES: &[CommandSpec] = &[
     command("hpexpire", -6).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Sets after how many milliseconds fields of a hash expire."),
+            "Sets the time to live of hash fields in milliseconds."),
     command("hpexpireat", -6).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Sets at which millisecond fields of a hash expire."),
+            "Sets when hash fields expire, as Unix time in milliseconds."),
     command("hpexpiretime", -5).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Returns at which millisecond fields of a hash expire."),
+            "Returns when hash fields expire, as Unix time in milliseconds."),
     command("hpttl", -5).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Returns after how many milliseconds fields of a hash expire."),
+            "Returns the time to live of hash fields in milliseconds."),
     command("hsetex", -6).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
@@ -122,5 +122,5 @@ pub(super) const HASHES: &[CommandSpec] = &[
     command("httl", -5).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Returns after how many seconds fields of a hash expire."),
+            "Returns the time to live of hash fields in seconds."),
 ];

@@ -15,7 +15,7 @@ pub(in crate::protocol::command) static SWAPDB_WITHOUT_SHARD: CommandSpec =
 pub(super) const KEYS: &[CommandSpec] = &[
     command("copy", -3).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Ro, Access]), key(2, &[Ow, Update])]).one_shard().categories(&[Keyspace])
-        .docs(CommandGroup::Generic, "6.2.0", "O(N)", "Copies the value of a key to another key of the same shard."),
+        .docs(CommandGroup::Generic, "6.2.0", "O(N)", "Copies the value of a key to another key."),
     command("dbsize", 1).flags(&[Read, Fast]).every_shard(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Returns the number of keys."),
@@ -44,13 +44,13 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys of the selected database."),
     command("import.held", 1).flags(&[Read, NoScript, NoMulti]).every_shard(Merge::Sum).categories(&[Keyspace]).level(Level(1))
-        .docs(CommandGroup::Server, "7.2.0", "O(1)", "Returns in how many slots the expiry of the selected database is held."),
+        .docs(CommandGroup::Server, "7.2.0", "O(1)", "Returns the number of slots in which the selected database's expiry is suspended."),
     command("import.hold", -1).flags(&[Write, NoScript, NoMulti]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).level(Level(1))
-        .docs(CommandGroup::Server, "7.2.0", "O(1)", "Lets nothing expire in the selected database, for an import."),
+        .docs(CommandGroup::Server, "7.2.0", "O(1)", "Suspends expiry in the selected database, for an import."),
     command("import.holder", 1).flags(&[Read, NoScript, NoMulti]).every_shard(Merge::Sum).categories(&[Keyspace]).level(Level(1))
         .docs(CommandGroup::Server, "7.2.0", "O(1)", "Returns the number of the import that holds the selected database."),
     command("import.release", 1).flags(&[Write, NoScript, NoMulti]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).level(Level(1))
-        .docs(CommandGroup::Server, "7.2.0", "O(1)", "Lets keys expire again in the selected database."),
+        .docs(CommandGroup::Server, "7.2.0", "O(1)", "Resumes expiry in the selected database."),
     command("keys", 2).flags(&[Read]).every_shard(Merge::Concatenate).categories(&[Keyspace, Dangerous])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .docs(CommandGroup::Generic, "1.0.0", "O(N)", "Returns all keys that match a pattern."),
@@ -58,7 +58,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Moves a key to another database."),
     command("object", -2)
-        .docs(CommandGroup::Generic, "2.2.3", "Depends on subcommand.", "Looks at the object that a key holds.")
+        .docs(CommandGroup::Generic, "2.2.3", "Depends on subcommand.", "Inspects the object that a key holds.")
         .subcommands(&[
             command("object|encoding", 3).flags(&[Read])
                 .keys(&[key(2, &[Ro])]).one_shard().categories(&[Keyspace])
@@ -72,7 +72,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
             command("object|idletime", 3).flags(&[Read])
                 .keys(&[key(2, &[Ro])]).one_shard().categories(&[Keyspace])
                 .tips(&["nondeterministic_output"])
-                .docs(CommandGroup::Generic, "2.2.3", "O(1)", "Returns for how long a key was not used."),
+                .docs(CommandGroup::Generic, "2.2.3", "O(1)", "Returns the idle time of a key."),
             command("object|refcount", 3).flags(&[Read])
                 .keys(&[key(2, &[Ro])]).one_shard().categories(&[Keyspace])
                 .tips(&["nondeterministic_output"])
@@ -95,16 +95,16 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .docs(CommandGroup::Generic, "2.6.0", "O(1)", "Returns the time to live of a key in milliseconds."),
     command("randomkey", 1).flags(&[Read]).every_shard(Merge::AnyOne).categories(&[Keyspace])
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
-        .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Returns one of the keys."),
+        .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Returns a random key."),
     command("rename", 3).flags(&[Write])
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Ow, Update])]).one_shard().categories(&[Keyspace])
-        .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Renames a key within its shard, over whatever had the new name."),
+        .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Renames a key, overwriting the destination."),
     command("renamenx", 3).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Ow, Insert])]).one_shard().categories(&[Keyspace])
-        .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Renames a key within its shard, if the new name is free."),
+        .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Renames a key if the destination does not exist."),
     command("scan", -2).flags(&[Read]).cursor().categories(&[Keyspace])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
-        .docs(CommandGroup::Generic, "2.8.0", "O(1)", "Goes over all keys, some at a time."),
+        .docs(CommandGroup::Generic, "2.8.0", "O(1)", "Iterates over all keys."),
     SWAPDB.one_shard().level(SWAP_FROM),
     command("touch", -2).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro]).through(-1, 1)]).split(Merge::Sum).categories(&[Keyspace])
@@ -123,11 +123,11 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Keyspace])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Generic, "2.6.0", "O(1)",
-            "Returns what a key holds in the form of an RDB file."),
+            "Returns the value of a key, serialized in RDB format."),
     command("restore", -4).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
         .docs(CommandGroup::Generic, "2.6.0", "O(1)",
-            "Makes a key from what DUMP returned."),
+            "Creates a key from a DUMP payload."),
     command("sort", -2).flags(&[Write, DenyOom, MovableKeys])
         .keys(&[key(1, &[Ro, Access]), key(1, &[Ro, Access]).at(KeyPlace::Unknown)
             .note("For the optional BY/GET keyword. It is marked 'unknown' because the key names derive from the content of the key we sort"), key(1, &[Ow, Update]).at(KeyPlace::SortStore)

@@ -11,7 +11,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
     command("linsert", 5).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "2.2.0", "O(N)",
-            "Puts an element before or after another one of a list."),
+            "Inserts an element before or after another one of a list."),
     command("llen", 2).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
@@ -19,27 +19,27 @@ pub(super) const LISTS: &[CommandSpec] = &[
     command("lmove", 5).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "6.2.0", "O(1)",
-            "Takes an element from one end of a list and puts it at an end of another one."),
+            "Moves an element from one end of a list to an end of another one."),
     command("lmpop", -4).flags(&[Write, MovableKeys])
         .keys(&[counted_keys(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "7.0.0", "O(N+M)",
-            "Takes elements from the first list that is not empty."),
+            "Pops elements from the first list that is not empty."),
     command("lpop", -2).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
-            "Takes elements from the head of a list."),
+            "Pops elements from the head of a list."),
     command("lpos", -3).flags(&[Read])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "6.0.6", "O(N)",
-            "Returns where elements of a value are in a list."),
+            "Returns the positions of matching elements in a list."),
     command("lpush", -3).flags(&[Write, DenyOom, Fast]).waiter_effect(WaiterEffect::Pushes { is_left: true })
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
-            "Puts elements at the head of a list."),
+            "Pushes elements to the head of a list."),
     command("lpushx", -3).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "2.2.0", "O(1)",
-            "Puts elements at the head of a list that exists."),
+            "Pushes elements to the head of a list that exists."),
     command("lrange", 4).flags(&[Read])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(S+N)",
@@ -47,7 +47,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
     command("lrem", 4).flags(&[Write])
         .keys(&[key(1, &[Rw, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N+M)",
-            "Removes elements of a value from a list."),
+            "Removes matching elements from a list."),
     command("lset", 4).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
@@ -59,18 +59,18 @@ pub(super) const LISTS: &[CommandSpec] = &[
     command("rpop", -2).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
-            "Takes elements from the tail of a list."),
+            "Pops elements from the tail of a list."),
     command("rpoplpush", 3).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.2.0", "O(1)",
-            "Takes the last element of a list and puts it at the head of another one.")
+            "Moves the last element of a list to the head of another one.")
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
     command("rpush", -3).flags(&[Write, DenyOom, Fast]).waiter_effect(WaiterEffect::Pushes { is_left: false })
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
-            "Puts elements at the tail of a list."),
+            "Pushes elements to the tail of a list."),
     command("rpushx", -3).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "2.2.0", "O(1)",
-            "Puts elements at the tail of a list that exists."),
+            "Pushes elements to the tail of a list that exists."),
 ];

@@ -23,15 +23,15 @@ const ASKS: &[Flag] = &[PubSub, Loading, Stale];
 
 #[rustfmt::skip]
 pub(super) const MESSAGES: &[CommandSpec] = &[
-    row("subscribe", -2, "2.0.0", "Listens to channels.").of_messages(LISTENS),
-    row("psubscribe", -2, "2.0.0", "Listens to all channels that fit patterns.").of_messages(LISTENS),
-    row("ssubscribe", -2, "7.0.0", "Listens to sharded channels.").of_messages(LISTENS).keys(CHANNELS),
-    row("unsubscribe", -1, "2.0.0", "Stops listening to channels.").of_messages(LISTENS),
-    row("punsubscribe", -1, "2.0.0", "Stops listening to patterns.").of_messages(LISTENS),
-    row("sunsubscribe", -1, "7.0.0", "Stops listening to sharded channels.").of_messages(LISTENS).keys(CHANNELS),
+    row("subscribe", -2, "2.0.0", "Subscribes to channels.").of_messages(LISTENS),
+    row("psubscribe", -2, "2.0.0", "Subscribes to all channels that match patterns.").of_messages(LISTENS),
+    row("ssubscribe", -2, "7.0.0", "Subscribes to sharded channels.").of_messages(LISTENS).keys(CHANNELS),
+    row("unsubscribe", -1, "2.0.0", "Unsubscribes from channels.").of_messages(LISTENS),
+    row("punsubscribe", -1, "2.0.0", "Unsubscribes from patterns.").of_messages(LISTENS),
+    row("sunsubscribe", -1, "7.0.0", "Unsubscribes from sharded channels.").of_messages(LISTENS).keys(CHANNELS),
     row("publish", 3, "2.0.0", "Sends a message to a channel.").of_messages(PUBLISHES),
     row("spublish", 3, "7.0.0", "Sends a message to a sharded channel.").of_messages(PUBLISHES).keys(CHANNEL),
-    row("pubsub", -2, "2.8.0", "Tells who listens.").subcommands(&[
+    row("pubsub", -2, "2.8.0", "Inspects channels and their subscribers.").subcommands(&[
         row("pubsub|channels", -2, "2.8.0", "Lists the channels that have subscribers.").of_messages(ASKS),
         row("pubsub|help", 2, "6.2.0", "Describes the subcommands.").flags(&[Loading, Stale]),
         row("pubsub|numpat", 2, "2.8.0", "Counts the patterns that have subscribers.").of_messages(ASKS),

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const NOT_FOLLOWED: &str = "Is refused: shards replicate by themselves.";
+const NOT_FOLLOWED: &str = "Not supported: shards replicate automatically.";
 
 /// An administrative command.
 const fn admin(
@@ -17,15 +17,15 @@ const fn admin(
 
 #[rustfmt::skip]
 pub(super) const REPLICATION: &[CommandSpec] = &[
-    admin("bgrewriteaof", 1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Has no effect: logs are compacted by themselves."),
-    admin("bgsave", -1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Says that all acknowledged writes are on disk, as they always are."),
+    admin("bgrewriteaof", 1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Has no effect: logs are compacted automatically."),
+    admin("bgsave", -1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Has no effect: acknowledged writes are always on disk."),
     admin("failover", -1, &[Admin, NoScript, Stale], "6.2.0", NOT_FOLLOWED),
     command("migrate", -6).flags(&[Write, MovableKeys]).categories(&[Keyspace, Dangerous]).level(Level(1))
         .keys(&[key(3, &[Rw, Access, Delete]), key(6, &[Rw, Access, Delete, Incomplete]).at(KeyPlace::Unknown)])
         .tips(&["nondeterministic_output"])
-        .docs(CommandGroup::Generic, "2.6.0", "O(1)", "Is refused: copy keys by DUMP and RESTORE."),
+        .docs(CommandGroup::Generic, "2.6.0", "O(1)", "Not supported: copy keys by DUMP and RESTORE."),
     admin("psync", -3, &[Admin, NoScript, NoAsyncLoading, NoMulti], "2.8.0", NOT_FOLLOWED),
-    admin("replconf", -1, &[Admin, NoScript, Loading, Stale, AllowBusy], "3.0.0", "Takes what a replica says before SYNC."),
+    admin("replconf", -1, &[Admin, NoScript, Loading, Stale, AllowBusy], "3.0.0", "Accepts a replica's options before SYNC."),
     admin("replicaof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "5.0.0", NOT_FOLLOWED),
     command("restore-asking", -4).flags(&[Write, DenyOom, Asking]).level(Level(1))
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
@@ -34,5 +34,5 @@ pub(super) const REPLICATION: &[CommandSpec] = &[
     admin("sync", 1, &[Admin, NoScript, NoAsyncLoading, NoMulti], "1.0.0", "Sends all data as an RDB file, and ends the connection."),
     command("waitaof", 4).flags(&[NoScript]).categories(&[Connection]).level(Level(1))
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .docs(CommandGroup::Generic, "7.2.0", "O(1)", "Says on how many disks the writes of the connection are."),
+        .docs(CommandGroup::Generic, "7.2.0", "O(1)", "Returns the number of disks that hold the connection's writes."),
 ];

@@ -62,7 +62,7 @@ pub(super) const SCRIPTING: &[CommandSpec] = &[
             routed("function|dump", 2, &[NoScript], "7.0.0", "Returns all libraries as one payload."),
             routed("function|flush", -2, &[Write, NoScript], "7.0.0", "Deletes all libraries.").tips(ALL_SHARDS),
             local("function|help", 2, &[Loading, Stale], "7.0.0", "Lists the subcommands."),
-            local("function|kill", 2, &[NoScript, AllowBusy], "7.0.0", "Says that no function is running.").tips(ANY_SHARD),
+            local("function|kill", 2, &[NoScript, AllowBusy], "7.0.0", "Reports that no function is running.").tips(ANY_SHARD),
             routed("function|list", -2, &[NoScript], "7.0.0", "Describes libraries.").tips(&["nondeterministic_output_order"]),
             routed("function|load", -3, &[Write, DenyOom, NoScript], "7.0.0", "Adds or replaces a library.").tips(ALL_SHARDS),
             routed("function|restore", -3, &[Write, DenyOom, NoScript], "7.0.0", "Loads the libraries of a payload.").tips(ALL_SHARDS),
@@ -73,11 +73,11 @@ pub(super) const SCRIPTING: &[CommandSpec] = &[
         .docs(CommandGroup::Scripting, "2.6.0", "Depends on subcommand.", "Scripts that are called by their SHA-1.")
         .subcommands(&[
             local("script|debug", 3, &[NoScript], "3.2.0", "Switches the debugger; it can only be off."),
-            routed("script|exists", -3, &[NoScript], "2.6.0", "Says which scripts are known.")
+            routed("script|exists", -3, &[NoScript], "2.6.0", "Checks which scripts are in the script cache.")
                 .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
-            routed("script|flush", -2, &[NoScript], "2.6.0", "Forgets all scripts.").tips(ALL_NODES),
+            routed("script|flush", -2, &[NoScript], "2.6.0", "Clears the script cache.").tips(ALL_NODES),
             local("script|help", 2, &[Loading, Stale], "5.0.0", "Lists the subcommands."),
-            local("script|kill", 2, &[NoScript, AllowBusy], "2.6.0", "Says that no script is running.").tips(ANY_SHARD),
+            local("script|kill", 2, &[NoScript, AllowBusy], "2.6.0", "Reports that no script is running.").tips(ANY_SHARD),
             routed("script|load", 3, &[NoScript, Stale], "2.6.0", "Stores a script.").tips(ALL_NODES),
         ]),
 ];

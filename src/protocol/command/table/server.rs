@@ -5,15 +5,15 @@ use super::*;
 #[rustfmt::skip]
 pub(super) const SERVER: &[CommandSpec] = &[
     command("acl", -2)
-        .docs(CommandGroup::Server, "6.0.0", "Depends on subcommand.", "Looks at users and their rules.")
+        .docs(CommandGroup::Server, "6.0.0", "Depends on subcommand.", "Inspects users and their rules.")
         .subcommands(&[
             command("acl|cat", -2).flags(&[NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(1)", "Returns the categories, or the commands of one."),
             command("acl|deluser", -3).flags(&[Admin, NoScript, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Not supported: users are kept in shards.toml."),
             command("acl|dryrun", -4).flags(&[Admin, NoScript, Loading, Stale])
-                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Says whether a user may make a request."),
+                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Checks whether a user may run a command."),
             command("acl|genpass", -2).flags(&[NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(1)", "Returns a random password."),
             command("acl|getuser", 3).flags(&[Admin, NoScript, Loading, Stale])
@@ -23,15 +23,15 @@ pub(super) const SERVER: &[CommandSpec] = &[
             command("acl|list", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(N)", "Returns the rules of all users."),
             command("acl|load", 2).flags(&[Admin, NoScript, Loading, Stale])
-                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Not supported: users are kept in shards.toml."),
             command("acl|log", -2).flags(&[Admin, NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(N)", "Returns the latest failed logins and denied requests."),
             command("acl|save", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Not supported: users are kept in shards.toml."),
             command("acl|setuser", -3).flags(&[Admin, NoScript, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Not supported: users are kept in shards.toml."),
             command("acl|users", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(N)", "Returns the names of all users."),
             command("acl|whoami", 2).flags(&[NoScript, Loading, Stale])
@@ -49,7 +49,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
             command("command|getkeys", -3).flags(&[Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Server, "2.8.13", "O(N)", "Returns the keys of a request."),
             command("command|getkeysandflags", -3).flags(&[Loading, Stale]).categories(&[Connection])
-                .docs(CommandGroup::Server, "7.0.0", "O(N)", "Returns the keys of a request and what is done to them."),
+                .docs(CommandGroup::Server, "7.0.0", "O(N)", "Returns the keys of a request and their access flags."),
             command("command|help", 2).flags(&[Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Server, "5.0.0", "O(1)", "Lists the subcommands."),
             command("command|info", -2).flags(&[Loading, Stale]).categories(&[Connection])
@@ -68,7 +68,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .docs(CommandGroup::Server, "5.0.0", "O(1)", "Lists the subcommands."),
             command("config|resetstat", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Server, "2.0.0", "O(1)", "Sets the statistics back to zero."),
+                .docs(CommandGroup::Server, "2.0.0", "O(1)", "Resets the statistics."),
             command("config|rewrite", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .docs(CommandGroup::Server, "2.8.0", "O(1)",
@@ -78,7 +78,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .docs(CommandGroup::Server, "2.0.0", "O(N)", "Changes parameters of this process."),
         ]),
     command("debug", -2).flags(&[Admin, NoScript, Loading, Stale])
-        .docs(CommandGroup::Server, "1.0.0", "Depends on subcommand.", "Commands for debugging, which are switched off but for ERROR."),
+        .docs(CommandGroup::Server, "1.0.0", "Depends on subcommand.", "Commands for debugging, all disabled except ERROR."),
     command("info", -1).flags(&[Loading, Stale]).categories(&[Dangerous])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Describes the server."),
@@ -86,7 +86,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Returns the time of the last save."),
     command("latency", -2)
-        .docs(CommandGroup::Server, "2.8.13", "Depends on subcommand.", "Looks at latency spikes.")
+        .docs(CommandGroup::Server, "2.8.13", "Depends on subcommand.", "Inspects latency spikes.")
         .subcommands(&[
             command("latency|doctor", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -107,11 +107,11 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .docs(CommandGroup::Server, "2.8.13", "O(1)", "Returns the latest latency spike of every event."),
             command("latency|reset", -2).flags(&[Admin, NoScript, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
-                .docs(CommandGroup::Server, "2.8.13", "O(1)", "Forgets latency spikes."),
+                .docs(CommandGroup::Server, "2.8.13", "O(1)", "Clears the recorded latency spikes."),
         ]),
     command("lolwut", -1).flags(&[Read, Fast]).docs(CommandGroup::Server, "5.0.0", "", "Shows art and the version."),
     command("memory", -2)
-        .docs(CommandGroup::Server, "4.0.0", "Depends on subcommand.", "Looks at memory.")
+        .docs(CommandGroup::Server, "4.0.0", "Depends on subcommand.", "Inspects memory.")
         .subcommands(&[
             command("memory|doctor", 2)
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
@@ -123,7 +123,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .docs(CommandGroup::Server, "4.0.0", "O(N)", "Returns the statistics of the allocator."),
             command("memory|purge", 2)
                 .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Server, "4.0.0", "O(N)", "Gives unused memory back."),
+                .docs(CommandGroup::Server, "4.0.0", "O(N)", "Releases unused memory."),
             command("memory|stats", 2)
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
                 .docs(CommandGroup::Server, "4.0.0", "O(1)", "Returns what memory is used for."),
@@ -140,22 +140,22 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .tips(&["nondeterministic_output_order"])
                 .docs(CommandGroup::Server, "4.0.0", "O(N)", "Returns all modules, of which there are none."),
             command("module|load", -3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
-                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Is refused: there are no modules."),
+                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Not supported: there are no modules."),
             command("module|loadex", -3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
-                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Is refused: there are no modules."),
+                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Not supported: there are no modules."),
             command("module|unload", 3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
-                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Is refused: there are no modules."),
+                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Not supported: there are no modules."),
         ]),
     command("monitor", 1).flags(&[Admin, NoScript, Loading, Stale]).level(Level(1))
         .docs(CommandGroup::Server, "1.0.0", "", "Shows the requests that the clients of this process send."),
     command("role", 1).flags(&[NoScript, Loading, Stale, Fast]).categories(&[Category::Admin, Dangerous])
         .docs(CommandGroup::Server, "2.8.12", "O(1)", "Returns the role in replication."),
     command("save", 1).flags(&[Admin, NoScript, NoAsyncLoading, NoMulti])
-        .docs(CommandGroup::Server, "1.0.0", "O(1)", "Says that all acknowledged writes are on disk, as they always are."),
+        .docs(CommandGroup::Server, "1.0.0", "O(1)", "Has no effect: acknowledged writes are always on disk."),
     command("shutdown", -1).flags(&[Admin, NoScript, Loading, Stale, NoMulti, AllowBusy])
-        .docs(CommandGroup::Server, "1.0.0", "O(1)", "Is refused: an operator stops a process by its signal."),
+        .docs(CommandGroup::Server, "1.0.0", "O(1)", "Not supported: stop the process with a signal."),
     command("slowlog", -2)
-        .docs(CommandGroup::Server, "2.2.12", "Depends on subcommand.", "Looks at the log of slow commands.")
+        .docs(CommandGroup::Server, "2.2.12", "Depends on subcommand.", "Inspects the log of slow commands.")
         .subcommands(&[
             command("slowlog|get", -2).flags(&[Admin, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "nondeterministic_output"])
@@ -168,7 +168,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .docs(CommandGroup::Server, "2.2.12", "O(1)", "Returns the number of slow commands that are kept."),
             command("slowlog|reset", 2).flags(&[Admin, Loading, Stale])
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Server, "2.2.12", "O(N)", "Forgets the slow commands."),
+                .docs(CommandGroup::Server, "2.2.12", "O(N)", "Clears the slow log."),
         ]),
     command("time", 1).flags(&[Loading, Stale, Fast])
         .tips(&["nondeterministic_output"])

@@ -37,7 +37,7 @@ pub(super) const SETS: &[CommandSpec] = &[
     command("sismember", 3).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro])]).one_shard().categories(&[SetCategory])
         .docs(CommandGroup::Set, "1.0.0", "O(1)",
-            "Tells whether a member is in a set."),
+            "Checks whether a member is in a set."),
     command("smembers", 2).flags(&[Read])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SetCategory])
         .tips(&["nondeterministic_output_order"])
@@ -46,7 +46,7 @@ pub(super) const SETS: &[CommandSpec] = &[
     command("smismember", -3).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SetCategory])
         .docs(CommandGroup::Set, "6.2.0", "O(N)",
-            "Tells of several members whether they are in a set."),
+            "Checks whether each of several members is in a set."),
     command("smove", 4).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[SetCategory])
         .docs(CommandGroup::Set, "1.0.0", "O(1)",
@@ -55,7 +55,7 @@ pub(super) const SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[SetCategory])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Set, "1.0.0", "O(1)",
-            "Takes random members from a set."),
+            "Pops random members from a set."),
     command("srandmember", -2).flags(&[Read])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SetCategory])
         .tips(&["nondeterministic_output"])
@@ -69,7 +69,7 @@ pub(super) const SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SetCategory])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Set, "2.8.0", "O(1)",
-            "Walks over the members of a set."),
+            "Iterates over the members of a set."),
     command("sunion", -2).flags(&[Read])
         .keys(&[key(1, &[Ro, Access]).through(-1, 1)]).one_shard().categories(&[SetCategory])
         .tips(&["nondeterministic_output_order"])

@@ -47,7 +47,7 @@ pub(super) const SORTED_SETS: &[CommandSpec] = &[
     command("zmpop", -4).flags(&[Write, MovableKeys])
         .keys(&[counted_keys(1, &[Rw, Access, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "7.0.0", "O(K)",
-            "Takes the members with the lowest or highest scores from the first sorted set that is not empty."),
+            "Pops the members with the lowest or highest scores from the first sorted set that is not empty."),
     command("zmscore", -3).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "6.2.0", "O(N)",
@@ -55,11 +55,11 @@ pub(super) const SORTED_SETS: &[CommandSpec] = &[
     command("zpopmax", -2).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "5.0.0", "O(log(N)*M)",
-            "Takes the members with the highest scores from a sorted set."),
+            "Pops the members with the highest scores from a sorted set."),
     command("zpopmin", -2).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "5.0.0", "O(log(N)*M)",
-            "Takes the members with the lowest scores from a sorted set."),
+            "Pops the members with the lowest scores from a sorted set."),
     command("zrandmember", -2).flags(&[Read])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .tips(&["nondeterministic_output"])
@@ -126,7 +126,7 @@ pub(super) const SORTED_SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::SortedSet, "2.8.0", "O(1)",
-            "Walks over the members of a sorted set."),
+            "Iterates over the members of a sorted set."),
     command("zscore", 3).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "1.2.0", "O(1)",

@@ -34,7 +34,7 @@ const RUN: &str = "O(log(N)+M) for M entries";
 
 #[rustfmt::skip]
 pub(super) const STREAMS: &[CommandSpec] = &[
-    row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that a group has got."),
+    row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that were delivered to a group."),
     row("xadd", -5, &[Write, DenyOom, Fast], ADDS).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
         .about("5.0.0", ONE, "Appends an entry to a stream."),
     row("xautoclaim", -6, &[Write, Fast], DELETES).tips(VARIES)
@@ -44,10 +44,10 @@ pub(super) const STREAMS: &[CommandSpec] = &[
     command("xgroup", -2).about("5.0.0", "Depends on subcommand.", "Changes consumer groups.").subcommands(&[
         row("xgroup|create", -5, &[Write, DenyOom], SECOND_INSERT).about("5.0.0", ONE, "Creates a consumer group."),
         row("xgroup|createconsumer", 5, &[Write, DenyOom], SECOND_INSERT).about("6.2.0", ONE, "Creates a consumer."),
-        row("xgroup|delconsumer", 5, &[Write], SECOND_DELETE).about("5.0.0", EACH, "Deletes a consumer and what is pending for it."),
+        row("xgroup|delconsumer", 5, &[Write], SECOND_DELETE).about("5.0.0", EACH, "Deletes a consumer and its pending entries."),
         row("xgroup|destroy", 4, &[Write], SECOND_DELETE).about("5.0.0", RUN, "Deletes a consumer group."),
         help("xgroup|help"),
-        row("xgroup|setid", -5, &[Write], &[key(2, &[Rw, Update])]).about("5.0.0", ONE, "Sets where a consumer group goes on."),
+        row("xgroup|setid", -5, &[Write], &[key(2, &[Rw, Update])]).about("5.0.0", ONE, "Sets the last delivered id of a consumer group."),
     ]),
     command("xinfo", -2).about("5.0.0", "Depends on subcommand.", "Describes a stream.").subcommands(&[
         row("xinfo|consumers", 4, &[Read], SECOND_READ).tips(VARIES).about("5.0.0", ONE, "Describes the consumers of a group."),
@@ -56,12 +56,12 @@ pub(super) const STREAMS: &[CommandSpec] = &[
         row("xinfo|stream", -3, &[Read], SECOND_READ).about("5.0.0", ONE, "Describes a stream."),
     ]),
     row("xlen", 2, &[Read, Fast], &[key(1, &[Ro])]).about("5.0.0", ONE, "Counts the entries of a stream."),
-    row("xpending", -3, &[Read], READS).tips(VARIES).about("5.0.0", EACH, "Lists what a group has got and not acknowledged."),
+    row("xpending", -3, &[Read], READS).tips(VARIES).about("5.0.0", EACH, "Lists the pending entries of a group."),
     row("xrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids."),
     row("xread", -4, &[Read, Blocking, MovableKeys], LISTED).categories(&[Blocks])
-        .about("5.0.0", RUN, "Returns the entries of streams after given ids, waiting for one if need be."),
+        .about("5.0.0", RUN, "Returns the entries of streams after given ids, blocking until one is available."),
     row("xreadgroup", -7, &[Write, Blocking, MovableKeys], LISTED).categories(&[Blocks])
-        .about("5.0.0", EACH, "Delivers entries to a consumer of a group, waiting for one if need be."),
+        .about("5.0.0", EACH, "Delivers entries to a consumer of a group, blocking until one is available."),
     row("xrevrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids, the last first."),
     row("xsetid", -3, &[Write, DenyOom, Fast], UPDATES).about("5.0.0", ONE, "Sets the last id of a stream."),
     row("xtrim", -4, &[Write], DELETES).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)

@@ -6,7 +6,7 @@ use super::*;
 pub(super) const STRINGS: &[CommandSpec] = &[
     command("append", 3).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[String])
-        .docs(CommandGroup::String, "2.0.0", "O(1)", "Appends to a string, which is made when absent."),
+        .docs(CommandGroup::String, "2.0.0", "O(1)", "Appends to a string, creating it if it does not exist."),
     command("bitcount", -2).flags(&[Read]).keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Bitmap])
         .docs(CommandGroup::Bitmap, "2.6.0", "O(N)", "Counts the bits that are set in a string."),
     command("bitfield", -2).flags(&[Write, DenyOom]).keys(&[key(1, &[Rw, Update, Access, VariableFlags])
@@ -68,11 +68,11 @@ pub(super) const STRINGS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ow, Update]).through(-1, 2)]).split(Merge::AllOk).categories(&[String])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .docs(CommandGroup::String, "1.0.1", "O(N) where N is the number of keys to set.",
-            "Sets several keys; at once for those of one slot."),
+            "Sets several keys."),
     command("msetnx", -3).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Ow, Insert]).through(-1, 2)]).one_shard().categories(&[String])
         .docs(CommandGroup::String, "1.0.1", "O(N) where N is the number of keys to set.",
-            "Sets several keys of one shard, if none of them exists."),
+            "Sets several keys if none of them exists."),
     command("psetex", 4).flags(&[Write, DenyOom])
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[String])
         .docs(CommandGroup::String, "2.6.0", "O(1)", "Sets a key and its time to live in milliseconds.")

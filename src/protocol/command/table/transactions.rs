@@ -9,7 +9,7 @@ pub(super) const TRANSACTIONS: &[CommandSpec] = &[
             "Drops the transaction and forgets the watched keys."),
     command("exec", 1).flags(&[NoScript, Loading, Stale, SkipSlowLog]).categories(&[Transaction])
         .docs(CommandGroup::Transactions, "1.2.0", "Depends on commands in the transaction",
-            "Carries out the queued commands, all or none, unless a watched key was changed."),
+            "Executes the queued commands, all or none, unless a watched key was changed."),
     command("multi", 1).flags(&[NoScript, Loading, Stale, Fast, AllowBusy]).categories(&[Transaction])
         .docs(CommandGroup::Transactions, "1.2.0", "O(1)", "Starts a transaction."),
     command("unwatch", 1).flags(&[NoScript, Loading, Stale, Fast, AllowBusy]).categories(&[Transaction])
@@ -17,5 +17,5 @@ pub(super) const TRANSACTIONS: &[CommandSpec] = &[
     command("watch", -2).flags(&[NoScript, Loading, Stale, Fast, AllowBusy]).categories(&[Transaction])
         .keys(&[key(1, &[Ro]).through(-1, 1)]).one_shard()
         .docs(CommandGroup::Transactions, "2.2.0", "O(1) for every key.",
-            "Lets the next transaction do nothing if a key is changed before it."),
+            "Aborts the next transaction if a key changes before it runs."),
 ];

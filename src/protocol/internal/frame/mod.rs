@@ -84,7 +84,7 @@ pub enum Kind {
     /// Node to node (feature level 1): `u64 shard`, then the keys that were read there (`keyspace::eviction`).
     Reads = 55,
     /// Follower to leader (feature level 1), the eviction target: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
-    Debt = 56,
+    EvictionTarget = 56,
     /// Node to node (feature level 1): one two-phase commit message of a [cross-shard transaction](super::txn).
     CrossShard = 57,
     /// Operator or node to node: `u64 id`, then a JSON request.
@@ -121,7 +121,7 @@ impl Kind {
             53 => Self::Acknowledged,
             54 => Self::LongRaft,
             55 => Self::Reads,
-            56 => Self::Debt,
+            56 => Self::EvictionTarget,
             57 => Self::CrossShard,
             64 => Self::Control,
             65 => Self::ControlReply,

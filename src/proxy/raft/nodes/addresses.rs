@@ -51,7 +51,7 @@ impl LinkAddress {
         let is_known = known == Some(welcome.incarnation);
         // A member of this cluster may have a newer catalog than this proxy.
         if known.is_some() && !is_known && welcome.cluster.is_none() {
-            return Err(LinkError::Stranger("a data directory of no cluster answers at its address"));
+            return Err(LinkError::Stranger("a node with an uninitialized data directory answers at its address"));
         }
         // A newly started proxy may connect to a node before it learns the nodes' incarnations.
         self.unverified = Some(welcome.incarnation).filter(|_| !is_known);
@@ -67,7 +67,7 @@ impl LinkAddress {
         }
         // Try the local file's address next, if it has one.
         self.attempts = 1;
-        Err(LinkError::Stranger("a data directory answers at its address that is not the node's"))
+        Err(LinkError::Stranger("a node with a different data directory answers at its address"))
     }
 
     /// Returns whether the accepted address must be probed now, because the node is connected at another one.

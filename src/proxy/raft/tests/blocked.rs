@@ -136,7 +136,7 @@ fn an_outcome_that_a_node_does_not_know_is_asked_for_again() {
 }
 
 #[test]
-fn one_who_was_taken_for_gone_waits_anew() {
+fn one_who_was_taken_for_gone_waits_again() {
     let mut w = World::new();
     let (c, got) = w.blocked("0");
     w.refuse(0, &got, RefusalReason::Cancelled, None);
@@ -151,7 +151,7 @@ fn one_who_was_taken_for_gone_waits_anew() {
 }
 
 #[test]
-fn one_who_was_taken_for_gone_does_not_wait_anew_when_his_time_is_over() {
+fn one_who_was_taken_for_gone_does_not_wait_again_when_its_time_is_over() {
     let mut w = World::new();
     let (c, got) = w.blocked("0.5");
     w.tick(500);

@@ -81,7 +81,7 @@ fn a_node_that_stands_still_is_given_the_newer_one_once_and_one_that_moves_on_is
     assert_eq!(w.given(), [], "it is on its way");
     // Over another connection it may not have come.
     w.cut(0);
-    w.mend(0);
+    w.reconnect(0);
     w.have_for(GIVEN_MS + 300, [1, 2, 2]);
     assert_eq!(w.given(), [(0, 2)]);
 }

@@ -415,7 +415,7 @@ impl World {
         self.turn();
     }
 
-    fn mend(&mut self, node: usize) {
+    fn reconnect(&mut self, node: usize) {
         self.nodes[node].connected = true;
         for _ in 0..30 {
             self.tick(100);

@@ -118,7 +118,7 @@ fn nodes_hear_who_a_proxy_is_and_what_is_wrong_with_its_file_as_long_as_it_is() 
     assert!((0..3).all(|node| trouble(&w, node).unwrap().ends_with("xx")));
     // One that comes back hears it too.
     w.cut(1);
-    w.mend(1);
+    w.reconnect(1);
     assert!(trouble(&w, 1).is_some());
     info.set(None);
     settle(&mut w);

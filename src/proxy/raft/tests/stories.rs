@@ -524,7 +524,7 @@ fn before_a_catalog_is_known_requests_wait_and_the_proxy_answers_for_itself() {
     w.send(c, &["SET", &key_of(0, 1), "1"]);
     w.engine.learn_catalog(&w.catalog.clone());
     w.turn();
-    w.mend(0);
+    w.reconnect(0);
     let got = w.take(0);
     w.reply(0, &got, 11, "+OK\r\n");
     assert_eq!(w.read(c), "+OK\r\n");
@@ -599,7 +599,7 @@ fn a_node_with_a_large_request_may_be_silent_longer_than_one_without() {
     (0..17).for_each(|_| w.tick(100));
     let set = w.take(0);
     assert!(!set.is_retried() && w.nodes[0].got.is_empty());
-    w.mend(0);
+    w.reconnect(0);
     let set = w.nodes[0].got.pop().unwrap();
     w.nodes[0].got.clear();
     assert!(set.is_retried(), "it was gone after all, and is asked again");

@@ -333,8 +333,8 @@ impl World {
     fn fail_over(&mut self, from: &str, to: &str) {
         let (values, others) = (self.server(from).values.clone(), self.server(from).others.clone());
         *self.server(from) = Server { replica: true, next_id: 100, ..std::mem::take(self.server(from)) };
-        let heir = self.server(to);
-        (heir.replica, heir.replicas, heir.values, heir.others) = (false, 1, values, others);
+        let successor = self.server(to);
+        (successor.replica, successor.replicas, successor.values, successor.others) = (false, 1, values, others);
     }
 
     fn client(&mut self) -> ClientId {

@@ -44,8 +44,8 @@ fn a_leader_that_vanished_without_a_word_is_sought_at_its_address() {
     assert_eq!(world.asks(client, "SET k 1"), "+OK");
     world.server("h:1").frozen = true;
     world.send(client, "SET k 2\nGET k");
-    let heir = world.server("h:2");
-    (heir.replica, heir.replicas) = (false, 0);
+    let successor = world.server("h:2");
+    (successor.replica, successor.replicas) = (false, 0);
     world.leads_to.insert("vip:1", vec!["h:2"]);
     world.pass(5_000);
     let heard = world.heard(client);

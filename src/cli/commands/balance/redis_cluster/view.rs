@@ -167,7 +167,7 @@ impl ClusterView {
                 // The cluster replaces a dead master by itself.
                 leader: number(&master.id).filter(|_| is_alive),
                 members: members.filter_map(number).collect(),
-                heirs: in_step.filter_map(|replica| number(&replica.id)).collect(),
+                successors: in_step.filter_map(|replica| number(&replica.id)).collect(),
                 held: master.moves_slots.then(|| "its slots are moving".to_owned()).or_else(|| moves.clone()),
                 writes: 0,
             });
@@ -274,17 +274,17 @@ ffff 127.0.0.9:7009@17009 handshake - 0 0 0 connected
     }
 
     #[test]
-    fn masters_are_leaders_and_replicas_in_step_their_heirs() {
+    fn masters_are_leaders_and_caught_up_replicas_their_successors() {
         let before = [("a", 1, None, "0-9"), ("b", 1, None, "10-19"), ("c", 2, Some("a"), ""), ("d", 2, Some("b"), "")];
         let mut all = reports(&before);
         let (situation, ids) = ClusterView::of(all.clone()).situation();
-        assert_eq!((ids.len(), situation.shards[0].heirs.as_slice()), (4, &[2][..]));
+        assert_eq!((ids.len(), situation.shards[0].successors.as_slice()), (4, &[2][..]));
         assert_eq!(Placement::of(&situation, Weigh::Leaders).transfers.len(), 1);
-        // One that lacks much is no heir, and one that is silent neither.
+        // One that lacks much is not a successor, nor is one that is silent.
         all[0].replication.offset += LAG_BYTES_MAX + 1;
         all.pop();
         let (situation, _) = ClusterView::of(all).situation();
-        assert!(situation.shards.iter().all(|shard| shard.heirs.is_empty()));
+        assert!(situation.shards.iter().all(|shard| shard.successors.is_empty()));
         assert_eq!(situation.candidates[3].unfit, Some(Unfit::Silent));
     }
 

@@ -37,7 +37,7 @@ pub(in crate::protocol::command::table) const BEANSTALK: &[CommandSpec] = &[
     row("bs.release", 6, WRITE, CHANGES, "Internal: beanstalkd's release."),
     row("bs.abandon", 5, WRITE, CHANGES, "Internal: beanstalkd's bury."),
     row("bs.touch", 4, WRITE, CHANGES, "Internal: beanstalkd's touch."),
-    row("bs.return", 4, WRITE, CHANGES, "Internal: gives a job back whose connection has closed."),
+    row("bs.return", 4, WRITE, CHANGES, "Internal: releases a job whose connection has closed."),
     row("bs.kick", 3, WRITE, CHANGES, "Internal: beanstalkd's kick."),
     row("bs.revive", 3, WRITE, CHANGES, "Internal: beanstalkd's kick-job."),
     row("bs.pause", 4, WRITE, CHANGES, "Internal: beanstalkd's pause-tube."),

@@ -17,17 +17,17 @@ const fn row(
     spec.docs(
         CommandGroup::Group,
         "7.2.0",
-        "O(log(N)), and O(N) when members of a group with shares come or go",
+        "O(log(N)), and O(N) when members of a group with shares join or leave",
         summary,
     )
 }
 
 #[rustfmt::skip]
 pub(in crate::protocol::command::table) const GROUPS: &[CommandSpec] = &[
-    row("group.beat", -5, &[Write], UPDATES, "Prolongs a membership, and returns the member's shares."),
-    row("group.join", -4, &[Write, DenyOom, Blocking], UPDATES, "Joins a group, waiting for a place if need be.").categories(&[Blocks]),
+    row("group.beat", -5, &[Write], UPDATES, "Extends a membership, and returns the member's shares."),
+    row("group.join", -4, &[Write, DenyOom, Blocking], UPDATES, "Joins a group, blocking while it is full.").categories(&[Blocks]),
     row("group.leave", 4, &[Write], UPDATES, "Leaves a group."),
     row("group.members", 2, &[Read], READS, "Lists the members of a group."),
-    row("group.set", 4, &[Write, DenyOom], UPDATES, "Says how many shares are divided among the members."),
-    row("group.wait", 4, &[Read, Blocking], READS, "Waits until members of a group come or go.").categories(&[Blocks]),
+    row("group.set", 4, &[Write, DenyOom], UPDATES, "Sets the number of shares that are divided among the members."),
+    row("group.wait", 4, &[Read, Blocking], READS, "Waits until members of a group join or leave.").categories(&[Blocks]),
 ];

@@ -22,18 +22,18 @@ const fn row(
 
 #[rustfmt::skip]
 pub(in crate::protocol::command::table) const TASKS: &[CommandSpec] = &[
-    row("task.ack", -4, &[Write, Fast], DELETES, "Says that tasks are done."),
+    row("task.ack", -4, &[Write, Fast], DELETES, "Acknowledges completed tasks."),
     row("task.del", -3, &[Write, Fast], DELETES, "Deletes tasks in any state."),
-    row("task.fail", -4, &[Write, Fast], UPDATES, "Says that a try has failed: the task comes again after a pause."),
+    row("task.fail", -4, &[Write, Fast], UPDATES, "Reports a failed attempt: the task is retried after a backoff."),
     row("task.get", -3, &[Read, Fast], READS, "Returns the data of tasks."),
     row("task.info", -2, &[Read], READS, "Describes a queue, or one of its tasks."),
     row("task.list", -4, &[Read], READS, "Lists the tasks in one state."),
     row("task.put", -3, &[Write, DenyOom, Fast], INSERTS, "Puts a task into a queue.").queue(QueueHandling::ChecksTimeZone),
-    row("task.ready", 2, &[Read, Fast], READS, "Says how many tasks can be taken now, at least."),
-    row("task.release", -4, &[Write, Fast], UPDATES, "Gives a task back, perhaps with a new time and new data."),
-    row("task.retry", -3, &[Write], UPDATES, "Makes tasks that have failed ready again."),
+    row("task.ready", 2, &[Read, Fast], READS, "Returns a lower bound on the number of tasks that can be taken now."),
+    row("task.release", -4, &[Write, Fast], UPDATES, "Releases a task, optionally with a new due time and new data."),
+    row("task.retry", -3, &[Write], UPDATES, "Makes failed tasks ready again."),
     row("task.set", -2, &[Write, Fast], UPDATES, "Changes the settings of a queue."),
-    row("task.take", -2, &[Write, Blocking, MovableKeys], TAKES, "Takes tasks for a lease, waiting for one if need be.").categories(&[Blocks])
+    row("task.take", -2, &[Write, Blocking, MovableKeys], TAKES, "Leases tasks, blocking until one is available.").categories(&[Blocks])
         .queue(QueueHandling::TakesInTurn),
-    row("task.touch", -5, &[Write, Fast], UPDATES, "Prolongs the leases of tasks."),
+    row("task.touch", -5, &[Write, Fast], UPDATES, "Extends the leases of tasks."),
 ];
