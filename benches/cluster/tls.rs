@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 
+#[allow(dead_code, reason = "the tests need more of it")]
 #[path = "../../tests/support/certificates.rs"]
 mod certificates;
 #[path = "../support/mod.rs"]

@@ -432,6 +432,13 @@ pub struct BalanceArgs {
     /// Password for the Redis Cluster
     #[arg(long, env = "PONTOON_REDIS_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
+    /// File with that password. Takes precedence over --password
+    #[arg(long, env = "PONTOON_REDIS_PASSWORD_FILE", value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Connect to the Redis Cluster with TLS: ca.crt in this directory, or else the system's CAs, verifies it, and tls.crt and tls.key, if
+    /// present, identify the client
+    #[arg(long, env = "PONTOON_REDIS_TLS", value_name = "DIR")]
+    pub redis_tls: Option<PathBuf>,
     /// Timeout for each transfer, in milliseconds
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,

@@ -26,7 +26,7 @@ impl StateDirectory {
     pub fn open(path: &Path) -> Result<Self> {
         let failed = || format!("{} cannot be used", path.display());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).with_context(failed)?;
-        let is_ours = path.join(LOCK).exists() || fs::read_dir(path).with_context(failed)?.next().is_none();
+        let is_ours = path.join(LOCK).exists() || Disk::system().list_dir(path)?.unwrap_or_default().is_empty();
         ensure!(is_ours, "{} has other files: --state needs a directory of its own", path.display());
         let lock = File::create(path.join(LOCK)).with_context(failed)?;
         match lock.try_lock() {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection};
+use rustls::ClientConnection;
 
+use super::tls::TlsClient;
 use super::{Clock, Moment};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::prose::os_reason;
@@ -27,7 +27,7 @@ pub struct Endpoint {
     /// The arguments of `AUTH`, if any.
     pub login: Vec<Vec<u8>>,
     /// `None` for a plaintext connection.
-    pub tls: Option<Arc<ClientConfig>>,
+    pub tls: Option<Arc<TlsClient>>,
     pub limits: Limits,
 }
 
@@ -110,7 +110,7 @@ impl Endpoint {
         receiver.await?
     }
 
-    /// Another server with the same credentials and TLS settings.
+    /// Another server with the same credentials and TLS settings. Its certificate may be for the first server's name.
     pub fn at(&self, address: &str) -> Self {
         Self { address: address.to_owned(), ..self.clone() }
     }
@@ -120,7 +120,8 @@ impl Endpoint {
         let mut connection = self.open().with_context(|| format!("no connection to {}", self.address))?;
         if !self.login.is_empty() {
             let words: Vec<&[u8]> = [&b"AUTH"[..]].into_iter().chain(self.login.iter().map(Vec::as_slice)).collect();
-            connection.ask(&words).with_context(|| format!("login failed at {}", self.address))?;
+            let reply = connection.ask(&words).map_err(without_arguments);
+            reply.with_context(|| format!("login failed at {}", self.address))?;
         }
         Ok(connection)
     }
@@ -130,19 +131,24 @@ impl Endpoint {
         for address in self.address.to_socket_addrs()? {
             socket = socket.or_else(|_| TcpStream::connect_timeout(&address, self.limits.connect));
         }
-        let (mut socket, mut tls) = (socket?, None);
+        let mut socket = socket?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(self.limits.silence))?;
         socket.set_write_timeout(Some(self.limits.silence))?;
-        if let Some(config) = &self.tls {
-            let host = self.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
-            let session = ClientConnection::new(config.clone(), ServerName::try_from(host.to_owned())?)?;
-            tls.insert(session).complete_io(&mut socket).context("the TLS handshake failed")?;
-        }
+        let tls = self.tls.as_ref().map(|client| client.handshake(&self.address, &mut socket));
+        let tls = tls.transpose().context("the TLS handshake failed")?;
         let transport = Transport { socket, tls, clock: Clock::system(), deadline: None };
         let input = BufReader::with_capacity(BUFFER_BYTES.min(self.limits.reply_bytes), transport);
         Ok(RespConnection { input, limits: self.limits, unsent: Vec::new(), database: 0 })
     }
+}
+
+/// A server that does not know `AUTH` quotes the password in its error.
+fn without_arguments(mut error: anyhow::Error) -> anyhow::Error {
+    if let Some(ErrorReply(text)) = error.downcast_mut() {
+        text.truncate(text.find(", with args").unwrap_or(text.len()));
+    }
+    error
 }
 
 impl RespConnection {
@@ -331,6 +337,12 @@ mod tests {
         {
             assert!(read_value(&mut wrong.as_bytes(), 0).is_err());
         }
+    }
+
+    #[test]
+    fn a_failed_login_does_not_quote_the_password() {
+        let reply = ErrorReply("ERR unknown command 'AUTH', with args beginning with: 'hunter2'".to_owned());
+        assert_eq!(without_arguments(reply.into()).to_string(), "ERR unknown command 'AUTH'");
     }
 
     #[tokio::test]

@@ -151,10 +151,11 @@ impl Disk {
         }
     }
 
-    /// The names in a directory, sorted; `None` where there is no such directory.
+    /// The names in a directory, sorted, without those that file systems and file servers add. `None` if there is no such directory.
     pub fn list_dir(&self, path: &Path) -> Result<Option<Vec<String>>, StorageError> {
         match self.0.list_dir(path) {
             Ok(mut names) => {
+                names.retain(|name| !is_hidden(name));
                 names.sort_unstable();
                 Ok(Some(names))
             }
@@ -357,6 +358,21 @@ pub(super) fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".tmp");
     name.into()
+}
+
+/// Whether a name is one that a file system, a file server or a desktop adds, such as `.snapshot`, `.zfs`, `.nfs0001` or `@eaDir`. No name
+/// of ours is.
+fn is_hidden(name: &str) -> bool {
+    const NAMES: [&str; 7] = [
+        "lost+found",
+        "~snapshot",
+        "$RECYCLE.BIN",
+        "System Volume Information",
+        "Network Trash Folder",
+        "Thumbs.db",
+        "desktop.ini",
+    ];
+    name.starts_with(['.', '@', '#']) || NAMES.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
 pub(super) fn parent(path: &Path) -> &Path {

@@ -22,8 +22,6 @@ const FORMAT_FIRST: u32 = 1;
 const FORMAT_LEVELS: u32 = 2;
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
-/// Created by the file system if the directory is its root.
-const LOST_AND_FOUND: &str = "lost+found";
 
 /// A node's data directory, locked for as long as this lives.
 #[derive(Debug)]
@@ -175,8 +173,7 @@ fn inspect(disk: &Disk, path: &Path, node: &NodeName) -> Result<Option<Directory
     if !names.iter().any(|name| name == IDENTITY_FILE) {
         // Allow what a crash during initialization leaves behind.
         let unfinished = temporary_path(Path::new(IDENTITY_FILE));
-        let ours =
-            |name: &String| [LOCK_FILE, LOST_AND_FOUND].contains(&name.as_str()) || unfinished == Path::new(name);
+        let ours = |name: &String| name == LOCK_FILE || unfinished == Path::new(name);
         return match names.iter().find(|name| !ours(name)) {
             Some(name) => foreign(format!("not a data directory: it holds `{name}` and no `{IDENTITY_FILE}`")),
             None => Ok(None),
@@ -280,6 +277,15 @@ mod tests {
         let error = open(&machine, "n1", 7).unwrap_err().to_string();
         assert_eq!(error, "/data/n1: not a data directory: it holds `photo.jpg` and no `identity`");
         assert_eq!(machine.operations(), before);
+    }
+
+    #[test]
+    fn a_new_directory_may_hold_what_a_file_server_adds() {
+        let machine = SimulatedDisk::new(1);
+        for name in [".snapshot", ".zfs", "lost+found", "@eaDir", "#recycle", ".DS_Store", ".nfs0001", "$Recycle.Bin"] {
+            machine.disk().create_dir(&Path::new(DIR).join(name)).unwrap();
+        }
+        assert_eq!(open(&machine, "n1", 7).unwrap().identity().incarnation, Incarnation(7));
     }
 
     #[test]

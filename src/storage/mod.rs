@@ -8,7 +8,8 @@
 //! - [`identity`]: the data directory, its owner, and the facts that must be known first;
 //! - [`document`]: small JSON documents, replaced atomically;
 //! - [`reserve`]: space for writes that must succeed on a full disk;
-//! - [`whole_file`]: an operator's file, written atomically; [`replacement`] edits one, and [`small_file`] reads one.
+//! - [`whole_file`]: an operator's file, written atomically; [`replacement`] edits one, [`small_file`] reads one, and
+//!   [`text_file`] decodes passwords and keys.
 //!
 //! Invariants: nothing is reported as durable before its sync has returned. A failed write or sync of the log is fatal.
 //! Corruption is reported, never repaired by guessing. Out of scope: caches, threads, compression, encryption.
@@ -24,6 +25,7 @@ pub mod simulated;
 pub mod small_file;
 pub mod snapshot;
 pub mod spool;
+pub mod text_file;
 pub mod whole_file;
 
 pub use disk::{Disk, DiskFile, DiskLock};

@@ -20,7 +20,7 @@ use crate::topology::ConfigError;
 #[derive(Debug)]
 pub struct Replacement {
     path: PathBuf,
-    known: String,
+    known: Vec<u8>,
     text: String,
     way: Way,
 }
@@ -42,8 +42,8 @@ impl Replacement {
     ///
     /// # Errors
     /// An I/O error, or a concurrent edit. The file is unchanged.
-    pub fn prepare(path: &Path, known: &str, text: &str) -> Result<Self, ConfigError> {
-        let known = known.to_owned();
+    pub fn prepare(path: &Path, known: &(impl AsRef<[u8]> + ?Sized), text: &str) -> Result<Self, ConfigError> {
+        let known = known.as_ref().to_vec();
         unchanged(path, &known)?;
         let way = path.canonicalize().and_then(|place| Way::find(&place, &known, text));
         let way = way.map_err(|error| unwritable(path, &error))?;
@@ -77,7 +77,7 @@ impl Drop for Reserved {
 }
 
 impl Way {
-    fn find(place: &Path, known: &str, text: &str) -> io::Result<Self> {
+    fn find(place: &Path, known: &[u8], text: &str) -> io::Result<Self> {
         let now = std::fs::metadata(place)?;
         if !is_mounted(place)? {
             match write_beside(place, &now, text) {
@@ -93,9 +93,9 @@ impl Way {
     }
 }
 
-fn unchanged(path: &Path, known: &str) -> Result<(), ConfigError> {
+fn unchanged(path: &Path, known: &[u8]) -> Result<(), ConfigError> {
     match read_small(path) {
-        FileRead::Bytes(bytes) if bytes == known.as_bytes() => Ok(()),
+        FileRead::Bytes(bytes) if bytes == known => Ok(()),
         FileRead::Unreadable(reason) => Err(ConfigError::unwritable(&path.display().to_string(), &reason)),
         FileRead::Bytes(_) | FileRead::Missing => {
             Err(ConfigError::unwritable(&path.display().to_string(), "it was edited concurrently"))
@@ -123,13 +123,13 @@ fn write_beside(place: &Path, old: &Metadata, text: &str) -> io::Result<WholeFil
 }
 
 /// Overwrites the file in place, and restores the old text on failure.
-fn write_over(file: &File, old: &str, text: &str) -> io::Result<()> {
-    let put = |text: &str| {
-        file.write_all_at(text.as_bytes(), 0)?;
+fn write_over(file: &File, old: &[u8], text: &str) -> io::Result<()> {
+    let put = |text: &[u8]| {
+        file.write_all_at(text, 0)?;
         file.set_len(text.len() as u64)?;
         file.sync_all()
     };
-    put(text).inspect_err(|_| drop(put(old)))
+    put(text.as_bytes()).inspect_err(|_| drop(put(old)))
 }
 
 #[cfg(test)]

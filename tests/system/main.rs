@@ -22,6 +22,7 @@ mod power;
 mod problems;
 mod releases;
 mod tls;
+mod tls_client;
 mod tls_memcached;
 mod tutorial;
 mod upgrade;

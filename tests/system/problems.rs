@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use crate::disk::{Fault, SmallDisk};
 use crate::releases;
-use crate::support::certificates::Authority;
+use crate::support::certificates::{Authority, DAY};
 use crate::support::dashboard::{Scene, beside_client, kill, sets, succeed};
 use crate::support::{Cluster, Process, config_text, free_ports, program};
 
@@ -127,7 +127,7 @@ fn a_refused_file_a_certificate_that_ends_and_an_open_door_are_told() {
         proxy.wait();
     };
     let authority = Authority::new();
-    let tls = authority.issue("proxy", 10);
+    let tls = authority.issue_between("proxy", -80 * DAY, 10 * DAY);
     let ends = [("certificate-ends", "expires within 10 days", "replace tls.crt")];
     scene.provoke(&ends, |it| it.start_proxy(&["--tls", tls.to_str().unwrap()]), stop);
 

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::support::access::{await_status, demand, save, says};
-use crate::support::certificates::{Authority, openssl};
+use crate::support::certificates::{Authority, DAY, openssl};
 use crate::support::{Cluster, PATIENCE, Process, await_text, free_ports, metric, until};
 
 type Client = StreamOwned<ClientConnection, TcpStream>;
@@ -155,8 +155,8 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
 #[test]
 fn a_certificate_is_replaced_only_by_a_whole_pair() {
     let authority = Authority::new();
-    let [dir, renewed, expired] =
-        [("server", 5), ("renewed", 90), ("expired", 0)].map(|(name, days)| authority.issue(name, days));
+    let dir = authority.issue_between("server", -85 * DAY, 5 * DAY);
+    let [renewed, expired] = [("renewed", 90), ("expired", 0)].map(|(name, days)| authority.issue(name, days));
     let (mut cluster, addresses) = start(&dir, &[]);
     let text = |dir: &Path, name| std::fs::read_to_string(dir.join(name)).unwrap();
     let shown = |address: &String| {
@@ -188,6 +188,29 @@ fn a_certificate_is_replaced_only_by_a_whole_pair() {
     assert_eq!(redis_cli(&cluster.proxies[2].address, &dir, "--tls --insecure"), "PONG");
     assert_ne!(redis_cli(&cluster.proxies[2].address, &dir, "--tls --cacert ca.crt"), "PONG");
     await_text(&["it reports that this process's certificate has expired"], || cluster.log("proxy2"));
+    cluster.end();
+}
+
+#[test]
+fn a_working_certificate_is_kept_until_its_successor_is_valid() {
+    let authority = Authority::new();
+    let dir = authority.issue("server", 7);
+    let (cluster, addresses) = start(&dir, &[]);
+    let shown = || {
+        let mut client = client(&addresses[0], &dir);
+        ping(&mut client);
+        client.conn.peer_certificates().unwrap()[0].clone().into_owned()
+    };
+    let first = shown();
+    for (name, from, until, reason) in [("old", -2 * DAY, -DAY, "expired at"), ("early", 5, DAY, "is not yet valid")] {
+        let new = authority.issue_between(name, from, until);
+        ["tls.crt", "tls.key"].iter().for_each(|file| _ = std::fs::copy(new.join(file), dir.join(file)).unwrap());
+        await_text(&[&format!("the new certificate {reason}")], || cluster.log("proxy1"));
+        assert!(shown() == first);
+    }
+    // Each attempt verifies the certificate, so switching too early fails.
+    until("the successor", || (shown() != first).then_some(()).ok_or_else(String::new));
+    assert!(!cluster.log("proxy1").contains("expires within"));
     cluster.end();
 }
 

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 
 use crate::cli::flags::output::OutputFlag;
@@ -17,6 +17,7 @@ use crate::net::tls::{new_secret, secret_lines};
 use crate::status::cluster_files::ClusterFiles;
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::{FileRead, read_small};
+use crate::storage::text_file::decode;
 use crate::topology::config::LinkPolicy;
 
 /// `pontoon secret`.
@@ -74,9 +75,9 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
     let found = read_small(path);
     let secrets = fingerprints(path, &found)?;
     let FileRead::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
-    let known = String::from_utf8(bytes).map_err(|_| anyhow!("{}: the file is not UTF-8 text", path.display()))?;
+    let known = String::from_utf8_lossy(&decode(&bytes)).into_owned();
     let places: Vec<usize> = secret_lines(&known).map(|(number, _)| number - 1).collect();
-    let mut lines: Vec<String> = known.trim_start_matches('\u{feff}').lines().map(str::to_owned).collect();
+    let mut lines: Vec<String> = known.lines().map(str::to_owned).collect();
     let next = match (step, secrets.as_slice()) {
         (Step::Add, [_]) => {
             lines.push(new_secret(&Entropy::system()));
@@ -95,7 +96,7 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
         }
         _ => bail!("{} has only one secret: run `pontoon secret add` first", path.display()),
     };
-    Replacement::prepare(path, &known, &(lines.join("\n") + "\n"))?.finish()?;
+    Replacement::prepare(path, &bytes, &(lines.join("\n") + "\n"))?.finish()?;
     Ok(next)
 }
 

@@ -2,8 +2,10 @@
 //!
 //! A thread polls their contents twice a second, so any way of replacing them works. Unlike a truncated `shards.toml`, a truncated secret
 //! or key is never valid, so there is no need to detect whether the writer has finished. Invariant: missing, invalid or mismatched files
-//! change nothing. The problem is logged once, and reported until it is fixed.
+//! change nothing. The problem is logged once, and reported until it is fixed. A valid certificate is also kept while its successor is
+//! not valid.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use crate::cluster_view::watcher::QUIET;
 use crate::net::Clock;
 use crate::net::tls::{CERTIFICATE_FILES, Certificate, Keyring, LinkKey, read_secrets};
 use crate::storage::small_file::{FileRead, read_small};
+use crate::storage::text_file::decode;
 use crate::topology::config::{AccessConfig, ClientPolicy};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -40,8 +43,8 @@ impl KeyFiles {
     pub fn watch(self, access: AccessConfig, clock: Clock) -> std::io::Result<Keyring> {
         let (keyring, contents) = (Keyring::default(), self.look());
         let certificate = self.certificate.as_deref().zip(contents.certificate.as_ref());
-        let certificate =
-            certificate.map(|(dir, found)| certificate_of(dir, found)).transpose().map_err(std::io::Error::other)?;
+        let certificate = certificate.map(|(dir, found)| certificate_of(dir, found, clock.wall().get() / 1000));
+        let certificate = certificate.transpose().map_err(std::io::Error::other)?;
         keyring.update(|credentials| (credentials.access, credentials.certificate) = (access, certificate));
         self.take_secrets(&contents, &keyring);
         if self.secret.is_some() || self.certificate.is_some() {
@@ -58,7 +61,7 @@ impl KeyFiles {
     /// # Errors
     /// The file is missing, unreadable or invalid. The message includes its name.
     pub fn secrets(path: &Path, found: &FileRead) -> Result<Vec<LinkKey>, String> {
-        read_secrets(&String::from_utf8_lossy(bytes_of(path, found)?))
+        read_secrets(&String::from_utf8_lossy(&text_of(path, found)?))
             .map_err(|error| format!("{}: {error}", path.display()))
     }
 
@@ -69,10 +72,10 @@ impl KeyFiles {
     }
 
     fn follow(&self, mut known: Contents, keyring: &Keyring, clock: &Clock) {
-        let mut warned = None;
+        let (mut warned, mut successor) = (None, None);
+        let now = || clock.wall().get() / 1000;
         for looks in 1_u64.. {
-            let warning =
-                keyring.load().certificate.as_ref().and_then(|own| own.report.warning(clock.wall().get() / 1000));
+            let warning = keyring.load().certificate.as_ref().and_then(|own| own.report.warning(now()));
             if let Some(text) = warning.as_ref().filter(|_| warning != warned) {
                 tracing::warn!("the certificate {text}");
             }
@@ -81,14 +84,19 @@ impl KeyFiles {
                 keyring.forget_complaints();
             }
             std::thread::sleep(POLL);
-            let Some(found) = self.change(&known) else { continue };
-            if found.secret != known.secret {
-                self.take_secrets(&found, keyring);
+            if let Some(found) = self.change(&known) {
+                if found.secret != known.secret {
+                    self.take_secrets(&found, keyring);
+                }
+                if found.certificate != known.certificate {
+                    let files = self.certificate.as_deref().zip(found.certificate.as_ref());
+                    successor = files.map(|(dir, files)| certificate_of(dir, files, now()));
+                }
+                known = found;
             }
-            if found.certificate != known.certificate {
-                self.take_certificate(&found, keyring);
+            if let Some(dir) = &self.certificate {
+                successor = successor.filter(|new| !take_certificate(dir, new, keyring, now()));
             }
-            known = found;
         }
     }
 
@@ -115,38 +123,47 @@ impl KeyFiles {
             }
         }
     }
+}
 
-    fn take_certificate(&self, contents: &Contents, keyring: &Keyring) {
-        let (Some(dir), Some(found)) = (&self.certificate, &contents.certificate) else { return };
-        let needs_authority = keyring.load().access.clients == ClientPolicy::Certificate;
-        let reason = match certificate_of(dir, found) {
-            Ok(new) if needs_authority && !new.report.has_authority => {
-                format!("{}: `clients = \"certificate\"` needs a ca.crt", dir.display())
-            }
-            Ok(new) => {
-                let expires = new.report.expires.clone();
+/// Switches to the certificate in the changed files, or reports why not. Returns whether it switched.
+fn take_certificate(dir: &Path, new: &Result<Certificate, String>, keyring: &Keyring, now: u64) -> bool {
+    let current = keyring.load();
+    let needs_authority = current.access.clients == ClientPolicy::Certificate;
+    let works = current.certificate.as_ref().is_some_and(|own| own.report.invalidity(now).is_none());
+    let reason = match new {
+        Ok(new) if needs_authority && !new.report.has_authority => {
+            format!("{}: `clients = \"certificate\"` needs a ca.crt", dir.display())
+        }
+        Ok(new) => match new.report.invalidity(now).filter(|_| works) {
+            Some(why) => format!("{}: the new certificate {why}", dir.display()),
+            None => {
                 keyring.update(|credentials| {
-                    (credentials.certificate, credentials.certificate_trouble) = (Some(new), None)
+                    (credentials.certificate, credentials.certificate_trouble) = (Some(new.clone()), None)
                 });
-                return tracing::info!(expires, "new connections get the new certificate in {}", dir.display());
+                let expires = &new.report.expires;
+                tracing::info!(expires, "new connections get the new certificate in {}", dir.display());
+                return true;
             }
-            Err(reason) => reason,
-        };
+        },
+        Err(reason) => reason.clone(),
+    };
+    if current.certificate_trouble.as_ref() != Some(&reason) {
         tracing::warn!("keeping the previous certificate: {reason}");
         keyring.update(|credentials| credentials.certificate_trouble = Some(reason));
     }
+    false
 }
 
-fn certificate_of(dir: &Path, found: &[FileRead; 3]) -> Result<Certificate, String> {
-    let [chain, key, authorities] = std::array::from_fn(|at| bytes_of(&dir.join(CERTIFICATE_FILES[at]), &found[at]));
+fn certificate_of(dir: &Path, found: &[FileRead; 3], now: u64) -> Result<Certificate, String> {
+    let [chain, key, authorities] = std::array::from_fn(|at| text_of(&dir.join(CERTIFICATE_FILES[at]), &found[at]));
     let (chain, key) = (chain?, key?);
-    let authorities = if matches!(found, [.., FileRead::Missing]) { &[] } else { authorities? };
-    Certificate::read(chain, key, authorities).map_err(|error| format!("{}: {error}", dir.display()))
+    let authorities = if matches!(found, [.., FileRead::Missing]) { Cow::default() } else { authorities? };
+    Certificate::read(&chain, &key, &authorities, now).map_err(|error| format!("{}: {error}", dir.display()))
 }
 
-fn bytes_of<'a>(path: &Path, found: &'a FileRead) -> Result<&'a [u8], String> {
+pub(super) fn text_of<'a>(path: &Path, found: &'a FileRead) -> Result<Cow<'a, [u8]>, String> {
     match found {
-        FileRead::Bytes(bytes) => Ok(bytes),
+        FileRead::Bytes(bytes) => Ok(decode(bytes)),
         FileRead::Missing => Err(format!("{}: there is no such file", path.display())),
         FileRead::Unreadable(reason) => Err(format!("{}: {reason}", path.display())),
     }

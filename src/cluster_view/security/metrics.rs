@@ -26,12 +26,22 @@ pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
         "Whether the secret or certificate files differ from those in use",
         u64::from(!report.troubles.is_empty()),
     );
-    // Omit the gauge if there is no certificate: an alert would read zero as expired.
+    // Omit these if there is no certificate: an alert would read zero as expired.
     if let Some(certificate) = report.certificate {
         gauge(
             "certificate_expiry_timestamp_seconds",
-            "When the certificate for clients expires",
+            "When the certificate for clients, or one that it depends on, expires",
             certificate.expires_unix_seconds,
+        );
+        gauge(
+            "certificate_start_timestamp_seconds",
+            "When the certificate for clients and its issuers are all valid",
+            certificate.periods.iter().map(|period| period.from).max().unwrap_or_default(),
+        );
+        gauge(
+            "certificate_warning_timestamp_seconds",
+            "When warnings about the expiry begin",
+            certificate.periods.iter().map(|period| period.warn_from).min().unwrap_or_default(),
         );
     }
 }

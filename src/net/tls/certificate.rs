@@ -16,12 +16,15 @@ use rustls::{RootCertStore, ServerConfig};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::{Decode, Encode};
 
+use super::validity;
 use crate::protocol::reports::tls::CertificateReport;
 use crate::topology::config::ClientPolicy;
 
-const CHAIN: &str = "tls.crt";
+pub(super) type X509 = CertificateInner<Raw>;
+
+pub(super) const CHAIN: &str = "tls.crt";
 const KEY: &str = "tls.key";
-const AUTHORITIES: &str = "ca.crt";
+pub(super) const AUTHORITIES: &str = "ca.crt";
 /// The files in a certificate directory, with cert-manager's names: chain, key and CA bundle. The last is optional.
 pub const CERTIFICATE_FILES: [&str; 3] = [CHAIN, KEY, AUTHORITIES];
 
@@ -59,18 +62,13 @@ impl fmt::Debug for Certificate {
 }
 
 impl Certificate {
-    /// Parses the contents of [`CERTIFICATE_FILES`]. Empty `authorities` means no CAs.
-    pub fn read(chain: &[u8], key: &[u8], authorities: &[u8]) -> Result<Self, CertificateError> {
-        let provider = super::provider();
-        let chain = certificates(chain, CHAIN)?;
-        let key = signing_key(key, &provider)?;
-        // Avoid rustls's own check. It rejects X.509 version 1 certificates, which `openssl x509 -req` creates and clients accept.
-        let leaf = CertificateInner::<Raw>::from_der(&chain[0]).map_err(|_| CertificateError::Malformed(CHAIN))?;
-        let public = leaf.tbs_certificate().subject_public_key_info().to_der();
-        if public.ok().as_deref() != key.public_key().as_deref() {
-            return Err(CertificateError::Mismatch);
-        }
-        let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+    /// Parses the contents of [`CERTIFICATE_FILES`]. Empty `authorities` means no CAs. `now` is in Unix seconds.
+    pub fn read(chain: &[u8], key: &[u8], authorities: &[u8], now: u64) -> Result<Self, CertificateError> {
+        let (provider, certified) = (super::provider(), certified_key(chain, key)?);
+        let authorities =
+            if authorities.trim_ascii().is_empty() { Vec::new() } else { certificates(authorities, AUTHORITIES)? };
+        let report = validity::report(&certified.cert, &authorities, Some(now))?;
+        let shown = Arc::new(SingleCertAndKey::from(certified));
         let config = |verifier| {
             let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
             let builder = builder.expect("ring has TLS 1.2 and 1.3");
@@ -82,12 +80,6 @@ impl Certificate {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             Arc::new(config)
         });
-        let end = leaf.tbs_certificate().validity().not_after;
-        let report = CertificateReport {
-            expires: end.to_date_time().to_string(),
-            expires_unix_seconds: end.to_unix_duration().as_secs(),
-            has_authority: mutual.is_some(),
-        };
         Ok(Self { report, anonymous: Arc::new(config(WebPkiClientVerifier::no_client_auth())), mutual })
     }
 
@@ -100,53 +92,46 @@ impl Certificate {
     }
 }
 
-/// The configuration of a client that trusts these CAs. It presents its own certificate unless `chain` is empty.
-pub fn client_config(
-    chain: &[u8],
-    key: &[u8],
-    authorities: &[u8],
-) -> Result<Arc<rustls::ClientConfig>, CertificateError> {
-    let (provider, mut roots) = (super::provider(), RootCertStore::empty());
-    // A system's CA bundle may contain certificates that rustls cannot parse.
-    if roots.add_parsable_certificates(certificates(authorities, AUTHORITIES)?).0 == 0 {
-        return Err(CertificateError::Malformed(AUTHORITIES));
+/// Parses a chain and its key, and checks that they match.
+pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, CertificateError> {
+    let chain = certificates(chain, CHAIN)?;
+    let key = PrivateKeyDer::from_pem_slice(&tidied(key)).map_err(|_| CertificateError::NoKey)?;
+    let key = super::provider().key_provider.load_private_key(key).map_err(|_| CertificateError::UnsupportedKey)?;
+    // Avoid rustls's own check. It rejects X.509 version 1 certificates, which `openssl x509 -req` creates and clients accept.
+    let leaf = X509::from_der(&chain[0]).map_err(|_| CertificateError::Malformed(CHAIN))?;
+    let public = leaf.tbs_certificate().subject_public_key_info().to_der();
+    if public.ok().as_deref() != key.public_key().as_deref() {
+        return Err(CertificateError::Mismatch);
     }
-    let builder = rustls::ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-    let builder = builder.expect("ring has TLS 1.2 and 1.3").with_root_certificates(roots);
-    if chain.is_empty() {
-        return Ok(Arc::new(builder.with_no_client_auth()));
-    }
-    let shown = CertifiedKey::new(certificates(chain, CHAIN)?, signing_key(key, &provider)?);
-    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))))
-}
-
-fn signing_key(pem: &[u8], provider: &CryptoProvider) -> Result<Arc<dyn rustls::sign::SigningKey>, CertificateError> {
-    let key = PrivateKeyDer::from_pem_slice(without_mark(pem)).map_err(|_| CertificateError::NoKey)?;
-    provider.key_provider.load_private_key(key).map_err(|_| CertificateError::UnsupportedKey)
+    Ok(CertifiedKey::new(chain, key))
 }
 
 fn verifier(
-    pem: &[u8],
+    authorities: Vec<CertificateDer<'_>>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, CertificateError> {
-    if pem.trim_ascii().is_empty() {
+    if authorities.is_empty() {
         return Ok(None);
     }
     let mut roots = RootCertStore::empty();
-    for authority in certificates(pem, AUTHORITIES)? {
+    for authority in authorities {
         roots.add(authority).map_err(|_| CertificateError::Malformed(AUTHORITIES))?;
     }
     let built = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     built.map(Some).map_err(|_| CertificateError::Malformed(AUTHORITIES))
 }
 
-/// Parses the certificates in a PEM file, which must have at least one.
-fn certificates(pem: &[u8], file: &'static str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_mark(pem)).collect();
+/// Parses the certificates in a PEM file, which must have at least one, or a single certificate in DER format.
+pub(super) fn certificates(pem: &[u8], file: &'static str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    if X509::from_der(pem).is_ok() {
+        return Ok(vec![pem.to_vec().into()]);
+    }
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&tidied(pem)).collect();
     all.ok().filter(|all| !all.is_empty()).ok_or(CertificateError::Malformed(file))
 }
 
-/// Some editors begin a file with a byte order mark.
-fn without_mark(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+/// Removes what would hide a `BEGIN` line: indentation, and the byte order marks and missing newlines of concatenated files.
+fn tidied(pem: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN");
+    text.split(['\r', '\n']).map(str::trim).collect::<Vec<_>>().join("\n").into_bytes()
 }

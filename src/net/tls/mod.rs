@@ -5,21 +5,26 @@
 //!
 //! `secret` and `certificate` build rustls configurations from file contents. The `keyring` publishes them to all threads of a process,
 //! together with the `[access]` policy. `session` is one connection without its socket, and `stream` is one with a tokio socket.
+//! `client` connects to servers that present a certificate, which `trust` verifies. `validity` finds when a chain begins and ends.
 
 mod certificate;
+mod client;
 mod keyring;
 mod secret;
 mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod trust;
+mod validity;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
 
-pub use certificate::{CERTIFICATE_FILES, Certificate, CertificateError, client_config};
+pub use certificate::{CERTIFICATE_FILES, Certificate, CertificateError};
+pub use client::{TlsClient, client_config};
 pub use keyring::{Keyring, TlsCounts, TlsCredentials};
 pub use secret::{Fingerprint, LinkKey, SECRET_PREFIX, SecretError, new_secret, read_secrets, secret_lines};
 pub use session::{FIRST_READ_BYTES, TlsSession};

@@ -220,6 +220,9 @@ pub(super) fn explained(error: &Error) -> io::Error {
         Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
             "its certificate has expired"
         }
+        Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
+            "its certificate is not yet valid: check the clocks"
+        }
         Error::AlertReceived(UnknownCA | BadCertificate | CertificateUnknown) => {
             "it does not trust this process's certificate"
         }

@@ -3,8 +3,8 @@
 use anyhow::{Context, bail, ensure};
 
 use super::args::{Account, UserAction, UserSettings};
-use crate::cluster_view::config_file::read_whole;
 use crate::net::Entropy;
+use crate::storage::text_file::read_password;
 use crate::topology::config::{DEFAULT_USER, UserConfig, UserList};
 use crate::topology::password::PasswordHash;
 use crate::topology::rules::UserRules;
@@ -119,10 +119,7 @@ fn give_password(rules: &mut UserRules, account: &Account) -> anyhow::Result<Opt
         rules.add_password(PasswordHash::of(password.as_bytes()));
         return Ok(Some(password));
     };
-    let text = read_whole(path)?;
-    let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
-    let hash =
-        PasswordHash::of(line.with_context(|| format!("{}: the first line is empty", path.display()))?.as_bytes());
+    let hash = PasswordHash::of(&read_password(path).map_err(anyhow::Error::msg)?);
     rules.passwords.retain(|known| *known != hash);
     rules.add_password(hash);
     Ok(None)

@@ -14,9 +14,11 @@ use std::time::Duration;
 use super::conclude;
 use crate::cli::args::BalanceArgs;
 use crate::cli::print;
+use crate::cluster_view::security::tls_client;
 use crate::net::resp_client::{Endpoint, Limits, RespConnection, reason};
 use crate::net::{Clock, concurrently};
 use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
+use crate::storage::text_file::read_password;
 use crate::topology::HostPort;
 use crate::topology::balance::{Placement, Situation, Transfer, Weigh};
 use view::{ClusterView, InstanceReport, parse_nodes, parse_replication};
@@ -36,9 +38,13 @@ const LIMITS: Limits = Limits {
 
 /// Spreads masters.
 pub async fn run(args: &BalanceArgs, seed: &HostPort) -> anyhow::Result<()> {
-    let login = args.password.iter().flat_map(|password| args.username.iter().chain([password]));
-    let login = login.map(|word| word.as_bytes().to_vec()).collect();
-    let seed = Endpoint { address: seed.to_string(), login, tls: None, limits: LIMITS };
+    let saved = args.password_file.as_deref().map(read_password).transpose().map_err(anyhow::Error::msg)?;
+    let password = saved.or_else(|| args.password.clone().map(Vec::from));
+    let login =
+        password.into_iter().flat_map(|password| args.username.clone().map(Vec::from).into_iter().chain([password]));
+    let address = seed.to_string();
+    let tls = args.redis_tls.as_deref().map(|directory| tls_client(&address, Some(directory))).transpose()?;
+    let seed = Endpoint { address, login: login.collect(), tls, limits: LIMITS };
     let failover = Failovers { seed, timeout: Duration::from_millis(args.timeout_ms), clock: Clock::system() };
     let plan = failover.look().await.map_err(anyhow::Error::msg)?;
     let mut shown = BalanceView::of(&plan.situation, &plan.placement, Weigh::Leaders);
