@@ -19,6 +19,7 @@ pub mod memcached;
 mod process;
 mod redis_server;
 pub mod resp;
+pub mod s3;
 mod wait;
 
 pub use admin::{await_unready, metric, metrics, probe};

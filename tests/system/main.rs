@@ -18,6 +18,7 @@ mod disk;
 mod examples;
 mod install;
 mod network;
+mod object_store;
 mod power;
 mod problems;
 mod releases;

@@ -49,6 +49,14 @@ impl Place for Directory {
 
     fn claim(&self) -> Result<(), BackupError> {
         if self.lock.get().is_none() {
+            // A missing parent means a typo or a volume that is not mounted.
+            let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+            if let Some(parent) = parent.filter(|parent| matches!(self.disk.list_dir(parent), Ok(None))) {
+                return Err(BackupError::Refused(format!(
+                    "the parent directory {} does not exist: mount or create it, or correct the path",
+                    parent.display()
+                )));
+            }
             self.disk.create_dir(&self.path)?;
             drop(self.lock.set(self.disk.lock(&self.path.join("backup.lock"))?));
         }

@@ -1,15 +1,15 @@
 //! The backup destination: a flat namespace of objects, each written atomically. All calls block.
 
-mod aws;
-mod bucket;
 mod directory;
+mod location;
+mod s3;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use self::aws::AwsSettings;
-use self::bucket::S3Bucket;
 use self::directory::Directory;
+use self::location::Location;
+use self::s3::{Environment, S3Bucket};
 use super::BackupError;
 use crate::storage::Disk;
 
@@ -31,18 +31,17 @@ trait Place: Send + Sync {
 pub struct Store(Arc<dyn Place>);
 
 impl Store {
-    /// Opens the destination at a path or URL.
+    /// Opens the destination at a path or URL. Only `cloud_credentials` lets a bucket use a role, such as the machine's.
     ///
     /// # Errors
-    /// The scheme is unknown, or a setting needed to reach the destination is missing.
-    pub fn open(url: &str) -> Result<Self, BackupError> {
-        match url.split_once("://").unwrap_or(("file", url)) {
-            ("file", path) if !path.is_empty() => Ok(Self::directory(Disk::system(), Path::new(path))),
-            ("s3", place) => {
-                let bucket = S3Bucket::open(place, AwsSettings::of_process());
+    /// The URL is mistyped, or a setting needed to reach the destination is missing.
+    pub fn open(url: &str, cloud_credentials: bool) -> Result<Self, BackupError> {
+        match Location::parse(url).map_err(BackupError::Refused)? {
+            Location::Directory(path) => Ok(Self::directory(Disk::system(), path)),
+            Location::Bucket { name, prefix } => {
+                let bucket = S3Bucket::open(name, prefix, &Environment::of_process(), cloud_credentials);
                 Ok(Self(Arc::new(bucket.map_err(|reason| BackupError::Refused(format!("{url}: {reason}")))?)))
             }
-            _ => Err(BackupError::Refused("a backup location is a directory or s3://BUCKET/PREFIX".to_owned())),
         }
     }
 

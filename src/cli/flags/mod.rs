@@ -7,3 +7,4 @@ pub mod keys;
 mod memcached;
 pub mod node_admin;
 pub mod output;
+pub mod store;

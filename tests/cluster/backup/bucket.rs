@@ -1,93 +1,69 @@
-//! Backups to an object store: a small mock on loopback that lists two names per page and fails intermittently.
+//! Backups to an object store that fails intermittently, and destinations that are mistyped.
 
-use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::process::{Output, Stdio};
-use std::sync::{Arc, Mutex};
 
 use redis::Commands;
 
 use super::{Follower, done, empty_nodes, refused};
-use crate::support::{Cluster, Process, pontoon, until};
+use crate::support::s3::{FakeS3, Request, Response};
+use crate::support::{Cluster, Process, pontoon, printed, until};
 
 const URL: &str = "s3://bucket/some/where";
 
-#[derive(Default)]
-struct Bucket {
-    objects: BTreeMap<String, Vec<u8>>,
-    requests: u64,
-    is_down: bool,
-}
-
-impl Bucket {
-    fn answer(&mut self, method: &str, target: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
-        let error = |status, code| (status, format!("<Error><Code>{code}</Code></Error>").into_bytes());
-        let (path, query) = target.split_once('?').unwrap();
-        let query = query.replace("%2F", "/");
-        let query: BTreeMap<_, _> = query.split('&').filter_map(|pair| pair.split_once('=')).collect();
-        self.requests += 1;
-        if !query["X-Amz-Credential"].starts_with("key/") || !query["X-Amz-Credential"].contains("/moon-1/s3/") {
-            return error(403, "InvalidAccessKeyId");
-        } else if self.is_down || self.requests.is_multiple_of(13) {
-            return error(503, "SlowDown");
+fn unreliable() -> impl FnMut(&Request) -> Option<Response> + Send {
+    let mut requests = 0u64;
+    move |request| {
+        requests += 1;
+        if !request.is_signed("key", "moon-1") {
+            return Some(Response::error(403, "AccessDenied", "not with this key"));
         }
-        let Some(key) = path.strip_prefix("/bucket/") else { return error(404, "NoSuchBucket") };
-        match method {
-            "PUT" => drop(self.objects.insert(key.to_owned(), body)),
-            "DELETE" => drop(self.objects.remove(key)),
-            _ if key.is_empty() => {
-                let is_asked = |key: &&String| key.starts_with(query["prefix"]) && key.as_str() > query["start-after"];
-                let keys = Vec::from_iter(self.objects.keys().filter(is_asked).map(|key| format!("<Key>{key}</Key>")));
-                let page =
-                    format!("<IsTruncated>{}</IsTruncated>{}", keys.len() > 2, keys[..keys.len().min(2)].concat());
-                return (200, page.into_bytes());
-            }
-            _ => return self.objects.get(key).map_or_else(|| error(404, "NoSuchKey"), |bytes| (200, bytes.clone())),
-        }
-        (200, Vec::new())
-    }
-}
-
-fn serve(mut socket: BufReader<TcpStream>, bucket: &Mutex<Bucket>) -> Option<()> {
-    loop {
-        let head: Vec<String> = socket.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
-        let mut words = head.first()?.split(' ');
-        let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-        let mut body = vec![0; length.unwrap_or(0)];
-        socket.read_exact(&mut body).ok()?;
-        let (status, body) = bucket.lock().unwrap().answer(words.next()?, words.next()?, body);
-        let head = format!("HTTP/1.1 {status} So\r\ncontent-length: {}\r\n\r\n", body.len());
-        socket.get_mut().write_all(&[head.as_bytes(), &body].concat()).ok()?;
+        requests.is_multiple_of(13).then(|| Response::error(503, "SlowDown", ""))
     }
 }
 
 #[test]
+fn a_mistyped_destination_creates_nothing() {
+    let (cluster, dir) = (Cluster::start(1, &[&[1]], &[]), tempfile::tempdir().unwrap());
+    for (url, reason) in [
+        ("s3:/bucket", "with two slashes"),
+        ("s3:bucket", "with two slashes"),
+        ("https://me:hunter2@localhost/bucket", "AWS_ENDPOINT_URL"),
+        ("s3://me:hunter2@bucket", "AWS_SECRET_ACCESS_KEY"),
+        ("unmounted/backup", "the parent directory unmounted does not exist"),
+    ] {
+        let mut command = pontoon();
+        let output =
+            command.args(["backup", url, "--config"]).arg(cluster.config()).current_dir(&dir).output().unwrap();
+        refused(&output, reason);
+        assert!(!printed(&output).contains("hunter2"), "{}", printed(&output));
+    }
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+    cluster.end();
+}
+
+#[test]
 fn a_bucket_does_what_a_directory_does() {
-    let (listener, bucket) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(Bucket::default())));
-    let (endpoint, served) = (format!("http://{}", listener.local_addr().unwrap()), Arc::clone(&bucket));
-    std::thread::spawn(move || {
-        for (socket, bucket) in listener.incoming().flatten().zip(std::iter::repeat(served)) {
-            std::thread::spawn(move || serve(BufReader::new(socket), &bucket));
-        }
-    });
+    let bucket = FakeS3::start(unreliable());
     let (old, mut new) = (Cluster::start(1, &[&[1], &[1], &[1]], &[]), empty_nodes(1, &[&[1]]));
     let (mut client, aws) = (old.connect(), old.data(".aws"));
     let command = |cluster: &Cluster, args: &[&str]| {
         let mut command = pontoon();
-        command.env_clear().env("HOME", old.dir.path()).env("AWS_ENDPOINT_URL", &endpoint).env("AWS_PROFILE", "ours");
+        command.env_clear().env("HOME", old.dir.path()).env("AWS_PROFILE", "ours");
+        command.env("AWS_ENDPOINT_URL", &bucket.endpoint).env("AWS_EC2_METADATA_SERVICE_ENDPOINT", &bucket.endpoint);
         command.args(args).arg("--config").arg(cluster.config());
         command
     };
     let run = |args: &[&str]| -> Output { command(&old, args).output().unwrap() };
     refused(&run(&["backup", URL]), "no credentials");
-    assert_eq!(bucket.lock().unwrap().requests, 0);
+    assert_eq!(bucket.state().requests.len(), 0);
+    let mut with_role = command(&old, &["backup", URL, "--cloud-credentials"]);
+    refused(&with_role.env_remove("AWS_PROFILE").output().unwrap(), "the instance metadata service answers 403");
     std::fs::create_dir(&aws).unwrap();
     let keys = |profile, key| format!("[{profile}]\naws_access_key_id = {key}\naws_secret_access_key = secret\n");
     std::fs::write(aws.join("credentials"), keys("default", "other") + &keys("ours", "key")).unwrap();
     std::fs::write(aws.join("config"), "[profile ours]\nregion=moon-1\n").unwrap();
     let variables = [("AWS_ACCESS_KEY_ID", "wrong"), ("AWS_SECRET_ACCESS_KEY", "secret")];
-    refused(&command(&old, &["backup", URL]).envs(variables).output().unwrap(), "403 Forbidden InvalidAccessKeyId");
+    refused(&command(&old, &["backup", URL]).envs(variables).output().unwrap(), "AccessDenied: not with this key");
     refused(&run(&["backup", "s3://other"]), "NoSuchBucket");
     refused(&run(&["backup", "s3://bucket/a/../b"]), "it is not s3://BUCKET/PREFIX");
 
@@ -96,10 +72,10 @@ fn a_bucket_does_what_a_directory_does() {
     let process = Process::spawn(follow.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap()));
     let mut follower = Follower { process, log };
     follower.catch_up(&old);
-    bucket.lock().unwrap().is_down = true;
+    bucket.state().rule = Box::new(|_| Some(Response::error(503, "SlowDown", "")));
     let () = client.set("key", "while the store was down").unwrap();
     until("a complaint", || if follower.log().contains("is stalled") { Ok(()) } else { Err(follower.log()) });
-    bucket.lock().unwrap().is_down = false;
+    bucket.state().rule = Box::new(unreliable());
     follower.catch_up(&old);
     done(&command(&new, &["restore", URL]).output().unwrap());
     new.start_proxy(&[]);
@@ -116,9 +92,9 @@ fn a_bucket_does_what_a_directory_does() {
     drop(follower);
     done(&run(&["backup", URL, "--keep", "1ms"]));
     assert!(done(&run(&["backup", URL, "--check"])).contains("1 keys at its latest restore point"));
-    let states = Vec::from_iter(bucket.lock().unwrap().objects.keys().filter(|key| key.contains("/state-")).cloned());
+    let states = Vec::from_iter(bucket.state().objects.keys().filter(|key| key.contains("/state-")).cloned());
     assert!(states.len() == 3 && states[0].starts_with("some/where/state-"), "{states:?}");
-    bucket.lock().unwrap().objects.remove(&states[0]);
+    bucket.state().objects.remove(&states[0]);
     refused(&run(&["backup", URL, "--check"]), "it is missing");
     old.end();
     new.end();

@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::backup::times;
 use crate::cli::flags::output::OutputFlag;
+use crate::cli::flags::store::StoreFlags;
 use crate::status::cluster_files::ClusterFiles;
 use crate::topology::flag_values::rate;
 
@@ -39,6 +40,8 @@ pub struct BackupArgs {
     #[command(flatten)]
     pub files: ClusterFiles,
     #[command(flatten)]
+    pub store: StoreFlags,
+    #[command(flatten)]
     pub output: OutputFlag,
 }
 
@@ -54,6 +57,8 @@ pub struct RestoreArgs {
     pub at: Option<u64>,
     #[command(flatten)]
     pub files: ClusterFiles,
+    #[command(flatten)]
+    pub store: StoreFlags,
     #[command(flatten)]
     pub output: OutputFlag,
 }

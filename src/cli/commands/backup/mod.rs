@@ -17,7 +17,7 @@ use crate::protocol::prose::size;
 use crate::status::gather::{catalog_of, gather};
 
 pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
-    let store = Store::open(&args.url)?;
+    let store = Store::open(&args.url, args.store.cloud_credentials)?;
     if args.check {
         return check(&store, args);
     }

@@ -35,7 +35,7 @@ struct Restored {
 
 pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let config = config_file::load_cluster_edit(&args.files.config)?;
-    let store = Store::open(&args.url)?;
+    let store = Store::open(&args.url, args.store.cloud_credentials)?;
     let manifest = Manifest::read(&store).with_context(|| args.url.clone())?;
     let operator = &args.files.operator("restore")?;
     let incarnations = init::identify(operator, &config).await?;

@@ -1,0 +1,179 @@
+//! Sends HTTP requests, for `object_store` and for the services that issue credentials. It never follows a redirect.
+//!
+//! The library gets only complete, successful responses. Anything else becomes a [`Failure`] here, while the headers are still at hand.
+
+use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, ETAG, HeaderValue};
+use reqwest::{Client, Method, Proxy, Url, redirect};
+use tokio::time::timeout;
+
+use super::failure::{Failure, Remedy, causes, element};
+use super::settings::AwsSettings;
+use super::web_proxy::WebProxies;
+
+const CONNECT_MAX: Duration = Duration::from_secs(10);
+/// A metadata service is on the same machine or absent.
+const LOCAL_CONNECT_MAX: Duration = Duration::from_secs(1);
+/// The timeout for a response to start, and for each further piece of it.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// An upload gets additional time, as if it ran at this speed.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+const UPLOAD_MAX: Duration = Duration::from_secs(600);
+/// S3 closes a connection that has been idle for about 20 seconds.
+const IDLE_MAX: Duration = Duration::from_secs(15);
+/// The maximum object size, which fits a segment with the largest possible entry.
+const OBJECT_BYTES_MAX: usize = 2 << 30;
+
+/// Marks a page of a listing that is not the last. The library goes by the continuation token alone, which some stores omit.
+#[derive(Clone, Copy)]
+pub struct Truncated;
+
+#[derive(Clone)]
+pub struct Transport {
+    client: Client,
+    /// `None` if all connections are direct.
+    proxies: Option<WebProxies>,
+}
+
+impl Transport {
+    /// A transport for the store and the token service, through the web proxy if there is one.
+    pub fn new(settings: &AwsSettings, bucket: &str, url: &Url) -> Result<Self, String> {
+        let proxies = WebProxies::new(settings.environment);
+        proxies.choose(url)?;
+        let chooser = proxies.clone();
+        let proxy = Proxy::custom(move |url| chooser.choose(url).ok().flatten());
+        let mut builder = Client::builder().proxy(proxy).connect_timeout(CONNECT_MAX);
+        // Names under `localhost` are loopback (RFC 6761), which not every resolver knows.
+        let loopback = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), SocketAddr::from((Ipv6Addr::LOCALHOST, 0))];
+        if let Some(host) = url.domain().filter(|host| *host == "localhost" || host.ends_with(".localhost")) {
+            builder =
+                builder.resolve_to_addrs(host, &loopback).resolve_to_addrs(&format!("{bucket}.{host}"), &loopback);
+        }
+        Self::build(builder, settings, Some(proxies))
+    }
+
+    /// A transport for metadata services. A web proxy would answer with the credentials of its own machine.
+    pub fn local(settings: &AwsSettings) -> Result<Self, String> {
+        Self::build(Client::builder().no_proxy().connect_timeout(LOCAL_CONNECT_MAX), settings, None)
+    }
+
+    fn build(
+        builder: reqwest::ClientBuilder,
+        settings: &AwsSettings,
+        proxies: Option<WebProxies>,
+    ) -> Result<Self, String> {
+        let builder = builder.tls_backend_preconfigured(tls_config(settings)?).redirect(redirect::Policy::none());
+        let builder = builder.user_agent(concat!("pontoon/", env!("CARGO_PKG_VERSION"))).pool_idle_timeout(IDLE_MAX);
+        Ok(Self { client: builder.build().map_err(|error| error.to_string())?, proxies })
+    }
+
+    /// Returns the body of a successful response. `server` names the other side in errors, which never quote `secret`.
+    pub async fn send(&self, server: &str, request: HttpRequest, secret: &str) -> Result<Vec<u8>, Failure> {
+        let url = Url::parse(&request.uri().to_string()).map_err(|error| Failure::fatal(error.to_string()))?;
+        let proxy = self.proxies.as_ref().map_or(Ok(None), |proxies| proxies.choose(&url)).map_err(Failure::fatal)?;
+        let origin = |url: &Url| url.origin().ascii_serialization();
+        let via = proxy.map_or_else(String::new, |proxy| format!(" through the web proxy {}", origin(&proxy)));
+        let lost = |reason: &str| Failure::new(Remedy::Retry, format!("{server} at {}{via}: {reason}", origin(&url)));
+        let broken = |error: HttpError| match causes(&error).last().map(ToString::to_string).unwrap_or_default() {
+            reason if reason.contains("certificate") => {
+                Failure::fatal(lost(&format!("{reason}; to trust a private CA, name its file in AWS_CA_BUNDLE")).text)
+            }
+            reason => lost(&reason),
+        };
+        let sent = ["x-amz-security-token", "x-aws-ec2-metadata-token", AUTHORIZATION.as_str()]
+            .map(|name| request.headers().get(name).cloned());
+        let upload = Duration::from_secs(request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
+        let response = timeout(SILENCE_MAX + upload.min(UPLOAD_MAX), self.client.call(request)).await;
+        let (head, body) = response.map_err(|_| lost("no response in time"))?.map_err(broken)?.into_parts();
+        let (mut pieces, mut body) = (body.bytes_stream(), Vec::new());
+        while let Some(piece) = timeout(SILENCE_MAX, pieces.next()).await.map_err(|_| lost("the response stalled"))? {
+            body.extend_from_slice(&piece.map_err(broken)?);
+            if body.len() > OBJECT_BYTES_MAX {
+                return Err(Failure::fatal(lost("the response is too large").text));
+            }
+        }
+        // A store that has already sent its status reports an error in the body. No object of a backup starts like XML.
+        let is_error = body.starts_with(b"<") && memchr::memmem::find(&body, b"<Error>").is_some();
+        if head.status.is_success() && !is_error {
+            return Ok(body);
+        }
+        let secrets: Vec<&str> = sent.iter().flatten().filter_map(|it| it.to_str().ok()).chain([secret]).collect();
+        Err(Failure::of_response(&format!("{server}{via}"), head.status, &head.headers, &body, &secrets))
+    }
+
+    async fn send_to_store(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
+        let is_listing = request.method() == Method::GET && request.uri().query().is_some();
+        let body = self.send("the store", request, "").await?;
+        if is_listing {
+            return listing(&body);
+        }
+        // The library requires these two headers, which a gateway may drop. A backup uses neither.
+        let length = HeaderValue::from(body.len());
+        let mut response = HttpResponse::new(body.into());
+        response.headers_mut().extend([(CONTENT_LENGTH, length), (ETAG, HeaderValue::from_static("\"\""))]);
+        Ok(response)
+    }
+}
+
+/// Prepares a page of a listing for the library, which takes any XML for an empty page, and requires elements that a backup does not use.
+fn listing(body: &[u8]) -> Result<HttpResponse, Failure> {
+    let mut page = String::from_utf8_lossy(body).into_owned();
+    if !page.contains("<ListBucketResult") {
+        return Err(Failure::fatal("the response is no list of objects: check that AWS_ENDPOINT_URL is the S3 port"));
+    }
+    for (name, value) in [("Size", "0"), ("LastModified", "1970-01-01T00:00:00Z")] {
+        if element(&page, name).is_none() {
+            page = page.replace("</Key>", &format!("</Key><{name}>{value}</{name}>"));
+        }
+    }
+    let is_truncated = element(&page, "IsTruncated").is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    let mut response = HttpResponse::new(page.into());
+    if is_truncated {
+        response.extensions_mut().insert(Truncated);
+    }
+    Ok(response)
+}
+
+fn tls_config(settings: &AwsSettings) -> Result<rustls::ClientConfig, String> {
+    if let Some(path) = settings.find("AWS_CA_BUNDLE", "ca_bundle") {
+        let path = settings.environment.path(path);
+        let wrong = |error: &dyn fmt::Display| format!("the CA bundle {path}: {error}");
+        let pem = std::fs::read(&path).map_err(|error| wrong(&error))?;
+        let config = crate::net::tls::client_config(&[], &[], &pem).map_err(|_| wrong(&"it has no certificate"))?;
+        return Ok((*config).clone());
+    }
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let builder = rustls::ClientConfig::builder_with_provider(crate::net::tls::provider());
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.send_to_store(request).await.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+/// Shows no field: they hold the environment.
+impl fmt::Debug for Transport {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.debug_struct("Transport").finish_non_exhaustive()
+    }
+}
