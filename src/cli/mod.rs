@@ -13,6 +13,7 @@ mod commands;
 mod dev_fallback;
 mod flags;
 mod process;
+mod redact;
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -24,11 +25,12 @@ use process::logging::Log;
 
 /// Runs the command line that the process was started with.
 pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let mut parsed = match CommandLine::read(command_line) {
+    let command_line: Vec<OsString> = command_line.into_iter().collect();
+    let mut parsed = match CommandLine::read(command_line.clone()) {
         Ok(parsed) => parsed,
         Err(error) => {
             // Help and version requests also arrive here, with code 0.
-            let _ = error.print();
+            redact::print_usage(&error, &command_line);
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };

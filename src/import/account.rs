@@ -13,6 +13,8 @@ use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 pub const ACCOUNT_FILE: &str = "left-out.jsonl";
 /// The number of example keys shown for each reason.
 pub const EXAMPLES_MAX: usize = 5;
+const EVICTED: &str = "the cluster evicted keys at its memory limit during the import, and later writes may have \
+    recreated them incompletely. Add memory or shards, empty the databases, and import again";
 
 /// The deduplicated list of everything that was left out.
 #[derive(Default)]
@@ -24,6 +26,8 @@ pub struct LeftOutAccount {
     /// Hashes of the keys.
     keys: HashSet<u128>,
     reasons: BTreeMap<String, LeftOutGroup>,
+    /// The number of keys that the cluster has evicted. Their names are unknown, so the file does not list them.
+    evicted: u64,
 }
 
 /// What was left out for one reason.
@@ -64,16 +68,27 @@ impl LeftOutAccount {
         written.with_context(|| format!("{} cannot be written", path.display()))
     }
 
-    pub fn has_key(&self, database: u32, name: &[u8]) -> bool {
-        !self.keys.is_empty() && self.keys.contains(&hash_of(database, &name.escape_ascii().to_string()))
+    /// Whether the account explains why the cluster lacks this key.
+    pub fn explains(&self, database: u32, name: &[u8]) -> bool {
+        self.evicted > 0
+            || !self.keys.is_empty() && self.keys.contains(&hash_of(database, &name.escape_ascii().to_string()))
+    }
+
+    pub const fn set_evicted(&mut self, keys: u64) {
+        self.evicted = keys;
+    }
+
+    pub const fn evicted(&self) -> u64 {
+        self.evicted
     }
 
     pub fn total(&self) -> u64 {
-        self.seen.len() as u64
+        self.seen.len() as u64 + self.evicted
     }
 
     pub fn groups(&self) -> Vec<LeftOutGroup> {
-        self.reasons.values().cloned().collect()
+        let evicted = LeftOutGroup { reason: EVICTED.to_owned(), count: self.evicted, examples: Vec::new() };
+        self.reasons.values().cloned().chain((self.evicted > 0).then_some(evicted)).collect()
     }
 
     fn count(&mut self, Line { db, key, reason }: Line, text: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
@@ -11,7 +11,9 @@ use crate::topology::flag_values::{host_port, rate};
 use crate::topology::{DATABASE_NUMBERS, HostPort};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, or stopped by a signal while following its source; 1 failed, not \
-    finished, or --compare found differences; 2 usage error; 3 finished, but something was left out";
+    finished, or --compare found differences; 2 usage error; 3 like 0, but something was left out or evicted";
+const PASSWORD_IN_ADDRESS: &str = "a password here would show in `ps`: use --source-password-file and --source-user for \
+    the source, and --to-password-file and --to-user for the proxy";
 
 /// `pontoon import`.
 #[derive(Clone, Debug, Args)]
@@ -74,7 +76,7 @@ pub struct LoginFlags {
     #[arg(long, env = "PONTOON_TO_USER", value_name = "NAME", requires = "to_password_file")]
     pub to_user: Option<String>,
     /// File with the password for the proxy
-    #[arg(long, env = "PONTOON_TO_PASSWORD_FILE", value_name = "FILE")]
+    #[arg(long, env = "PONTOON_TO_PASSWORD_FILE", value_name = "FILE", hide_env_values = true)]
     pub to_password_file: Option<PathBuf>,
     /// Connect to the proxy with TLS: ca.crt in this directory verifies it, and tls.crt and tls.key, if present, identify the client
     #[arg(long, env = "PONTOON_TO_TLS", value_name = "DIR")]
@@ -83,7 +85,7 @@ pub struct LoginFlags {
     #[arg(long, env = "PONTOON_SOURCE_USER", value_name = "NAME", requires = "source_password_file")]
     pub source_user: Option<String>,
     /// File with the password for the source Redis
-    #[arg(long, env = "PONTOON_SOURCE_PASSWORD_FILE", value_name = "FILE")]
+    #[arg(long, env = "PONTOON_SOURCE_PASSWORD_FILE", value_name = "FILE", hide_env_values = true)]
     pub source_password_file: Option<PathBuf>,
     /// Connect to the source Redis with TLS, with files as for --to-tls. Without this, rediss:// trusts the system's CAs
     #[arg(long, env = "PONTOON_SOURCE_TLS", value_name = "DIR")]
@@ -117,7 +119,11 @@ impl fmt::Display for SourceAddress {
 }
 
 fn source(text: &str) -> Result<SourceAddress, String> {
-    let Some((scheme, rest)) = text.split_once("://") else { return Ok(SourceAddress::Path(text.into())) };
+    let Some((scheme, rest)) = text.split_once("://") else {
+        // A mistyped URL must not be quoted in an error about a missing file.
+        let is_url = text.split_once(':').is_some_and(|(_, rest)| has_password(rest)) && !Path::new(text).exists();
+        return if is_url { Err(PASSWORD_IN_ADDRESS.to_owned()) } else { Ok(SourceAddress::Path(text.into())) };
+    };
     match scheme {
         "redis" | "valkey" => Ok(SourceAddress::Redis { address: server(rest, 6379)?, is_tls: false }),
         "rediss" | "valkeys" => Ok(SourceAddress::Redis { address: server(rest, 6379)?, is_tls: true }),
@@ -133,8 +139,11 @@ fn proxy(text: &str) -> Result<HostPort, String> {
 
 fn server(text: &str, usual_port: u16) -> Result<HostPort, String> {
     let text = text.strip_suffix('/').unwrap_or(text);
-    if text.contains('@') {
-        return Err("users and passwords have flags of their own: a password here would show in `ps`".to_owned());
+    if has_password(text) {
+        return Err(PASSWORD_IN_ADDRESS.to_owned());
+    }
+    if text.contains('?') {
+        return Err("an address has no parameters".to_owned());
     }
     if text.contains('/') {
         return Err("an address has no path; --db chooses a database".to_owned());
@@ -144,6 +153,10 @@ fn server(text: &str, usual_port: u16) -> Result<HostPort, String> {
     } else {
         host_port(&format!("{text}:{usual_port}"))
     }
+}
+
+fn has_password(text: &str) -> bool {
+    text.contains('@') || text.to_ascii_lowercase().contains("password=")
 }
 
 #[cfg(test)]
@@ -160,7 +173,15 @@ mod tests {
         ] {
             assert_eq!(source(text).unwrap().to_string(), meant);
         }
-        for text in ["redis://:secret@a", "redis://a:1/2", "http://a", "redis://"] {
+        for text in [
+            "redis://:secret@a",
+            "redis:/:secret@a",
+            "a:1,password=secret",
+            "redis://a?auth=secret",
+            "redis://a:1/2",
+            "http://a",
+            "redis://",
+        ] {
             assert!(source(text).is_err(), "{text}");
         }
     }

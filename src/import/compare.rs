@@ -156,7 +156,7 @@ impl Comparer<'_> {
     }
 
     fn judge(&mut self, key: Suspect, ours: Option<Summary>) {
-        if ours.is_none() && lock(&self.job.account).has_key(key.database, &key.name) {
+        if ours.is_none() && lock(&self.job.account).explains(key.database, &key.name) {
             return;
         }
         match difference(key.theirs, ours, self.job.clock.wall().get()) {

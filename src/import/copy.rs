@@ -83,6 +83,7 @@ impl Copier<'_> {
         if self.job.clock.now().since(self.saved_at) >= CHECKPOINT_INTERVAL {
             self.save()?;
             self.job.check_holds()?;
+            self.job.evictions.poll(self.job)?;
         }
         self.items += 1;
         Ok(self.items > self.checkpoint.items)

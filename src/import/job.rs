@@ -14,8 +14,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::account::{ACCOUNT_FILE, LeftOutAccount};
+use super::advice::{Side, with_login_advice};
 use super::args::ImportArgs;
+use super::backoff::RetryBackoff;
 use super::connection::{endpoint, is_refusal};
+use super::evictions::{EVICTIONS_FILE, EvictionWatch};
 use super::lock;
 use super::meter::ImportMeter;
 use super::state::StateDirectory;
@@ -26,7 +29,7 @@ use crate::topology::DATABASE_NUMBERS;
 
 const RECORD_FILE: &str = "import.json";
 /// The name prefixes of an import's other files.
-const FILES: [&str; 4] = [ACCOUNT_FILE, "copy.", "source-", "switch."];
+const FILES: [&str; 5] = [ACCOUNT_FILE, "copy.", "source-", "switch.", EVICTIONS_FILE];
 /// The delay before a retry.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a waiting thread checks whether it should stop.
@@ -46,6 +49,7 @@ pub struct ImportJob {
     pub clock: Clock,
     pub meter: ImportMeter,
     pub account: Mutex<LeftOutAccount>,
+    pub evictions: EvictionWatch,
     /// `None` for a run that writes nothing.
     state: Option<StateDirectory>,
     record: Mutex<JobRecord>,
@@ -90,7 +94,8 @@ impl ImportJob {
         let logins = &args.logins;
         let (password, tls) = (logins.to_password_file.as_deref(), logins.to_tls.as_deref());
         let target = endpoint(args.to.to_string(), logins.to_user.as_deref(), password, tls, false)?;
-        target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to))?;
+        let ping = || target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to));
+        ping().map_err(|error| with_login_advice(error, Side::Target))?;
         let (state, clock) = (writes.then(|| StateDirectory::open(&args.state)).transpose()?, Clock::system());
         Ok(Self {
             args,
@@ -99,6 +104,7 @@ impl ImportJob {
             clock,
             meter: ImportMeter::default(),
             account: Mutex::default(),
+            evictions: EvictionWatch::default(),
             state,
             record: Mutex::default(),
             claimed: AtomicU32::new(0),
@@ -282,7 +288,7 @@ impl ImportJob {
         connection: &mut Option<RespConnection>,
         mut attempt: impl FnMut(&mut RespConnection) -> Result<T>,
     ) -> Result<T> {
-        let mut has_waited = false;
+        let (mut has_waited, mut backoff) = (false, RetryBackoff::default());
         loop {
             let open = connection.take().map_or_else(|| server.connect(), Ok);
             let outcome = open.and_then(|mut open| Ok((attempt(&mut open)?, open)));
@@ -294,14 +300,17 @@ impl ImportJob {
                     *connection = Some(open);
                     return Ok(result);
                 }
-                Err(error) if is_refusal(&error) => return Err(error.context(format!("{} refuses", server.address))),
+                Err(error) if is_refusal(&error) => {
+                    let side = if server.address == self.target.address { Side::Target } else { Side::Source };
+                    return Err(with_login_advice(error.context(format!("{} refuses", server.address)), side));
+                }
                 Err(error) if error.is::<ErrorReply>() || error.is::<std::io::Error>() => {
                     self.meter.set_trouble(&server.address, Some(error.root_cause().to_string()));
                 }
                 Err(error) => return Err(error),
             }
             has_waited = true;
-            self.pause(RETRY_PAUSE)?;
+            self.pause(backoff.next_pause())?;
         }
     }
 

@@ -7,16 +7,20 @@
 //! | `redis/` | a running Redis, read by replication or by `SCAN` |
 //! | `files/` | an RDB or an AOF |
 //! | `memcached`, `gobeansdb` | servers that speak memcached's protocol, with `text_protocol` and `key_list` |
-//! | `writer`, `window`, `connection` | pipelined writes to the cluster, with backpressure |
-//! | `job`, `state`, `account`, `meter` | the state that threads share, and the state that persists across runs |
+//! | `writer`, `window`, `connection`, `backoff` | pipelined writes to the cluster, with backpressure and retries |
+//! | `job`, `state`, `account`, `evictions`, `meter` | the state that threads share, and the state that persists across runs |
+//! | `advice` | errors and warnings that name a flag |
 //!
 //! Blocking threads do the work. `cli/commands/import.rs` shows their progress and handles signals.
 
 pub mod account;
+mod advice;
 pub mod args;
+mod backoff;
 pub mod compare;
 mod connection;
 mod copy;
+mod evictions;
 mod files;
 mod gobeansdb;
 pub mod job;
@@ -35,6 +39,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use anyhow::{Result, bail, ensure};
 use serde::Serialize;
 
+use advice::Side;
 use args::SourceAddress;
 use compare::ImportComparison;
 use connection::endpoint;
@@ -56,6 +61,10 @@ pub enum Ending {
 }
 
 pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
+    run(job).map_err(|error| advice::with_login_advice(error, Side::Source))
+}
+
+fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     let args = &job.args;
     let Some(address) = &args.source else {
         job.databases().try_for_each(|database| job.ask(database, &["IMPORT.RELEASE"]).map(drop))?;
@@ -87,18 +96,25 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     }
     let mut comparison = None;
     let stage = job.begin(format!("{address}{}", chosen.into_iter().flatten().collect::<String>()))?;
+    if matches!(address, SourceAddress::Redis { .. } | SourceAddress::Path(_)) {
+        advice::warn_of_cluster_mode(job, &masters);
+    }
+    job.evictions.load(job)?;
     if stage == ImportStage::Open {
+        job.evictions.poll(job)?;
         if masters.is_empty() || args.merge || args.scan {
             copy::run(job, source.as_mut())?;
         } else {
             match redis::follow(job, &masters) {
                 Err(error) if error.is::<ReplicaRefused>() && !args.switch => {
                     tracing::warn!("{error}. It is read by SCAN, so concurrent writes may be missed");
+                    job.meter.clear_parts();
                     copy::run(job, source.as_mut())?;
                 }
                 followed => comparison = Some(followed?),
             }
         }
+        job.evictions.settle(job)?;
     }
     job.complete()?;
     // A server may have accepted writes since the import completed, unless it is still fenced.

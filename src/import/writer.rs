@@ -118,16 +118,14 @@ impl<'a> ClusterWriter<'a> {
                 translated = SourceKey { name: key.name.clone(), payload, ..*key };
                 &translated
             }
-            Err(reason) => return self.job.leave_out(key.database, Some(&key.name), &reason.to_string()),
+            Err(reason) => return self.leave_out(key, &reason.to_string()),
         };
         if key.payload.len() > PAYLOAD_BYTES_MAX {
             return match ValueContents::of_payload(&key.payload) {
                 Ok(contents) if contents.is_string() => self.restore(key),
                 Ok(contents) => self.build(key, &contents),
-                Err(RdbError::TooLarge) => {
-                    self.job.leave_out(key.database, Some(&key.name), "it has a string of more than 64 MiB")
-                }
-                Err(error) => self.job.leave_out(key.database, Some(&key.name), &error.to_string()),
+                Err(RdbError::TooLarge) => self.leave_out(key, "it has a string of more than 64 MiB"),
+                Err(error) => self.leave_out(key, &error.to_string()),
             };
         }
         self.restore(key)
@@ -169,8 +167,11 @@ impl<'a> ClusterWriter<'a> {
             self.job.meter.libraries.fetch_add(u64::from(words[1].eq_ignore_ascii_case(b"LOAD")), Relaxed);
             return Ok(());
         };
+        // A library that is kept or already deleted is fine. A missing engine, or a function that another library has, is not.
+        let is_done =
+            |text: &str| text.contains("Library") && (text.ends_with("exists") || text.ends_with("not found"));
         match error.downcast_ref::<ErrorReply>() {
-            Some(ErrorReply(text)) if text.ends_with("already exists") || text.ends_with("not found") => Ok(()),
+            Some(ErrorReply(text)) if is_done(text) => Ok(()),
             Some(ErrorReply(text)) => self.job.leave_out(0, None, &format!("a library of functions: {text}")),
             None => Err(error),
         }
@@ -225,6 +226,12 @@ impl<'a> ClusterWriter<'a> {
         Ok(exists)
     }
 
+    /// Reports a key whose value cannot be written, and removes any older value that the import wrote.
+    fn leave_out(&mut self, key: &SourceKey, reason: &str) -> Result<()> {
+        self.job.leave_out(key.database, Some(&key.name), reason)?;
+        if self.job.args.merge { Ok(()) } else { self.delete(key.database, &key.name) }
+    }
+
     fn restore(&mut self, key: &SourceKey) -> Result<()> {
         let time = key.expire_at_ms.map_or(0, |at| at.max(1)).to_string();
         if let Some(flags) = key.flags {
@@ -258,7 +265,7 @@ impl<'a> ClusterWriter<'a> {
         self.failed = others;
         self.job.ask(key.database, &[&b"UNLINK"[..], &draft])?;
         match outcome {
-            Some(refused) => self.job.leave_out(key.database, Some(&key.name), &refused.error),
+            Some(refused) => self.leave_out(key, &refused.error),
             None => {
                 self.job.meter.keys.fetch_add(1, Relaxed);
                 Ok(())
@@ -378,7 +385,12 @@ impl<'a> ClusterWriter<'a> {
             Purpose::Select => bail!("{} has no database {}: {error}", self.job.target.address, sent.database),
             Purpose::Key if error.starts_with("BUSYKEY") => drop(self.job.meter.kept.fetch_add(1, Relaxed)),
             Purpose::Key | Purpose::Item | Purpose::Deletion => {
-                self.job.leave_out(sent.database, second_argument(&sent.request), &error)?
+                let name = second_argument(&sent.request);
+                self.job.leave_out(sent.database, name, &error)?;
+                if let Some(name) = name.filter(|_| sent.purpose == Purpose::Key && !self.job.args.merge) {
+                    let request = request_of(&[b"UNLINK", name]);
+                    self.again.push(Sent { purpose: Purpose::Deletion, database: sent.database, request });
+                }
             }
             Purpose::Command(_) | Purpose::Piece => self.fail(sent, error, true),
         }

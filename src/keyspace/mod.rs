@@ -38,7 +38,7 @@ mod tests;
 mod txn;
 mod value;
 
-pub use aof::{AofReplay, ReplayedKey, TooManyDatabases};
+pub use aof::{AofReplay, ForeignEffect, ReplayedKey, TooManyDatabases};
 pub use apply::entry::{Entry, level_of, put_rejected};
 pub use apply::events::Recording;
 pub use apply::exactly_once::record_slot;

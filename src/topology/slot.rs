@@ -63,6 +63,13 @@ impl fmt::Display for Slot {
     }
 }
 
+/// The slot of a key in a Redis Cluster: CRC-16/XMODEM of its hash tag.
+pub fn redis_cluster_slot(key: &[u8]) -> u16 {
+    const POLYNOMIAL: u16 = 0x1021;
+    let step = |crc: u16, _| if crc >> 15 == 0 { crc << 1 } else { crc << 1 ^ POLYNOMIAL };
+    hash_tag(key).iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte) << 8, step)) % SLOT_COUNT as u16
+}
+
 /// The part of a key that decides its slot.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     if let (Some(first), Some(last), ..=16) = (key.first_chunk(), key.last_chunk(), key.len())
@@ -89,6 +96,12 @@ const fn may_open(bytes: [u8; 8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slots_are_those_of_redis_cluster() {
+        let keys = ["", "123456789", "foo", "{foo}.bar", "somekey", "foo{hash_tag}"];
+        assert_eq!(keys.map(|key| redis_cluster_slot(key.as_bytes())), [0, 0x31c3, 12182, 12182, 11058, 2515]);
+    }
 
     #[test]
     fn hash_tags_follow_redis_cluster() {

@@ -89,8 +89,7 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
         print(&outcome.text(&job, writes))?
     }
     Ok(match result {
-        Ending::Stopped if meter.phase() == ImportPhase::Following && !job.args.switch => ExitCode::SUCCESS,
-        Ending::Stopped => ExitCode::FAILURE,
+        Ending::Stopped if meter.phase() != ImportPhase::Following || job.args.switch => ExitCode::FAILURE,
         _ if outcome.comparison.is_some_and(|found| found.different > 0) => ExitCode::FAILURE,
         _ if !outcome.left_out.is_empty() => ExitCode::from(EXIT_LEFT_OUT),
         _ => ExitCode::SUCCESS,
@@ -114,8 +113,10 @@ impl Outcome {
     fn text(&self, job: &ImportJob, writes: bool) -> String {
         let mut lines = self.comparison.as_ref().map(ImportComparison::lines).unwrap_or_default();
         lines.extend(self.left_out.iter().map(LeftOutGroup::line));
-        if writes && !self.left_out.is_empty() {
-            lines.push(format!("{} names them all", job.args.state.join(ACCOUNT_FILE).display()));
+        let evicted = lock(&job.account).evicted();
+        if writes && self.left_out.len() > usize::from(evicted > 0) {
+            let except = if evicted > 0 { ", except the evicted keys" } else { "" };
+            lines.push(format!("{} names them all{except}", job.args.state.join(ACCOUNT_FILE).display()));
         }
         lines.extend(self.way_back.iter().map(|line| format!("to go back: {line}")));
         let others = [(self.commands, "commands"), (self.libraries, "libraries"), (self.kept, "keys already existed")];

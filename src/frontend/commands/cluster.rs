@@ -4,10 +4,11 @@ use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Call, help};
-use crate::frontend::routing::masters::{ClusterClients, Master, client_slot};
+use crate::frontend::routing::masters::{ClusterClients, Master};
 use crate::protocol::errors;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::topology::SLOT_COUNT;
+use crate::topology::slot::redis_cluster_slot;
 
 const NOT_CHANGED: &str = "ERR the cluster is not changed by CLUSTER commands: edit shards.toml";
 const OTHER_SLOTS: &str = "ERR keys are not kept by the slots of Redis Cluster: use SCAN";
@@ -45,7 +46,7 @@ impl<'b> Call<'_, 'b> {
             "countkeysinslot" | "getkeysinslot" => self.reply.error(OTHER_SLOTS),
             "help" => self.help(help::CLUSTER),
             "info" => self.cluster_info(&masters, &own),
-            "keyslot" => self.reply.integer(client_slot(self.args.get(2)) as i64),
+            "keyslot" => self.reply.integer(redis_cluster_slot(self.args.get(2)).into()),
             "links" | "replicas" | "slaves" => self.reply.array(0),
             "myid" | "myshardid" => self.reply.bulk(own.as_bytes()),
             "nodes" => self.cluster_nodes(&masters, &own),

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
-use crate::topology::slot::{SLOT_COUNT, hash_tag};
+use crate::topology::slot::SLOT_COUNT;
 
 /// Which proxies are advertised to Redis Cluster clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,14 +96,6 @@ fn is_anywhere(endpoint: &ProxyEndpoint) -> bool {
     endpoint.listening().is_some_and(|ip| ip.is_unspecified())
 }
 
-/// The slot that Redis Cluster clients compute for a key, with CRC-16/XMODEM.
-pub fn client_slot(key: &[u8]) -> usize {
-    const POLYNOMIAL: u16 = 0x1021;
-    let step = |crc: u16, _| if crc >> 15 == 0 { crc << 1 } else { crc << 1 ^ POLYNOMIAL };
-    let crc = hash_tag(key).iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte) << 8, step));
-    usize::from(crc) % SLOT_COUNT
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,11 +152,5 @@ mod tests {
             let masters = view.masters(own, roster[0].from, &roster);
             assert_eq!(masters, [Master { id: own, host: "cache".to_owned(), port: 1, slots: 0..=16383 }]);
         }
-    }
-
-    #[test]
-    fn slots_are_those_of_redis_cluster() {
-        let keys = ["", "123456789", "foo", "{foo}.bar", "somekey", "foo{hash_tag}"];
-        assert_eq!(keys.map(|key| client_slot(key.as_bytes())), [0, 0x31c3, 12182, 12182, 11058, 2515]);
     }
 }

@@ -11,7 +11,7 @@ pub mod text;
 
 use std::collections::HashSet;
 use std::io::{BufRead, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use xxhash_rust::xxh3::xxh3_64;
@@ -39,6 +39,8 @@ pub struct RedisFiles<'a> {
     /// Hashes of the key names that commands use, or `None` if they may use any key.
     named: Option<HashSet<u64>>,
     has_commands: bool,
+    /// Set if the file is only a part of an AOF.
+    missing_parts: Option<String>,
 }
 
 /// One item in a file.
@@ -72,7 +74,7 @@ impl<'a> RedisFiles<'a> {
             named.take_if(|_| !is_told);
             Ok(())
         })?;
-        Ok(Self { job, files, hash: tally.hash(), named, has_commands })
+        Ok(Self { job, files, hash: tally.hash(), named, has_commands, missing_parts: missing_parts(path) })
     }
 
     /// Whether a command may use this key, so that it must be held until the commands have run.
@@ -125,7 +127,7 @@ impl KeySource for RedisFiles<'_> {
             to.progress(bytes + work(done), total);
         }
         replay.libraries().iter().try_for_each(|code| to.library(code))?;
-        replay.notes().try_for_each(|note| to.left_out(0, None, note))?;
+        replay.notes().chain(self.missing_parts.as_deref()).try_for_each(|note| to.left_out(0, None, note))?;
         if expired > 0 {
             tracing::warn!("{expired} keys have expired since they were saved: they are not kept");
         }
@@ -152,6 +154,18 @@ fn open(job: &ImportJob, path: &Path) -> Result<Vec<StoredFile>> {
     let (manifest, tally) = (StoredFile::open(job, &path)?, StoredTally::default());
     let names = manifest::parse(manifest.read(&tally)?.content).with_context(|| manifest.name.clone())?;
     names.iter().map(|name| StoredFile::open(job, &path.with_file_name(name))).collect()
+}
+
+/// If a manifest beside this file lists it together with others that are not empty: a sentence that says so.
+fn missing_parts(path: &Path) -> Option<String> {
+    let path = path.canonicalize().ok().filter(|path| path.is_file())?;
+    let manifest = manifest::find(path.parent()?).ok()?;
+    let names = manifest::parse(&std::fs::read(&manifest).ok()?[..]).ok()?;
+    let (named, others): (Vec<_>, Vec<_>) =
+        names.iter().map(|name| path.with_file_name(name)).partition(|it| *it == path);
+    let has_data = |other: &PathBuf| other.metadata().is_ok_and(|file| file.len() > 0);
+    (!named.is_empty() && others.iter().any(has_data))
+        .then(|| format!("the other parts of the AOF: name {} to import all of them", manifest.display()))
 }
 
 /// Calls `each` for every item in the files.

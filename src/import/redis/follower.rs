@@ -10,25 +10,28 @@
 
 use std::fs::File;
 use std::io::BufReader;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
+use super::super::backoff::RetryBackoff;
 use super::super::connection::is_refusal;
 use super::super::job::{ImportJob, RETRY_PAUSE, StopRequested};
 use super::super::meter::ImportPhase;
 use super::super::source::SourceKey;
 use super::super::writer::{ClusterWriter, DRAFT_PREFIX};
 use super::ledger::{KeyLedger, NamedKey, StreamCommand, StreamStep};
-use super::scan::scan_page;
-use super::server::{SLOTS_MOVED, ServerInfo, cluster_slot};
+use super::scan::{scan_page, small_batches};
+use super::server::{SLOTS_MOVED, ServerInfo};
 use super::spool::{MasterSpool, SpoolHead, Superseded};
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 use crate::net::Moment;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::resp::reply_scan::ReplyScan;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
+use crate::topology::slot::redis_cluster_slot;
 
 const CHECKPOINT_FILE: &str = "applied.json";
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,7 +99,7 @@ impl Follower<'_> {
         self.job.meter.enter(self.spool.part, ImportPhase::Copying);
         if self.at.generation != head.generation {
             if self.at.generation > 0 || self.job.was_resumed() {
-                self.clear(None)?;
+                self.clear(None, &self.spool.master.slots)?;
             }
             let SpoolHead { generation, start, .. } = *head;
             self.at = Checkpoint { generation, items: Some(0), offset: start, until: start, ..Checkpoint::default() };
@@ -137,9 +140,11 @@ impl Follower<'_> {
             (self.at.until, self.at.is_final) = (reach, true);
         }
         self.save()?;
+        // Ignore a stop request that arrives meanwhile: the next call handles it, with a final checkpoint.
+        let ignore_stop = |error: anyhow::Error| if error.is::<StopRequested>() { Ok(()) } else { Err(error) };
+        self.job.evictions.poll(self.job).map(drop).or_else(ignore_stop)?;
         ensure!(!is_stopping, StopRequested);
-        // Ignore a stop request that arrived meanwhile: the next call handles it, with a final checkpoint.
-        self.job.check_holds().or_else(|error| if error.is::<StopRequested>() { Ok(()) } else { Err(error) })?;
+        self.job.check_holds().or_else(ignore_stop)?;
         if self.at.items.is_none() { self.spool.forget(self.at.generation, self.at.offset) } else { Ok(()) }
     }
 
@@ -192,7 +197,7 @@ impl Follower<'_> {
                     self.at.database = String::from_utf8_lossy(&value).parse().unwrap_or(0);
                 }
                 RdbItem::Aux { .. } => {}
-                RdbItem::Note(note) => tracing::warn!("{note}"),
+                RdbItem::Note(note) => self.job.leave_out(0, None, &note)?,
             }
             self.at.items = Some(items);
             self.job.meter.update(self.spool.part, |part| (part.done, part.total) = (reader.bytes_read(), total));
@@ -236,9 +241,15 @@ impl Follower<'_> {
                 }
                 StreamStep::Flush(only) => {
                     self.await_commands(&mut sent)?;
-                    self.clear(only)?;
+                    self.clear(only, &master.slots)?;
                     self.ledger.flushed(offset);
                 }
+                StreamStep::FlushSlots(slots) => {
+                    self.await_commands(&mut sent)?;
+                    self.clear(None, &slots)?;
+                    self.ledger.flushed(offset);
+                }
+                StreamStep::Function if args.is(1, "LOAD") => self.writer.library(args.get(args.len() - 1))?,
                 StreamStep::Function => self.writer.function(&args.from(0).collect::<Vec<_>>())?,
                 StreamStep::Script => job.leave_out(
                     0,
@@ -269,43 +280,49 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Handles a command of a module or a newer release, by asking the master for its keys.
+    /// Handles a command of a module or a newer release, by asking the master for its keys. If the master cannot name any, the command is
+    /// reported, and every argument is refetched in case it is one.
     fn take_unknown(&mut self, command: &StreamCommand<'_>) -> Result<()> {
         let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(command.args.from(0)).collect();
-        match self.ask_master(|connection| connection.ask(&words)?.into_list()) {
-            Ok(names) => {
-                for name in names.into_iter().map(RespValue::into_bytes) {
-                    let name = name?;
-                    if self.job.wants(command.database, &name) {
-                        self.ledger.spoil_at((command.database, name), command.offset);
-                    }
-                }
-                Ok(())
-            }
-            Err(error) if is_refusal(&error) => {
-                let reason = format!("the command {} is not known here", command.args.name().escape_ascii());
-                self.job.leave_out(command.database, None, &reason)
-            }
-            Err(error) => Err(error),
+        let mut names = match self.ask_master(|connection| connection.ask(&words)?.into_list()) {
+            Ok(names) => names.into_iter().map(RespValue::into_bytes).collect::<Result<_>>()?,
+            Err(error) if is_refusal(&error) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        if names.is_empty() {
+            let reason = format!("the command {} is not known here", command.args.name().escape_ascii());
+            self.job.leave_out(command.database, None, &reason)?;
+            names.extend(command.args.from(1).filter(|name| self.spool.master.has(name)).map(Vec::from));
         }
+        for name in names.into_iter().filter(|name| self.job.wants(command.database, name)) {
+            self.ledger.spoil_at((command.database, name), command.offset);
+        }
+        Ok(())
     }
 
-    /// Removes the master's keys from the cluster: those of one database, or all.
-    fn clear(&mut self, only: Option<u32>) -> Result<()> {
+    /// Removes the master's keys from one database or from all. For a master of a Redis Cluster, only those of these slots.
+    fn clear(&mut self, only: Option<u32>, slots: &[RangeInclusive<u16>]) -> Result<()> {
         let (job, master) = (self.job, self.spool.master);
         self.writer.drain()?;
         self.writer.take_failed();
-        if master.slots.is_empty() {
+        if slots.is_empty() && master.slots.is_empty() {
             return self.writer.flush(only);
         }
         job.check_holds()?;
-        let (mut cursor, mut connection) = (job.claimed().contains(&0).then(|| "0".to_owned()), None);
-        while let Some(from) = cursor {
-            job.check()?;
-            let names;
-            (cursor, names) = job.persist(&job.target, &mut connection, |it| scan_page(it, 0, &from))?;
-            for name in names.iter().filter(|name| master.has(name) && !name.starts_with(DRAFT_PREFIX.as_bytes())) {
-                self.writer.delete(0, name)?;
+        let is_cleared = |name: &&Vec<u8>| {
+            let slot = redis_cluster_slot(name);
+            slots.iter().any(|range| range.contains(&slot))
+                && master.has(name)
+                && !name.starts_with(DRAFT_PREFIX.as_bytes())
+        };
+        let mut connection = None;
+        for database in job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
+            let mut cursor = Some("0".to_owned());
+            while let Some(from) = cursor {
+                job.check()?;
+                let names;
+                (cursor, names) = job.persist(&job.target, &mut connection, |it| scan_page(it, database, &from))?;
+                names.iter().filter(is_cleared).try_for_each(|name| self.writer.delete(database, name))?;
             }
         }
         self.writer.drain()
@@ -316,9 +333,13 @@ impl Follower<'_> {
         let mut spoiled = self.ledger.take_spoiled();
         // A Redis Cluster transaction is limited to one slot.
         let is_cluster = !self.spool.master.slots.is_empty();
-        let group = |key: &NamedKey| (key.0, if is_cluster { cluster_slot(&key.1) } else { 0 });
+        let group = |key: &NamedKey| (key.0, if is_cluster { redis_cluster_slot(&key.1) } else { 0 });
         spoiled.sort_by_cached_key(group);
+        let mut batches = Vec::new();
         for keys in spoiled.chunks(RETAKEN_KEYS_MAX) {
+            batches.extend(self.ask_master(|connection| small_batches(connection, keys, |key| (key.0, &key.1)))?);
+        }
+        for keys in batches {
             let groups: Vec<&[NamedKey]> = keys.chunk_by(|one, other| group(one) == group(other)).collect();
             let all = self.fetch(&groups)?;
             self.reserve(all.iter().map(|retaken| retaken.offset).max().unwrap_or(0))?;
@@ -372,6 +393,7 @@ impl Follower<'_> {
 
     /// Retries a request to the master until it succeeds or fails permanently, following a failover if there is one.
     fn ask_master<T>(&mut self, mut attempt: impl FnMut(&mut RespConnection) -> Result<T>) -> Result<T> {
+        let mut backoff = RetryBackoff::default();
         loop {
             let endpoint = self.spool.master.endpoint();
             let open = self.connection.take().map_or_else(|| endpoint.connect(), Ok);
@@ -390,7 +412,7 @@ impl Follower<'_> {
                 _ => {}
             }
             self.spool.check(self.at.generation)?;
-            self.job.pause(RETRY_PAUSE)?;
+            self.job.pause(backoff.next_pause())?;
         }
     }
 }

@@ -5,8 +5,10 @@
 //! it writes are ahead of it. Otherwise those keys become spoiled.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 
 use super::super::copy::other_database;
+use crate::keyspace::ForeignEffect;
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, Route, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
@@ -40,6 +42,8 @@ pub enum StreamStep<'a> {
     SendParts(Vec<(NamedKey, Vec<&'a [u8]>)>),
     /// Remove the master's keys of one database, or of all.
     Flush(Option<u32>),
+    /// Remove the master's keys of these Redis Cluster slots.
+    FlushSlots(Vec<RangeInclusive<u16>>),
     /// It changes the function libraries.
     Function,
     /// It is a script, whose declared keys are spoiled now.
@@ -80,7 +84,18 @@ impl KeyLedger {
         if args.is(0, "FUNCTION") && args.len() > 1 {
             return StreamStep::Function;
         }
-        let Ok(spec) = resolve(args) else { return StreamStep::Unknown };
+        let Ok(spec) = resolve(args) else {
+            return match ForeignEffect::of(args) {
+                ForeignEffect::Keys(names) => {
+                    let wanted = names.into_iter().filter(|name| wants(database, name));
+                    wanted.for_each(|name| self.spoil_at((database, name.to_vec()), offset));
+                    StreamStep::Nothing
+                }
+                ForeignEffect::FlushSlots(slots) => StreamStep::FlushSlots(slots),
+                ForeignEffect::AnyKey => StreamStep::Snapshot,
+                ForeignEffect::Metadata | ForeignEffect::AnyArgument => StreamStep::Unknown,
+            };
+        };
         let is_script = spec.route == Route::Script && matches!(spec.name, "eval" | "evalsha" | "fcall");
         match spec.id {
             CommandId::FlushAll => return StreamStep::Flush(None),
@@ -239,6 +254,7 @@ mod tests {
             (20, "SET a 1 EX 5", 0, "0:a"),
             (20, "EVAL return 1 a", 0, "0:a"),
             (20, "PUBLISH a b", 0, ""),
+            (20, "MSETEX 3 a 1 x 2 b 3 PXAT 5", 0, "0:a 0:b"),
         ] {
             assert_eq!(step(&mut ledger, offset, line), (sent, spoiled.to_owned()), "{line}");
         }

@@ -1,9 +1,11 @@
 //! A running Redis or Valkey as the source: the importer acts as a replica of each master.
 //!
 //! Each master has two threads with a `spool` between them: the `receiver` fills it, and the `follower` applies it to the cluster by the
-//! rules of the `ledger`. `switch` performs the cutover. `scan` is the fallback for a server that does not accept replicas.
+//! rules of the `ledger`. The `guard` keeps the master from relying on the importer. `switch` performs the cutover. `scan` is the fallback
+//! for a server that does not accept replicas.
 
 mod follower;
+mod guard;
 mod ledger;
 mod receiver;
 pub mod scan;
@@ -15,6 +17,7 @@ use anyhow::Result;
 
 use super::compare::ImportComparison;
 use super::job::{ImportJob, StopRequested};
+use super::meter::ImportPhase;
 pub use receiver::ReplicaRefused;
 use server::{RedisMaster, ServerInfo};
 use spool::MasterSpool;
@@ -36,6 +39,8 @@ pub fn are_fenced(masters: &[RedisMaster]) -> Result<bool> {
 pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparison> {
     let spools = masters.iter().enumerate().map(|(part, master)| MasterSpool::open(job, master, part));
     let spools = spools.collect::<Result<Vec<_>>>()?;
+    // The import is not following until every master has been reached.
+    (0..masters.len()).for_each(|part| job.meter.enter(part, ImportPhase::Connecting));
     if !job.args.switch && job.state().path.join(switch::SWITCH_FILE).exists() {
         tracing::warn!("a cutover was started, so the source may refuse writes: --switch finishes it");
     }

@@ -1,6 +1,9 @@
 //! Reads Redis with `SCAN` and `DUMP`: for servers that do not accept replicas, for `--merge`, and for `--compare`.
 
-use anyhow::{Context, Result, bail};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::super::connection::is_refusal;
@@ -12,6 +15,12 @@ use crate::net::resp_client::{RespConnection, RespValue};
 
 /// The `COUNT` of each `SCAN`. The source's clients wait while a page's `DUMP`s run.
 const PAGE_KEYS: &str = "256";
+/// The size of the values that are requested at once. Their replies count toward the source's memory limit, and could make it evict keys.
+const BATCH_BYTES: i64 = 1 << 20;
+/// The assumed size of a key if the source does not report it.
+const UNKNOWN_KEY_BYTES: i64 = 16 << 10;
+/// The modules that keep all their data in keys.
+const KEY_ONLY_MODULES: [&str; 6] = ["bf", "json", "lua", "ReJSON", "timeseries", "vectorset"];
 
 /// Scans the masters of a source, one at a time.
 pub struct RedisScan<'a> {
@@ -31,6 +40,9 @@ pub struct DumpReader<'a> {
 /// The position from which a scan resumes.
 #[derive(Serialize, Deserialize)]
 struct Mark {
+    /// The slots of each master. If they change, keys may have moved to a master that was already read.
+    #[serde(default)]
+    slots: Vec<Vec<RangeInclusive<u16>>>,
     master: usize,
     /// Identifies the server process, since a cursor is not valid in another one.
     run_id: String,
@@ -56,6 +68,9 @@ impl<'a> RedisScan<'a> {
             let mut is_new = self.connections[at.master].is_none();
             let (cursor, count, keys) = self.ask(at.master, |connection| {
                 if std::mem::replace(&mut is_new, true) {
+                    // Reading every key would otherwise disturb the source's eviction order. Servers before Redis 7.2 reject this.
+                    connection.push(&["CLIENT", "NO-TOUCH", "ON"]);
+                    connection.reply()?;
                     let run_id = ServerInfo::ask(connection, "server")?.text("run_id").to_owned();
                     if std::mem::replace(&mut at.run_id, run_id) != at.run_id {
                         "0".clone_into(&mut at.cursor);
@@ -64,7 +79,11 @@ impl<'a> RedisScan<'a> {
                 let (cursor, mut names) = scan_page(connection, at.database, &at.cursor)?;
                 let count = names.len() as u64;
                 names.retain(|name| job.wants(at.database, name));
-                Ok((cursor, count, reader.read(connection, at.database, &names)?))
+                let mut keys = Vec::new();
+                for batch in small_batches(connection, &names, |name| (at.database, name))? {
+                    keys.extend(reader.read(connection, at.database, batch)?);
+                }
+                Ok((cursor, count, keys))
             })?;
             for key in keys.into_iter().flatten() {
                 to.key(key)?;
@@ -77,8 +96,37 @@ impl<'a> RedisScan<'a> {
         }
     }
 
-    fn read_libraries(&mut self, to: &mut dyn KeySink) -> Result<()> {
-        let libraries = match self.ask(0, |connection| connection.ask(&["FUNCTION", "LIST", "WITHCODE"])) {
+    /// Fails if a server is a replica that may have old data, or none.
+    fn check_synchronized(&mut self, master: usize) -> Result<()> {
+        let info = self.ask(master, |connection| ServerInfo::ask(connection, "replication"))?;
+        ensure!(
+            info.text("master_link_status") != "down",
+            "{} is a replica that is not synchronized with its master, so it may lack keys: name the master, wait for \
+             the replica, or promote it with REPLICAOF NO ONE",
+            self.masters[master].endpoint().address
+        );
+        Ok(())
+    }
+
+    /// The selected databases of a server that may have keys, each with its number of keys.
+    fn databases(&mut self, master: usize, to: &mut dyn KeySink) -> Result<BTreeMap<u32, u64>> {
+        let text = self.ask(master, |connection| connection.ask(&["INFO", "keyspace"])?.into_text())?;
+        let lines = text.lines().filter(|line| line.starts_with("db")).count();
+        let has_section = text.to_ascii_lowercase().contains("# keyspace");
+        let mut databases: BTreeMap<_, _> = ServerInfo::of(RespValue::Text(text.into()))?.databases().collect();
+        // Other implementations of the protocol report their keys late, differently, or not at all.
+        let is_listed = databases.len() == lines && (has_section || lines > 0);
+        databases.entry(self.job.args.db.filter(|_| !is_listed).unwrap_or(0)).or_default();
+        if !is_listed && self.job.args.db.is_none() {
+            to.left_out(0, None, "databases other than 0, which the source does not list: name each with --db")?;
+        }
+        databases.retain(|database, _| self.job.wants_database(*database));
+        Ok(databases)
+    }
+
+    /// Delivers a server's libraries, except those in `seen`. The masters of a Redis Cluster need not have the same ones.
+    fn read_libraries(&mut self, master: usize, seen: &mut BTreeSet<Vec<u8>>, to: &mut dyn KeySink) -> Result<()> {
+        let libraries = match self.ask(master, |connection| connection.ask(&["FUNCTION", "LIST", "WITHCODE"])) {
             Ok(libraries) => libraries.into_list()?,
             // Servers before Redis 7 have no functions.
             Err(error) if is_refusal(&error) && error.root_cause().to_string().contains("unknown") => return Ok(()),
@@ -90,7 +138,28 @@ impl<'a> RedisScan<'a> {
         for library in libraries {
             let mut fields = library.into_list()?.into_iter();
             fields.find(|field| *field == RespValue::Text(b"library_code".to_vec()));
-            to.library(&fields.next().context("a library has no code")?.into_bytes()?)?;
+            let code = fields.next().context("a library has no code")?.into_bytes()?;
+            if seen.insert(code.clone()) {
+                to.library(&code)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the modules that may keep data beside the keys, which only a snapshot would show.
+    fn report_modules(&mut self, to: &mut dyn KeySink) -> Result<()> {
+        let mut try_ask = |words: &[&str]| {
+            self.ask(0, |connection| {
+                connection.push(words);
+                Ok(connection.reply()?)
+            })
+        };
+        let info = try_ask(&["INFO", "modules"])?.into_text().unwrap_or_default();
+        for name in info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next()) {
+            let is_idle = name == "search" && try_ask(&["FT._LIST"])? == RespValue::List(Vec::new());
+            if !is_idle && !KEY_ONLY_MODULES.contains(&name) {
+                to.left_out(0, None, &format!("whatever the module {name} keeps beside its keys"))?;
+            }
         }
         Ok(())
     }
@@ -100,23 +169,35 @@ impl KeySource for RedisScan<'_> {
     fn read(&mut self, mark: Option<&str>, to: &mut dyn KeySink) -> Result<()> {
         let (mut places, mut total) = (Vec::new(), 0);
         for master in 0..self.masters.len() {
-            let info = self.ask(master, |connection| ServerInfo::ask(connection, "keyspace"))?;
-            for (database, keys) in info.databases().filter(|(database, _)| self.job.wants_database(*database)) {
+            self.check_synchronized(master)?;
+            for (database, keys) in self.databases(master, to)? {
                 places.push((master, database));
                 total += keys;
             }
         }
-        let mut mark: Option<Mark> = mark.and_then(|mark| serde_json::from_str(mark).ok());
+        let slots: Vec<_> = self.masters.iter().map(|master| master.slots.clone()).collect();
+        let mut mark = mark.and_then(|mark| serde_json::from_str::<Mark>(mark).ok()).filter(|mark| mark.slots == slots);
         let (first, mut keys) = mark.as_ref().map_or(((0, 0), 0), |mark| ((mark.master, mark.database), mark.keys));
         for (master, database) in places.into_iter().filter(|place| *place >= first) {
             let begun = mark.take().filter(|_| (master, database) == first);
-            let mut at =
-                begun.unwrap_or(Mark { master, run_id: String::new(), database, cursor: "0".to_owned(), keys });
+            let (run_id, cursor) = (String::new(), "0".to_owned());
+            let mut at = begun.unwrap_or(Mark { slots: slots.clone(), master, run_id, database, cursor, keys });
             self.connections[master] = None;
             self.read_database(&mut at, total, to)?;
+            self.check_synchronized(master)?;
             keys = at.keys;
         }
-        if self.job.wants_libraries() { self.read_libraries(to) } else { Ok(()) }
+        ensure!(
+            slots[0].is_empty() || RedisMaster::have_same_slots(self.masters)?,
+            "slots of the Redis Cluster have moved while it was read, so keys may have been missed: run the same \
+             command again"
+        );
+        if !self.job.wants_libraries() || self.job.args.compare.is_some() || self.job.args.switch {
+            return Ok(());
+        }
+        let mut seen = BTreeSet::new();
+        (0..self.masters.len()).try_for_each(|master| self.read_libraries(master, &mut seen, to))?;
+        self.report_modules(to)
     }
 
     fn reread(&mut self, database: u32, name: &[u8]) -> Result<Reread> {
@@ -174,4 +255,38 @@ pub fn scan_page(
     };
     let names = names.into_list()?.into_iter().map(RespValue::into_bytes).collect::<Result<_>>()?;
     Ok((Some(cursor.into_text()?).filter(|cursor| cursor != "0"), names))
+}
+
+/// Splits keys into batches whose values take about [`BATCH_BYTES`] at most. `locate` returns a key's database and name.
+pub fn small_batches<'k, K>(
+    connection: &mut RespConnection,
+    keys: &'k [K],
+    locate: impl Fn(&'k K) -> (u32, &'k [u8]),
+) -> Result<Vec<&'k [K]>> {
+    if keys.len() < 2 {
+        return Ok(vec![keys]);
+    }
+    let mut selects = Vec::new();
+    for (database, name) in keys.iter().map(locate) {
+        selects.push(connection.push_select(database));
+        connection.push(&[&b"MEMORY"[..], b"USAGE", name]);
+    }
+    let (mut batches, mut start, mut bytes) = (Vec::new(), 0, 0);
+    for (at, has_selected) in selects.into_iter().enumerate() {
+        if has_selected {
+            connection.success()?;
+        }
+        let size = match connection.reply()? {
+            RespValue::Integer(size) => size.clamp(0, BATCH_BYTES),
+            RespValue::Nil => 0,
+            _ => UNKNOWN_KEY_BYTES,
+        };
+        if bytes + size > BATCH_BYTES {
+            batches.push(&keys[start..at]);
+            (start, bytes) = (at, 0);
+        }
+        bytes += size;
+    }
+    batches.push(&keys[start..]);
+    Ok(batches)
 }

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::Mutex;
+use std::sync::{Mutex, Once};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::super::connection::is_refusal;
 use super::super::job::ImportJob;
 use super::super::lock;
 use super::scan::DumpReader;
 use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
-use crate::topology::slot::hash_tag;
+use crate::topology::slot::redis_cluster_slot;
 
 const CLUSTER_SLOTS: u16 = 16384;
 
@@ -38,6 +39,7 @@ impl RedisMaster {
     pub fn discover(endpoint: &Endpoint) -> Result<Vec<Self>> {
         let mut connection = endpoint.connect()?;
         let failed = || format!("{} does not serve", endpoint.address);
+        check_kind(&mut connection, &endpoint.address)?;
         let is_cluster =
             ServerInfo::ask(&mut connection, "cluster").with_context(failed)?.text("cluster_enabled") == "1";
         connection.push(&["PEXPIRETIME", "pontoon-import"]);
@@ -50,11 +52,24 @@ impl RedisMaster {
             return Ok(vec![master(endpoint.clone(), Vec::new(), Vec::new())]);
         }
         let (owners, peers) = layout(&mut connection, &endpoint.address).with_context(failed)?;
+        let unowned = unowned_slots(&owners);
+        ensure!(
+            unowned == 0,
+            "{unowned} slots of the Redis Cluster of {} have no master, so their keys cannot be read: repair it with \
+             `redis-cli --cluster fix`",
+            endpoint.address
+        );
+        owners.keys().try_for_each(|address| check_no_migration(&endpoint.at(address)))?;
         let mut masters: Vec<Self> =
             owners.into_iter().map(|(address, slots)| master(endpoint.at(&address), slots, peers.clone())).collect();
-        ensure!(!masters.is_empty(), "the cluster of {} has no slots", endpoint.address);
         masters.sort_by_key(|master| *master.slots[0].start());
         Ok(masters)
+    }
+
+    /// Whether these masters still have the slots with which they were discovered.
+    pub fn have_same_slots(masters: &[Self]) -> Result<bool> {
+        let now = Self::discover(&masters[0].endpoint())?;
+        Ok(now.iter().map(|it| &it.slots).eq(masters.iter().map(|it| &it.slots)))
     }
 
     pub fn endpoint(&self) -> Endpoint {
@@ -63,7 +78,7 @@ impl RedisMaster {
 
     /// Whether a key belongs to this server.
     pub fn has(&self, name: &[u8]) -> bool {
-        let slot = cluster_slot(name);
+        let slot = redis_cluster_slot(name);
         self.slots.is_empty() || self.slots.iter().any(|range| range.contains(&slot))
     }
 
@@ -81,9 +96,7 @@ impl RedisMaster {
     pub fn find_again(&self) -> Result<()> {
         let endpoint = self.endpoint();
         let ask = |peer: &String| layout(&mut endpoint.at(peer).connect().ok()?, peer).ok();
-        let is_whole = |(owners, _): &Layout| {
-            owners.values().flatten().map(ExactSizeIterator::len).sum::<usize>() == usize::from(CLUSTER_SLOTS)
-        };
+        let is_whole = |(owners, _): &Layout| unowned_slots(owners) == 0;
         let mut others = self.peers.iter().filter(|peer| **peer != endpoint.address);
         let Some((owners, _)) = others.find_map(|peer| ask(peer).filter(is_whole)) else { return Ok(()) };
         let Some((address, _)) = owners.iter().find(|(_, slots)| **slots == self.slots) else { bail!(SLOTS_MOVED) };
@@ -101,6 +114,16 @@ impl ServerInfo {
         Self::of(connection.ask(&["INFO", section])?)
     }
 
+    /// Asks for several sections in one round trip. Before Redis 7, `INFO` takes only one.
+    pub fn ask_all(connection: &mut RespConnection, sections: &[&str]) -> Result<Self> {
+        sections.iter().for_each(|section| connection.push(&["INFO", section]));
+        let mut fields = BTreeMap::new();
+        for _ in sections {
+            fields.append(&mut Self::of(connection.success()?)?.0);
+        }
+        Ok(Self(fields))
+    }
+
     pub fn of(reply: RespValue) -> Result<Self> {
         let text = reply.into_text()?;
         let fields = text.lines().filter_map(|line| line.split_once(':'));
@@ -110,6 +133,17 @@ impl ServerInfo {
     /// A field's value, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// A field's value, or zero if it is missing.
+    pub fn number(&self, name: &str) -> u64 {
+        self.text(name).parse().unwrap_or(0)
+    }
+
+    /// The values of the fields that are named by this prefix and a number.
+    fn numbered<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        let is_numbered = move |name: &str| name.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok());
+        self.0.iter().filter(move |(name, _)| is_numbered(name)).map(|(_, value)| value.as_str())
     }
 
     /// The non-empty databases in order, each with its number of keys.
@@ -137,19 +171,64 @@ impl ServerInfo {
         self.text(name).parse().ok().context("INFO reports no replication offset")
     }
 
+    /// Whether the backlog has the stream after this offset of this history, so that `PSYNC` needs no snapshot.
+    pub fn can_continue(&self, history: &str, offset: u64) -> bool {
+        let (next, first) = (offset + 1, self.number("repl_backlog_first_byte_offset"));
+        let is_inherited = history == self.text("master_replid2") && next <= self.number("second_repl_offset");
+        (history == self.history() || is_inherited)
+            && (first..=first + self.number("repl_backlog_histlen")).contains(&next)
+    }
+
     /// The addresses of its replicas that announce a port.
     pub fn replicas(&self) -> Vec<String> {
-        let address = |value: &String| {
-            Some(join(part(value, "ip")?, part(value, "port")?.parse().ok().filter(|port| *port != 0)?))
-        };
-        self.0.iter().filter(|(name, _)| name.starts_with("slave")).filter_map(|(_, value)| address(value)).collect()
+        let address =
+            |value: &str| Some(join(part(value, "ip")?, part(value, "port")?.parse().ok().filter(|port| *port != 0)?));
+        self.numbered("slave").filter_map(address).collect()
+    }
+
+    /// The number of real replicas that are online with at most this lag in seconds, and the number of importers, which have no port.
+    pub fn replica_counts(&self, lag_max: u64) -> (u64, u64) {
+        let (importers, real): (Vec<_>, Vec<_>) = self.numbered("slave").partition(|it| part(it, "port") == Some("0"));
+        let lag = |value: &str| part(value, "lag")?.parse::<u64>().ok();
+        let is_good = |it: &&str| part(it, "state") == Some("online") && lag(it).is_some_and(|lag| lag <= lag_max);
+        (real.into_iter().filter(is_good).count() as u64, importers.len() as u64)
     }
 }
 
-/// The slot of a key in a Redis Cluster: CRC-16/XMODEM of its hash tag.
-pub fn cluster_slot(name: &[u8]) -> u16 {
-    let step = |crc: u16, _| if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
-    hash_tag(name).iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte) << 8, step)) % CLUSTER_SLOTS
+/// Fails for a server that speaks Redis's protocol, but has none or only some of the keys.
+fn check_kind(connection: &mut RespConnection, address: &str) -> Result<()> {
+    let info = ServerInfo::ask(connection, "server").with_context(|| format!("{address} does not serve"))?;
+    if [info.text("redis_mode"), info.text("server_mode")].contains(&"sentinel") {
+        let info = ServerInfo::ask(connection, "sentinel")?;
+        let master = |value| Some(format!("{} is at {}", part(value, "name")?, part(value, "address")?));
+        let masters: String = info.numbered("master").filter_map(master).map(|it| format!("; {it}")).collect();
+        bail!("{address} is a Sentinel, which has no keys: name the master instead{masters}");
+    }
+    let is_node = ServerInfo::ask(connection, "pontoon").is_ok_and(|info| info.text("pontoon_process") == "node");
+    ensure!(!is_node, "{address} is a Pontoon node, which may have only some of the shards: name a proxy instead");
+    Ok(())
+}
+
+/// Fails if a master is migrating a slot, some of whose keys may then be on a server that owns no slots.
+fn check_no_migration(master: &Endpoint) -> Result<()> {
+    static WARNING: Once = Once::new();
+    match master.connect().and_then(|mut connection| connection.ask(&["CLUSTER", "NODES"])?.into_text()) {
+        Ok(nodes) => ensure!(
+            !nodes.contains("->-") && !nodes.contains("-<-"),
+            "{} is migrating a slot, so its keys may be on two servers: wait until the resharding ends, or repair it \
+             with `redis-cli --cluster fix`",
+            master.address
+        ),
+        Err(error) if is_refusal(&error) => WARNING
+            .call_once(|| tracing::warn!("CLUSTER NODES fails, so a migrating slot would go unnoticed: {error:#}")),
+        // An unreachable master may be about to be replaced. Its reader waits for it.
+        Err(_) => {}
+    }
+    Ok(())
+}
+
+fn unowned_slots(owners: &BTreeMap<String, Vec<RangeInclusive<u16>>>) -> usize {
+    usize::from(CLUSTER_SLOTS).saturating_sub(owners.values().flatten().map(ExactSizeIterator::len).sum())
 }
 
 /// One value of `a=1,b=2`.
@@ -187,14 +266,4 @@ fn layout(connection: &mut RespConnection, asked: &str) -> Result<Layout> {
     peers.sort();
     peers.dedup();
     Ok((owners, peers))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slots_are_those_of_redis_cluster() {
-        assert_eq!([&b"123456789"[..], b"foo", b"{foo}bar"].map(cluster_slot), [0x31c3, 12182, 12182]);
-    }
 }

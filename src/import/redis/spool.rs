@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub struct MasterSpool<'a> {
     pub master: &'a RedisMaster,
     /// The master's number.
     pub part: usize,
+    /// Set while the receiver stays disconnected from a master that refuses writes for lack of replicas.
+    pub is_suspended: AtomicBool,
     shared: Mutex<Shared>,
     changed: Condvar,
 }
@@ -77,7 +80,14 @@ struct Shared {
 impl<'a> MasterSpool<'a> {
     /// Opens the spool, resuming from what earlier runs received.
     pub fn open(job: &'a ImportJob, master: &'a RedisMaster, part: usize) -> Result<Self> {
-        let spool = Self { job, master, part, shared: Mutex::default(), changed: Condvar::new() };
+        let spool = Self {
+            job,
+            master,
+            part,
+            is_suspended: AtomicBool::new(false),
+            shared: Mutex::default(),
+            changed: Condvar::new(),
+        };
         let Some(head) = Self::stored_head(job, part)? else { return Ok(spool) };
         ensure!(head.slots == master.slots, SLOTS_MOVED);
         let (beginning, mut found) = (spool.name(&format!("{}.stream-", head.generation)), Vec::new());

@@ -7,6 +7,7 @@
 //! rerunning the command resumes the cutover.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -14,6 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use super::super::compare::{self, ImportComparison};
 use super::super::job::{ImportJob, POLL_INTERVAL, RETRY_PAUSE};
 use super::super::lock;
+use super::guard::MinReplicas;
 use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED, ServerInfo};
 use super::spool::MasterSpool;
@@ -63,10 +65,10 @@ impl Switch<'_> {
     fn attempt(&mut self) -> Result<ImportComparison> {
         let job = self.job;
         self.servers()?;
-        while !self.catch_up(NEAR)? {}
+        while !self.catch_up(NEAR, false)? {}
         self.check_account()?;
         self.fence()?;
-        ensure!(self.catch_up(ARRIVAL_MAX)?, "the last writes have not arrived within 30 s");
+        ensure!(self.catch_up(ARRIVAL_MAX, true)?, "the last writes have not arrived within 30 s");
         self.check_account()?;
         self.check_counts()?;
         let keys_max = job.args.compare.unwrap_or(Some(COMPARED_KEYS));
@@ -80,10 +82,14 @@ impl Switch<'_> {
     }
 
     /// Whether the cluster reaches the source's current offsets within this time.
-    fn catch_up(&self, time: Duration) -> Result<bool> {
+    fn catch_up(&self, time: Duration, is_fenced: bool) -> Result<bool> {
         let began = self.job.clock.now();
         for spool in self.spools {
             let position = || {
+                // The fence lets a suspended receiver reconnect, so until then only what it has received counts.
+                if !is_fenced && spool.is_suspended.load(Relaxed) {
+                    return spool.position().context("no snapshot has arrived");
+                }
                 let info = ServerInfo::of(spool.master.endpoint().connect()?.ask(spool.master.position_request())?)?;
                 anyhow::Ok((info.history().to_owned(), info.offset()?))
             };
@@ -110,8 +116,7 @@ impl Switch<'_> {
             replicas.extend(info.replicas().iter().map(|address| endpoint.at(address)));
             servers.push(endpoint);
         }
-        let now = RedisMaster::discover(&servers[0])?;
-        ensure!(now.iter().map(|it| &it.slots).eq(self.masters.iter().map(|it| &it.slots)), SLOTS_MOVED);
+        ensure!(RedisMaster::have_same_slots(self.masters)?, SLOTS_MOVED);
         servers.append(&mut replicas);
         Ok(servers)
     }
@@ -159,6 +164,7 @@ impl Switch<'_> {
     }
 
     fn check_account(&self) -> Result<()> {
+        self.job.evictions.settle(self.job)?;
         let account = lock(&self.job.account);
         let reasons: Vec<String> = account.groups().iter().map(|group| group.line()).collect();
         ensure!(
@@ -196,6 +202,11 @@ impl Switch<'_> {
 /// Whether a server has the fencing settings.
 pub fn is_fenced(server: &Endpoint) -> Result<bool> {
     Ok(settings(&mut server.connect()?)?.iter().eq(FENCE.iter().map(|(_, value)| value)))
+}
+
+pub fn min_replicas(connection: &mut RespConnection) -> Result<MinReplicas> {
+    let values = settings(connection)?;
+    Ok(MinReplicas { lag_max: values[0].parse()?, count: values[1].parse()? })
 }
 
 /// After a cutover: the instructions for making each server accept writes again.

@@ -6,23 +6,28 @@
 //! A key that could not be loaded, or on which a command failed, is *spoiled*: its value becomes a marker that holds the reason. The marker
 //! is renamed, moved, overwritten and deleted like any value, and keys derived from it are spoiled too.
 
+mod foreign;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::apply::entry::Entry;
 use super::rdb::file::RdbKey;
 use super::rdb::{ValueContents, decode_libraries, dump};
-use super::store::record::ExpireAt;
+use super::store::record::{ExpireAt, Record};
 use super::store::slot_time::SlotTime;
 use super::value::{Collection, Stream, StreamId, Value};
 use crate::keyspace::Keyspace;
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::resp::request::{Args, request_of};
+use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, registry_slot};
+use crate::topology::slot::redis_cluster_slot;
 use crate::topology::{Database, Epoch, Level, LogTime, Selection, Spread};
+pub use foreign::ForeignEffect;
 
 /// Each AOF database maps to this database in its own keyspace. It is whole (single-slot), so a command can combine any keys.
 const SELECTION: Selection = Spread(0).selection(0);
@@ -33,11 +38,14 @@ const MARKER: &[u8] = b"\0pontoon: spoiled\0";
 const DATABASES_MAX: usize = 1024;
 const REASON_BYTES_MAX: usize = 200;
 const NOTES_MAX: usize = 100;
+const PERHAPS_CREATED: &str = "a command of the AOF that is not known here may have created it";
 
 pub struct AofReplay {
     /// The base time for relative expiries.
     now: LogTime,
     databases: BTreeMap<u32, Keyspace>,
+    /// Hashes of the names that unknown commands may have created, in any database. Such a key is spoiled when a command uses it.
+    perhaps_created: BTreeSet<u64>,
     /// Holds the function libraries.
     registry: Keyspace,
     scripts: BTreeMap<Sha, Vec<u8>>,
@@ -64,15 +72,15 @@ impl AofReplay {
         let mut registry = Keyspace::new(0);
         registry.rise(Level::NEWEST);
         registry.own(registry_slot(), Epoch(1));
-        let (databases, scripts, notes, reply) = Default::default();
-        Self { now, databases, registry, scripts, notes, reply }
+        let (databases, perhaps_created, scripts, notes, reply) = Default::default();
+        Self { now, databases, perhaps_created, registry, scripts, notes, reply }
     }
 
     /// Calls `each` with every key that a command reads or writes. Returns false if it may access other keys too.
     pub fn names_in(args: Args<'_>, each: impl FnMut(&[u8])) -> bool {
         let Ok(spec) = resolve(args) else {
             args.from(1).for_each(each);
-            return true;
+            return !matches!(ForeignEffect::of(args), ForeignEffect::FlushSlots(_) | ForeignEffect::AnyKey);
         };
         spec.key_positions(args).map(|at| args.get(at)).for_each(each);
         !matches!(spec.name, "flushall" | "flushdb" | "swapdb" | "sort" | "eval" | "evalsha")
@@ -101,9 +109,17 @@ impl AofReplay {
     /// Executes a command other than `SELECT`, `MULTI` and `EXEC`.
     pub fn execute(&mut self, database: u32, args: Args<'_>) -> Result<(), TooManyDatabases> {
         let Ok(spec) = resolve(args) else { return self.unknown(database, args) };
+        for name in spec.key_positions(args).map(|at| args.get(at)) {
+            if !self.perhaps_created.is_empty()
+                && self.perhaps_created.contains(&xxh3_64(name))
+                && !self.has(database, name)
+            {
+                self.spoil(database, name, PERHAPS_CREATED)?;
+            }
+        }
         let number = |at: usize| parse_i64(args.get(at)).and_then(|number| u32::try_from(number).ok());
         match spec.name {
-            "flushall" => self.databases.clear(),
+            "flushall" => (self.databases, self.perhaps_created) = Default::default(),
             "flushdb" => drop(self.databases.remove(&database)),
             "swapdb" => number(1).zip(number(2)).into_iter().for_each(|(one, other)| self.swap(one, other)),
             "script|load" => self.load_script(args.get(2)),
@@ -119,17 +135,14 @@ impl AofReplay {
 
     /// All keys, in a deterministic order.
     pub fn keys(&self) -> impl Iterator<Item = ReplayedKey<'_>> {
-        self.databases.iter().flat_map(|(&database, keyspace)| {
-            let records = keyspace.slot(DATABASE.slot(b"")).into_iter().flat_map(|data| data.records());
-            records.map(move |(_, record)| match reason_of(&record.value) {
-                Some(reason) => ReplayedKey::Spoiled(database, record.key.as_bytes(), reason),
-                None => ReplayedKey::Whole(RdbKey {
-                    database,
-                    name: record.key.as_bytes().to_vec(),
-                    expire_at_ms: record.expire_at.map(ExpireAt::get),
-                    payload: dump(&record.value, SlotTime::default()),
-                }),
-            })
+        self.records().map(|(database, record)| match reason_of(&record.value) {
+            Some(reason) => ReplayedKey::Spoiled(database, record.key.as_bytes(), reason),
+            None => ReplayedKey::Whole(RdbKey {
+                database,
+                name: record.key.as_bytes().to_vec(),
+                expire_at_ms: record.expire_at.map(ExpireAt::get),
+                payload: dump(&record.value, SlotTime::default()),
+            }),
         })
     }
 
@@ -173,6 +186,24 @@ impl AofReplay {
         self.open(database).map(|keyspace| keyspace.with_keys(DATABASE, |keyspace| keyspace.put(name, value, at)))
     }
 
+    fn has(&mut self, database: u32, name: &[u8]) -> bool {
+        let keyspace = self.databases.get_mut(&database);
+        keyspace.is_some_and(|keyspace| keyspace.with_keys(DATABASE, |keyspace| keyspace.peek(name).is_some()))
+    }
+
+    /// The keys of all databases whose names pass a test.
+    fn find(&self, test: impl Fn(&[u8]) -> bool) -> Vec<(u32, Vec<u8>)> {
+        let names = self.records().map(|(database, record)| (database, record.key.as_bytes()));
+        names.filter(|(_, name)| test(name)).map(|(database, name)| (database, name.to_vec())).collect()
+    }
+
+    fn records(&self) -> impl Iterator<Item = (u32, &Record)> {
+        self.databases.iter().flat_map(|(&database, keyspace)| {
+            let records = keyspace.slot(DATABASE.slot(b"")).into_iter().flat_map(|data| data.records());
+            records.map(move |(_, record)| (database, record))
+        })
+    }
+
     /// Why a key is spoiled, if it is.
     fn reason(&mut self, database: u32, name: &[u8]) -> Option<String> {
         self.databases.get_mut(&database)?.with_keys(DATABASE, |keyspace| reason_of(&keyspace.peek(name)?.value))
@@ -208,14 +239,59 @@ impl AofReplay {
         Ok(())
     }
 
-    /// Handles a command of a module or a newer server by spoiling its first argument, which is nearly always its key.
+    /// Handles a command of a module or a newer server, by spoiling every key that it may have changed.
     fn unknown(&mut self, database: u32, args: Args<'_>) -> Result<(), TooManyDatabases> {
+        if let Some(count) = foreign::msetex_keys(args) {
+            return self.set_many(database, args, count);
+        }
         let name = args.name()[..args.name().len().min(REASON_BYTES_MAX)].to_ascii_uppercase();
         let reason = format!("the AOF has the command {}, which is not known here", name.escape_ascii());
-        if args.len() > 1 && !matches!(&name[..], b"XCFGSET" | b"XIDMPRECORD") {
-            return self.spoil(database, args.get(1), &reason);
+        match ForeignEffect::of(args) {
+            ForeignEffect::Keys(names) => return names.iter().try_for_each(|name| self.spoil(database, name, &reason)),
+            ForeignEffect::FlushSlots(slots) => {
+                for (database, name) in self.find(|name| slots.iter().any(|it| it.contains(&redis_cluster_slot(name))))
+                {
+                    self.open(database)?.with_keys(DATABASE, |keyspace| _ = keyspace.remove(&name));
+                }
+                return Ok(());
+            }
+            ForeignEffect::AnyArgument => {
+                for (at, name) in args.from(1).enumerate() {
+                    // A module's first argument is nearly always a key, so it is reported by name even if it is new.
+                    if self.has(database, name) || at == 0 && foreign::module_of(args).is_some() {
+                        self.spoil(database, name, &reason)?;
+                    } else {
+                        self.perhaps_created.insert(xxh3_64(name));
+                    }
+                }
+            }
+            ForeignEffect::AnyKey => {
+                self.find(|_| true).iter().try_for_each(|(database, name)| self.spoil(*database, name, &reason))?;
+            }
+            ForeignEffect::Metadata => {}
         }
         self.note(reason);
+        Ok(())
+    }
+
+    /// Executes `MSETEX` as one `SET` for each key. A server logs it only if its `NX` or `XX` held, so the keys are spoiled otherwise.
+    fn set_many(&mut self, database: u32, args: Args<'_>, count: usize) -> Result<(), TooManyDatabases> {
+        let (keys, options) = ((2..2 + 2 * count).step_by(2), args.from(2 + 2 * count));
+        let has_option = |word| (2 + 2 * count..args.len()).any(|at| args.is(at, word));
+        if keys.clone().any(|at| has_option(if self.has(database, args.get(at)) { "NX" } else { "XX" })) {
+            let reason = "MSETEX of the AOF failed: its condition does not hold";
+            return keys.clone().try_for_each(|at| self.spoil(database, args.get(at), reason));
+        }
+        // A key may be named twice.
+        let options = options.filter(|word| !word.eq_ignore_ascii_case(b"NX"));
+        let mut spans = Vec::new();
+        for at in keys {
+            let words: Vec<&[u8]> =
+                [b"SET", args.get(at), args.get(at + 1)].into_iter().chain(options.clone()).collect();
+            let request = request_of(&words);
+            parse_array(&request, &mut spans).expect("what was just encoded");
+            self.execute(database, Args::new(&request, &spans))?;
+        }
         Ok(())
     }
 
@@ -253,8 +329,7 @@ impl AofReplay {
         let number = if is_move { Some(args.get(2)) } else { option("db").and_then(|at| args.from(at + 1).next()) };
         let target = number.and_then(parse_i64).and_then(|number| u32::try_from(number).ok()).unwrap_or(database);
         let (from, to) = (args.get(1), args.get(if is_move { 1 } else { 2 }));
-        if option("replace").is_none() && self.open(target)?.with_keys(DATABASE, |keyspace| keyspace.peek(to).is_some())
-        {
+        if option("replace").is_none() && self.has(target, to) {
             return Ok(());
         }
         let found = self.open(database)?.with_keys(DATABASE, |keyspace| {

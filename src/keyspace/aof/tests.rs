@@ -89,8 +89,40 @@ fn a_spoiled_key_is_reported_while_it_exists() {
         "0 s! SET of the AOF failed: ERR syntax error",
         "0 sound: set m",
         &format!("0 union! {unknown}"),
+        unknown,
     ];
     assert_eq!(keys_after(&lines), expected);
+}
+
+#[test]
+fn msetex_sets_its_keys_and_not_its_count() {
+    let lines = ["0 MSET 2 kept a old", "0 MSETEX 2 a new b new PXAT 7", "0 msetex 1 b newer XX KEEPTTL"];
+    assert_eq!(keys_after(&lines), ["0 2: string kept", "0 a@7: string new", "0 b@7: string newer"]);
+}
+
+#[test]
+fn no_old_or_partial_value_survives_an_unknown_command() {
+    let unknown = |name| format!("the AOF has the command {name}, which is not known here");
+    let lines = ["0 MSET a old other kept", "1 SET a kept", "0 SHUFFLE 2 a list value", "0 RPUSH list tail"];
+    let (a, list) = (format!("0 a! {}", unknown("SHUFFLE")), format!("0 list! {PERHAPS_CREATED}"));
+    assert_eq!(keys_after(&lines), [&a, &list, "0 other: string kept", "1 a: string kept", &unknown("SHUFFLE")]);
+    let lines = ["1 SET a old", "0 WIPE ASYNC", "0 SET b new"];
+    assert_eq!(keys_after(&lines), ["0 b: string new", &format!("1 a! {}", unknown("WIPE")), &unknown("WIPE")]);
+}
+
+#[test]
+fn commands_with_known_keys_leave_their_other_arguments_alone() {
+    let lines = ["0 SET v kept", "0 JSON.MSET a $ v b $ v", "0 BF.ADD c v", "0 XDELEX d IDS 1 v", "0 FT.CREATE v"];
+    let names: Vec<String> = keys_after(&lines).iter().map(|line| line[..4].to_owned()).collect();
+    assert_eq!(names, ["0 a!", "0 b!", "0 c!", "0 d!", "0 v:", "the "]);
+}
+
+#[test]
+fn flushed_slots_lose_their_keys_in_all_databases() {
+    // The slots of `b` and `a` are 3300 and 15495.
+    for flush in ["0 CLUSTER FLUSHSLOT 3300 ASYNC", "0 TRIMSLOTS RANGES 2 1 2 3000 4000", "0 SFLUSH 0 3300"] {
+        assert_eq!(keys_after(&["0 MSET a 1 b 2", "1 SET {b}1 3", flush]), ["0 a: string 1"], "{flush}");
+    }
 }
 
 #[test]

@@ -92,6 +92,9 @@ fn an_aof_comes_to_what_its_redis_has() {
         Importer::start(&cluster, &format!("{} --compare", source.url())).ends(0, "keys are equal");
         import(&cluster, &directory, "--compare").ends(0, "keys are equal");
 
+        say(&mut ours, "FLUSHALL");
+        import(&cluster, &part(&source, ".base."), "").ends(3, "the other parts of the AOF");
+
         // One file, as before Redis 7, of a server that died in a transaction.
         let [base, rest] = [".base.", ".incr."].map(|name| std::fs::read(part(&source, name)).unwrap());
         let torn = b"*1\r\n$5\r\nMULTI\r\n*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*1\r\n$4\r\nEX";

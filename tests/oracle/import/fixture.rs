@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use redis::{Connection, RedisResult, Value};
 
-use crate::support::{Cluster, Process, pontoon, until};
+use crate::support::{Cluster, Process, await_text, pontoon, until};
 
 /// A running `pontoon import`.
 pub struct Importer {
@@ -25,6 +25,10 @@ impl Importer {
 
     pub fn said(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap()
+    }
+
+    pub fn await_words(&self, words: &str) {
+        await_text(&[words], || self.said());
     }
 
     pub fn is_running(&mut self) -> bool {

@@ -1,7 +1,9 @@
 //! `pontoon import` from real servers and their files into real clusters.
 
+mod completeness;
 mod crashes;
 mod files;
 mod fixture;
+mod source_safety;
 mod stories;
 mod text_protocol;

@@ -1,0 +1,96 @@
+//! Notices keys that the cluster evicts during an import. The cluster reports only their number, for all databases together, so every
+//! eviction counts as a key that was left out.
+
+use std::sync::{Mutex, Once};
+use std::time::Duration;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use super::connection::is_refusal;
+use super::job::ImportJob;
+use super::lock;
+use super::redis::server::ServerInfo;
+
+/// The file in the import's directory.
+pub const EVICTIONS_FILE: &str = "evictions.json";
+/// Keys are evicted just after the writes that need the space. This is the longest wait for that.
+const EVICTION_DELAY_MAX: Duration = Duration::from_secs(3);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// Follows the cluster's eviction counter, across all runs of an import.
+#[derive(Default)]
+pub struct EvictionWatch(Mutex<EvictionCount>);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct EvictionCount {
+    /// The last reading of the cluster's counter, which falls when a node restarts.
+    counter: Option<u64>,
+    total: u64,
+}
+
+impl EvictionWatch {
+    /// Continues the count of earlier runs.
+    pub fn load(&self, job: &ImportJob) -> Result<()> {
+        let count: EvictionCount = job.state().load(EVICTIONS_FILE)?.unwrap_or_default();
+        *lock(&self.0) = count;
+        lock(&job.account).set_evicted(count.total);
+        Ok(())
+    }
+
+    /// Adds new evictions to the import's account. Returns whether more are imminent.
+    pub fn poll(&self, job: &ImportJob) -> Result<bool> {
+        static WARNING: Once = Once::new();
+        let has_written = job.args.merge || !job.claimed().is_empty();
+        let mut count = lock(&self.0);
+        let info = match job.ask(0, &["INFO", "stats", "memory"]) {
+            Err(error) if is_refusal(&error) => {
+                WARNING.call_once(|| tracing::warn!("evicted keys would go unnoticed: {error:#}"));
+                return Ok(false);
+            }
+            reply => ServerInfo::of(reply?)?,
+        };
+        let [counter, used, limit] = ["evicted_keys", "used_memory", "maxmemory"].map(|name| info.number(name));
+        let before = *count;
+        count.observe(counter, has_written);
+        if *count != before {
+            job.state().save(EVICTIONS_FILE, &*count)?;
+            lock(&job.account).set_evicted(count.total);
+        }
+        if before.total == 0 && count.total > 0 {
+            tracing::warn!("the cluster is at its memory limit and evicts keys, so the import will be incomplete");
+        }
+        Ok(limit > 0 && used > limit && info.text("maxmemory_policy") != "noeviction")
+    }
+
+    /// Like `poll`, but includes the evictions that the last writes cause.
+    pub fn settle(&self, job: &ImportJob) -> Result<()> {
+        let began = job.clock.now();
+        while self.poll(job)? && job.clock.now().since(began) < EVICTION_DELAY_MAX {
+            job.pause(POLL_PAUSE)?;
+        }
+        Ok(())
+    }
+}
+
+impl EvictionCount {
+    fn observe(&mut self, counter: u64, has_written: bool) {
+        let before = self.counter.replace(counter).filter(|_| has_written);
+        self.total += before.map_or(0, |before| counter.saturating_sub(before));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_evictions_after_the_first_write_count_and_a_restart_loses_none_of_them() {
+        let mut count = EvictionCount::default();
+        for (counter, has_written, total) in [(70, false, 0), (80, false, 0), (85, true, 5), (2, true, 5), (6, true, 9)]
+        {
+            count.observe(counter, has_written);
+            assert_eq!(count.total, total);
+        }
+    }
+}
