@@ -4,6 +4,7 @@
 
 mod dial;
 pub mod export;
+pub mod feasibility;
 pub mod operator;
 pub mod reload;
 

@@ -18,6 +18,7 @@ use super::operator::{Operator, Target};
 use crate::cluster_view::config_file::is_fresh;
 use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent};
 use crate::net::tls::Keyring;
+use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED};
 use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig};
 
 /// The delay before an undecided proposal is retried.
@@ -166,9 +167,12 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
     /// Tries to get a decision on the pending edit. Returns whether it is decided.
     async fn advance(&mut self) -> bool {
         let (Some(config), Some(catalog)) = (&self.pending, (self.catalog)()) else { return false };
-        let outcome = match standing(&catalog, config) {
-            FileStanding::Decided(outcome) => outcome,
-            FileStanding::Propose => {
+        // The catalog's leader may run a release that does not check this.
+        let opening = (catalog.level < CONFIRMATIONS_FROM).then(|| catalog.unconfirmed_opening(config)).flatten();
+        let outcome = match (standing(&catalog, config), opening) {
+            (FileStanding::Decided(outcome), _) => outcome,
+            (FileStanding::Propose, Some(reason)) => CatalogOutcome::Refused { version: catalog.version, reason },
+            (FileStanding::Propose, None) => {
                 self.operator.cluster = Some(catalog.cluster);
                 // If nodes have moved, only the newer file may have their addresses.
                 let targets = Target::of_both(&catalog, config);
@@ -210,12 +214,16 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             CatalogOutcome::Accepted { .. } => tracing::info!(version, "{file} is accepted"),
             CatalogOutcome::Same { .. } => tracing::debug!(version, "{file} matches the accepted configuration"),
             CatalogOutcome::Stale { version: accepted } => {
-                tracing::warn!(version, accepted, "{file} is older than the accepted version, and has no effect");
+                tracing::warn!(
+                    version,
+                    accepted,
+                    "{file} is older than the accepted version, and has no effect: to change it, {REDO_ON_ACCEPTED}"
+                );
             }
             CatalogOutcome::Conflict { reason, .. } => {
                 tracing::warn!(
                     version,
-                    "{file} has the accepted version but different content ({reason}), and has no effect: raise its version"
+                    "{file} has the accepted version but different content ({reason}), and has no effect: {REDO_ON_ACCEPTED}"
                 );
             }
             CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => {

@@ -186,8 +186,9 @@ pub struct DevArgs {
     #[arg(long, env = "PONTOON_DATA", default_value = super::commands::serve::dev::DATA_DEFAULT)]
     pub data: PathBuf,
     /// Memory limit for each node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
-    #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
-    pub max_memory: u64,
+    /// [default: derived from the cgroup's memory limit, if there is one]
+    #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", value_parser = bytes)]
+    pub max_memory: Option<u64>,
     /// Eviction policy, as in Redis's maxmemory-policy, like allkeys-lru; written to the shards.toml of a new cluster
     #[arg(long, env = "PONTOON_MAX_MEMORY_POLICY", value_name = "POLICY")]
     pub max_memory_policy: Option<EvictionPolicy>,
@@ -234,8 +235,9 @@ pub struct NodeArgs {
     #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = bytes_within(1 << 16..=1 << 32))]
     pub log_segment_bytes: Option<u64>,
     /// Memory limit for the node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
-    #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
-    pub max_memory: u64,
+    /// [default: derived from the cgroup's memory limit, if there is one]
+    #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", value_parser = bytes)]
+    pub max_memory: Option<u64>,
     /// Transfer leadership away if the node's clock is more than this many milliseconds off the median of the nodes it shares shards with,
     /// because the leader's clock decides when keys expire (0: no limit)
     #[arg(long, env = "PONTOON_CLOCK_OFF_MAX_MS", default_value_t = 5_000)]

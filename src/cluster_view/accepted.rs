@@ -161,7 +161,7 @@ mod tests {
         accepted.keep(&one, &path);
         for (edited, expected, why) in [
             (text(2, "", &["a", "b", "c"]), 1, "it would re-map"),
-            (text(1, "", &["a", "c"]), 1, "raise the version"),
+            (text(1, "", &["a", "c"]), 1, "repeat your edit on a copy of the file in use"),
             ("version = 2\n[[shard".to_owned(), 1, "not TOML"),
             (text(2, "remap = true", &["a", "b", "c"]), 2, ""),
             (text(2, "", &["a", "b"]), 2, ""),
@@ -177,6 +177,18 @@ mod tests {
         assert!(version().is_err());
         edit(&text(7, "", &["c"]));
         assert_eq!(version().unwrap().0, 7);
+    }
+
+    #[test]
+    fn a_restart_with_a_raised_old_copy_keeps_the_users() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("shards.toml");
+        let accepted = AcceptedFile::beside(&path);
+        std::fs::write(&accepted.0, text(2, "", &["a"]) + "[[user]]\nname = 'default'\nrules = 'off'\n").unwrap();
+        for (head, is_open) in [("", false), ("confirm_open = 3", true)] {
+            std::fs::write(&path, text(3, head, &["a"])).unwrap();
+            assert_eq!(accepted.load(&path).unwrap().0.users().is_open(), is_open);
+        }
     }
 
     #[test]

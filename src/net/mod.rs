@@ -3,6 +3,7 @@
 //! Linux-specific code lives here, and in `storage/disk` for files. Each use has a fallback for other systems, and says what that gives up.
 
 mod allocator;
+pub mod cgroup;
 pub mod clock;
 pub mod connect;
 pub mod descriptors;

@@ -38,5 +38,6 @@ pub mod spool;
 pub mod telemetry;
 pub mod txn;
 
+pub use server::cgroup_limit::CgroupLimit;
 pub use server::idle_sleep::IdleSleep;
 pub use server::run::{NodeError, NodeHandle, NodeOptions, start};

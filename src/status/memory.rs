@@ -1,8 +1,13 @@
 //! The memory limit and eviction section of `status`.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::gather::Gathered;
+use crate::protocol::prose::{joined, size};
+use crate::protocol::reports::memory::CgroupShare;
+use crate::topology::NodeName;
 use crate::topology::config::MemoryConfig;
 
 /// `memory` of `pontoon status --json`.
@@ -14,6 +19,9 @@ pub struct MemoryStatus {
     set_by_client: bool,
     /// The total over the responding nodes, since each one started.
     evicted_keys: u64,
+    /// The nodes whose limit is derived from their cgroup's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    cgroups: BTreeMap<NodeName, CgroupShare>,
     /// Whether any node has a limit.
     #[serde(skip)]
     is_limited: bool,
@@ -22,7 +30,11 @@ pub struct MemoryStatus {
 impl MemoryStatus {
     pub fn of(gathered: &Gathered) -> Self {
         let record = gathered.catalog.as_ref().map(|catalog| catalog.memory).unwrap_or_default();
+        let cgroups = gathered.reports().filter_map(|report| {
+            Some((report.node.clone(), report.own_limits?.deciding_share(record.config.limit_bytes)?))
+        });
         Self {
+            cgroups: cgroups.collect(),
             config: record.config,
             set_by_client: record.config != record.filed,
             evicted_keys: gathered.reports().map(|report| report.evicted_keys).sum(),
@@ -30,8 +42,18 @@ impl MemoryStatus {
         }
     }
 
-    /// A human-readable line, or `None` if all settings are at their defaults.
+    /// Human-readable lines, or `None` if all settings are at their defaults.
     pub fn line(&self) -> Option<String> {
+        let mut alike: BTreeMap<CgroupShare, Vec<&NodeName>> = BTreeMap::new();
+        self.cgroups.iter().for_each(|(node, share)| alike.entry(*share).or_default().push(node));
+        let derived = alike
+            .into_iter()
+            .map(|(share, nodes)| format!("memory limit of {}: {}, {share}", joined(nodes), size(share.limit_bytes())));
+        let lines: Vec<String> = self.settings().into_iter().chain(derived).collect();
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+
+    fn settings(&self) -> Option<String> {
         let origin = if self.set_by_client { " (by CONFIG SET, not as in shards.toml)" } else { "" };
         let idle = if self.config.policy.evicts() && !self.is_limited { "; no node has a limit" } else { "" };
         (self.set_by_client || self.config != MemoryConfig::default())

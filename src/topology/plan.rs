@@ -139,6 +139,9 @@ impl Plan {
 /// Proposes the file to a copy of the catalog, and returns the copy and the outcome.
 pub fn accepting(catalog: &Catalog, file: &ShardsConfig) -> (Catalog, CatalogOutcome) {
     let mut after = catalog.clone();
+    if let Some(reason) = catalog.unconfirmed_opening(file) {
+        return (after, CatalogOutcome::Refused { version: catalog.version, reason });
+    }
     let (text, origin, level) = (file.text.to_string(), "plan".to_owned(), catalog.level);
     let outcome = after.apply(&CatalogCommand::ProposeConfig { text, origin, level });
     (after, outcome)

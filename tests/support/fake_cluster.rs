@@ -174,6 +174,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         replicas: catalog.map_or(Vec::new(), |catalog| catalog.replicas_on(name).map(replica).collect()),
         memory_bytes: 0,
         memory_limit_bytes: 0,
+        own_limits: None,
         evicted_keys: 0,
         disk: Default::default(),
         clock: Default::default(),

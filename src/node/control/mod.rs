@@ -267,6 +267,7 @@ fn report(node: &Node) -> NodeReport {
         replicas: replicas.collect(),
         memory_bytes: node.engine.memory().used_bytes(),
         memory_limit_bytes: node.engine.memory().limit_bytes(),
+        own_limits: Some(node.engine.memory().own_limits()),
         evicted_keys: node.engine.memory().report().evicted_keys,
         disk: DiskReport {
             free_bytes: node.engine.disks().free_bytes(),

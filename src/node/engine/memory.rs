@@ -1,4 +1,4 @@
-//! Memory accounting against the node's limit (`--max-memory`, or the cluster's if that is lower), which all its replicas share.
+//! Memory accounting against the node's limit ([`OwnLimits::limit_bytes`]), which all its replicas share.
 //!
 //! Only what the node knows exactly and immediately is counted: the bytes that its keyspaces account for, and the entries that its leaders
 //! have proposed but not applied. The process uses more than that (the log window, buffers, copies held by a snapshot), but that figure is
@@ -23,7 +23,7 @@ use crate::protocol::command::{Flag, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
-use crate::protocol::reports::memory::{MemoryReport, lower_limit};
+use crate::protocol::reports::memory::{CgroupShare, MemoryReport, OwnLimits};
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::{EvictionPolicy, MemoryRecord, Selection, Slot};
 
@@ -41,8 +41,9 @@ pub struct Memory(Rc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     own_limit_bytes: Cell<u64>,
+    cgroup: Cell<Option<CgroupShare>>,
     cluster: Cell<MemoryRecord>,
-    /// The lower of both limits.
+    /// The effective limit.
     limit_bytes: Cell<u64>,
     /// What eviction could free, roughly.
     evictable_bytes: Cell<u64>,
@@ -85,6 +86,20 @@ impl Memory {
         }
     }
 
+    /// Sets the node's share of its cgroup. Returns whether it changed.
+    pub fn share_cgroup(&self, share: Option<CgroupShare>) -> bool {
+        let changes = self.0.cgroup.replace(share) != share;
+        if changes {
+            self.renew_limit();
+        }
+        changes
+    }
+
+    pub fn own_limits(&self) -> OwnLimits {
+        let set_bytes = self.0.own_limit_bytes.get();
+        OwnLimits { set_bytes, cgroup: self.0.cgroup.get().filter(|_| set_bytes == 0) }
+    }
+
     /// Sets the cluster's limit and policy. Returns whether they changed.
     pub fn configure(&self, record: MemoryRecord) -> bool {
         let changes = self.0.cluster.replace(record).config != record.config;
@@ -95,7 +110,7 @@ impl Memory {
     }
 
     fn renew_limit(&self) {
-        let limit = lower_limit(self.0.own_limit_bytes.get(), self.0.cluster.get().config.limit_bytes);
+        let limit = self.own_limits().limit_bytes(self.0.cluster.get().config.limit_bytes);
         self.0.limit_bytes.set(limit);
         self.0.baseline_bytes.set(limit.max(self.0.data_bytes.get()));
     }
@@ -107,8 +122,9 @@ impl Memory {
     /// The memory status that the node reports.
     pub fn report(&self) -> MemoryReport {
         let MemoryRecord { config, changed, .. } = self.0.cluster.get();
-        let (own_limit_bytes, evicted_keys) = (self.0.own_limit_bytes.get(), self.0.evicted_keys.get());
-        MemoryReport { used_bytes: self.used_bytes(), own_limit_bytes, config, changed, evicted_keys }
+        let (OwnLimits { set_bytes: own_limit_bytes, cgroup }, evicted_keys) =
+            (self.own_limits(), self.0.evicted_keys.get());
+        MemoryReport { used_bytes: self.used_bytes(), own_limit_bytes, cgroup, config, changed, evicted_keys }
     }
 
     /// Counts keys evicted by a leader on this node.

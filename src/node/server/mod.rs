@@ -4,6 +4,7 @@
 //! engine does its work, its batch goes to the log thread, and each socket gets one write.
 
 pub(super) mod background;
+pub(super) mod cgroup_limit;
 pub mod connections;
 mod cpu_pressure;
 pub(super) mod dial;

@@ -12,6 +12,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
+use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
 use super::connections::Connections;
 use super::idle_sleep::IdleSleep;
 use super::log_thread::{LogWriter, Written};
@@ -63,6 +64,8 @@ pub struct NodeOptions {
     pub config_path: Option<PathBuf>,
     /// When snapshots are taken, and how much of the log stays in memory.
     pub engine: EngineOptions,
+    /// Derives the memory limit from the cgroup's, if `engine` has none that the operator chose.
+    pub cgroup: Option<CgroupLimit>,
     /// The log's layout on disk. Its salt is regenerated at every start.
     pub log: LogOptions,
     /// Counts the log lines that the process could not write.
@@ -160,7 +163,7 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
         // The receiver may have been dropped.
         let _ = ended_sender.send(result);
     };
-    let thread = thread::Builder::new().name(format!("node-{name}")).spawn(work);
+    let thread = thread::Builder::new().name(format!("{THREAD_PREFIX}{name}")).spawn(work);
     let thread = thread.expect("the operating system starts a thread");
     match ready.recv() {
         Ok(Ok((address, admin_address, metrics))) => {
@@ -188,6 +191,9 @@ async fn run(
     let address = listener.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
     if !address.ip().is_loopback() && options.keyring.load().admits_link(None) {
         tracing::warn!(%address, "open: anyone who can reach this node is trusted as a proxy until `links = \"secret\"` is set");
+    }
+    if let Some(cgroup) = options.cgroup {
+        spawn_local(cgroup.follow(&shared));
     }
     spawn_local(server::run_turns(Rc::clone(&shared)));
     let admin_address = admin.as_ref().and_then(|a| a.local_addr().ok());

@@ -285,6 +285,9 @@ pub struct NodeReport {
     /// The memory limit, or zero for no limit.
     #[serde(default)]
     pub memory_limit_bytes: u64,
+    /// What determines that limit besides the cluster's. Releases before 0.3.0 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_limits: Option<crate::protocol::reports::memory::OwnLimits>,
     /// Keys that its leaders evicted since it started.
     #[serde(default)]
     pub evicted_keys: u64,

@@ -13,16 +13,16 @@ use serde::Serialize;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::users::{self, UsersPlan};
+pub use crate::admin_client::feasibility::SlotUsages;
+use crate::admin_client::feasibility::Transition;
 use crate::admin_client::operator::Operator;
 use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::prose::{joined, size};
+use crate::topology::config::REDO_ON_ACCEPTED;
 use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
 use access::AccessPlan;
-
-/// Per-slot usage, by shard.
-pub type SlotUsages = BTreeMap<ShardId, Vec<SlotUsage>>;
 
 /// `pontoon plan --json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -36,6 +36,12 @@ pub struct PlanEstimate {
     /// Hosts that would have several replicas of a shard.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub crowded_hosts: Vec<String>,
+    /// Nodes that would exceed their memory limit without blocking the edit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    memory_warnings: Vec<String>,
+    /// Whether the edit waits because a node lacks memory.
+    #[serde(skip)]
+    pub lacks_memory: bool,
     /// Keys and bytes of each of the plan's moves.
     load: Vec<Load>,
     /// Slots, keys and bytes that would move.
@@ -101,6 +107,8 @@ impl PlanEstimate {
             parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < ACROSS_FROM),
             users: UsersPlan::default(),
             access: None,
+            memory_warnings: Vec::new(),
+            lacks_memory: false,
             crowded_hosts: Vec::new(),
             databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
             load,
@@ -115,9 +123,9 @@ impl PlanEstimate {
         match outcome {
             CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => None,
             CatalogOutcome::Stale { .. } => Some(format!("version {version} is older than the accepted {accepted}")),
-            CatalogOutcome::Conflict { reason, .. } => {
-                Some(format!("the accepted file has version {version}, but different content: {reason}"))
-            }
+            CatalogOutcome::Conflict { reason, .. } => Some(format!(
+                "the accepted file has version {version}, but different content: {reason}; {REDO_ON_ACCEPTED}"
+            )),
             CatalogOutcome::Refused { reason, .. } => Some(reason.clone()),
             CatalogOutcome::Unready { reason, .. } => Some(format!("not possible right now: {reason}")),
         }
@@ -172,7 +180,8 @@ impl PlanEstimate {
         }
         plan.memory.iter().for_each(|config| line(format!("memory changes: {config}")));
         self.stalls.iter().for_each(|hindrance| line(format!("stalled: {hindrance}")));
-        self.databases.iter().chain(&self.crowded_hosts).for_each(|warning| line(format!("warning: {warning}")));
+        let warnings = self.memory_warnings.iter().chain(&self.databases).chain(&self.crowded_hosts);
+        warnings.for_each(|warning| line(format!("warning: {warning}")));
         for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
             line(format!(
@@ -282,6 +291,20 @@ pub async fn estimate_plan(
     estimate.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, users::usage(gathered));
     estimate.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
     estimate.crowded_hosts = file.crowded_hosts(&catalog.catalog_nodes(file));
+    let after = catalog.after(file).filter(|_| estimate.plan.is_possible());
+    let transition = after.as_ref().map(|after| Transition { file, before: catalog, after });
+    if let Some(transition) = transition.filter(|it| it.needs_check()) {
+        let mut reports = gathered.reports().cloned().collect();
+        transition.complete(operator, &mut reports).await;
+        let found = transition.judge(&reports, &usage);
+        if let Some(reason) = found.refusal {
+            estimate.plan.outcome = CatalogOutcome::Refused { version: catalog.version, reason };
+        }
+        (estimate.memory_warnings, estimate.lacks_memory) = (found.warnings, !found.hindrances.is_empty());
+        if estimate.lacks_memory {
+            estimate.waits.get_or_insert_default().extend(found.hindrances);
+        }
+    }
     estimate
 }
 

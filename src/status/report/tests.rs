@@ -53,6 +53,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         replicas: vec![replica],
         memory_bytes: 1000,
         memory_limit_bytes: 999,
+        own_limits: None,
         evicted_keys: 0,
         disk: Default::default(),
         clock: Default::default(),

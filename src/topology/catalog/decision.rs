@@ -9,6 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::memory::MemoryChange;
+use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
 use crate::topology::{
     Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
 };
@@ -165,6 +166,11 @@ impl Catalog {
         if let Some(base) = wanted.base.filter(|base| *base != version) {
             return refused(format!("the edit was made from version {base}, and the accepted version is {version}"));
         }
+        if self.level >= CONFIRMATIONS_FROM
+            && let Some(reason) = self.unconfirmed_opening(wanted)
+        {
+            return refused(reason);
+        }
         if judged_by < self.level {
             let reason = format!(
                 "the cluster's feature level has just changed to {}: its nodes must be checked again",
@@ -174,6 +180,16 @@ impl Catalog {
         }
         self.accept(wanted);
         CatalogOutcome::Accepted { version: self.version }
+    }
+
+    /// Why a newer file is refused, if it removes the need for a password without confirming that. Below [`CONFIRMATIONS_FROM`], apply
+    /// must accept such a file as older releases do, so proposers check this.
+    pub fn unconfirmed_opening(&self, wanted: &ShardsConfig) -> Option<String> {
+        if wanted.version <= self.version || wanted.confirms(Risk::Open, self.version, self.level) {
+            return None;
+        }
+        let user = self.users()?.opened_by(&wanted.users)?;
+        Some(unconfirmed_opening(user, REDO_ON_ACCEPTED, &Risk::Open.line(wanted.version, self.version, self.level)))
     }
 
     /// Describes how a file with the accepted version number differs from the accepted file.

@@ -55,8 +55,13 @@ pub enum EditError {
     #[error("node `{0}` cannot replace itself: name another one")]
     Itself(NodeName),
     /// A replica has nowhere to go.
-    #[error("{0}: no other node is free for its replica on `{1}`; add a node first, or give it one replica fewer")]
+    #[error(
+        "{0}: no other node is free for its replica on `{1}`; add a node first, or give it one replica fewer with \
+         `remove-node {1} --shrink`"
+    )]
     NoNodeFree(String, NodeName),
+    #[error("{0}: no other node is free for its only replica, on `{1}`; add a node first")]
+    LastNode(String, NodeName),
     /// The file writes its tables in a syntax that cannot be edited in place.
     #[error("`{0}` is not written as tables of its own ([[{0}]]): edit the file by hand")]
     Form(&'static str),
@@ -141,7 +146,7 @@ impl Document {
         }
     }
 
-    fn set_number(&mut self, key: &str, number: u64) {
+    pub(super) fn set_number(&mut self, key: &str, number: u64) {
         set(self.0.as_table_mut(), key, i64::try_from(number).unwrap_or(i64::MAX).into());
     }
 
@@ -362,7 +367,8 @@ fn moved_off(
             None => {
                 let what =
                     if shard.as_str() == CATALOG_NAME { "the catalog".into() } else { format!("shard `{shard}`") };
-                return Err(EditError::NoNodeFree(what, name.clone()));
+                let error = if nodes.len() > 1 { EditError::NoNodeFree } else { EditError::LastNode };
+                return Err(error(what, name.clone()));
             }
         }
         now[i].1 = nodes.clone();
@@ -505,10 +511,11 @@ nodes = [
         let next = |shrink| edited(&file, &Edit::RemoveNode { name: node("n2"), shrink }, 9, 8);
         let error = next(false).unwrap_err();
         assert!(error.to_string().starts_with("shard `a`: no other node is free"), "{error}");
+        assert!(error.to_string().ends_with("`remove-node n2 --shrink`"), "{error}");
         let one = ShardsConfig::parse(&next(true).unwrap(), "f").unwrap();
         assert!(one.shards.iter().all(|shard| shard.nodes == [node("n3")]));
         let last = edited(&one, &Edit::RemoveNode { name: node("n3"), shrink: true }, 10, 9);
-        assert!(matches!(last, Err(EditError::NoNodeFree(..))), "{last:?}");
+        assert!(matches!(last, Err(EditError::LastNode(..))), "{last:?}");
     }
 
     #[test]

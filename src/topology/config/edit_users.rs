@@ -3,13 +3,16 @@
 use toml_edit::{ArrayOfTables, Item, Table, Value};
 
 use super::edit::{Document, EditError, rewritten, set};
-use super::{ShardsFile, UserConfig};
+use super::{Risk, ShardsFile, UserConfig};
 
 /// Replaces the file's users and sets its version. `base` is as for [`edited`](super::edit::edited).
 pub fn with_users(file: &ShardsFile, users: &[UserConfig], version: u64, base: u64) -> Result<String, EditError> {
     rewritten(file.text(), version, base, |document| {
         for gone in file.users().iter().filter(|known| users.iter().all(|user| user.name != known.name)) {
             document.remove("user", &gone.name)?;
+        }
+        if users.iter().all(|user| !user.rules.admits(None)) {
+            document.0.remove(Risk::Open.key());
         }
         users.iter().try_for_each(|user| document.put_user(user, file.users().get(&user.name)))
     })

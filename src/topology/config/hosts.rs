@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::{NodeConfig, ShardsConfig, check_name};
-use crate::topology::NodeName;
+use super::{CATALOG_NAME, NodeConfig, REPLICAS_SAFE, ShardsConfig, check_name};
+use crate::topology::{NodeName, ShardName};
 
 /// The maximum number of shards listed in one warning.
 const NAMED_MAX: usize = 5;
@@ -51,6 +51,22 @@ impl ShardsConfig {
             (on_host, shares_zone, held(node), of_host[&node.host()])
         };
         self.nodes.iter().filter(|node| !barred.contains(&node.name)).min_by_key(cost).map(|node| &node.name)
+    }
+
+    /// The shards that have too few replicas to survive a failure, each with the nodes that it should have. That includes the catalog,
+    /// whose nodes are given.
+    pub fn topped_up(&self, catalog: &[NodeName]) -> Vec<(ShardName, Vec<NodeName>)> {
+        let shards = self.shards.iter().map(|shard| (shard.name.clone(), shard.nodes.clone()));
+        let mut lists: Vec<_> = shards.chain([(ShardName::new(CATALOG_NAME), catalog.to_vec())]).collect();
+        let short: Vec<usize> = (0..lists.len()).filter(|at| lists[*at].1.len() < REPLICAS_SAFE).collect();
+        for &at in &short {
+            for _ in lists[at].1.len()..REPLICAS_SAFE {
+                let (nodes, all) = (&lists[at].1, lists.iter().map(|(_, nodes)| nodes));
+                let next = self.best_beside(&nodes.iter().collect::<Vec<_>>(), nodes, all).cloned();
+                lists[at].1.extend(next);
+            }
+        }
+        short.into_iter().map(|at| lists[at].clone()).collect()
     }
 
     /// The catalog's nodes in a new cluster: like [`Self::catalog_members`], but uses every host once before any host twice.

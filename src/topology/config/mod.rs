@@ -6,6 +6,7 @@
 
 mod access;
 mod balance;
+mod confirmation;
 mod databases;
 pub mod edit;
 pub mod edit_users;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 
 pub use access::{AccessConfig, ClientPolicy, LinkPolicy};
 pub use balance::BalanceConfig;
+pub use confirmation::{CONFIRMATIONS_FROM, Confirmations, Risk, unconfirmed_opening};
 pub use error::{ConfigError, LineColumn};
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
@@ -41,11 +43,16 @@ pub const NODES_MAX: usize = 1024;
 pub const SHARDS_MAX: usize = 1024;
 /// The maximum number of replicas of a shard or of the catalog.
 pub const REPLICAS_MAX: usize = 9;
+/// The fewest replicas that survive a failure.
+pub const REPLICAS_SAFE: usize = 3;
 pub const WEIGHT_MAX: u32 = 1_000_000;
 pub const NODE_WEIGHT_MAX: u32 = 1_000;
 /// The reserved name of the catalog's own group.
 pub const CATALOG_NAME: &str = "catalog";
 const CATALOG_NODES_DEFAULT: usize = 3;
+/// The cure for an edit of an outdated copy. Raising that copy's version instead would undo every edit that it lacks.
+pub const REDO_ON_ACCEPTED: &str =
+    "get the accepted file with `pontoon reshard show --output FILE`, and repeat your edit on it";
 
 /// A valid `shards.toml` of either kind.
 #[derive(Clone, Debug)]
@@ -139,6 +146,7 @@ pub struct ShardsConfig {
     pub version: u64,
     /// The version that the edit was made from, where the file says so; lower than `version`.
     pub base: Option<u64>,
+    pub confirmations: Confirmations,
     /// The nodes in the order of the file; at least one, names and addresses unique.
     pub nodes: Vec<NodeConfig>,
     /// The shards in the order of the file; at least one, names unique, one weight not 0.

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::confirmation::{CONFIRMATIONS_FROM, Risk};
 use super::nearest::nearest;
 use super::scripts::SCRIPT_LIMIT_FROM;
 use super::shard::SHARD_KEYS;
@@ -23,6 +24,8 @@ const ROOT_KEYS: Keys = Keys {
     first: &["version", "base", "node", "shard", "catalog", "balance"],
     later: &[
         ("access", Level(1)),
+        (Risk::Open.key(), CONFIRMATIONS_FROM),
+        (Risk::OverLimit.key(), CONFIRMATIONS_FROM),
         ("databases", DATABASES_FROM),
         ("memory", Level(1)),
         ("scripts", SCRIPT_LIMIT_FROM),
@@ -150,6 +153,7 @@ impl Reader<'_> {
         self.check_keys(&root);
         let version = self.version(&root);
         let base = self.base(&root, version);
+        let confirmations = self.confirmations(&root, version);
         let (nodes, names) = self.nodes(&root);
         let shards = self.shards(&root, &names);
         let users = self.users(&root);
@@ -163,6 +167,7 @@ impl Reader<'_> {
             text: text.into(),
             version: version?,
             base,
+            confirmations,
             nodes,
             shards,
             users,

@@ -13,14 +13,23 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::parse::{Definitions, Keys, Reader, Section};
-use super::{AccessConfig, LineColumn, SHARDS_MAX, UserList};
+use super::{AccessConfig, Confirmations, LineColumn, Risk, SHARDS_MAX, UserList, unconfirmed_opening};
 use crate::topology::assignment::apportion;
-use crate::topology::{HostPort, SLOT_COUNT, ShardName};
+use crate::topology::{HostPort, Level, SLOT_COUNT, ShardName};
 
 /// The maximum number of servers in a group, and of sentinels.
 pub const SERVERS_MAX: usize = 16;
-const ROOT_KEYS: Keys =
-    Keys::of_first_release(&["version", "base", "shard", "remap", "node", "catalog", "access", "user"]);
+const ROOT_KEYS: Keys = Keys::of_first_release(&[
+    "version",
+    "base",
+    "shard",
+    "remap",
+    "node",
+    "catalog",
+    "access",
+    "user",
+    Risk::Open.key(),
+]);
 const SHARD_KEYS: Keys = Keys::of_first_release(&[
     "name",
     "kind",
@@ -34,6 +43,8 @@ const SHARD_KEYS: Keys = Keys::of_first_release(&[
     "sentinel_password",
 ]);
 const KIND: &str = "redis";
+/// The cure for an edit of an outdated copy.
+const REDO: &str = "repeat your edit on a copy of the file in use, which the proxy saves as shards.toml.accepted";
 
 /// A valid file of Redis shards.
 #[derive(Clone, Debug)]
@@ -43,6 +54,7 @@ pub struct RedisConfig {
     pub version: u64,
     /// The version that the edit was made from, where the file says so; lower than `version`.
     pub base: Option<u64>,
+    pub confirmations: Confirmations,
     /// Whether the edit may give slots to other groups than before, whose servers do not have their keys.
     pub remap: bool,
     /// The security requirements for client connections.
@@ -181,16 +193,28 @@ impl RedisConfig {
     /// A human-readable reason why it may not.
     pub fn may_follow(&self, current: &Self) -> Result<Vec<Remapped>, String> {
         if self.version < current.version {
-            return Err(format!("version {} is older than version {}, which is in use", self.version, current.version));
+            return Err(format!(
+                "version {} is older than version {}, which is in use: {REDO}",
+                self.version, current.version
+            ));
         }
         if self.same_meaning(current) {
             return Ok(Vec::new());
         }
         if self.version == current.version {
-            return Err(format!("version {} is in use with different content: raise the version", self.version));
+            return Err(format!("version {} is in use with different content: {REDO}", self.version));
         }
         if let Some(base) = self.base.filter(|base| *base != current.version) {
-            return Err(format!("it was made from version {base}, and version {} is in use", current.version));
+            return Err(format!("it was made from version {base}, and version {} is in use: {REDO}", current.version));
+        }
+        if let Some(user) = current.users.opened_by(&self.users)
+            && !self.confirmations.covers(Risk::Open, current.version)
+        {
+            return Err(unconfirmed_opening(
+                user,
+                REDO,
+                &Risk::Open.line(self.version, current.version, Level::NEWEST),
+            ));
         }
         let remapped = current.remapped_by(self);
         if remapped.is_empty() || self.remap {
@@ -259,11 +283,22 @@ impl Reader<'_> {
         }
         let version = self.version(&root);
         let base = self.base(&root, version);
+        let confirmations = self.confirmations(&root, version);
         let remap = root.get("remap").and_then(|value| self.boolean(value, "remap")).unwrap_or(false);
         let access = self.access(&root, false);
         let shards = self.redis_shards(&root);
         let users = self.users(&root);
-        Some(RedisConfig { text: text.into(), version: version?, base, remap, access, shards, users, kind_place })
+        Some(RedisConfig {
+            text: text.into(),
+            version: version?,
+            base,
+            confirmations,
+            remap,
+            access,
+            shards,
+            users,
+            kind_place,
+        })
     }
 
     pub(super) fn boolean(&mut self, value: &Spanned<DeValue<'_>>, key: &str) -> Option<bool> {
@@ -466,10 +501,10 @@ mod tests {
         let remapped = three("version = 2\nremap = true").may_follow(&two).unwrap();
         assert_eq!(listed(&remapped), "5461 slots from b to c, 2730 slots from a to b");
         for (head, reason) in [
-            ("version = 1\nremap = true", "version 1 is in use with different content: raise the version"),
+            ("version = 1\nremap = true", "version 1 is in use with different content"),
             ("version = 4\nbase = 3\nremap = true", "it was made from version 3, and version 1 is in use"),
         ] {
-            assert_eq!(three(head).may_follow(&two).unwrap_err(), reason);
+            assert_eq!(three(head).may_follow(&two).unwrap_err(), format!("{reason}: {REDO}"));
         }
         assert!(two.may_follow(&file("version = 2", &[("a", 1), ("b", 1)])).unwrap_err().contains("is older"));
         assert_eq!(file("version = 2", &[("a", 2), ("b", 2)]).may_follow(&two), Ok(vec![]), "the same shares");

@@ -7,6 +7,7 @@ mod cores;
 mod dashboard;
 mod dev;
 mod files;
+mod guarded_edits;
 mod load;
 mod members;
 mod problems;

@@ -26,6 +26,9 @@ pub struct ReshardOptions {
     /// Do not ask for confirmation
     #[arg(long, short, global = true)]
     pub yes: bool,
+    /// Make the edit even if it takes a node past its memory limit
+    #[arg(long, global = true)]
+    pub force: bool,
     /// Only show what would change
     #[arg(long, global = true)]
     pub dry_run: bool,

@@ -10,11 +10,11 @@ pub mod handout;
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use serde::Serialize;
 
 use super::status::watch;
-use crate::admin_client::operator::Operator;
+use crate::admin_client::operator::{Operator, OperatorError};
 use crate::admin_client::reload::{FileStanding, standing};
 use crate::cli::process::logging::Log;
 use crate::cli::{print, print_json};
@@ -25,10 +25,14 @@ use crate::status::plan::{PlanEstimate, estimate_plan};
 use crate::storage::Disk;
 use crate::storage::replacement::Replacement;
 use crate::topology::config::edit::{Edit, edited};
+use crate::topology::config::{REDO_ON_ACCEPTED, Risk};
 use crate::topology::password::masked;
-use crate::topology::{Catalog, CatalogOutcome, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, Level, ShardsConfig};
 use args::{ReshardArgs, ReshardOptions};
 use handout::Handout;
+
+/// The advice for an edit that the cluster cannot take right now.
+const LATER: &str = "; `--offline` saves the edit in the file, and the cluster applies it as soon as it can";
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -53,6 +57,7 @@ pub async fn run(args: &ReshardArgs, log: &Log) -> anyhow::Result<()> {
     let gathered =
         if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };
     match (&args.action, args.action.edit()?) {
+        (_, None) if options.offline => bail!("`show` asks the cluster for its file: leave out `--offline`"),
         (_, Some(edit)) => make(options, &operator, &file, &edit, &gathered, log).await,
         (ReshardAction::Show { output: Some(path) }, _) => save(&catalog_of(&gathered)?.config_text, path),
         _ => show(catalog_of(&gathered)?),
@@ -98,7 +103,10 @@ async fn make(
     };
     let accepted = base(gathered, file, options.offline)?;
     let version = file.version.max(accepted) + 1;
-    let text = edited(&with_catalog(file, gathered.catalog.as_ref()), edit, version, accepted)?;
+    let mut text = edited(&with_catalog(file, gathered.catalog.as_ref()), edit, version, accepted)?;
+    if options.force {
+        text = Risk::OverLimit.confirm(&text, version, accepted, level(gathered))?;
+    }
     let wanted = ShardsConfig::parse(&text, "the edited file")?;
     let estimate = match &gathered.catalog {
         Some(catalog) => Some(estimate_plan(operator, gathered, catalog, &wanted).await),
@@ -109,17 +117,18 @@ async fn make(
     }
     tell(&masked(&changed_lines(&file.text, &text)))?;
     tell(&estimate.as_ref().map_or_else(|| without_cluster(&wanted), PlanEstimate::text))?;
-    if let Some(hindrance) = estimate.as_ref().and_then(|estimate| estimate.waits().first())
-        && !options.dry_run
+    if let Some(estimate) = estimate.as_ref().filter(|_| !options.dry_run)
+        && let Some(hindrance) = estimate.waits().first()
     {
-        bail!("it is not possible right now, so nothing was changed: {hindrance}");
+        let later = if estimate.lacks_memory { "" } else { LATER };
+        bail!("it is not possible right now, so nothing was changed: {hindrance}{later}");
     }
     let mut outcome = None;
     let go_on = !options.dry_run && handout.is_none() && agreed(options)?;
     if go_on {
         // Prepare the write first, so that the cluster never accepts an edit that cannot be saved.
         let replacement =
-            Replacement::prepare(&options.files.config, &file.text, &text).context("nothing was changed")?;
+            Replacement::prepare(&options.files.config, file.text.as_bytes(), &text).context("nothing was changed")?;
         outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
     }
     if options.output.json {
@@ -135,7 +144,9 @@ async fn make(
         })?;
     }
     if let (Edit::AddNodes(nodes), true) = (edit, go_on) {
-        tell(&cores::next_steps(nodes))?;
+        let catalog =
+            gathered.catalog.as_ref().map_or_else(|| wanted.catalog_members(), |it| it.catalog_nodes(&wanted));
+        tell(&cores::next_steps(nodes, &wanted, &catalog))?;
     }
     if go_on && outcome.is_some() && options.watch {
         watch::until_settled(operator, &wanted, options.output.json).await?;
@@ -146,6 +157,11 @@ async fn make(
 fn without_cluster(file: &ShardsConfig) -> String {
     let warnings = file.crowded_hosts(&file.first_catalog_members());
     warnings.iter().fold("there is no cluster to ask".to_owned(), |text, warning| text + "\nwarning: " + warning)
+}
+
+/// The cluster's feature level, or this release's if no cluster was asked.
+pub fn level(gathered: &Gathered) -> Level {
+    gathered.catalog.as_ref().map_or(Level::NEWEST, |catalog| catalog.level)
 }
 
 /// Returns the base version of the edit. Fails if the file is not the one that the cluster has accepted.
@@ -162,14 +178,12 @@ pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::
              to see why",
             catalog.version
         ),
-        FileStanding::Decided(CatalogOutcome::Stale { version: accepted }) => bail!(
-            "the file has version {version}, and the cluster has accepted {accepted}: fetch it with `pontoon \
-             reshard show`"
-        ),
-        FileStanding::Decided(CatalogOutcome::Conflict { reason, .. }) => bail!(
-            "the file and the accepted one both have version {version}, and differ: {reason}; fetch it with `pontoon \
-             reshard show`"
-        ),
+        FileStanding::Decided(CatalogOutcome::Stale { version: accepted }) => {
+            bail!("the file has version {version}, and the cluster has accepted {accepted}: {REDO_ON_ACCEPTED}")
+        }
+        FileStanding::Decided(CatalogOutcome::Conflict { reason, .. }) => {
+            bail!("the file and the accepted one both have version {version}, and differ: {reason}; {REDO_ON_ACCEPTED}")
+        }
         FileStanding::Decided(_) => Ok(catalog.version),
     }
 }
@@ -185,7 +199,10 @@ pub async fn commit(
     let outcome = propose(operator, gathered, text, origin).await?;
     replacement.finish().with_context(|| match &outcome {
         Some(outcome) => {
-            format!("the cluster accepted version {}, which `pontoon reshard show` prints", outcome.version())
+            format!(
+                "the cluster accepted version {}, which `pontoon reshard show --output FILE` saves",
+                outcome.version()
+            )
         }
         None => "nothing was changed".to_owned(),
     })?;
@@ -201,12 +218,15 @@ async fn propose(
     if gathered.catalog.is_none() {
         return Ok(None);
     }
-    let outcome = operator.propose(&gathered.targets(), text, origin).await?;
+    let outcome = operator.propose(&gathered.targets(), text, origin).await.map_err(|error| match error {
+        OperatorError::NoLeader(_) => anyhow!("{error}{LATER}"),
+        error => error.into(),
+    })?;
     match &outcome {
         CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => Ok(Some(outcome)),
         CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => bail!("refused: {reason}"),
         CatalogOutcome::Stale { version } | CatalogOutcome::Conflict { version, .. } => {
-            bail!("another change was accepted first: the cluster is now at version {version}")
+            bail!("another change was accepted first: the cluster is now at version {version}; {REDO_ON_ACCEPTED}")
         }
     }
 }

@@ -154,6 +154,9 @@ fn start_nodes(
     log: &Log,
 ) -> Result<Vec<NodeHandle>> {
     let (mut nodes, idle_sleep) = (Vec::new(), IdleSleep::together());
+    let mut cgroup = args.max_memory.is_none().then(|| node::CgroupLimit::new(config.nodes.len()));
+    let default_bytes = EngineOptions::default().window_bytes_max;
+    let window_bytes_max = cgroup.as_mut().map_or(default_bytes, |it| it.window_bytes(default_bytes));
     for record in &config.nodes {
         let options = NodeOptions {
             name: record.name.clone(),
@@ -165,10 +168,12 @@ fn start_nodes(
             config: config.clone(),
             config_path: Some(path.to_path_buf()),
             engine: EngineOptions {
-                memory_bytes_max: args.max_memory,
+                memory_bytes_max: args.max_memory.unwrap_or(0),
+                window_bytes_max,
                 moves: args.moves.options(),
                 ..EngineOptions::default()
             },
+            cgroup: cgroup.clone(),
             lost_lines: log.lost(),
             log: LogOptions::default(),
             idle_sleep: idle_sleep.clone(),

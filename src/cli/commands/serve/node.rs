@@ -25,12 +25,15 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     // The fallback does not matter: a node that is not in the file fails to start.
     let port = args.listen.map(|it| it.port()).or_else(|| Some(config.node(&args.name)?.addr.port())).unwrap_or(0);
     let defaults = EngineOptions::default();
+    let mut cgroup = args.max_memory.is_none().then(|| node::CgroupLimit::new(1));
+    let window_bytes =
+        cgroup.as_mut().map_or(defaults.window_bytes_max, |it| it.window_bytes(defaults.window_bytes_max));
     let engine = EngineOptions {
         snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),
         snapshot_bytes: args.snapshot_bytes.unwrap_or(defaults.snapshot_bytes),
-        window_bytes_max: args.log_window_bytes.map_or(defaults.window_bytes_max, |bytes| bytes as usize),
+        window_bytes_max: args.log_window_bytes.map_or(window_bytes, |bytes| bytes as usize),
         spool_bytes: args.spool_bytes.unwrap_or(defaults.spool_bytes),
-        memory_bytes_max: args.max_memory,
+        memory_bytes_max: args.max_memory.unwrap_or(0),
         clock_off_max: Duration::from_millis(args.clock_off_max_ms),
         moves: args.moves.options(),
         reads: ReadOptions {
@@ -51,6 +54,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         config,
         config_path: Some(args.files.config.clone()),
         engine,
+        cgroup,
         lost_lines: log.lost(),
         log: LogOptions {
             // Direct I/O requires whole blocks.

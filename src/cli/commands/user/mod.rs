@@ -20,6 +20,7 @@ use crate::status::users::{UsersOverview, UsersPlan, usage};
 use crate::storage::replacement::Replacement;
 use crate::topology::ShardsFile;
 use crate::topology::config::edit_users::with_users;
+use crate::topology::config::{CONFIRMATIONS_FROM, Risk};
 use args::{UserAction, UserArgs};
 use change::ChangedUsers;
 
@@ -51,11 +52,16 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     }
     let ChangedUsers { users, password } = ChangedUsers::of(file.users(), &args.action)?;
     let accepted = base(args, &file, &gathered)?;
-    let wanted = ShardsFile::parse(&with_users(&file, &users, accepted + 1, accepted)?, EDITED)?;
+    let mut wanted = ShardsFile::parse(&with_users(&file, &users, accepted + 1, accepted)?, EDITED)?;
     check_names(&wanted, EDITED).map_err(|error| anyhow::anyhow!(error.rule))?;
     let plan = UsersPlan::of(file.users(), wanted.users(), usage(&gathered));
     let changes = !args.dry_run && !plan.is_empty();
     let handout = if changes || args.print { Handout::of(args.print, &args.files.config, file.text()) } else { None };
+    // While older releases may read the file, the cluster takes an edit that this command submits as confirmed.
+    let level = reshard::level(&gathered);
+    if file.users().opened_by(wanted.users()).is_some() && (level >= CONFIRMATIONS_FROM || handout.is_some()) {
+        wanted = ShardsFile::parse(&Risk::Open.confirm(wanted.text(), accepted + 1, accepted, level)?, EDITED)?;
+    }
     let written = changes && handout.is_none();
     if written {
         hide(args, log);

@@ -3,7 +3,7 @@
 //! The catalog's state machine decides only by the catalog's content, which does not say whether a node is dead. So the proposer checks
 //! that here. A blocked file is not rejected permanently: its sender retries (`admin_client::reload`), and the file is accepted once
 //! the node is up. Safety does not depend on this, but on the groups' own rules (`consensus::next_step`). The checks only avoid
-//! changes that would stall halfway.
+//! changes that would stall halfway, or that the data does not allow (`admin_client::feasibility`).
 //!
 //! Every process proposes its file, and all have the same one. So each text is checked once, and all concurrent proposers get that result.
 //! `pontoon plan` runs the same checks as a dry run ([`foresee`]).
@@ -17,15 +17,16 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 
 use super::registration;
+use crate::admin_client::feasibility::{Feasibility, Transition, reports_in};
 use crate::admin_client::operator::Target;
 use crate::cluster_view::config_file::check_edit;
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::Moment;
 use crate::node::answers::{Answers as _, Ticket};
 use crate::node::server::{Node, SharedNode};
-use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::topology::config::{AccessConfig, CATALOG_NAME};
+use crate::topology::config::{AccessConfig, CATALOG_NAME, CONFIRMATIONS_FROM};
 use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
 
@@ -35,6 +36,9 @@ const LOOKED_INTO_MAX: usize = 16;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a blocked result is cached. Shorter than any proposer's retry interval.
 const FRESH: Duration = Duration::from_millis(500);
+
+/// The origin of the edits of `pontoon user`. Those of watched files contain a colon.
+const USER_COMMAND: &str = "user";
 
 /// A file that is being checked.
 struct Inquiry {
@@ -88,8 +92,7 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
         return answer(node, ticket, &ControlReply::Decided(outcome));
     }
     if let Some(reason) = unfit(node, &text) {
-        let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
-        return answer(node, ticket, &ControlReply::Decided(CatalogOutcome::Refused { version, reason }));
+        return refuse(node, &[ticket], reason);
     }
     if let Some((text, asker)) = inquire(node, text, Asker { ticket, origin: Some(origin) }) {
         // The catalog decides on a file that needs no nodes, or that it will reject.
@@ -139,7 +142,13 @@ fn needs(node: &Node, text: &str) -> Option<Needs> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
     let catalog = node.engine.catalog().filter(|_| leads)?;
-    Some(Needs::of(catalog, &catalog.after(&config)?))
+    let after = catalog.after(&config)?;
+    let mut needs = Needs::of(catalog, &after);
+    needs.checks_data = Transition { file: &config, before: catalog, after: &after }.needs_check();
+    if config.catalog_nodes.is_none() {
+        needs.let_catalog_grow(catalog, &after);
+    }
+    Some(needs)
 }
 
 /// Starts the queued checks.
@@ -153,7 +162,8 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
         let asked = inquiry.needs.asked.iter();
         let targets: Vec<Target> = asked.map(|(name, addr)| Target::at(name.clone(), addr.clone())).collect();
         let (text, hidden, access) = (inquiry.text.clone(), inquiry.needs.hidden.clone(), inquiry.needs.access);
-        let counted = if hidden.is_empty() { Vec::new() } else { node.targets() };
+        let checks_data = inquiry.needs.checks_data;
+        let counted = if hidden.is_empty() && !checks_data { Vec::new() } else { node.targets() };
         let (operator, shared) = (node.operator(), Rc::clone(shared));
         spawn_local(async move {
             let (answers, reports, shut_out) = tokio::join!(
@@ -161,11 +171,9 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
                 operator.ask_all_within(&counted, &ControlRequest::Status, RESPONSE_TIMEOUT),
                 access_hindrances(&shared, &text, access),
             );
-            let replicas = reports.into_iter().flat_map(|report| match report {
-                Ok(ControlReply::Status(report)) => report.replicas,
-                _ => Vec::new(),
-            });
-            let replicas: Vec<_> = replicas.collect();
+            let reports = reports_in(reports);
+            let replicas: Vec<_> = reports.iter().flat_map(|report| report.replicas.clone()).collect();
+            let feasibility = if checks_data { feasibility(&shared, &text, reports).await } else { None };
             let node = &mut *shared.borrow_mut();
             let catalog = node.engine.catalog().map(AsRef::as_ref);
             let found = targets.into_iter().zip(answers);
@@ -176,11 +184,22 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
                 let mut hindrances = inquiry.needs.hindrances(&answers);
                 hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
                 hindrances.extend(shut_out);
-                decide(node, inquiry, &hindrances);
+                decide(node, inquiry, &hindrances, feasibility.unwrap_or_default());
             }
             node.wake.notify_one();
         });
     }
+}
+
+/// Whether the cluster's data allows the edit. `None` if the catalog would reject it by now.
+async fn feasibility(shared: &SharedNode, text: &str, mut reports: Vec<NodeReport>) -> Option<Feasibility> {
+    let file = ShardsConfig::parse(text, "shards.toml").ok()?;
+    let before = shared.borrow().engine.catalog().cloned()?;
+    let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
+    let transition = Transition { file: &file, before: &before, after: &before.after(&file)? };
+    transition.complete(&operator, &mut reports).await;
+    let usage = transition.usage(&operator, &targets, &reports).await;
+    Some(transition.judge(&reports, &usage))
 }
 
 /// The file's nodes, and their proxies, that a stricter `[access]` would lock out.
@@ -202,14 +221,18 @@ async fn access_hindrances(
     TlsSurvey::of(now, reports).hindrances(wanted).into_iter().map(hindrance).collect()
 }
 
-fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance]) {
+/// Answers all askers. A dry run gets only `hindrances`, because its sender checks the feasibility itself.
+fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance], feasibility: Feasibility) {
     let (proposing, asking): (Vec<_>, Vec<_>) = inquiry.askers.into_iter().partition(|a| a.origin.is_some());
     for asker in asking {
         answer(node, asker.ticket, &ControlReply::Foreseen(hindrances.to_vec()));
     }
     let Some(origin) = proposing.first().and_then(|asker| asker.origin.clone()) else { return };
-    let Some(hindrance) = hindrances.first() else {
-        let tickets: Vec<Ticket> = proposing.iter().map(|asker| asker.ticket).collect();
+    let tickets: Vec<Ticket> = proposing.iter().map(|asker| asker.ticket).collect();
+    if let Some(reason) = feasibility.refusal {
+        return refuse(node, &tickets, reason);
+    }
+    let Some(hindrance) = hindrances.first().or(feasibility.hindrances.first()) else {
         return propose(node, &tickets, inquiry.text, origin);
     };
     let (reason, version) = (hindrance.to_string(), node.engine.catalog().map_or(0, |catalog| catalog.version));
@@ -226,8 +249,24 @@ fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance]) {
 
 /// Proposes a file to the catalog's log, on behalf of all its proposers.
 fn propose(node: &mut Node, tickets: &[Ticket], text: String, origin: String) {
+    if let Some(reason) = unconfirmed_opening(node, &text).filter(|_| origin != USER_COMMAND) {
+        return refuse(node, tickets, reason);
+    }
     let level = node.engine.catalog().map_or(Level::FIRST, |catalog| catalog.level);
     registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level }]);
+}
+
+/// The check that apply cannot make while older releases may run. Their files cannot have the confirming key, so `pontoon user` is exempt.
+fn unconfirmed_opening(node: &Node, text: &str) -> Option<String> {
+    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
+    let catalog = node.engine.catalog().filter(|catalog| leads && catalog.level < CONFIRMATIONS_FROM)?;
+    catalog.unconfirmed_opening(&ShardsConfig::parse(text, "shards.toml").ok()?)
+}
+
+fn refuse(node: &mut Node, tickets: &[Ticket], reason: String) {
+    let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
+    let reply = ControlReply::Decided(CatalogOutcome::Refused { version, reason });
+    tickets.iter().for_each(|ticket| answer(node, *ticket, &reply));
 }
 
 fn answer(node: &mut Node, ticket: Ticket, reply: &ControlReply) {

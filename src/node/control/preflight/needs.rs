@@ -20,6 +20,8 @@ pub struct Needs {
     pub hidden: Vec<Database>,
     /// The current and new `[access]`, if the new one is stricter. All processes must be ready for it.
     pub access: Option<(AccessConfig, AccessConfig)>,
+    /// Whether the change moves data or lowers the memory limit, so that its feasibility must be checked.
+    pub checks_data: bool,
     changes: Vec<Change>,
     moves: Vec<Move>,
 }
@@ -98,12 +100,29 @@ impl Needs {
         let asked = members.chain(moved).collect();
         let access = Some((before.access, after.access))
             .filter(|(now, wanted)| wanted.clients > now.clients || wanted.links > now.links);
-        Self { asked, access, hidden: super::databases::hidden(before, after), changes, moves }
+        Self { asked, access, hidden: super::databases::hidden(before, after), checks_data: false, changes, moves }
+    }
+
+    /// Stops waiting for new nodes that the catalog takes by default when the cluster reaches three. A node can start only once it is in the
+    /// file, so the edit that adds it cannot depend on it. Its replica is a learner until it has caught up, and no member leaves.
+    pub fn let_catalog_grow(&mut self, before: &Catalog, after: &Catalog) {
+        let has_run = |node: &NodeName| before.nodes.get(node).is_some_and(|record| record.incarnation.is_some());
+        for Change { present, wanted, .. } in
+            self.changes.iter_mut().filter(|it| it.shard == after.catalog_shard().name)
+        {
+            if present.iter().all(|node| wanted.contains(node)) {
+                wanted.retain(|node| present.contains(node) || has_run(node));
+            }
+        }
     }
 
     /// Whether the change depends on no node.
     pub const fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.moves.is_empty() && self.hidden.is_empty() && self.access.is_none()
+        !self.checks_data
+            && self.changes.is_empty()
+            && self.moves.is_empty()
+            && self.hidden.is_empty()
+            && self.access.is_none()
     }
 
     /// Everything that blocks the change.

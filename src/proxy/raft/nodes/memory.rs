@@ -54,7 +54,7 @@ impl MemoryPoll {
             return Ok(None);
         }
         let present = total(catalog, links);
-        let config = wanted(request, &present).ok_or_else(|| errors::above_own_limit(present.own_limit_bytes))?;
+        let config = wanted(request, &present).ok_or_else(|| errors::above_own_limit(limit_of_nodes(&present)))?;
         let reports = || responses(links, self.number).flatten();
         if present.config == config && reports().next().is_some() && reports().all(|report| report.config == config) {
             Ok(None)
@@ -74,7 +74,7 @@ pub fn total(catalog: Option<&Catalog>, links: &Links) -> MemoryReport {
     let known = MemoryReport { config: record.config, changed: record.changed, ..MemoryReport::default() };
     let reports = links.iter().map(|link| match link.is_open() {
         true => link.memory.1,
-        false => MemoryReport { used_bytes: 0, own_limit_bytes: 0, ..link.memory.1 },
+        false => MemoryReport { used_bytes: 0, own_limit_bytes: 0, cgroup: None, ..link.memory.1 },
     });
     reports.fold(known, MemoryReport::merge)
 }
@@ -91,16 +91,23 @@ pub fn receive(node: NodeIndex, payload: &[u8], links: &mut Links) -> Result<boo
     Ok(responses(links, number).all(|report| report.is_some()))
 }
 
+/// The lowest limit that would apply if the cluster had none.
+fn limit_of_nodes(present: &MemoryReport) -> u64 {
+    MemoryReport { config: MemoryConfig::default(), ..*present }.limit_bytes()
+}
+
 /// The configuration that the request asks for. `None` if it would have no effect because a node's own limit is lower.
 fn wanted(request: MemoryRequest, present: &MemoryReport) -> Option<MemoryConfig> {
     let limit_bytes = match request.limit_bytes {
         None => present.config.limit_bytes,
         Some(asked) if asked == present.limit_bytes() => present.config.limit_bytes,
         // Setting the value that `CONFIG GET` originally returned restores the nodes' own limits.
-        Some(asked) if asked == present.own_limit_bytes => 0,
+        Some(asked) if asked == limit_of_nodes(present) => 0,
         Some(asked) => asked,
     };
     let config = MemoryConfig { limit_bytes, policy: request.policy.unwrap_or(present.config.policy) };
     let after = MemoryReport { config, ..*present };
-    request.limit_bytes.is_none_or(|asked| asked == after.limit_bytes()).then_some(config)
+    // Zero removes the cluster's limit even where a limit that is derived from a cgroup remains.
+    let is_met = |asked| asked == after.limit_bytes() || (asked == 0 && present.own_limit_bytes == 0);
+    request.limit_bytes.is_none_or(is_met).then_some(config)
 }

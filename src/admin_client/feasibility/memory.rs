@@ -1,0 +1,97 @@
+//! Projects each node's memory usage under an edit. No I/O.
+//!
+//! Only what the edit makes worse counts. A node that is over its limit already, or will be when earlier moves finish, must not block the
+//! edit that relieves it, or one that does not concern it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{SlotUsages, best_replica};
+use crate::protocol::internal::control::NodeReport;
+use crate::protocol::prose::size;
+use crate::protocol::reports::memory::{OwnLimits, lower_limit};
+use crate::topology::plan::runs;
+use crate::topology::{Catalog, NodeName, ShardId};
+
+/// A node that would exceed its limit.
+#[derive(Debug)]
+pub struct Excess {
+    pub node: NodeName,
+    bytes: u64,
+    limit_bytes: u64,
+    /// Whether it exceeds the limit only until its old replicas have left.
+    is_transient: bool,
+    /// Whether the operator has asked for eviction to resolve this.
+    pub is_evicted: bool,
+}
+
+impl fmt::Display for Excess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (node, bytes, limit) = (&self.node, size(self.bytes), size(self.limit_bytes));
+        let when = if self.is_transient { " until its old replicas have left" } else { "" };
+        let effect = if self.is_evicted { "keys would be evicted" } else { "writes would fail with OOM" };
+        write!(f, "node `{node}` would hold {bytes}{when}, and its memory limit is {limit}, so {effect}")
+    }
+}
+
+pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage: &SlotUsages) -> Vec<Excess> {
+    let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
+    let [old_sizes, new_sizes] = [before, after].map(|catalog| final_sizes(catalog, reports, usage));
+    let policy = after.memory.config.policy;
+    let excess = |node: &NodeName| {
+        let own = own_limits(reports.iter().find(|report| report.node == *node), before);
+        let [old_limit, limit_bytes] =
+            [before, after].map(|catalog| own.limit_bytes(catalog.memory.config.limit_bytes));
+        let [old, new] = [(before, &old_sizes), (after, &new_sizes)].map(|(catalog, sizes)| {
+            let shards = catalog.data_shards().iter().filter(|shard| shard.replica_on(node).is_some());
+            shards.map(|shard| sizes[&shard.id]).sum::<i64>().max(0).unsigned_abs()
+        });
+        let now: u64 = before.replicas_on(node).map(|(shard, _)| present(shard.id)).sum();
+        // A replica leaves only after its successor has joined, so nodes that swap replicas hold both for a while.
+        let is_copied = |id| present(id) > 0 && before.shard(id).is_some_and(|it| it.any_replica_on(node).is_none());
+        let gets_copy = after.replicas_on(node).any(|(shard, _)| is_copied(shard.id));
+        let leaving = after.replicas_on(node).filter(|(shard, _)| gets_copy && shard.replica_on(node).is_none());
+        let peak = new + leaving.map(|(shard, _)| present(shard.id)).sum::<u64>();
+        let (grows, is_lowered) = (peak > old.max(now), lower_limit(old_limit, limit_bytes) != old_limit);
+        let is_transient = new <= limit_bytes;
+        (limit_bytes > 0 && peak > limit_bytes && (grows || is_lowered)).then(|| Excess {
+            node: node.clone(),
+            bytes: if is_transient { peak } else { new },
+            limit_bytes,
+            is_transient,
+            // A volatile policy may find nothing to evict among the keys that arrive.
+            is_evicted: policy.evicts() && !(grows && policy.is_volatile()),
+        })
+    };
+    after.nodes.keys().filter_map(excess).collect()
+}
+
+/// The size of each shard once all slots are at their targets. Reports of different times can make one slightly negative, which must be
+/// kept so that slots which stay on a node cancel out.
+fn final_sizes(catalog: &Catalog, reports: &[NodeReport], usage: &SlotUsages) -> BTreeMap<ShardId, i64> {
+    let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
+    let present: BTreeMap<ShardId, u64> = catalog.data_shards().iter().map(|it| (it.id, present(it.id))).collect();
+    let mut sizes: BTreeMap<ShardId, i64> = present.iter().map(|(id, bytes)| (*id, *bytes as i64)).collect();
+    runs(catalog, |from, to, (first, last)| {
+        if from == to {
+            return;
+        }
+        let bytes = match usage.get(&from) {
+            Some(slots) => {
+                slots.iter().filter(|it| (first..=last).contains(&it.slot.number())).map(|it| it.bytes).sum()
+            }
+            None => present[&from] * u64::from(last - first + 1) / u64::from(catalog.slot_count(from).max(1)),
+        };
+        *sizes.entry(from).or_default() -= bytes as i64;
+        *sizes.entry(to).or_default() += bytes as i64;
+    });
+    sizes
+}
+
+/// An older release reports only the limit in effect, which is its own if it is not the cluster's.
+fn own_limits(report: Option<&NodeReport>, catalog: &Catalog) -> OwnLimits {
+    let Some(report) = report else { return OwnLimits::default() };
+    let is_own = report.memory_limit_bytes != catalog.memory.config.limit_bytes;
+    let set_bytes = if is_own { report.memory_limit_bytes } else { 0 };
+    report.own_limits.unwrap_or(OwnLimits { set_bytes, cgroup: None })
+}

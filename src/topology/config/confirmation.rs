@@ -1,0 +1,225 @@
+//! Keys that confirm a dangerous edit of a `shards.toml` of either kind.
+//!
+//! The value of such a key is the version that makes the edit. It counts only while the version in use is lower, so a key that remains in
+//! an old copy confirms nothing later, whatever version that copy is given.
+
+use super::edit::{EditError, rewritten};
+use super::parse::{Reader, Section};
+use super::{DEFAULT_USER, ShardsConfig, UserList};
+use crate::topology::Level;
+
+/// The feature level of the keys. Below it, a cluster takes `base` instead, which also ties an edit to one accepted version.
+pub const CONFIRMATIONS_FROM: Level = Level(2);
+
+/// An edit that needs confirmation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Risk {
+    /// Clients get in without a password.
+    Open,
+    /// A node exceeds its memory limit.
+    OverLimit,
+}
+
+impl Risk {
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::Open => "confirm_open",
+            Self::OverLimit => "confirm_over_limit",
+        }
+    }
+
+    /// The key and value that confirm `version`, which follows `accepted`, at this feature level.
+    fn setting(self, version: u64, accepted: u64, level: Level) -> (&'static str, u64) {
+        if level < CONFIRMATIONS_FROM { ("base", accepted) } else { (self.key(), version) }
+    }
+
+    /// The line that an operator adds to confirm the edit.
+    pub fn line(self, version: u64, accepted: u64, level: Level) -> String {
+        let (key, value) = self.setting(version, accepted, level);
+        format!("{key} = {value}")
+    }
+
+    /// Adds that line to the text of an edit.
+    pub fn confirm(self, text: &str, version: u64, accepted: u64, level: Level) -> Result<String, EditError> {
+        let (key, value) = self.setting(version, accepted, level);
+        rewritten(text, version, accepted, |document| {
+            document.set_number(key, value);
+            Ok(())
+        })
+    }
+}
+
+/// The versions that a file confirms, or zero.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Confirmations {
+    open: u64,
+    over_limit: u64,
+}
+
+impl Confirmations {
+    /// Whether the risk is confirmed for an edit that follows version `accepted`.
+    pub const fn covers(self, risk: Risk, accepted: u64) -> bool {
+        match risk {
+            Risk::Open => self.open > accepted,
+            Risk::OverLimit => self.over_limit > accepted,
+        }
+    }
+}
+
+impl ShardsConfig {
+    /// Whether the file confirms the risk to a cluster with this accepted version and feature level.
+    pub fn confirms(&self, risk: Risk, accepted: u64, level: Level) -> bool {
+        self.confirmations.covers(risk, accepted) || (level < CONFIRMATIONS_FROM && self.base == Some(accepted))
+    }
+}
+
+impl UserList {
+    /// The user as which clients would get in without a password under `after`, where they needed one under this list.
+    pub fn opened_by<'a>(&self, after: &'a Self) -> Option<&'a str> {
+        if self.is_open() {
+            // Passwords still guard whatever the default user may not do.
+            let has_passwords = self.iter().any(|user| !user.rules.passwords.is_empty());
+            return (has_passwords && !self.is_wide_open() && after.is_wide_open()).then_some(DEFAULT_USER);
+        }
+        if after.is_open() {
+            return Some(DEFAULT_USER);
+        }
+        let needed_one = |name: &str| self.get(name).is_none_or(|user| !user.rules.admits(None));
+        after.iter().find(|user| user.rules.admits(None) && needed_one(&user.name)).map(|user| user.name.as_str())
+    }
+
+    /// Whether clients that do not log in may run every command on every key.
+    fn is_wide_open(&self) -> bool {
+        self.get(DEFAULT_USER).is_none_or(|user| {
+            let mut selectors = user.rules.all_selectors();
+            user.rules.admits(None)
+                && selectors.any(|it| it.all_keys && it.all_commands && it.commands.iter().all(|rule| rule.allows))
+        })
+    }
+}
+
+/// Why an unconfirmed edit that opens `user` is refused. `redo` is the cure for an old copy, and `line` the confirmation.
+pub fn unconfirmed_opening(user: &str, redo: &str, line: &str) -> String {
+    format!(
+        "it would let clients in as user `{user}` without a password. If the file is an old copy, {redo}. To open the \
+         cluster on purpose, use `pontoon user`, or add `{line}` below `version`"
+    )
+}
+
+impl Reader<'_> {
+    pub(super) fn confirmations(&mut self, root: &Section<'_>, version: Option<u64>) -> Confirmations {
+        let [open, over_limit] = [Risk::Open, Risk::OverLimit].map(|risk| {
+            let (key, value) = (risk.key(), root.get(risk.key())?);
+            let number = value.get_ref().is_integer().then(|| self.integer(value, key, 1..=i64::MAX as u64));
+            // A higher number would confirm future edits.
+            if number.is_none_or(|number| number.zip(version).is_some_and(|(number, version)| number > version)) {
+                self.broken(
+                    value.span().start,
+                    format!("`{key}` is the number of the version that it confirms: at most `version`"),
+                );
+            }
+            number?
+        });
+        Confirmations { open: open.unwrap_or(0), over_limit: over_limit.unwrap_or(0) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::{Catalog, CatalogOutcome, ClusterId, RedisConfig, ShardsFile, plan::Plan};
+
+    const NODES: &str = "[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+    const SERVERS: &str = "[[shard]]\nname = 'a'\nkind = 'redis'\nservers = ['h:1']\n";
+    const CLOSED: &str = "default on # ~* +@all";
+
+    /// Users as `NAME RULES`, separated by commas, where `#` stands for a hash.
+    fn text(head: &str, shards: &str, users: &str) -> String {
+        let users = users.replace('#', &format!("#{}", "a".repeat(64)));
+        let tables = users.split(',').filter_map(|user| user.split_once(' '));
+        tables.fold(format!("{head}\n{shards}"), |text, (name, rules)| {
+            text + &format!("[[user]]\nname = '{name}'\nrules = '{rules}'\n")
+        })
+    }
+
+    fn file(head: &str, users: &str) -> ShardsConfig {
+        ShardsConfig::parse(&text(head, NODES, users), "f").unwrap()
+    }
+
+    #[test]
+    fn every_way_to_get_in_without_a_password_is_an_opening() {
+        for (before, after, opened) in [
+            (CLOSED, "", Some("default")),
+            (CLOSED, "default on nopass +get", Some("default")),
+            ("default off,shop on #", "default on nopass,shop on #", Some("default")),
+            ("default off,shop on #", "default off,shop on nopass", Some("shop")),
+            ("default off,shop off nopass", "default off,shop on nopass", Some("shop")),
+            ("default off", "default off,guest on nopass", Some("guest")),
+            ("default on nopass +ping,shop on #", "", Some("default")),
+            ("default on nopass +ping,shop on #", "default on nopass +ping (~* +@all)", Some("default")),
+            ("default off,shop on #", "default off", None),
+            ("default off,guest on nopass", "default off,guest on nopass +get", None),
+            ("default on nopass ~* +@all,shop on #", "", None),
+            ("default on nopass +ping", "", None),
+            (CLOSED, "default on ~* +@all", None),
+            ("", CLOSED, None),
+        ] {
+            let [from, to] = [before, after].map(|users| file("version = 1", users).users);
+            assert_eq!(from.opened_by(&to), opened, "{before} -> {after}");
+        }
+    }
+
+    #[test]
+    fn a_confirmation_counts_once_at_every_level() {
+        for level in [Level(1), Level::NEWEST] {
+            let mut catalog = Catalog::found(ClusterId(1), 0, &file("version = 2", CLOSED), &Default::default());
+            catalog.level = level;
+            let refusal =
+                |catalog: &Catalog, text: &str| match Plan::of(catalog, &ShardsConfig::parse(text, "f").unwrap())
+                    .outcome
+                {
+                    CatalogOutcome::Refused { reason, .. } => Some(reason),
+                    _ => None,
+                };
+            let open = file("version = 3", "");
+            let reason = refusal(&catalog, &open.text).unwrap();
+            assert!(reason.contains("show --output") && reason.contains(&Risk::Open.line(3, 2, level)), "{reason}");
+            assert_eq!(catalog.after(&open).is_some(), level < CONFIRMATIONS_FROM, "0.2.0 must decide alike");
+
+            let confirmed = Risk::Open.confirm(&open.text, 3, 2, level).unwrap();
+            assert_eq!(refusal(&catalog, &confirmed), None);
+            let opened = catalog.after(&ShardsConfig::parse(&confirmed, "f").unwrap()).unwrap();
+            let closed = opened.after(&file("version = 4", CLOSED)).unwrap();
+            assert!(refusal(&closed, &confirmed.replace("version = 3", "version = 5")).is_some());
+        }
+    }
+
+    #[test]
+    fn a_proxy_for_redis_servers_needs_the_confirmation_even_if_it_missed_versions() {
+        let file = |head: &str, users: &str| -> RedisConfig {
+            let Ok(ShardsFile::Redis(config)) = ShardsFile::parse(&text(head, SERVERS, users), "f") else {
+                panic!("{head}")
+            };
+            config
+        };
+        let closed = file("version = 4", CLOSED);
+        for (head, follows) in [
+            ("version = 5", false),
+            ("version = 5\nbase = 4", false),
+            ("version = 5\nconfirm_open = 3", false),
+            ("version = 5\nconfirm_open = 5", true),
+            ("version = 7\nconfirm_open = 5", true),
+        ] {
+            assert_eq!(file(head, "").may_follow(&closed).is_ok(), follows, "{head}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_confirmed_in_advance() {
+        for value in ["4", "true"] {
+            let error = ShardsConfig::parse(&text(&format!("version = 3\nconfirm_open = {value}"), NODES, ""), "f");
+            let error = error.unwrap_err().to_string();
+            assert!(error.starts_with("f:2:16: `confirm_open` is the number of the version"), "{error}");
+        }
+    }
+}
