@@ -3,13 +3,23 @@
 #   pontoon secret
 #   pontoon user add shop '~shop:*' --offline
 #   kubectl apply -k .
+#
+# After a later change to the image or to nodes.yaml, also run ./update-nodes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
 resources:
   - nodes.yaml
   - proxies.yaml
+  # To create the cluster from a backup, list restore.yaml instead.
   - init.yaml
+  # Needs the Secret `pontoon-backup`.
+  # - backup.yaml
+
+# Only for trying Pontoon on fewer than three machines: lets nodes share a machine.
+# patches:
+#   - target: {kind: StatefulSet}
+#     patch: '[{"op": "remove", "path": "/spec/template/spec/affinity"}]'
 
 # Where you have pushed the image of packaging/container: add `newName`.
 images:

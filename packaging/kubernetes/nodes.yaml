@@ -18,8 +18,13 @@ metadata:
 spec:
   serviceName: pontoon-nodes
   replicas: 3
-  # No node becomes ready alone, so none waits for another to start. Updates still go one at a time.
+  # No node becomes ready alone, so none may wait for another to start.
   podManagementPolicy: Parallel
+  # A rolling update would delete the highest pod even while another is down. Run ./update-nodes after changing the template.
+  updateStrategy:
+    type: OnDelete
+    # Clears the default of an existing StatefulSet, which the API server rejects together with OnDelete.
+    rollingUpdate: null
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
   template:
@@ -39,11 +44,17 @@ spec:
       volumes:
         - name: files
           secret: {secretName: pontoon, defaultMode: 0440}
+      # A drained pod waits for a free machine. Next to another replica it would stay for good, and one failure would take both.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
+        - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
-          whenUnsatisfiable: DoNotSchedule
-          nodeTaintsPolicy: Honor
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
       containers:
@@ -67,7 +78,7 @@ spec:
             httpGet: {path: /healthz, port: admin}
             timeoutSeconds: 5
             failureThreshold: 6
-          # The next pod restarts only after this one has been caught up for 30 s, which is how long DNS may give
+          # The next pod can be evicted only after this one has been caught up for 30 s, which is how long DNS may give
           # proxies its old address.
           readinessProbe:
             httpGet: {path: /readyz, port: admin}

@@ -1,0 +1,50 @@
+# The continuous backup. Its destination, credentials and flags are the variables in the Secret `pontoon-backup`.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: pontoon-backup
+spec:
+  # A destination takes one backup process at a time.
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: backup}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: backup}
+    spec:
+      # After SIGTERM it stores the last writes.
+      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      # Service links would add variables that begin with PONTOON_, which are read as flags.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: files
+          secret: {secretName: pontoon, defaultMode: 0440}
+        - name: key
+          secret: {secretName: pontoon-backup-key, defaultMode: 0440, optional: true}
+      containers:
+        - name: backup
+          image: pontoon
+          # No probes: the nodes watch the backup, and `pontoon status` reports its problems.
+          args: [backup, --follow]
+          env:
+            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+          envFrom:
+            - secretRef: {name: pontoon-backup}
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: files, mountPath: /etc/pontoon, readOnly: true}
+            - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}

@@ -1,0 +1,49 @@
+# Creates the cluster from a backup, in place of init.yaml. The backup's location and credentials are the variables in the Secret
+# `pontoon-restore`.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: pontoon-restore
+spec:
+  # A restore fails, and changes nothing, until all nodes are running. The retries span about half an hour.
+  backoffLimit: 10
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: restore}
+    spec:
+      # Keeps the logs of failed attempts.
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      # Service links would add variables that begin with PONTOON_, which are read as flags.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: files
+          secret: {secretName: pontoon, defaultMode: 0440}
+        - name: key
+          secret: {secretName: pontoon-backup-key, defaultMode: 0440, optional: true}
+      containers:
+        - name: restore
+          image: pontoon
+          # For an earlier point in time: [restore, --at, "2026-03-01T14:30:00Z"]
+          args: [restore]
+          env:
+            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+          envFrom:
+            - secretRef: {name: pontoon-restore}
+          resources:
+            # It needs memory for one copy of all the data.
+            requests: {cpu: 500m, memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: files, mountPath: /etc/pontoon, readOnly: true}
+            - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
