@@ -16,7 +16,7 @@ resources:
   # Needs the Secret `pontoon-backup`.
   # - backup.yaml
 
-# Only for trying Pontoon on fewer than three machines: lets nodes share a machine.
+# Lets nodes share a machine, only for trying Pontoon on fewer than three. Uncomment it before the first `apply`.
 # patches:
 #   - target: {kind: StatefulSet}
 #     patch: '[{"op": "remove", "path": "/spec/template/spec/affinity"}]'

@@ -55,11 +55,15 @@ spec:
           ports:
             - {name: redis, containerPort: 6379}
             - {name: admin, containerPort: 9379}
-          # It gets clients once it reaches all shards. No readiness probe: one shard without a leader would take all proxies away.
           startupProbe:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2
             failureThreshold: 43200
+          # It stays ready while a shard has no leader. The 40 s outlast the time for which DNS may give all proxies a node's old address.
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin}
+            periodSeconds: 5
+            failureThreshold: 8
           livenessProbe:
             httpGet: {path: /healthz, port: admin}
             timeoutSeconds: 5

@@ -8,6 +8,7 @@
 //!
 //! `verify` and `import` have codes of their own.
 
+mod advice;
 pub mod args;
 mod commands;
 mod dev_fallback;
@@ -40,7 +41,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
     let log = match Log::start(&parsed.logging, parsed.command.log_level()) {
         Ok(log) => log,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "{error:#}");
+            let _ = writeln!(std::io::stderr(), "{}", redact::message(format!("{error:#}"), &command_line));
             return ExitCode::FAILURE;
         }
     };
@@ -50,7 +51,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
         let _ = writeln!(std::io::stderr(), "{notice}");
     }
     let code = dispatch(parsed.command, &log).unwrap_or_else(|error| {
-        log.say(&format!("{error:#}"));
+        log.say(&redact::message(advice::message(&error, parsed.has_default_config), &command_line));
         ExitCode::FAILURE
     });
     log.finish();

@@ -12,7 +12,7 @@ use rustls::ClientConnection;
 use super::tls::TlsClient;
 use super::{Clock, Moment};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::prose::os_reason;
+use crate::protocol::prose::{login_refusal, os_reason};
 use crate::protocol::resp::reply_scan::ReplyScan;
 use crate::protocol::resp::request::write_array;
 
@@ -146,7 +146,7 @@ impl Endpoint {
 /// A server that does not know `AUTH` quotes the password in its error.
 fn without_arguments(mut error: anyhow::Error) -> anyhow::Error {
     if let Some(ErrorReply(text)) = error.downcast_mut() {
-        text.truncate(text.find(", with args").unwrap_or(text.len()));
+        text.truncate(login_refusal(text).len());
     }
     error
 }

@@ -20,6 +20,11 @@ pub fn named(names: impl IntoIterator<Item = impl Display>) -> Option<String> {
     })
 }
 
+/// A Redis server's error reply to `AUTH`, without the password, which a server that does not know the command quotes.
+pub fn login_refusal(reply: &str) -> &str {
+    reply.split_once(", with args beginning with").map_or(reply, |(refusal, _)| refusal)
+}
+
 /// Like `1 slot` and `2 slots`.
 pub fn count_of(count: usize, thing: &str) -> String {
     match (count, thing.strip_suffix('y').filter(|stem| !stem.ends_with('e'))) {

@@ -142,8 +142,8 @@ impl ProxyOptions {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    #[error("cannot listen on {address}: {reason}")]
-    Listen { address: SocketAddr, reason: String },
+    #[error("cannot listen on {address}: {reason}; choose another address with {flag}")]
+    Listen { flag: &'static str, address: SocketAddr, reason: String },
     #[error("cannot watch {file}: {reason}")]
     Watch { file: String, reason: String },
     /// The proxy lacks the credentials that `[access]` requires.
@@ -251,14 +251,22 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         tracing::info!(clients_max, "the file descriptor limit caps the number of clients");
     }
     let listening = listen(options.listen, options.workers.max(1));
-    let (address, listeners) = listening.map_err(|error| refused(options.listen, &error))?;
-    let (memcached_address, mut memcached_listeners) =
-        listen_beside(&options, options.ports.memcached.map(|it| it.listen), ProxyError::MemcachedOverRedis)?;
-    let (beanstalk_address, mut beanstalk_listeners) =
-        listen_beside(&options, options.ports.beanstalk.as_ref().map(|it| it.listen), ProxyError::BeanstalkOverRedis)?;
+    let (address, listeners) = listening.map_err(|error| refused("--listen", options.listen, &error))?;
+    let (memcached_address, mut memcached_listeners) = listen_beside(
+        &options,
+        "--memcached-listen",
+        options.ports.memcached.map(|it| it.listen),
+        ProxyError::MemcachedOverRedis,
+    )?;
+    let (beanstalk_address, mut beanstalk_listeners) = listen_beside(
+        &options,
+        "--beanstalk-listen",
+        options.ports.beanstalk.as_ref().map(|it| it.listen),
+        ProxyError::BeanstalkOverRedis,
+    )?;
     let admin = options.admin_listen.map(|address| {
         let listener = TcpListener::bind(address).and_then(|l| l.set_nonblocking(true).map(|()| l));
-        listener.map_err(|error| refused(address, &error))
+        listener.map_err(|error| refused("--admin-listen", address, &error))
     });
     let admin = admin.transpose()?;
     let admin_address = admin.as_ref().and_then(|l| l.local_addr().ok());
@@ -336,6 +344,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
 /// Binds the port for another protocol, if it is enabled, with one socket per worker.
 fn listen_beside(
     options: &ProxyOptions,
+    flag: &'static str,
     wanted: Option<SocketAddr>,
     over_redis: ProxyError,
 ) -> Result<(Option<SocketAddr>, Vec<TcpListener>), ProxyError> {
@@ -344,7 +353,7 @@ fn listen_beside(
         return Err(over_redis);
     }
     let listening = listen(wanted, options.workers.max(1));
-    listening.map(|(address, listeners)| (Some(address), listeners)).map_err(|error| refused(wanted, &error))
+    listening.map(|(address, listeners)| (Some(address), listeners)).map_err(|error| refused(flag, wanted, &error))
 }
 
 fn lack(credentials: &TlsCredentials) -> Option<ProxyError> {
@@ -481,8 +490,8 @@ fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Pa
     Parameters::with(&values, &["maxclients", "timeout"])
 }
 
-fn refused(address: SocketAddr, error: &std::io::Error) -> ProxyError {
-    ProxyError::Listen { address, reason: os_reason(error) }
+fn refused(flag: &'static str, address: SocketAddr, error: &std::io::Error) -> ProxyError {
+    ProxyError::Listen { flag, address, reason: os_reason(error) }
 }
 
 fn descriptors_max() -> usize {

@@ -13,7 +13,7 @@ use super::plan::access::AccessPlan;
 use super::users::{UsersOverview, UsersPlan};
 use crate::net::concurrently;
 use crate::net::resp_client::{Endpoint, Limits, reason};
-use crate::protocol::prose::{joined, table};
+use crate::protocol::prose::{joined, login_refusal, table};
 use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::write_array;
 use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
@@ -334,7 +334,7 @@ async fn exchange(addr: &HostPort, login: Option<&Login>, questions: [&[&str]; 2
         let written = connection.flush();
         if logs_in {
             let reply = connection.raw_reply()?;
-            ensure!(!is_error(&reply), text_of(&reply));
+            ensure!(!is_error(&reply), login_refusal(&text_of(&reply)).to_owned());
         }
         let first = connection.raw_reply()?;
         ensure!(!refuses_connection(&first), text_of(&first));

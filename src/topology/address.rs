@@ -71,6 +71,8 @@ pub enum InvalidAddress {
     #[error("the host is not a name that can be resolved")]
     Name,
     /// Not a number from 1 to 65535.
+    #[error("an address is `host:port`, without a user name, a password or other settings")]
+    Login,
     #[error("a port is a number from 1 to 65535")]
     Port,
     /// `0.0.0.0` or `[::]`.
@@ -82,6 +84,9 @@ impl FromStr for HostPort {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
+        if text.contains(['@', '=']) {
+            return Err(InvalidAddress::Login);
+        }
         let (host, port) = split(text)?;
         let digits_only = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
         let port = port.parse().ok().filter(|p| digits_only && *p != 0).ok_or(InvalidAddress::Port)?;

@@ -73,6 +73,9 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
 /// Edits the file, preserving its comments. Returns the instruction to follow once it is distributed.
 async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str> {
     let found = read_small(path);
+    if found == FileRead::Missing {
+        bail!("{}: there is no such file; name the cluster's secret with --secret", path.display());
+    }
     let secrets = fingerprints(path, &found)?;
     let FileRead::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
     let known = String::from_utf8_lossy(&decode(&bytes)).into_owned();

@@ -1,6 +1,6 @@
 //! The flags for serving clients, which `proxy` and `dev` share.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 
 use clap::Args;
 
@@ -10,7 +10,8 @@ use super::keys::KeyFlags;
 use super::memcached::MemcachedFlags;
 use crate::cli::args::{listen_address, read_level};
 use crate::protocol::internal::frame::ReadLevel;
-use crate::proxy::ProxyOptions;
+use crate::protocol::prose::os_reason;
+use crate::proxy::{ProxyError, ProxyOptions};
 
 /// A proxy's ports and protocols.
 #[derive(Clone, Debug, Args)]
@@ -35,9 +36,22 @@ pub struct ClientFlags {
 }
 
 impl ClientFlags {
-    /// The addresses to listen on for clients.
-    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        std::iter::once(self.listen).chain(self.memcached.memcached_listen).chain(self.beanstalk.beanstalk_listen)
+    /// Fails if one of the addresses cannot be listened on.
+    pub fn check_addresses(&self) -> Result<(), ProxyError> {
+        let flags = [
+            ("--listen", Some(self.listen)),
+            ("--admin-listen", self.admin_listen),
+            ("--memcached-listen", self.memcached.memcached_listen),
+            ("--beanstalk-listen", self.beanstalk.beanstalk_listen),
+        ];
+        for (flag, address) in flags.into_iter().filter_map(|(flag, address)| Some((flag, address?))) {
+            TcpListener::bind(address).map_err(|error| ProxyError::Listen {
+                flag,
+                address,
+                reason: os_reason(&error),
+            })?;
+        }
+        Ok(())
     }
 
     pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {

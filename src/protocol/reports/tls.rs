@@ -88,7 +88,7 @@ impl TlsReport {
     pub fn lack_for_links(&self, policy: LinkPolicy, who: &str) -> Option<String> {
         let lacks = policy == LinkPolicy::Secret && self.secrets.is_empty();
         lacks.then(|| {
-            format!("`links = \"secret\"` needs a secret, and {who} has none: put shards.secret beside its shards.toml")
+            format!("`links = \"secret\"` needs a secret, and {who} has none: put shards.secret beside its shards.toml, or name it with --secret")
         })
     }
 

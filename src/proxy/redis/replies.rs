@@ -17,6 +17,7 @@ use crate::frontend::routing::request::RequestKey;
 use crate::frontend::stats::metrics::Outcome;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
+use crate::protocol::prose::login_refusal;
 use crate::protocol::resp::reply_scan::{integer, is_error};
 use crate::proxy::raft::LinkError;
 
@@ -193,7 +194,9 @@ impl Frontend<RedisShards> {
     fn take_own_answer(&mut self, key: usize, due: AnswerTo, body: &[u8]) -> Result<(), LinkError> {
         match due {
             AnswerTo::Request(..) | AnswerTo::Alive(_) | AnswerTo::Nothing => return Ok(()),
-            AnswerTo::Auth if is_error(body) => return Err(LinkError::Goodbye(first_line(body))),
+            AnswerTo::Auth if is_error(body) => {
+                return Err(LinkError::Goodbye(login_refusal(&first_line(body)).to_owned()));
+            }
             AnswerTo::Auth => return Ok(()),
             AnswerTo::Hello if is_error(body) => {
                 // Servers without `HELLO` each use their own error text.

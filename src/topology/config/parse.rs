@@ -502,6 +502,10 @@ const fn kind(value: &DeValue<'_>) -> &'static str {
 /// Escapes and truncates a word from the file for an error message.
 pub(super) fn shown(word: &str) -> String {
     const CHARACTERS_MAX: usize = 64;
+    // A URL or a connection string may hold a password.
+    if word.contains(['@', '=']) {
+        return "***".to_owned();
+    }
     let mut shown: String = word.chars().take(CHARACTERS_MAX).flat_map(char::escape_debug).collect();
     if word.chars().nth(CHARACTERS_MAX).is_some() {
         shown.push('…');

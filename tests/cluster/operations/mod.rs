@@ -6,6 +6,7 @@ mod cli;
 mod cores;
 mod dashboard;
 mod dev;
+mod errors;
 mod files;
 mod guarded_edits;
 mod load;

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::{Running, log_in, on_own_machine, package, sh};
+use super::{Running, await_backup, log_in, on_own_machine, package, sh};
 use crate::support::{PATIENCE, await_unready, probe, until};
 
 /// A unit that runs, and what it tells systemd.
@@ -24,7 +24,6 @@ impl Unit {
         let text = text.replace("%i", instance).replace("%H", "machine");
         let all = |key: &'static str| text.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='));
         let one = |key| all(key).next_back().unwrap_or_else(|| panic!("{name} has no {key}"));
-        assert_eq!(one("Type"), "notify");
         let (user, socket) = (one("User"), format!("/run/{name}"));
         let _ = fs::remove_file(&socket);
         let told = UnixDatagram::bind(&socket).unwrap();
@@ -38,7 +37,10 @@ impl Unit {
         command.args(words).env_clear().envs(variables).env("NOTIFY_SOCKET", socket).current_dir("/");
         let id = |flag| sh(&format!("id {flag} {user}")).parse().unwrap();
         let unit = Self { process: Running::start(command.uid(id("-u")).gid(id("-g")).stdout(Stdio::null())), told };
-        unit.await_word("READY=1");
+        if one("Type") != "exec" {
+            assert_eq!(one("Type"), "notify");
+            unit.await_word("READY=1");
+        }
         unit
     }
 
@@ -90,7 +92,8 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         let install = format!("dpkg --install '{}'", package().display());
         sh(&install);
         check_manuals();
-        let units = "pontoon-node@n1.service pontoon-proxy.service pontoon-page.service";
+        assert!(sh("dpkg-query -W -f '${Depends}' pontoon").contains("ca-certificates"));
+        let units = "pontoon-node@n1.service pontoon-proxy.service pontoon-page.service pontoon-backup.service";
         let remarks = sh(&format!("systemd-analyze verify --man=no {units} 2>&1"));
         assert!(!remarks.contains("pontoon"), "{remarks}");
 
@@ -103,6 +106,12 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         let mut client = log_in("127.0.0.1:6379", "shop", &pontoon("user add shop '~shop:*'"));
         redis::cmd("SET").arg("shop:1").arg("kept").exec(&mut client).unwrap();
         assert!(pontoon("status").contains("plain links are refused"));
+
+        let destination = "/var/lib/pontoon-backup/cluster";
+        fs::write("/etc/pontoon/backup.env", format!("PONTOON_BACKUP_URL={destination}\n")).unwrap();
+        let mut backup = Unit::start("pontoon-backup");
+        await_backup(destination);
+        backup.process.terminate();
 
         let _page = Unit::start("pontoon-page");
         let key = fs::read_to_string("/var/lib/pontoon-page/key").unwrap();

@@ -8,9 +8,12 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::{PACKAGING, Running, log_in, on_own_machine, package, sh};
+use super::{PACKAGING, Running, await_backup, log_in, on_own_machine, package, sh};
 use crate::network::Host;
 use crate::support::{await_unready, probe, until, while_counting};
+
+/// Stands in for an object store.
+const DESTINATION: &str = "/var/backups/pontoon";
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
@@ -130,6 +133,9 @@ impl Kubernetes {
         for mount in list(&container["volumeMounts"]) {
             let at = text(&mount["mountPath"]);
             script += &if let Some(volume) = list(&pod["volumes"]).iter().find(|it| it["name"] == mount["name"]) {
+                if volume["secret"]["optional"] == true {
+                    continue;
+                }
                 format!("mount --bind -o ro {} {at}\n", text(&volume["secret"]["secretName"]))
             } else {
                 assert_eq!(owner["spec"]["volumeClaimTemplates"][0]["metadata"]["name"], mount["name"]);
@@ -140,6 +146,10 @@ impl Kubernetes {
         script += &format!("cd /; exec setpriv --reuid {user} --regid {group} --clear-groups --pdeathsig keep \"$@\"");
         let mut command = host.command("unshare");
         command.args(["-m", "sh", "-ec", &script, "sh"]).args(&self.image.1);
+        for source in list(&container["envFrom"]) {
+            let variables = fs::read_to_string(self.dir.join(text(&source["secretRef"]["name"]))).unwrap();
+            command.envs(variables.lines().map(|line| line.split_once('=').unwrap()));
+        }
         for variable in list(&container["env"]) {
             let is_name = variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name";
             command.env(text(&variable["name"]), if is_name { name } else { text(&variable["value"]) });
@@ -148,7 +158,17 @@ impl Kubernetes {
     }
 
     fn start(&self, kind: &str, number: usize) -> Pod {
-        let (owner, host) = (self.object(kind).clone(), Host::new(self.next()));
+        self.start_pod(self.object(kind).clone(), number)
+    }
+
+    /// Starts the workload of an optional manifest, with the backup's location in its Secret.
+    fn start_optional(&self, name: &str) -> Pod {
+        fs::write(self.dir.join(format!("pontoon-{name}")), format!("PONTOON_BACKUP_URL={DESTINATION}")).unwrap();
+        self.start_pod(yaml(&self.dir.join(format!("mine/{name}.yaml"))).remove(0), 0)
+    }
+
+    fn start_pod(&self, owner: Value, number: usize) -> Pod {
+        let host = Host::new(self.next());
         let (name, template) = (format!("{}-{number}", text(&owner["metadata"]["name"])), &owner["spec"]["template"]);
         let names_it = |it: &&Value| {
             let selects = it["spec"]["selector"] == template["metadata"]["labels"];
@@ -230,5 +250,34 @@ fn pods_begin_closed_and_find_each_other_at_new_addresses() {
             if said.contains("drop-old") { Ok(()) } else { Err(said) }
         });
         assert_eq!(k8s.exec(&proxy, "verify").0, Some(0));
+
+        // The cluster is lost with its disks, and the restore Job takes the place of `init`.
+        sh(&format!("install -d -o pontoon {DESTINATION}"));
+        let mut backup = k8s.start_optional("backup");
+        await_backup(DESTINATION);
+        backup.process.terminate();
+        drop((nodes, proxy));
+        sh(&format!("rm -r '{}'/pontoon-[0-9]", dir.display()));
+        let (nodes, proxy): (Vec<Pod>, _) = ((0..count).map(node).collect(), k8s.start("Deployment", 0));
+        for (address, path) in nodes.iter().map(|node| node.probe("readinessProbe")) {
+            await_unready(&address, path, "no cluster yet");
+        }
+        k8s.start_optional("restore").process.wait();
+        nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
+        let mut client = log_in(&proxy.address("redis"), "second", password);
+        assert_eq!(redis::cmd("GET").arg("{a}").query::<u64>(&mut client).unwrap(), counted);
     });
+}
+
+#[test]
+fn kubernetes_itself_never_takes_a_second_node() {
+    let objects = yaml(Path::new(&format!("{PACKAGING}/kubernetes/nodes.yaml")));
+    let spec = |kind: &str| &objects.iter().find(|object| object["kind"] == kind).unwrap()["spec"];
+    let (set, budget) = (spec("StatefulSet"), spec("PodDisruptionBudget"));
+    let labels = &set["template"]["metadata"]["labels"];
+    assert!(set["podManagementPolicy"] == "Parallel" && set["updateStrategy"]["type"] == "OnDelete");
+    assert!(budget["maxUnavailable"] == 1 && budget["selector"]["matchLabels"] == *labels);
+    let apart = &set["template"]["spec"]["affinity"]["podAntiAffinity"];
+    let apart = &apart["requiredDuringSchedulingIgnoredDuringExecution"][0];
+    assert!(apart["topologyKey"] == "kubernetes.io/hostname" && apart["labelSelector"]["matchLabels"] == *labels);
 }

@@ -4,13 +4,14 @@
 
 mod debian;
 mod kubernetes;
+mod update_nodes;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
 use crate::network;
-use crate::support::{Process, program, until};
+use crate::support::{Process, pontoon, printed, program, until};
 
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging");
 
@@ -76,6 +77,14 @@ impl Running {
         self.0.signal("TERM");
         self.wait();
     }
+}
+
+/// Waits until a directory holds a backup that can be restored.
+fn await_backup(destination: &str) {
+    until("a full copy", || {
+        let checked = pontoon().args(["backup", destination, "--check"]).output().unwrap();
+        if checked.status.success() { Ok(()) } else { Err(printed(&checked)) }
+    });
 }
 
 /// Logs in at a proxy, which lets nobody in who does not.

@@ -1,11 +1,11 @@
 //! `pontoon dashboard`: serves the [dashboard](crate::dashboard) over HTTP.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use clap::Args;
 use tokio::net::TcpListener;
 
@@ -19,6 +19,7 @@ use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
 use crate::protocol::prose::os_reason;
 use crate::status::cluster_files::ClusterFiles;
+use crate::topology::password::masked;
 
 /// The exchange timeout is long because a plan preview waits for unresponsive nodes.
 const LIMITS: HttpLimits = HttpLimits { connections_max: 256, exchange_max: Duration::from_secs(60) };
@@ -40,9 +41,12 @@ pub struct DashboardArgs {
 pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
     let poller = ClusterPoller::new(name, args.files.clone())?;
     let listening = TcpListener::bind(args.listen).await;
-    let listener = listening.map_err(|error| anyhow!("cannot listen on {}: {}", args.listen, os_reason(&error)))?;
+    let listener = listening.map_err(|error| {
+        anyhow!("cannot listen on {}: {}; choose another address with --listen", args.listen, os_reason(&error))
+    })?;
     let address = listener.local_addr()?;
     let (key, shown) = match &args.key {
+        Some(path) if is_key(path) => bail!("--key and PONTOON_KEY take the name of a file, not the key itself"),
         // Do not print a persistent key: the output may end up in a widely readable log.
         Some(path) => (crate::dashboard::web::gate::key_of(path)?, format!("KEY, with the key in {}", path.display())),
         None => {
@@ -62,4 +66,10 @@ pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
         () = signals::stop() => {}
     }
     Ok(())
+}
+
+/// Whether the name of a missing file looks like a generated key. It would be printed, and become the name of a new file.
+fn is_key(path: &Path) -> bool {
+    let name = path.to_string_lossy();
+    name.bytes().all(|byte| byte.is_ascii_hexdigit()) && masked(&name) != name && !path.exists()
 }

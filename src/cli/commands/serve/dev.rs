@@ -9,7 +9,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::task::Poll;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, anyhow, bail};
 
 use crate::admin_client::operator::Operator;
 use crate::cli::announce;
@@ -37,9 +37,7 @@ const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
 pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     // Check for the most common failure, a port in use, before creating anything.
-    for address in args.clients.addresses() {
-        drop(TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?);
-    }
+    args.clients.check_addresses()?;
     let (_lock, path) = open(args)?;
     let config = config_file::load(&path)?;
     if args.max_memory_policy.is_some_and(|policy| policy != config.memory.policy) {
@@ -91,12 +89,14 @@ fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
     let config = dir.join(CONFIG_FILE);
     let names = disk.list_dir(dir)?.unwrap_or_default();
     if !names.is_empty() && !names.iter().any(|n| n == LOCK_FILE) {
-        bail!("{}: the directory has other files in it, and is left as it is", dir.display());
+        bail!("{}: the directory has other files in it, and is left as it is; name another with --data", dir.display());
     }
     disk.create_dir(dir)?;
     let lock = disk.lock(&dir.join(LOCK_FILE)).map_err(|error| match error {
-        StorageError::InUse { .. } => StorageError::InUse { path: dir.clone() },
-        error => error,
+        StorageError::InUse { .. } => {
+            anyhow!("{}: in use by another process; a second cluster needs its own --data", dir.display())
+        }
+        error => error.into(),
     })?;
     if !names.iter().any(|n| n == CONFIG_FILE) {
         disk.replace(&config, new_config(args)?.as_bytes())?;

@@ -64,7 +64,8 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
                 .next_multiple_of(BLOCK_BYTES as u64),
             ..LogOptions::default()
         },
-    })?;
+    })
+    .map_err(|error| crate::cli::advice::for_node(error, args, port))?;
     let mut text = format!("node {} listens on {}\n", handle.name, handle.address);
     if let Some(address) = handle.admin_address {
         text += &format!("metrics on http://{address}/metrics\n");

@@ -164,7 +164,12 @@ async fn ask(instance: Endpoint) -> Result<InstanceReport, String> {
         let redis = raw(&["CLUSTER", "MIGRATION", "STATUS", "ALL"])?;
         Ok(InstanceReport { nodes, replication, moves: migrations::moving(&info, &[&valkey, &redis]) })
     };
-    instance.run(query).await.map_err(|error| reason(&error))
+    instance.run(query).await.map_err(|error| match reason(&error) {
+        refusal if ["NOAUTH", "WRONGPASS", "NOPERM"].iter().any(|code| refusal.starts_with(code)) => {
+            format!("{refusal} (log in with --password or PONTOON_REDIS_PASSWORD, and --username)")
+        }
+        other => other,
+    })
 }
 
 #[cfg(test)]
