@@ -96,6 +96,18 @@ groups:
           summary: "Shard {{ $labels.shard }} stops at the next failure"
           page: docs/alerts/one-failure-left.md
 
+      # One node that hears from a healthy backup is enough. Looks back, so that a restart of all nodes does not reset the wait.
+      - alert: backup-fails
+        expr: |
+          min by (cluster) (
+            last_over_time(pontoon_node_backups_failing[2m]) and last_over_time(pontoon_node_backups_continuous[2m]) > 0
+          ) > 0
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: A continuous backup has stopped, lags, fails or cannot be restored
+          page: docs/alerts/backup-fails.md
+
       - alert: slow-answers
         expr: |
           histogram_quantile(0.99,

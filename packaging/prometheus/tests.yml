@@ -280,6 +280,25 @@ tests:
           - { labels: '{alertname="open-to-all", cluster="x"}', value: 1 }
           - { labels: '{alertname="open-to-all", cluster="y"}', value: 1 }
 
+  - name: a backup fails through a restart of all nodes until it is retired, and one node that misses it is no alarm
+    interval: 1m
+    input_series:
+      - { series: 'pontoon_node_backups_continuous{cluster="x", instance="n1"}', values: 1x2 stale 1x4 0x5 }
+      - { series: 'pontoon_node_backups_failing{cluster="x", instance="n1"}', values: 0 1 1 stale 1x4 0x5 }
+      - { series: 'pontoon_node_backups_continuous{cluster="x", instance="new"}', values: 0x14 }
+      - { series: 'pontoon_node_backups_failing{cluster="x", instance="new"}', values: 0x14 }
+      - { series: 'pontoon_node_backups_continuous{cluster="y", instance="m1"}', values: 1x14 }
+      - { series: 'pontoon_node_backups_failing{cluster="y", instance="m1"}', values: 1x14 }
+      - { series: 'pontoon_node_backups_continuous{cluster="y", instance="m2"}', values: 1x14 }
+      - { series: 'pontoon_node_backups_failing{cluster="y", instance="m2"}', values: 0x14 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m }
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="backup-fails", cluster="x"}', value: 1 }
+      - { expr: *firing, eval_time: 10m }
+
   - name: moves are stalled while none of a shard's slots moves, regardless of leader changes and other moves
     interval: 30s
     input_series:

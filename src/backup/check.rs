@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::manifest::{Manifest, TimeSpan};
 use super::objects::MANIFESTS;
 use super::replay::Replay;
-use super::{BackupError, Store};
+use super::{Archive, BackupError};
 use crate::keyspace::RestoredSlot;
 use crate::topology::ClusterId;
 
@@ -20,29 +20,32 @@ pub struct BackupCheck {
     pub keys: Option<u64>,
     /// A description of the damage, by object name.
     pub damaged: BTreeMap<String, String>,
+    /// Damage that the backup has already found, and repaired with a later full copy. It explains gaps, and needs no action.
+    pub lost: BTreeMap<String, String>,
 }
 
-pub fn check(store: &Store) -> Result<BackupCheck, BackupError> {
+pub fn check(archive: &Archive) -> Result<BackupCheck, BackupError> {
     loop {
-        let manifest = Manifest::read(store)?;
-        let found = check_by(store, &manifest)?;
+        let manifest = Manifest::read(archive)?;
+        let found = check_by(archive, &manifest)?;
         // A continuous backup may have removed old objects meanwhile. If so, check again.
-        let first = |manifest: &Manifest| manifest.times().first().map(|span| span.from_ms);
-        if found.damaged.is_empty() || first(&Manifest::read(store)?) == first(&manifest) {
+        let first = |manifest: &Manifest| manifest.spans.first().map(|span| span.segments().start);
+        if found.damaged.is_empty() || first(&Manifest::read(archive)?) == first(&manifest) {
             return Ok(found);
         }
     }
 }
 
-fn check_by(store: &Store, manifest: &Manifest) -> Result<BackupCheck, BackupError> {
-    let mut found = BackupCheck { cluster: manifest.cluster, spans: Vec::new(), keys: None, damaged: BTreeMap::new() };
+fn check_by(archive: &Archive, manifest: &Manifest) -> Result<BackupCheck, BackupError> {
+    let (spans, keys, damaged, lost) = Default::default();
+    let mut found = BackupCheck { cluster: manifest.cluster, spans, keys, damaged, lost };
     let mut unread = manifest.objects();
     let last_ms = manifest.spans.last().map(|span| span.until_ms);
     for span in manifest.spans.iter().rev() {
         // Replay each full copy up to the next intact one.
         let mut until_ms = span.until_ms;
         for copy in span.copies.iter().rev() {
-            let mut replay = Replay::new(store, manifest, span, copy);
+            let mut replay = Replay::new(archive, manifest, span, copy);
             let reached_ms = match replay.run(until_ms) {
                 Ok(restored) => {
                     let keys = || restored.slots.iter().map(RestoredSlot::keys).sum();
@@ -60,7 +63,11 @@ fn check_by(store: &Store, manifest: &Manifest) -> Result<BackupCheck, BackupErr
     }
     // Verify the remaining objects too: a replay stops at the first damage, and reads no segment after its last checkpoint.
     for name in unread.into_iter().chain(MANIFESTS.map(str::to_owned)) {
-        store.read(&name).map(drop).or_else(|error| found.note(error))?;
+        archive.read(&name).map(drop).or_else(|error| found.note(error))?;
+    }
+    if found.keys.is_some() {
+        let known = manifest.lost.objects(manifest);
+        (found.lost, found.damaged) = found.damaged.into_iter().partition(|(name, _)| known.contains(name));
     }
     Ok(found)
 }

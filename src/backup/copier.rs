@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
 use super::manifest::StoredState;
-use super::{BackupError, Store, objects};
+use super::{Archive, BackupError, objects};
 use crate::admin_client::operator::Target;
 use crate::net::Entropy;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
@@ -21,7 +22,7 @@ const TRIES_MAX: u32 = 50;
 /// The task that takes one full copy.
 pub struct Copier {
     pub cluster: ReadCluster,
-    pub store: Store,
+    pub archive: Archive,
     pub first_segment: u64,
     pub bytes_per_second: u64,
 }
@@ -91,7 +92,8 @@ impl Copier {
             return Err(UNEXPECTED.to_owned().into());
         };
         let mut state = StoredState { index, parts: 0, bytes: 0, taken: Entropy::system().next() as u32 };
-        let mut part = Vec::new();
+        // One part is compressed and stored while the next is read.
+        let (mut part, mut storing) = (Vec::new(), JoinSet::new());
         loop {
             let asked = self.cluster.clock.now();
             let BackupAnswer::Piece { bytes } = link.ask(BackupRequest::Next).await? else {
@@ -101,11 +103,13 @@ impl Copier {
             state.bytes += bytes.len() as u64;
             if part.len() >= PART_BYTES || bytes.is_empty() && !part.is_empty() {
                 let name = objects::part_name(self.first_segment, shard, state.parts, state.taken);
-                let part = std::mem::take(&mut part);
-                self.store.run(move |store| store.write(&name, &part)).await.map_err(NotTaken::Store)?;
+                let (archive, part) = (self.archive.clone(), std::mem::take(&mut part));
+                stored(&mut storing).await?;
+                storing.spawn(async move { archive.run(move |archive| archive.write(&name, &part)).await });
                 state.parts += 1;
             }
             if bytes.is_empty() {
+                stored(&mut storing).await?;
                 tracing::debug!(%shard, node = %target.node, %index, bytes = state.bytes, "snapshot stored");
                 return Ok((state, newest_target));
             }
@@ -113,4 +117,10 @@ impl Copier {
             sleep(due.saturating_sub(self.cluster.clock.now().since(asked))).await;
         }
     }
+}
+
+/// Waits for the part that is being stored, if there is one.
+async fn stored(storing: &mut JoinSet<Result<(), BackupError>>) -> Result<(), NotTaken> {
+    let joined = storing.join_next().await.unwrap_or(Ok(Ok(())));
+    joined.unwrap_or_else(|error| Err(BackupError::Unavailable(error.to_string()))).map_err(NotTaken::Store)
 }

@@ -25,13 +25,25 @@ pub struct ReadCluster {
     pub operator: Operator,
     pub file: Arc<ShardsConfig>,
     /// The newest known catalog.
-    pub catalog: watch::Receiver<Arc<Catalog>>,
+    pub catalog: watch::Sender<Arc<Catalog>>,
     pub clock: Clock,
 }
 
 impl ReadCluster {
     pub fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalog.borrow())
+    }
+
+    /// Adopts the newest catalog that these nodes have, with its access policy.
+    pub async fn refresh(&self, nodes: &[Target]) {
+        for answer in self.operator.ask_all_within(nodes, &ControlRequest::Catalog, PATIENCE).await {
+            if let Ok(ControlReply::Catalog(Some(catalog))) = answer
+                && catalog.revision > self.catalog().revision
+            {
+                self.operator.keyring.follow(&catalog);
+                self.catalog.send_replace(catalog.into());
+            }
+        }
     }
 
     pub fn nodes(&self) -> Vec<Target> {

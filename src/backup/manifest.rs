@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Checkpoint;
+use super::losses::Losses;
 use super::objects::{self, MANIFESTS};
-use super::{BackupError, Store};
+use super::{Archive, BackupError};
 use crate::protocol::internal::backup::EntryId;
 use crate::topology::{ClusterId, LogIndex, ShardId, Spread};
 
@@ -29,6 +30,14 @@ pub struct Manifest {
     pub(super) spans: Vec<BackupSpan>,
     /// Where the last span continues, or `None` if it has ended.
     pub(super) ends: Option<LogEnds>,
+    /// The accepted `shards.toml`, when this was written. Release 0.2.0 did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<String>,
+    #[serde(default, skip_serializing_if = "Losses::is_empty")]
+    pub(super) lost: Losses,
+    /// No object is removed before this time. Those of a lost manifest are kept that long, in case the operator recovers it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) orphans_until_ms: Option<u64>,
 }
 
 /// A time range in which no log entry is missing.
@@ -85,6 +94,13 @@ pub struct TimeSpan {
     pub until_ms: u64,
 }
 
+impl BackupSpan {
+    /// The numbers of its segments.
+    pub fn segments(&self) -> std::ops::Range<u64> {
+        self.copies.first().map_or(self.end_segment, |copy| copy.first_segment)..self.end_segment
+    }
+}
+
 impl FullCopy {
     /// The earliest point in time that can be restored from this copy.
     pub const fn first_ms(&self) -> u64 {
@@ -97,51 +113,78 @@ impl FullCopy {
         parts.map(move |(part, taken)| objects::part_name(self.first_segment, shard, part, taken))
     }
 
+    pub fn all_parts(&self) -> impl Iterator<Item = String> {
+        self.states.keys().flat_map(|shard| self.parts(*shard))
+    }
+
     pub fn bytes(&self) -> u64 {
         self.states.values().map(|state| state.bytes).sum()
     }
 }
 
 impl Manifest {
+    /// The manifest of a backup without objects.
+    pub(super) fn new(backup: u64, cluster: ClusterId, seed: u64, spread: Spread) -> Self {
+        let (writers, spans, ends, config, lost, orphans_until_ms) = Default::default();
+        Self { backup, cluster, seed, spread, writers, next_segment: 0, spans, ends, config, lost, orphans_until_ms }
+    }
+
     /// Reads the manifest of an existing backup.
-    pub fn read(store: &Store) -> Result<Self, BackupError> {
-        Self::find(store)?.ok_or_else(|| BackupError::Refused("there is no backup".to_owned()))
+    pub fn read(archive: &Archive) -> Result<Self, BackupError> {
+        Self::find(archive)?.ok_or_else(|| BackupError::Refused("there is no backup".to_owned()))
     }
 
     /// Returns `None` if the store holds no backup objects at all.
-    pub(super) fn find(store: &Store) -> Result<Option<Self>, BackupError> {
-        let damage = match Self::named(store, MANIFESTS[0]) {
+    pub(super) fn find(archive: &Archive) -> Result<Option<Self>, BackupError> {
+        let damage = match Self::named(archive, MANIFESTS[0]) {
             Ok(Some(manifest)) => return Ok(Some(manifest)),
             Ok(None) => None,
             Err(damage @ BackupError::Damaged { .. }) => Some(damage),
             Err(other) => return Err(other),
         };
-        match (Self::named(store, MANIFESTS[1])?, damage) {
+        match (Self::named(archive, MANIFESTS[1])?, damage) {
             (Some(manifest), _) => Ok(Some(manifest)),
             (None, Some(damage)) => Err(damage),
-            (None, None) if store.list()?.iter().any(|name| objects::is_data(name)) => {
+            (None, None) if archive.store().list()?.iter().any(|name| objects::is_data(name)) => {
                 Err(BackupError::damaged(MANIFESTS[0], "it is missing, although other backup objects exist"))
             }
             (None, None) => Ok(None),
         }
     }
 
-    fn named(store: &Store, name: &str) -> Result<Option<Self>, BackupError> {
+    fn named(archive: &Archive, name: &str) -> Result<Option<Self>, BackupError> {
         let parse = |json: Vec<u8>| serde_json::from_slice(&json).map_err(|error| BackupError::damaged(name, error));
-        store.find(name)?.map(parse).transpose()
+        archive.find(name)?.map(parse).transpose()
     }
 
     /// Writes both copies. The one that is read first is written last, so a crash in between leaves the backup unchanged.
-    pub(super) fn write(&self, store: &Store) -> Result<(), BackupError> {
+    pub(super) fn write(&self, archive: &Archive) -> Result<(), BackupError> {
         let json = serde_json::to_vec(self).expect("numbers are JSON");
-        MANIFESTS.iter().rev().try_for_each(|name| store.write(name, &json))
+        MANIFESTS.iter().rev().try_for_each(|name| archive.write(name, &json))
     }
 
-    /// The restorable time ranges, assuming that no object is damaged.
+    /// The restorable time ranges, assuming that all damage is known.
     pub fn times(&self) -> Vec<TimeSpan> {
-        let of =
-            |span: &BackupSpan| Some(TimeSpan { from_ms: span.copies.first()?.first_ms(), until_ms: span.until_ms });
-        self.spans.iter().filter_map(of).collect()
+        let mut times: Vec<TimeSpan> = Vec::new();
+        for span in &self.spans {
+            for reach in span.copies.iter().filter_map(|copy| self.lost.reach(span, copy)) {
+                match times.last_mut() {
+                    Some(last) if reach.from_ms <= last.until_ms => last.until_ms = last.until_ms.max(reach.until_ms),
+                    _ => times.push(reach),
+                }
+            }
+        }
+        times
+    }
+
+    /// The span that new segments are added to, once it has a full copy.
+    pub(super) fn open_span(&self) -> Option<&BackupSpan> {
+        self.spans.last().filter(|_| self.ends.is_some())
+    }
+
+    /// Whether new segments extend what can be restored.
+    pub(super) fn is_current(&self) -> bool {
+        self.open_span().is_some_and(|span| span.copies.iter().any(|copy| self.lost.spares(copy)))
     }
 
     pub(super) fn writer(&self) -> Option<u32> {
@@ -157,9 +200,8 @@ impl Manifest {
     pub(super) fn objects(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for span in &self.spans {
-            let first = span.copies.first().map_or(span.end_segment, |copy| copy.first_segment);
-            names.extend((first..span.end_segment).map(|number| self.segment_name(number)));
-            names.extend(span.copies.iter().flat_map(|copy| copy.states.keys().flat_map(|shard| copy.parts(*shard))));
+            names.extend(span.segments().map(|number| self.segment_name(number)));
+            names.extend(span.copies.iter().flat_map(FullCopy::all_parts));
         }
         names
     }
@@ -169,17 +211,19 @@ impl Manifest {
         let over = self.spans.iter().take_while(|span| span.until_ms < from_ms).count();
         self.spans.drain(..over.min(self.spans.len().saturating_sub(1)));
         let Some(BackupSpan { copies, .. }) = self.spans.first_mut() else { return };
-        copies.drain(..copies.iter().rposition(|copy| copy.first_ms() <= from_ms).unwrap_or(0));
+        let is_enough = |copy: &FullCopy| copy.first_ms() <= from_ms && !self.lost.has(copy);
+        copies.drain(..copies.iter().rposition(is_enough).unwrap_or(0));
         let first = copies.first().map_or(0, |copy| copy.first_segment);
         self.writers.drain(..self.writers.iter().rposition(|(from, _)| *from <= first).unwrap_or(0));
     }
 
-    /// Deletes the objects that the manifest does not name: expired ones, and those left by a crash.
-    pub(super) fn remove_others(&self, store: &Store, found: &[String]) -> Result<(), BackupError> {
+    /// Those of these objects that can be removed: expired ones, and those left by a crash.
+    pub(super) fn others(&self, mut found: Vec<String>, now_ms: u64) -> Vec<String> {
+        if found.is_empty() || self.orphans_until_ms.is_some_and(|until_ms| now_ms < until_ms) {
+            return Vec::new();
+        }
         let named = self.objects();
+        found.retain(|name| objects::is_data(name) && !named.contains(name));
         found
-            .iter()
-            .filter(|name| objects::is_data(name) && !named.contains(*name))
-            .try_for_each(|name| store.remove(name))
     }
 }

@@ -11,14 +11,18 @@
 //! Invariants: only the manifest is ever overwritten; it names only objects that are stored; no object that it names is removed. So a crash
 //! at any point leaves a restorable backup.
 //!
-//! Deliberately absent: compression and encryption, which stores and file systems provide, and any knowledge of data types or commands.
+//! Deliberately absent: any knowledge of data types or commands.
 
+mod archive;
 mod births;
 pub mod check;
 mod checkpoints;
 mod copier;
 mod dependencies;
+mod framing;
+mod key;
 mod link;
+mod losses;
 mod manifest;
 mod objects;
 mod recorder;
@@ -30,8 +34,10 @@ mod tail;
 mod tests;
 pub mod times;
 
+pub use archive::Archive;
 pub use births::send_snapshot;
 pub use check::{BackupCheck, check};
+pub use key::BackupKey;
 pub use manifest::{Manifest, TimeSpan};
 pub use recorder::{BackupOptions, Recorded, record};
 pub use replay::{RestoredCluster, restore};

@@ -11,7 +11,7 @@ use super::checkpoints::Checkpoint;
 use super::dependencies::{Dependencies, ShardProgress};
 use super::manifest::{BackupSpan, FullCopy, Manifest};
 use super::segment::{self, EntryRun};
-use super::{BackupError, Store};
+use super::{Archive, BackupError};
 use crate::consensus::BIRTH_INDEX;
 use crate::keyspace::{Entry, EntryError, Keyspace, Loader, RestoredSlot, level_of, unpack};
 use crate::protocol::wire::Wire;
@@ -30,13 +30,17 @@ pub struct RestoredCluster {
 ///
 /// # Errors
 /// The backup does not cover that time, or a required object is damaged.
-pub fn restore(store: &Store, manifest: &Manifest, at_ms: Option<u64>) -> Result<RestoredCluster, BackupError> {
+pub fn restore(archive: &Archive, manifest: &Manifest, at_ms: Option<u64>) -> Result<RestoredCluster, BackupError> {
     let mut failed = None;
     for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
         let moment_ms = at_ms.unwrap_or(span.until_ms);
-        for copy in span.copies.iter().rev().filter(|copy| (copy.first_ms()..=span.until_ms).contains(&moment_ms)) {
-            failed.iter().for_each(|error| tracing::warn!("trying an older full copy: {error}"));
-            match Replay::new(store, manifest, span, copy).run(moment_ms) {
+        let covers = |copy: &&FullCopy| (copy.first_ms()..=span.until_ms).contains(&moment_ms);
+        let mut copies = Vec::from_iter(span.copies.iter().rev().filter(covers));
+        // A copy that was found lost may have been put back, so it is still tried, but last.
+        copies.sort_by_key(|copy| manifest.lost.has(copy));
+        for copy in copies {
+            failed.iter().for_each(|error| tracing::warn!("trying another full copy: {error}"));
+            match Replay::new(archive, manifest, span, copy).run(moment_ms) {
                 Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
                 restored => return restored,
             }
@@ -54,7 +58,7 @@ struct Replayed {
 }
 
 pub struct Replay<'a> {
-    store: &'a Store,
+    archive: &'a Archive,
     manifest: &'a Manifest,
     span: &'a BackupSpan,
     copy: &'a FullCopy,
@@ -68,9 +72,9 @@ pub struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    pub fn new(store: &'a Store, manifest: &'a Manifest, span: &'a BackupSpan, copy: &'a FullCopy) -> Self {
+    pub fn new(archive: &'a Archive, manifest: &'a Manifest, span: &'a BackupSpan, copy: &'a FullCopy) -> Self {
         let (shards, dependencies, read) = Default::default();
-        Self { store, manifest, span, copy, shards, dependencies, read, reached_ms: 0, reply: Vec::new() }
+        Self { archive, manifest, span, copy, shards, dependencies, read, reached_ms: 0, reply: Vec::new() }
     }
 
     pub fn run(&mut self, at_ms: u64) -> Result<RestoredCluster, BackupError> {
@@ -188,7 +192,7 @@ impl<'a> Replay<'a> {
     }
 
     fn read(&mut self, name: String) -> Result<Vec<u8>, BackupError> {
-        let bytes = self.store.read(&name);
+        let bytes = self.archive.read(&name);
         self.read.push(name);
         bytes
     }

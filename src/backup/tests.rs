@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::checkpoints::Checkpoint;
+use super::losses::Losses;
 use super::manifest::{BackupSpan, FullCopy, StoredState};
 use super::segment::{self, EntryRun, SegmentHead};
 use super::*;
@@ -40,7 +41,7 @@ struct World {
     now_ms: u64,
     shards: BTreeMap<ShardId, Shard>,
     machine: SimulatedDisk,
-    store: Store,
+    archive: Archive,
     manifest: Manifest,
 }
 
@@ -68,12 +69,11 @@ impl World {
             shards
                 .insert(id, Shard { keyspace, ahead_ms, last: BIRTH_INDEX, stored: BIRTH_INDEX, entries: Vec::new() });
         }
-        let (machine, writers, spans) = (SimulatedDisk::new(1), vec![(0, 1)], Vec::new());
+        let machine = SimulatedDisk::new(1);
         let store = Store::directory(machine.disk(), Path::new("/backup"));
         store.claim().unwrap();
-        let (cluster, spread) = (ClusterId(1), Spread::DEFAULT);
-        let manifest = Manifest { backup: 1, cluster, seed: SEED, spread, writers, next_segment: 0, spans, ends: None };
-        Self { now_ms: BEGIN_MS, shards, machine, store, manifest }
+        let manifest = Manifest { writers: vec![(0, 1)], ..Manifest::new(1, ClusterId(1), SEED, Spread::DEFAULT) };
+        Self { now_ms: BEGIN_MS, shards, machine, archive: Archive::new(store, None), manifest }
     }
 
     fn log<'a>(&mut self, shard: ShardId, entry: impl FnOnce(LogTime) -> Entry<'a>) {
@@ -168,7 +168,7 @@ impl World {
         let take = |world: &Self, id| {
             let shard = &world.shards[&id];
             let bytes = Vec::from_iter(shard.keyspace.freeze().pieces(1 << 20).flatten());
-            world.store.write(&objects::part_name(first_segment, id, 0, 1), &bytes)?;
+            world.archive.write(&objects::part_name(first_segment, id, 0, 1), &bytes)?;
             Ok::<_, BackupError>((id, StoredState { index: shard.last, parts: 1, bytes: bytes.len() as u64, taken: 1 }))
         };
         let first = take(self, B)?;
@@ -189,16 +189,16 @@ impl World {
             shard.stored = shard.last;
         }
         let bytes = segment::encode(&SegmentHead { written_ms: self.now_ms, sealed }, &runs);
-        self.store.write(&self.manifest.segment_name(self.manifest.next_segment), &bytes)?;
+        self.archive.write(&self.manifest.segment_name(self.manifest.next_segment), &bytes)?;
         self.manifest.next_segment += 1;
         let span = &mut self.manifest.spans[0];
         (span.until_ms, span.end_segment) = (self.now_ms, self.manifest.next_segment);
-        self.manifest.write(&self.store)
+        self.manifest.write(&self.archive)
     }
 
     /// All slots in one shard, as if it were that moment.
     fn restored(&self, at_ms: Option<u64>) -> Result<Keyspace, BackupError> {
-        let restored = restore(&self.store, &Manifest::read(&self.store)?, at_ms)?;
+        let restored = restore(&self.archive, &Manifest::read(&self.archive)?, at_ms)?;
         let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
         Ok(Keyspace::of_slots(SEED, slots, LogTime(restored.at_ms)))
     }
@@ -269,7 +269,7 @@ fn a_check_names_each_damaged_object_and_the_moments_that_are_left() {
     ] {
         let path = Path::new("/backup").join(&name);
         world.machine.flip(&path, 30, 4);
-        let found = check(&world.store).unwrap();
+        let found = check(&world.archive).unwrap();
         assert_eq!(Vec::from_iter(found.damaged.keys()), [&name]);
         assert_eq!(Vec::from_iter(found.spans.iter().map(|span| (span.from_ms, span.until_ms))), left, "{name}");
         assert_eq!(world.restored(None).is_ok(), found.keys == Some(3), "{name}");
@@ -278,11 +278,56 @@ fn a_check_names_each_damaged_object_and_the_moments_that_are_left() {
     world.manifest.keep_from(second - 1);
     assert_eq!(world.manifest.times()[0].from_ms, first);
     world.manifest.keep_from(u64::MAX);
-    world.manifest.write(&world.store).unwrap();
-    world.manifest.remove_others(&world.store, &world.store.list().unwrap()).unwrap();
-    assert_eq!(world.store.list().unwrap().iter().filter(|name| objects::is_data(name)).count(), 4);
-    let found = check(&world.store).unwrap();
+    world.manifest.write(&world.archive).unwrap();
+    let (store, orphans_until_ms) = (world.archive.store(), Some(1));
+    assert!(Manifest { orphans_until_ms, ..world.manifest.clone() }.others(store.list().unwrap(), 0).is_empty());
+    world.manifest.others(store.list().unwrap(), 0).iter().for_each(|name| store.remove(name).unwrap());
+    assert_eq!(store.list().unwrap().iter().filter(|name| objects::is_data(name)).count(), 4);
+    let found = check(&world.archive).unwrap();
     assert_eq!((found.spans, found.damaged.len()), (vec![TimeSpan { from_ms: second, until_ms: ends[4] }], 0));
+}
+
+#[test]
+fn the_manifest_a_check_and_a_restore_agree_on_what_is_left_after_any_two_losses() {
+    let mut world = World::with_accounts([0; 3]);
+    for number in 0..4 {
+        world.write(B, "INCR y");
+        if number % 2 == 0 { world.copy(|_| ()) } else { world.segment() }.unwrap();
+    }
+    world.manifest.ends = Some(Default::default());
+    let names = Vec::from_iter(world.manifest.objects().into_iter().filter(|name| !name.contains("-2-")));
+    assert_eq!(names.len(), 6);
+    for lost in (0..names.len()).flat_map(|one| (0..=one).map(move |other| [one, other])) {
+        let mut lost = Vec::from_iter(lost.map(|at| &names[at]));
+        lost.dedup();
+        let flip =
+            |world: &World| lost.iter().for_each(|name| world.machine.flip(&Path::new("/backup").join(name), 30, 4));
+        flip(&world);
+        world.manifest.lost =
+            Losses::of(&world.archive, &world.manifest, |name| lost.iter().any(|it| *it == name)).unwrap();
+        world.manifest.write(&world.archive).unwrap();
+        let (found, is_current) = (check(&world.archive).unwrap(), world.manifest.is_current());
+        assert_eq!(found.spans, world.manifest.times(), "{lost:?}");
+        assert_eq!(restore(&world.archive, &world.manifest, None).is_ok(), is_current, "{lost:?}");
+        assert_eq!(Vec::from_iter(if is_current { found.lost.keys() } else { found.damaged.keys() }).len(), lost.len());
+        flip(&world);
+    }
+
+    // Expiry keeps the older copy for as long as the newer one cannot replace it.
+    let newer = objects::part_name(2, A, 0, 1);
+    world.manifest.lost = Losses::of(&world.archive, &world.manifest, |name| name == newer).unwrap();
+    world.manifest.keep_from(u64::MAX);
+    assert!(world.manifest.is_current());
+}
+
+#[test]
+fn a_cluster_that_may_be_rolled_back_gets_the_old_format() {
+    let world = World::new([0; 3]);
+    for (level, head) in [(Level(1), "pontoon backup 1\n"), (Level(2), "pontoon backup 2\n")] {
+        world.archive.at_level(level).write("a", b"content").unwrap();
+        assert!(world.archive.store().get("a").unwrap().unwrap().starts_with(head.as_bytes()));
+        assert_eq!(world.archive.read("a").unwrap(), b"content");
+    }
 }
 
 #[test]

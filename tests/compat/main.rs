@@ -158,6 +158,50 @@ fn a_second_sample_of_format_2_opens_and_gives_its_own_answers() {
     opens_and_answers(&sample, &expected);
 }
 
+#[test]
+fn samples_of_backup_format_2_restore() {
+    let (sample, _ports) = (here().join("backup-2"), lock_ports());
+    let expected: Vec<Json> = serde_json::from_slice(&std::fs::read(sample.join("expected.json")).unwrap()).unwrap();
+    for backup in [&["plain"][..], &["encrypted", "--key-file", "backup.key"]] {
+        let dir = unpack(&sample, &[]);
+        let run = |command: &[&str]| succeed(dir.path(), &[command, backup].concat());
+        std::fs::write(dir.path().join("shards.toml"), run(&["backup", "--print-config"])).unwrap();
+        let empty = Revived::start(dir.path());
+        run(&["restore"]);
+        answers_are_as_written(&mut empty.connect(), &expected);
+    }
+}
+
+#[test]
+fn a_backup_of_format_1_is_continued_and_compressed_only_after_the_upgrade() {
+    let (dir, _ports) = (unpack(&here().join("2"), &[]), lock_ports());
+    let run = |args: &[&str]| succeed(dir.path(), args);
+    let first_ms = || {
+        let found: Json = serde_json::from_str(&run(&["backup", "backup", "--check", "--json"])).unwrap();
+        found["spans"][0]["from_ms"].as_u64().unwrap()
+    };
+    let (before, cluster) = (first_ms(), Revived::start(dir.path()));
+    redis::cmd("DBSIZE").exec(&mut cluster.connect()).unwrap();
+    let continue_in = |format: &str| {
+        run(&["backup", "backup", "--keep", "36500d"]);
+        assert!(std::fs::read(dir.path().join("backup/manifest")).unwrap().starts_with(format.as_bytes()));
+    };
+    continue_in("pontoon backup 1\n");
+    until("the upgrade is finished", || {
+        let output = pontoon().args(["upgrade", "--finish"]).current_dir(&dir).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+    });
+    continue_in("pontoon backup 2\n");
+    assert_eq!(first_ms(), before);
+}
+
+/// Runs a command in this directory, and returns its output.
+fn succeed(dir: &Path, args: &[&str]) -> String {
+    let output = pontoon().args(args).current_dir(dir).output().unwrap();
+    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
 /// These parts of a sample's data in a new directory; none: all.
 fn unpack(sample: &Path, parts: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();

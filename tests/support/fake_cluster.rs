@@ -182,6 +182,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         file_trouble: None,
         leaders: Default::default(),
         proxies: Vec::new(),
+        backups: Vec::new(),
         release: Release::own(),
         up_ms: 0,
     }

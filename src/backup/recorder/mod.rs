@@ -2,7 +2,10 @@
 //!
 //! After any failure it restarts from the manifest, just as a killed process would, so there is only one recovery path.
 
+mod expiry;
 mod recording;
+mod reporter;
+mod scrubber;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,19 +16,20 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use self::recording::{SpanEnd, SpanRecording};
-use super::link::{PATIENCE, ReadCluster};
+use self::reporter::Reporter;
+use self::scrubber::Scrubber;
+use super::link::ReadCluster;
+use super::losses::Losses;
 use super::manifest::{Manifest, TimeSpan};
-use super::{BackupError, Store};
+use super::{Archive, BackupError, objects};
 use crate::admin_client::operator::Operator;
 use crate::net::{Clock, Entropy};
-use crate::protocol::internal::backup::{BACKUPS_FROM, BackupProgress};
-use crate::protocol::internal::control::{ControlReply, ControlRequest};
-use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
+use crate::protocol::internal::backup::BACKUPS_FROM;
+use crate::protocol::reports::backups::BackupState;
+use crate::topology::{Catalog, ClusterId, ShardsConfig};
 
 /// The polling interval for the catalog.
 const CATALOG_PAUSE: Duration = Duration::from_millis(500);
-/// The maximum interval between progress reports to the nodes.
-const TELL_PAUSE: Duration = Duration::from_secs(1);
 /// The delay before a continuous backup restarts after a failure.
 const TROUBLE_PAUSE: Duration = Duration::from_secs(2);
 /// The maximum clock skew. Backups are timestamped by the local clock, so a wrong one would remove what `--keep` should retain, and
@@ -42,6 +46,8 @@ pub struct BackupOptions {
     pub every: Duration,
     /// The maximum interval between full copies.
     pub full_every: Duration,
+    /// The maximum interval between two checks of all objects.
+    pub check_every: Duration,
     /// The minimum retention period.
     pub keep: Duration,
     /// The rate limit for reading snapshots.
@@ -61,7 +67,7 @@ pub struct Recorded {
 
 /// The state that one process keeps across all its spans.
 struct Recorder {
-    store: Store,
+    archive: Archive,
     cluster: ReadCluster,
     options: BackupOptions,
     /// The writer IDs that the manifest may have unless another process took over. A takeover that reported failure may still have
@@ -69,17 +75,20 @@ struct Recorder {
     writers: Vec<u32>,
     /// The objects that existed at takeover. Those left by a crash are removed once it is certain that no other process is writing.
     found: Vec<String>,
-    /// The progress to report to the nodes.
-    progress: watch::Sender<Option<BackupProgress>>,
+    reporter: Reporter,
+    /// The stored manifest, for the scrubber.
+    committed: watch::Sender<Arc<Manifest>>,
+    /// What the scrubber has found.
+    losses: watch::Sender<Losses>,
     stop: CancellationToken,
 }
 
-/// Starts or resumes a backup of this catalog's cluster, and runs until it is complete or stopped.
+/// Starts or resumes a backup of this catalog's cluster, and runs until it is complete or stopped. The cluster knows it as `destination`.
 ///
 /// # Errors
 /// The backup cannot start, a one-off backup cannot continue, or another process has taken over the store.
 pub async fn record(
-    store: Store,
+    (archive, destination): (Archive, String),
     operator: Operator,
     (file, catalog): (ShardsConfig, Catalog),
     options: BackupOptions,
@@ -92,28 +101,50 @@ pub async fn record(
         )));
     }
     let operator = Operator { cluster: Some(catalog.cluster), ..operator };
-    let (heard, catalog) = watch::channel(Arc::new(catalog));
+    let empty = Manifest::new(0, catalog.cluster, catalog.seed, catalog.spread);
+    let catalog = watch::Sender::new(Arc::new(catalog));
     let cluster = ReadCluster { operator, file: Arc::new(file), catalog, clock: Clock::system() };
-    let (progress, told) = watch::channel(None);
     let mut tasks = JoinSet::new();
-    tasks.spawn(follow_catalog(cluster.clone(), heard));
-    tasks.spawn(report_progress(cluster.clone(), told));
-    let mut recorder = Recorder { store, cluster, options, writers: Vec::new(), found: Vec::new(), progress, stop };
-    let mut manifest = recorder.take_over().await?;
+    tasks.spawn(follow_catalog(cluster.clone()));
+    let (reporter, committed) =
+        (Reporter::new(cluster.clone(), destination, options), watch::Sender::new(empty.into()));
+    let (writers, found, losses) = Default::default();
+    let mut recorder = Recorder { archive, cluster, options, writers, found, reporter, committed, losses, stop };
+    let mut manifest = recorder.take_over(None).await?;
+    tasks.spawn(recorder.check_objects(&mut manifest).await?.run());
+    recorder.reporter.stored(&manifest, None);
+    recorder.reporter.start(&mut tasks).await;
     let recorded = recorder.record_spans(&mut manifest).await;
     tasks.shutdown().await;
-    let mut last = recorder.progress.borrow().clone();
-    // Only a one-off backup lets the nodes discard its entries. A continuous one may be restarted, and needs them then.
-    if let Some(last) = last.as_mut().filter(|_| !options.follows) {
-        (last.stored, last.next_shard) = (Vec::new(), ShardId(u64::MAX));
+    if let Err(error) = &recorded {
+        recorder.reporter.stall(BackupState::Stopped, &error.to_string());
     }
-    tell(&recorder.cluster, last).await;
+    recorder.reporter.finish(recorded.is_ok()).await;
     recorded?;
     let newest = manifest.spans.last().and_then(|span| span.copies.last());
     Ok(Recorded { cluster: manifest.cluster, bytes: newest.map_or(0, |copy| copy.bytes()), spans: manifest.times() })
 }
 
 impl Recorder {
+    /// The archive, for writing.
+    fn archive(&self) -> Archive {
+        self.archive.at_level(self.cluster.catalog().level)
+    }
+
+    /// Looks for missing objects before any restore point is reported. Returns the scrubber, which continues from there.
+    async fn check_objects(&self, manifest: &mut Manifest) -> Result<Scrubber, BackupError> {
+        self.losses.send_replace(manifest.lost.clone());
+        let (clock, committed) = (self.cluster.clock.clone(), self.committed.subscribe());
+        let mut scrubber = Scrubber::new(self.archive.clone(), self.options, clock, committed, self.losses.clone());
+        scrubber.list().await?;
+        if *self.losses.borrow() != manifest.lost {
+            manifest.lost = self.losses.borrow().clone();
+            let marked = manifest.clone();
+            self.archive().run(move |archive| replace_manifest(archive, &marked)).await?;
+        }
+        Ok(scrubber)
+    }
+
     async fn record_spans(&mut self, manifest: &mut Manifest) -> Result<(), BackupError> {
         let (follows, mut gaps) = (self.options.follows, 0);
         loop {
@@ -122,23 +153,27 @@ impl Recorder {
                 Ok(SpanEnd::Done) => return Ok(()),
                 Ok(SpanEnd::Gap(reason)) if follows => {
                     tracing::warn!("a gap: no point in time can be restored until a new full copy is stored: {reason}");
+                    self.reporter.gap(&reason);
                 }
                 Ok(SpanEnd::Gap(reason)) if gaps == GAPS_MAX => {
                     return Err(BackupError::Unavailable(format!("the backup cannot keep up: {reason}")));
                 }
                 Ok(SpanEnd::Gap(_)) => gaps += 1,
-                Err(BackupError::Unavailable(trouble)) if follows => *manifest = self.outlast(trouble).await?,
+                Err(BackupError::Unavailable(trouble)) if follows => {
+                    *manifest = self.outlast(trouble, manifest).await?
+                }
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Retries the takeover until the store is writable again.
-    async fn outlast(&mut self, mut trouble: String) -> Result<Manifest, BackupError> {
+    async fn outlast(&mut self, mut trouble: String, last: &Manifest) -> Result<Manifest, BackupError> {
         while !self.stop.is_cancelled() {
             tracing::error!("the backup is stalled, and is retrying: {trouble}");
+            self.reporter.stall(BackupState::Failing, &trouble);
             self.stop.run_until_cancelled(sleep(TROUBLE_PAUSE)).await;
-            match self.take_over().await {
+            match self.take_over(Some(last)).await {
                 Err(BackupError::Unavailable(again)) => trouble = again,
                 taken => return taken,
             }
@@ -146,29 +181,38 @@ impl Recorder {
         Err(BackupError::Unavailable(trouble))
     }
 
+    /// Reads the manifest, or makes one. `last` is the one that this process wrote last.
+    async fn find_manifest(&self, last: Option<&Manifest>) -> Result<Manifest, BackupError> {
+        let found = self.archive.run(|archive| archive.store().claim().and_then(|()| Manifest::find(archive))).await;
+        let catalog = self.cluster.catalog();
+        let new = Manifest::new(Entropy::system().next(), catalog.cluster, catalog.seed, catalog.spread);
+        match (found, last) {
+            (Ok(None) | Err(BackupError::Damaged { .. }), Some(last)) => Ok(last.clone()),
+            (Err(damage @ BackupError::Damaged { .. }), None) => {
+                // Without other objects, this may be somebody else's file of that name.
+                if !self.archive.run(|archive| archive.store().list()).await?.iter().any(|it| objects::is_data(it)) {
+                    return Err(damage);
+                }
+                tracing::error!("both manifests are lost, and with them all restore points; starting over: {damage}");
+                self.reporter.gap("its manifest was lost");
+                let until_ms = self.cluster.clock.wall().get().saturating_add(self.options.keep.as_millis() as u64);
+                Ok(Manifest { orphans_until_ms: Some(until_ms), ..new })
+            }
+            (Err(other), _) => Err(other),
+            (Ok(found), None) => Ok(found.unwrap_or(new)),
+            (Ok(Some(found)), Some(_)) => check_writer(&found, &self.writers).map(|()| found),
+        }
+    }
+
     /// Becomes the writer of the backup.
-    async fn take_over(&mut self) -> Result<Manifest, BackupError> {
+    async fn take_over(&mut self, last: Option<&Manifest>) -> Result<Manifest, BackupError> {
         if let Some(distance) = self.cluster.clock_distance().await.filter(|distance| *distance > CLOCK_DISTANCE_MAX) {
             return Err(BackupError::Unavailable(format!(
                 "the local clock is {} s from the nodes' clocks",
                 distance.as_secs()
             )));
         }
-        let found = self.store.run(|store| store.claim().and_then(|()| Manifest::find(store))).await?;
-        if !self.writers.is_empty() {
-            check_writer(found.as_ref(), &self.writers)?;
-        }
-        let (catalog, entropy) = (self.cluster.catalog(), Entropy::system());
-        let mut manifest = found.unwrap_or_else(|| Manifest {
-            backup: entropy.next(),
-            cluster: catalog.cluster,
-            seed: catalog.seed,
-            spread: catalog.spread,
-            writers: Vec::new(),
-            next_segment: 0,
-            spans: Vec::new(),
-            ends: None,
-        });
+        let (mut manifest, catalog) = (self.find_manifest(last).await?, self.cluster.catalog());
         if manifest.cluster != catalog.cluster {
             return Err(BackupError::Refused(format!(
                 "it has a backup of cluster {}, and this is cluster {}: use another destination",
@@ -185,56 +229,46 @@ impl Recorder {
             )));
         }
         // Use a new writer ID: an abandoned segment upload may still complete, so its name must never be reused.
-        let writer = entropy.next() as u32;
+        let writer = Entropy::system().next() as u32;
         self.writers = manifest.writer().into_iter().chain([writer]).collect();
         manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
         manifest.writers.push((manifest.next_segment, writer));
-        let take = move |store: &Store| {
-            let found = store.list()?;
-            manifest.write(store)?;
+        manifest.config = Some(catalog.config_text.clone());
+        let take = move |archive: &Archive| {
+            let found = archive.store().list()?;
+            manifest.write(archive)?;
             Ok((manifest, found))
         };
-        let (manifest, found) = self.store.run(take).await?;
+        let (manifest, found) = self.archive().run(take).await?;
         self.found = found;
+        self.committed.send_replace(Arc::new(manifest.clone()));
         Ok(manifest)
     }
 }
 
 /// The fencing check. An object store has no locks, so a process that finds another writer's manifest yields to that writer.
-fn check_writer(found: Option<&Manifest>, own: &[u32]) -> Result<(), BackupError> {
-    match found {
-        Some(found) if found.writer().is_some_and(|writer| own.contains(&writer)) => Ok(()),
-        Some(_) => Err(BackupError::Refused("another `pontoon backup` has taken this backup over".to_owned())),
-        None => Err(BackupError::Refused("the backup was removed while it was written".to_owned())),
+fn check_writer(found: &Manifest, own: &[u32]) -> Result<(), BackupError> {
+    let is_own = found.writer().is_some_and(|writer| own.contains(&writer));
+    is_own
+        .then_some(())
+        .ok_or_else(|| BackupError::Refused("another `pontoon backup` has taken this backup over".to_owned()))
+}
+
+/// Writes the manifest, unless another process has taken over. This also repairs a stored one that is missing or damaged.
+fn replace_manifest(archive: &Archive, next: &Manifest) -> Result<(), BackupError> {
+    match Manifest::find(archive) {
+        Err(damage @ BackupError::Damaged { .. }) => tracing::warn!("the manifest is written again: {damage}"),
+        found => found?.iter().try_for_each(|found| check_writer(found, next.writer().as_slice()))?,
     }
+    next.write(archive)
 }
 
 /// Polls the nodes in turn for a newer catalog.
-async fn follow_catalog(cluster: ReadCluster, heard: watch::Sender<Arc<Catalog>>) {
+async fn follow_catalog(cluster: ReadCluster) {
     loop {
         for node in cluster.nodes() {
             sleep(CATALOG_PAUSE).await;
-            let answers = cluster.operator.ask_all_within(&[node], &ControlRequest::Catalog, PATIENCE).await;
-            if let Some(Ok(ControlReply::Catalog(Some(catalog)))) = answers.into_iter().next()
-                && catalog.revision > cluster.catalog().revision
-            {
-                heard.send_replace(catalog.into());
-            }
+            cluster.refresh(&[node]).await;
         }
-    }
-}
-
-async fn report_progress(cluster: ReadCluster, mut progress: watch::Receiver<Option<BackupProgress>>) {
-    loop {
-        drop(tokio::time::timeout(TELL_PAUSE, progress.changed()).await);
-        let now = progress.borrow_and_update().clone();
-        tell(&cluster, now).await;
-    }
-}
-
-/// Reports progress to all nodes. A node that misses a report only retains more entries than necessary, until the next one.
-async fn tell(cluster: &ReadCluster, progress: Option<BackupProgress>) {
-    if let Some(progress) = progress {
-        cluster.operator.ask_all_within(&cluster.nodes(), &ControlRequest::Backup(progress), PATIENCE).await;
     }
 }

@@ -3,22 +3,24 @@
 //! Invariant: the stored segments and `runs` together cover the logs up to `ends`, without a gap.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{CLOCK_DISTANCE_MAX, Recorder, check_writer};
+use super::{CLOCK_DISTANCE_MAX, Recorder, expiry, replace_manifest};
 use crate::backup::checkpoints::{Checkpoint, Checkpoints, SealedCheckpoint};
 use crate::backup::copier::{CopiedSnapshots, Copier};
 use crate::backup::manifest::{BackupSpan, FullCopy, LogEnds, Manifest};
 use crate::backup::segment::{self, EntryRun, SegmentHead};
 use crate::backup::tail::{LogTail, TailEvent};
-use crate::backup::{BackupError, Store};
+use crate::backup::{Archive, BackupError};
 use crate::consensus::{BIRTH_INDEX, BIRTH_TERM};
 use crate::keyspace::{Entry, Step, unpack};
 use crate::net::Moment;
-use crate::protocol::internal::backup::{BackupProgress, EntryId};
+use crate::protocol::internal::backup::EntryId;
+use crate::protocol::reports::backups::BackupState;
 use crate::protocol::wire::Wire;
 use crate::topology::ShardId;
 
@@ -245,13 +247,25 @@ impl<'a> SpanRecording<'a> {
             return Err(BackupError::Unavailable(trouble));
         }
         tracing::warn!("{trouble}");
+        self.recorder.reporter.stall(BackupState::Lagging, &trouble);
         self.warned = now;
         Ok(())
     }
 
-    /// The span being recorded, once it has a full copy.
-    fn span(&self) -> Option<&BackupSpan> {
-        self.manifest.spans.last().filter(|_| self.manifest.ends.is_some())
+    /// Whether the logs are being read without delay.
+    fn is_caught_up(&self, now: Moment) -> bool {
+        self.sealed.as_ref().is_some_and(|sealed| now.since(sealed.complete) < WARN_PAUSE)
+    }
+
+    /// Whether the stored backup or its reported health is so out of date that the next segment should not wait for its turn.
+    fn is_outdated(&self, now: Moment) -> bool {
+        let Recorder { cluster, options, reporter, losses, .. } = self.recorder;
+        let behind_ms = self.manifest.open_span().zip(self.sealed.as_ref());
+        let behind_ms =
+            behind_ms.map_or(0, |(span, sealed)| sealed.checkpoint.complete_ms.saturating_sub(span.until_ms));
+        *losses.borrow() != self.manifest.lost
+            || self.manifest.config.as_ref() != Some(&cluster.catalog().config_text)
+            || self.is_caught_up(now) && (reporter.is_stalled() || Duration::from_millis(behind_ms / 2) > options.every)
     }
 
     fn is_segment_due(&self, now: Moment) -> bool {
@@ -260,23 +274,26 @@ impl<'a> SpanRecording<'a> {
         self.runs.len() >= SEGMENT_BYTES
             || now.since(self.stored) >= self.recorder.options.every
             || self.manifest.ends.as_ref().is_some_and(is_awaited)
+            || self.is_outdated(now)
     }
 
     fn is_copy_due(&self) -> bool {
         let (None, Some(sealed)) = (&self.copying, &self.sealed) else { return false };
         let options = self.recorder.options;
-        self.span().and_then(|span| span.copies.last()).filter(|_| options.follows).is_none_or(|last| {
-            Duration::from_millis(sealed.checkpoint.noted_ms.saturating_sub(last.first_ms())) >= options.full_every
+        self.manifest.open_span().and_then(|span| span.copies.last()).filter(|_| options.follows).is_none_or(|last| {
+            !self.manifest.lost.spares(last)
+                || Duration::from_millis(sealed.checkpoint.noted_ms.saturating_sub(last.first_ms()))
+                    >= options.full_every
                 || self.logged_bytes > REPLAYED_BYTES_MIN.max(4 * last.bytes())
         })
     }
 
     fn begin_copy(&mut self) {
         let (first_segment, next_shard) = (self.manifest.next_segment, self.ends.next_shard);
-        let Recorder { cluster, store, options, .. } = self.recorder;
-        let (cluster, store, bytes_per_second) = (cluster.clone(), store.clone(), options.bytes_per_second);
+        let Recorder { cluster, options, .. } = self.recorder;
+        let (cluster, archive, bytes_per_second) = (cluster.clone(), self.recorder.archive(), options.bytes_per_second);
         let positions = self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect();
-        self.copier.spawn(Copier { cluster, store, first_segment, bytes_per_second }.run(positions));
+        self.copier.spawn(Copier { cluster, archive, first_segment, bytes_per_second }.run(positions));
         self.copying = Some(Copying { first_segment, next_shard, states: None, checkpoints: Vec::new() });
         self.logged_bytes = 0;
     }
@@ -298,7 +315,10 @@ impl<'a> SpanRecording<'a> {
         let mut next = self.manifest.clone();
         let name = next.segment_name(next.next_segment);
         next.next_segment += 1;
-        next.spread = self.recorder.cluster.catalog().spread;
+        let catalog = self.recorder.cluster.catalog();
+        (next.spread, next.config) = (catalog.spread, Some(catalog.config_text.clone()));
+        next.lost = self.recorder.losses.borrow().clone();
+        let is_caught_up = self.is_caught_up(self.now());
         let copied_bytes = copy.as_ref().map(FullCopy::bytes);
         if copy.is_some() && next.ends.is_none() {
             next.spans.push(BackupSpan { copies: Vec::new(), until_ms, end_segment: 0 });
@@ -311,8 +331,11 @@ impl<'a> SpanRecording<'a> {
         if copied_bytes.is_some() {
             next.keep_from(until_ms.saturating_sub(self.recorder.options.keep.as_millis() as u64));
         }
-        self.recorder.store.run(move |store| store.write(&name, &bytes)).await?;
+        self.recorder.archive().run(move |archive| archive.write(&name, &bytes)).await?;
         self.commit(next, copied_bytes.is_some()).await?;
+        if is_caught_up {
+            self.recorder.reporter.resume();
+        }
         if let Some(bytes) = copied_bytes.filter(|_| self.recorder.options.follows) {
             tracing::info!(bytes, "a full copy is stored");
         }
@@ -323,23 +346,19 @@ impl<'a> SpanRecording<'a> {
     /// Replaces the manifest. `tidies` means that no copy is in progress, so every object that the manifest does not name can be removed.
     async fn commit(&mut self, next: Manifest, tidies: bool) -> Result<(), BackupError> {
         let found = std::mem::take(&mut self.found);
-        let commit = move |store: &Store| {
+        let commit = move |archive: &Archive| {
             // List before the fencing check, so that the list has no objects from a process that takes over meanwhile.
-            let found = if tidies { store.list()? } else { found };
-            check_writer(Manifest::find(store)?.as_ref(), next.writer().as_slice())?;
-            next.write(store).map(|()| (next, found))
+            let found = if tidies { archive.store().list()? } else { found };
+            replace_manifest(archive, &next).map(|()| (next, found))
         };
-        let (next, found) = self.recorder.store.run(commit).await?;
+        let (next, found) = self.recorder.archive().run(commit).await?;
+        self.recorder.committed.send_replace(Arc::new(next.clone()));
         *self.manifest = next;
         self.tell();
-        if !found.is_empty() {
-            // Remove in the background: a day's segments take minutes. Anything left over is removed after the next full copy.
-            let (manifest, store) = (self.manifest.clone(), self.recorder.store.clone());
-            let removal = async move {
-                if let Err(error) = store.run(move |store| manifest.remove_others(store, &found)).await {
-                    tracing::warn!("old objects are not removed: {error}");
-                }
-            };
+        let others = self.manifest.others(found, self.recorder.cluster.clock.wall().get());
+        if !others.is_empty() {
+            // Remove in the background: a day's segments take minutes.
+            let removal = expiry::remove(self.recorder.archive(), others);
             if self.recorder.options.follows { drop(self.tails.spawn(removal)) } else { removal.await }
         }
         Ok(())
@@ -347,16 +366,11 @@ impl<'a> SpanRecording<'a> {
 
     /// Publishes how far the logs are stored. Call this only when `runs` is empty.
     fn tell(&self) {
-        self.recorder.progress.send_replace(Some(BackupProgress {
-            backup: self.manifest.backup,
-            stored: self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect(),
-            next_shard: self.ends.next_shard,
-            until_ms: self.manifest.spans.last().map(|span| span.until_ms),
-        }));
+        self.recorder.reporter.stored(self.manifest, Some(&self.ends));
     }
 
     async fn end_at_gap(mut self, reason: String) -> Result<SpanEnd, BackupError> {
-        if self.span().is_some() {
+        if self.manifest.open_span().is_some() {
             self.store(None).await?;
             self.commit(Manifest { ends: None, ..self.manifest.clone() }, false).await?;
         }
@@ -364,10 +378,16 @@ impl<'a> SpanRecording<'a> {
     }
 
     async fn end_early(mut self) -> Result<SpanEnd, BackupError> {
-        if self.span().is_none() || !self.recorder.options.follows {
-            return Err(BackupError::Refused("stopped before its full copy was complete".to_owned()));
+        let Recorder { cluster, options, .. } = self.recorder;
+        if options.follows && self.manifest.open_span().is_some() {
+            // The file may have been edited a moment ago.
+            cluster.refresh(&cluster.nodes()).await;
+            self.store(None).await?;
+            if self.manifest.is_current() {
+                return Ok(SpanEnd::Done);
+            }
         }
-        self.store(None).await.map(|()| SpanEnd::Done)
+        Err(BackupError::Refused("stopped before its full copy was complete".to_owned()))
     }
 }
 

@@ -49,18 +49,12 @@ impl Store {
         Self(Arc::new(Directory::new(disk, path)))
     }
 
-    /// Reads an object and verifies its checksum. Returns `None` if it does not exist.
-    pub(super) fn find(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
-        self.0.get(name)?.map(|bytes| super::objects::unseal(name, bytes)).transpose()
+    pub(super) fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
+        self.0.get(name)
     }
 
-    /// Like `find`, but a missing object counts as damage.
-    pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, BackupError> {
-        self.find(name)?.ok_or_else(|| BackupError::damaged(name, "it is missing"))
-    }
-
-    pub(super) fn write(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
-        self.0.put(name, &super::objects::seal(name, content))
+    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError> {
+        self.0.put(name, bytes)
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<(), BackupError> {

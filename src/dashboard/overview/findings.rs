@@ -121,6 +121,7 @@ pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     by_trouble(troubles, TroubleKind::ShardLost, "LOST")
         .or_else(|| by_trouble(troubles, TroubleKind::ReplicasDiffer, "IN DANGER"))
         .or_else(|| thinned(facts))
+        .or_else(|| by_trouble(troubles, TroubleKind::BackupFails, "BACKUP FAILS"))
         .unwrap_or_else(|| kept(facts))
 }
 

@@ -22,6 +22,7 @@ use crate::protocol::internal::control::{
     ReplicaReport, SlotUsage, TypeReport, Welcome,
 };
 use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_numbered};
+use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::verification::{MarkDigests, MarkId, SlotKeys};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ShardId, ShardName};
 
@@ -81,8 +82,13 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             return Ok(());
         }
         Ok(ControlRequest::Backup(progress)) => {
-            backup::hear(node, &progress);
+            node.engine.record_backup_progress(&progress, node.clock.now());
             ControlReply::Done
+        }
+        Ok(ControlRequest::ChangeBackups { change }) => {
+            let ticket = node.connections.ticket(key, id, 0, 0, ShardId::CATALOG);
+            backup::change(node, ticket, change);
+            return Ok(());
         }
         Ok(ControlRequest::OfferResults { shard, results }) => orphans::take_offer(node, shard, &results),
         Ok(ControlRequest::SlotUsage { shard }) => slot_usage(node, shard),
@@ -216,6 +222,7 @@ fn report(node: &Node) -> NodeReport {
     const DIFFERS: &str = "scripts ran differently there than on the leader, so it is receiving the leader's snapshot";
     let catalog = node.engine.catalog();
     let now = node.clock.now();
+    let backup_until_ms = BackupSummary::latest_ms(&node.engine.backups(now));
     let replicas = node.engine.replicas().map(|replica| {
         let status = replica.status(now, node.clock.wall());
         let record = catalog.and_then(|c| c.shard(replica.shard()));
@@ -243,7 +250,7 @@ fn report(node: &Node) -> NodeReport {
                 transactions: replica.txn().counts().report(),
                 queues: replica.queue_reports(now, node.clock.wall(), QUEUES_MAX),
                 scripts: keyspace.scripts_report(),
-                backup_until_ms: replica.backups().until_ms(),
+                backup_until_ms,
                 catch_up: record.and_then(|record| replica.catch_up_report(record)),
             }),
             slots: replica.machine().slots(),
@@ -283,6 +290,7 @@ fn report(node: &Node) -> NodeReport {
         file_trouble: node.file_trouble.reason(catalog.map_or(0, |c| c.version)),
         leaders: node.engine.leaders_report(),
         proxies: proxies(node),
+        backups: node.engine.backup_reports(now),
         tls: if node.engine.level().is_first() { node.keyring().load().report() } else { node.links.table.report() },
         users: node
             .connections

@@ -9,6 +9,7 @@
 
 mod activity;
 mod admission;
+mod backups;
 mod clocks;
 mod disk_space;
 mod eviction;
@@ -123,6 +124,7 @@ pub struct Engine {
     lease_keepers: BTreeSet<NodeName>,
     clocks: Clocks,
     disks: Disks,
+    backups: backups::BackupReports,
     acknowledged: old_copy::Acknowledged,
     /// The rate limiter for outgoing slot migrations.
     bucket: Bucket,
@@ -172,6 +174,7 @@ impl Engine {
             lease_keepers: BTreeSet::new(),
             clocks: Clocks::default(),
             disks: Disks::default(),
+            backups: backups::BackupReports::default(),
             acknowledged: old_copy::Acknowledged::default(),
             bucket: Bucket::new(options.moves.bytes_per_second),
             waits: Waits::default(),

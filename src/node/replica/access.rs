@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backups::Backups;
 use super::reading::ORPHANED_AFTER;
 use super::{
     AppliedLog, EvictionTarget, MemoryShare, Migration, ReadPath, Replica, ReplicaCounts, ReplicaSnapshots, migration,
@@ -116,10 +115,6 @@ impl Replica {
 
     pub(in crate::node) const fn share_mut(&mut self) -> &mut MemoryShare {
         &mut self.share
-    }
-
-    pub(in crate::node) const fn backups(&self) -> &Backups {
-        &self.backups
     }
 
     pub(in crate::node) const fn pulse(&self) -> &Pulse {

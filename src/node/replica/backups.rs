@@ -23,7 +23,6 @@ const HOLDS_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub struct Backups {
     holds: Vec<Hold>,
-    until_ms: Option<u64>,
     is_awaited: bool,
 }
 
@@ -40,11 +39,6 @@ impl Backups {
     /// Whether a running backup has yet to store the end of the log.
     pub const fn is_awaited(&self) -> bool {
         self.is_awaited
-    }
-
-    /// The latest point in time that a backup has reported as restorable, in Unix milliseconds.
-    pub const fn until_ms(&self) -> Option<u64> {
-        self.until_ms
     }
 
     /// Retains a new shard's log from its first entry, for a limited time.
@@ -66,7 +60,6 @@ impl Backups {
         group: &mut Group,
         now: Moment,
     ) {
-        self.until_ms = self.until_ms.max(progress.until_ms);
         let backup = Some(progress.backup);
         let stored = progress.stored.iter().find(|(of, _)| *of == shard);
         if shard < progress.next_shard {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::reports::backups::BackupHealth;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::{ClusterId, Level, LogIndex, ShardId, Term};
 
@@ -73,6 +74,9 @@ pub struct BackupProgress {
     pub next_shard: ShardId,
     /// The latest restorable point in time, in Unix milliseconds.
     pub until_ms: Option<u64>,
+    /// Release 0.2.0 neither sends nor reads this.
+    #[serde(default)]
+    pub health: Option<BackupHealth>,
 }
 
 /// A position in the log of each shard.

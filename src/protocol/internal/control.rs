@@ -158,6 +158,8 @@ pub enum ControlRequest {
     },
     /// Reports a backup's progress. Answered with [`ControlReply::Done`].
     Backup(super::backup::BackupProgress),
+    /// Records or retires a backup in the catalog. Answered with [`ControlReply::Decided`].
+    ChangeBackups { change: crate::topology::catalog::backups::BackupChange },
     /// Submits task results that a replica collected while it had no leader. The shard's leader answers with [`ControlReply::Settled`].
     OfferResults {
         /// The shard that owns the tasks' slots.
@@ -307,6 +309,9 @@ pub struct NodeReport {
     /// The proxies that are connected to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ProxyReport>,
+    /// The backups that have reported to it since it started.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<crate::protocol::reports::backups::BackupReport>,
     /// The users of the node's own RESP port.
     #[serde(default, skip_serializing_if = "UsersReport::is_empty")]
     pub users: UsersReport,

@@ -26,6 +26,8 @@ pub enum TroubleKind {
     RequestsFail,
     /// A shard has lost a voter, and one more failure would cost its quorum.
     OneFailureLeft,
+    /// A continuous backup has stopped, lags, fails or cannot be restored.
+    BackupFails,
     /// A disk is nearly full, or will be within a day.
     DiskFills,
     /// Memory is near its limit, or soon will be.
@@ -49,13 +51,14 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 16] = [
+    pub const ALL: [(Self, &'static str); 17] = [
         (Self::ShardLost, "shard-lost"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
         (Self::ReplicasDiffer, "replicas-differ"),
         (Self::ProcessGone, "process-gone"),
         (Self::RequestsFail, "requests-fail"),
         (Self::OneFailureLeft, "one-failure-left"),
+        (Self::BackupFails, "backup-fails"),
         (Self::DiskFills, "disk-fills"),
         (Self::MemoryFills, "memory-fills"),
         (Self::SlowDisk, "slow-disk"),

@@ -67,6 +67,8 @@ pub struct StatusReport {
     /// The latest point in time that a backup has reported as restorable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// Each backup with its health.
+    pub backups: Vec<crate::protocol::reports::backups::BackupSummary>,
     /// The distribution of leaders over hosts.
     balance: HostLeaders,
     /// A note about an unfinished upgrade.
@@ -212,6 +214,7 @@ impl StatusReport {
             logins: UsersOverview::accepted(gathered),
             memory: MemoryStatus::of(gathered),
             backup: BackupStatus::of(gathered),
+            backups: super::backup::all(gathered),
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             upgrade: catalog.and_then(|c| super::upgrade::remark(gathered, c)),
         }
@@ -295,7 +298,7 @@ impl StatusReport {
             scripts.chain(steps).chain(super::subscribers::line(&self.proxies)).collect(),
             other_ports(&self.proxies),
             self.balance.lines(),
-            self.backup.iter().map(BackupStatus::line).collect(),
+            self.cluster.map_or_else(Vec::new, |_| super::backup::lines(&self.backups, self.backup.as_ref())),
             self.logins.iter().flat_map(UsersOverview::lines).collect(),
             self.progress.summary().into_iter().chain(self.remarks()).collect(),
         ];

@@ -61,6 +61,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         file_trouble: None,
         leaders: LeadersReport::default(),
         proxies: Vec::new(),
+        backups: Vec::new(),
         release: Release::own(),
         up_ms: 0,
     };
@@ -185,6 +186,8 @@ HOST  ISLAND  LEADERS  SHARE  WRITES/S  NODES
 h1    1       0        0      0         n1
 h2    1       0        0      0         n2
 h3    1       0        0      0         n3 (does not answer)
+
+backup: none
 
 open: clients get in without a login; `pontoon user add` creates the first user
 ";

@@ -8,6 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backups::BackupChange;
 use super::memory::MemoryChange;
 use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
 use crate::topology::{
@@ -60,6 +61,8 @@ pub enum CatalogCommand {
     },
     /// Sets the memory limit or eviction policy for a client. Requires feature level 1.
     SetMemory { change: MemoryChange },
+    /// Records or retires a backup. Requires feature level 2.
+    ChangeBackups { change: BackupChange },
     /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
     /// command and stops when it reaches it.
     Raise {
@@ -119,6 +122,7 @@ impl Catalog {
             CatalogCommand::RetireShard { shard } => self.apply_retire(*shard),
             CatalogCommand::EvictLeaders { node, evicted } => self.apply_evict(node, *evicted),
             CatalogCommand::SetMemory { change } => self.apply_memory(*change),
+            CatalogCommand::ChangeBackups { change } => self.apply_backup(change),
             CatalogCommand::Raise { level, version } => self.apply_raise(*level, *version),
         }
     }

@@ -47,6 +47,7 @@ impl Catalog {
             raised: Revision(0),
             memory: MemoryRecord::of_file(config.memory, Revision(0)),
             restored_from: None,
+            backups: Vec::new(),
         };
         for node in &config.nodes {
             let incarnation = incarnations.get(&node.name).copied();

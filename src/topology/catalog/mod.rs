@@ -8,6 +8,7 @@
 //! (`registration`).
 
 mod acceptance;
+pub mod backups;
 pub mod decision;
 mod founding;
 pub(super) mod memory;
@@ -27,6 +28,7 @@ use super::{
     ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
     ShardName, Slot, Spread,
 };
+use backups::BackupRecord;
 use memory::MemoryRecord;
 
 /// A node as the catalog knows it.
@@ -185,6 +187,9 @@ pub struct Catalog {
     /// The cluster whose backup this one was restored from. Its first shards are bootstrapped from the snapshots of `pontoon restore`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<ClusterId>,
+    /// The continuous backups and the newest one-off backup, by destination.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<BackupRecord>,
 }
 
 impl Serialize for Catalog {
@@ -342,6 +347,7 @@ impl Catalog {
             level,
             raised,
             memory,
+            backups,
             restored_from: _,
             slots: _,
             revision: _,
@@ -351,7 +357,7 @@ impl Catalog {
             && (shards, targets, retired) == (&other.shards, &other.targets, &other.retired)
             && (next_shard, next_replica, memory) == (&other.next_shard, &other.next_replica, &other.memory)
             && (spread, level, raised, access) == (&other.spread, &other.level, &other.raised, &other.access)
-            && *script_steps == other.script_steps
+            && (script_steps, backups) == (&other.script_steps, &other.backups)
     }
 
     /// The JSON of the catalog's log, snapshots and copies.

@@ -3,6 +3,8 @@
 mod bucket;
 mod directory;
 mod moments;
+mod secrets;
+mod watched;
 
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -56,14 +58,18 @@ struct Follower {
 impl Follower {
     /// Returns when the present can be restored.
     fn start(cluster: &Cluster, url: &Path, flags: &[&str]) -> Self {
+        let follower = Self::spawn(cluster, url, flags);
+        follower.catch_up(cluster);
+        follower
+    }
+
+    fn spawn(cluster: &Cluster, url: &Path, flags: &[&str]) -> Self {
         let log = cluster.dir.path().join("backup.log");
         let file = std::fs::OpenOptions::new().create(true).append(true).open(&log).unwrap();
         let mut command = pontoon();
         command.arg("backup").arg(url).args(["--follow", "--every", "300ms"]).args(flags);
         let process = Process::spawn(command.arg("--config").arg(cluster.config()).stdout(Stdio::null()).stderr(file));
-        let follower = Self { process, log };
-        follower.catch_up(cluster);
-        follower
+        Self { process, log }
     }
 
     fn catch_up(&self, cluster: &Cluster) {

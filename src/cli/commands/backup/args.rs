@@ -1,10 +1,11 @@
 //! The flags of `pontoon backup` and `pontoon restore`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 
-use crate::backup::times;
+use crate::backup::{BackupError, BackupKey, times};
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
 use crate::status::cluster_files::ClusterFiles;
@@ -17,11 +18,19 @@ pub struct BackupArgs {
     #[arg(env = "PONTOON_BACKUP_URL")]
     pub url: String,
     /// Back up continuously until stopped, for point-in-time restore to any second
-    #[arg(long)]
+    #[arg(long, group = "action")]
     pub follow: bool,
     /// Replay the whole backup and report what can be restored; needs no cluster
-    #[arg(long, conflicts_with = "follow")]
+    #[arg(long, group = "action")]
     pub check: bool,
+    /// Print the shards.toml that the backup contains; needs no cluster
+    #[arg(long, group = "action")]
+    pub print_config: bool,
+    /// Make the cluster forget a backup that you have stopped on purpose; its objects are kept
+    #[arg(long, group = "action")]
+    pub retire: bool,
+    #[command(flatten)]
+    pub key: KeyFlag,
     /// Retention period, like 36h or 7d; older data is removed after each full copy
     #[arg(long, env = "PONTOON_BACKUP_KEEP", value_name = "TIME", default_value = "7d", value_parser = times::duration)]
     pub keep: Duration,
@@ -31,6 +40,9 @@ pub struct BackupArgs {
     /// With --follow: how often to take a full copy
     #[arg(long, env = "PONTOON_BACKUP_FULL_EVERY", value_name = "TIME", default_value = "1d", value_parser = times::duration)]
     pub full_every: Duration,
+    /// With --follow: how often, at least, to read and verify all stored objects
+    #[arg(long, env = "PONTOON_BACKUP_CHECK_EVERY", value_name = "TIME", default_value = "1d", value_parser = times::duration)]
+    pub check_every: Duration,
     /// Rate limit for reading a full copy, like 64mb
     #[arg(long, env = "PONTOON_BACKUP_BYTES_PER_SECOND", value_name = "BYTES", default_value = "64mb", value_parser = rate)]
     pub bytes_per_second: u64,
@@ -56,9 +68,25 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = times::moment)]
     pub at: Option<u64>,
     #[command(flatten)]
+    pub key: KeyFlag,
+    #[command(flatten)]
     pub files: ClusterFiles,
     #[command(flatten)]
     pub store: StoreFlags,
     #[command(flatten)]
     pub output: OutputFlag,
+}
+
+/// The `--key-file` flag.
+#[derive(Clone, Debug, Args)]
+pub struct KeyFlag {
+    /// File with the key that the backup is encrypted with; create one with `openssl rand -hex 32`
+    #[arg(long, env = "PONTOON_BACKUP_KEY_FILE", hide_env_values = true, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl KeyFlag {
+    pub fn read(&self) -> Result<Option<BackupKey>, BackupError> {
+        self.key_file.as_deref().map(BackupKey::read).transpose()
+    }
 }

@@ -2,7 +2,10 @@
 
 pub mod args;
 pub mod restore;
+mod retire;
+mod settings;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -10,25 +13,37 @@ use tokio_util::sync::CancellationToken;
 
 use self::args::BackupArgs;
 use crate::backup::times::span_lines;
-use crate::backup::{self, BackupOptions, Store};
+use crate::backup::{self, Archive, BackupOptions, Manifest, Store};
 use crate::cli::process::signals;
 use crate::cluster_view::config_file;
-use crate::protocol::prose::size;
+use crate::cluster_view::security::KeyFiles;
+use crate::net::Clock;
+use crate::protocol::prose::{count_of, size};
 use crate::status::gather::{catalog_of, gather};
 
 pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
+    if args.retire { retire::run(args).await } else { use_store(args).await }
+}
+
+async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     let store = Store::open(&args.url, args.store.cloud_credentials)?;
+    let archive = Archive::new(store, args.key.read()?);
     if args.check {
-        return check(&store, args);
+        return check(&archive, args);
+    } else if args.print_config {
+        return print_config(&archive, args);
     }
     let config = config_file::load_cluster_edit(&args.files.config)?;
-    let operator = args.files.operator("backup")?;
+    let mut operator = args.files.operator("backup")?;
+    let secret = KeyFiles { secret: Some(args.files.secret_path()?), certificate: None };
+    operator.keyring = secret.watch(operator.keyring.load().access, Clock::system())?;
     let gathered = gather(&operator, &config).await;
     let catalog = catalog_of(&gathered)?.clone();
     let options = BackupOptions {
         follows: args.follow,
         every: args.every,
         full_every: args.full_every,
+        check_every: args.check_every,
         keep: args.keep,
         bytes_per_second: args.bytes_per_second,
         patience: Duration::from_millis(args.timeout_ms),
@@ -42,17 +57,37 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
         signals::stop().await;
         stopper.cancel();
     });
-    let recorded = backup::record(store, operator, (config, catalog), options, stop).await;
+    let recorded = backup::record((archive, destination(&args.url)), operator, (config, catalog), options, stop).await;
     let recorded = recorded.with_context(|| args.url.clone())?;
     let (cluster, bytes, spans) = (recorded.cluster, size(recorded.bytes), span_lines(&recorded.spans));
     args.output.show(&recorded, &format!("backup of cluster {cluster}: its last full copy has {bytes}\n{spans}"))
 }
 
-fn check(store: &Store, args: &BackupArgs) -> anyhow::Result<()> {
-    let found = backup::check(store).with_context(|| args.url.clone())?;
+/// The name by which the cluster knows a destination. It does not depend on the working directory or on a final slash.
+fn destination(url: &str) -> String {
+    let path = url.strip_prefix("file://").unwrap_or(url);
+    match std::path::absolute(path) {
+        Ok(absolute) if !path.contains("://") => PathBuf::from_iter(absolute.components()).display().to_string(),
+        _ => url.trim_end_matches('/').to_owned(),
+    }
+}
+
+fn print_config(archive: &Archive, args: &BackupArgs) -> anyhow::Result<()> {
+    let Some(text) = Manifest::read(archive).with_context(|| args.url.clone())?.config else {
+        bail!("{}: the backup has no shards.toml, because release 0.2.0 wrote it", args.url);
+    };
+    args.output.show(&serde_json::json!({ "config": text }), &text)
+}
+
+fn check(archive: &Archive, args: &BackupArgs) -> anyhow::Result<()> {
+    let found = backup::check(archive).with_context(|| args.url.clone())?;
     let keys = found.keys.map_or_else(String::new, |keys| format!(": {keys} keys at its latest restore point"));
     let damaged: String = found.damaged.iter().map(|(object, what)| format!("\n{object}: {what}")).collect();
-    let text = format!("backup of cluster {}{keys}\n{}{damaged}", found.cluster, span_lines(&found.spans));
+    let lost = found.lost.keys().next().map_or_else(String::new, |first| {
+        let objects = count_of(found.lost.len(), "object");
+        format!("\nlost earlier, and not needed for these times: {objects}, starting with {first}")
+    });
+    let text = format!("backup of cluster {}{keys}\n{}{lost}{damaged}", found.cluster, span_lines(&found.spans));
     args.output.show(&found, &text)?;
     match found.damaged.len() {
         0 if found.spans.is_empty() => bail!("{}: the backup has no full copy yet", args.url),

@@ -9,8 +9,9 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::args::RestoreArgs;
+use super::settings;
 use crate::admin_client::operator::{Operator, Target};
-use crate::backup::{self, BackupError, Manifest, Store, times};
+use crate::backup::{self, Archive, BackupError, Manifest, Store, times};
 use crate::cli::commands::init;
 use crate::cli::process::logging::Log;
 use crate::cluster_view::config_file;
@@ -31,19 +32,22 @@ struct Restored {
     at_ms: u64,
     keys: u64,
     shards: usize,
+    /// The users and settings of the old cluster that the new one lacks.
+    warnings: Vec<String>,
 }
 
 pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let config = config_file::load_cluster_edit(&args.files.config)?;
     let store = Store::open(&args.url, args.store.cloud_credentials)?;
-    let manifest = Manifest::read(&store).with_context(|| args.url.clone())?;
+    let archive = Archive::new(store, args.key.read()?);
+    let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
     let operator = &args.files.operator("restore")?;
     let incarnations = init::identify(operator, &config).await?;
     let gathered = gather(operator, &config).await;
     if let Some(reason) = crate::status::upgrade::lagging(&gathered, Level::NEWEST) {
         bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
     }
-    let restored = backup::restore(&store, &manifest, args.at).map_err(|error| match error {
+    let restored = backup::restore(&archive, &manifest, args.at).map_err(|error| match error {
         BackupError::Refused(_) => anyhow::anyhow!("{}: {error}\n{}", args.url, times::span_lines(&manifest.times())),
         BackupError::Damaged { .. } => {
             anyhow::anyhow!("{}: {error}; `pontoon backup --check` shows what can still be restored", args.url)
@@ -65,8 +69,22 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     leaders().await?;
     let (cluster, shards) = (catalog.cluster, config.shards.len());
     let (at, bytes) = (times::date(at_ms), size(bytes));
-    let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
-    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards }, &text)
+    let mut text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
+    let warnings = settings::not_restored(manifest.config.as_deref(), &config);
+    for warning in &warnings {
+        text.extend(["\nwarning: ", warning]);
+        if args.output.json {
+            tracing::warn!("{warning}");
+        }
+    }
+    if manifest.config.is_some() && !warnings.is_empty() {
+        text.extend([
+            "\n`pontoon backup ",
+            &args.url,
+            " --print-config` prints the old shards.toml. Copy what you need into the new one before you start proxies",
+        ]);
+    }
+    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)
 }
 
 /// Rejects a database number that changes between spread and whole: it would select a different database, and its keys would be hidden.

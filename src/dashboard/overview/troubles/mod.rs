@@ -3,6 +3,7 @@
 //!
 //! Problems appear immediately, whereas alerts fire after a delay. One cause yields one problem, however many shards it affects.
 
+mod backup;
 mod processes;
 mod requests;
 mod settings;
@@ -58,6 +59,7 @@ impl ClusterFacts<'_> {
         let mut all = shards::all(self);
         all.extend(processes::all(self));
         all.extend(requests::all(self));
+        all.extend(backup::all(self));
         all.extend(settings::all(self));
         for trouble in all.iter_mut().filter(|trouble| trouble.since_ms.is_none()) {
             trouble.since_ms = self.onset(trouble.kind, &trouble.about);

@@ -16,14 +16,18 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::births::Arriving;
+use super::registration;
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::net::tls::Stream;
+use crate::node::answers::{Answers, Ticket};
 use crate::node::server::{Node, SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;
-use crate::protocol::internal::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupProgress, BackupRequest};
+use crate::protocol::internal::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupRequest};
+use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::wire::Wire;
-use crate::topology::{LogIndex, ShardId};
+use crate::topology::catalog::backups::{BACKUP_RECORDS_FROM, BackupChange};
+use crate::topology::{CatalogCommand, LogIndex, ShardId};
 
 /// How long the peer may be silent. It may be waiting for its backup store.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
@@ -61,13 +65,15 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
     }
 }
 
-/// Handles a backup's progress report.
-pub fn hear(node: &mut Node, progress: &BackupProgress) {
-    let now = node.clock.now();
-    let shards: Vec<ShardId> = node.engine.replicas().map(|replica| replica.shard()).collect();
-    for shard in shards.into_iter().filter(|shard| *shard != ShardId::CATALOG) {
-        node.engine.replica_mut(shard).into_iter().for_each(|replica| replica.record_backup_progress(progress, now));
+/// Proposes a change to the catalog's record of the backups.
+pub fn change(node: &mut Node, ticket: Ticket, change: BackupChange) {
+    let level = node.engine.level();
+    if level >= BACKUP_RECORDS_FROM {
+        return registration::propose(node, ticket, &CatalogCommand::ChangeBackups { change });
     }
+    let reply =
+        ControlReply::Error(format!("backups are recorded from level {BACKUP_RECORDS_FROM}, and it is at {level}"));
+    node.connections.reply(ticket, LogIndex(0), &serde_json::to_vec(&reply).expect("an answer is plain data"));
 }
 
 impl Conversation {

@@ -28,6 +28,7 @@ use crate::node::engine::readiness::NodeReadiness;
 use crate::node::engine::{Engine, HandOvers};
 use crate::node::server::log_thread::{SYNC_BUCKETS, SyncTimes};
 use crate::protocol::internal::control::DatabaseReport;
+use crate::protocol::reports::backups::BackupSummary;
 use crate::topology::LogTime;
 use rows::{BALANCE_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES};
 
@@ -96,9 +97,10 @@ impl NodeMetrics {
             known.unwrap_or_else(|| (catalog.version, catalog.users().is_some_and(|users| users.is_open())))
         });
         let is_open = logins.is_some_and(|(_, is_open)| is_open) || self.keyring.load().admits_link(None);
-        let node = OfNode { engine, connections, config_refused, is_exposed: self.is_public && is_open };
+        let backups = &engine.backups(now);
+        let node = OfNode { engine, backups, connections, config_refused, is_exposed: self.is_public && is_open };
         let replicas = engine.replicas().map(|replica| {
-            let of = OfReplica::new(replica, catalog, now);
+            let of = OfReplica::new(replica, catalog, BackupSummary::latest_ms(backups), now);
             PublishedReplica {
                 shard: of.record.map_or_else(|| replica.shard().to_string(), |shard| shard.name.to_string()),
                 handed_over: replica.counts().transfers.clone(),

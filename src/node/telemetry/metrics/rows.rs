@@ -7,6 +7,7 @@ use crate::node::engine::{Engine, Room};
 use crate::node::replica::Replica;
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::frame::{ReplicaStatus, Role};
+use crate::protocol::reports::backups::{BackupState, BackupSummary};
 use crate::protocol::reports::verification::Verdict;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
 
@@ -24,6 +25,7 @@ pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> 
 /// The inputs of the node metrics.
 pub struct OfNode<'a> {
     pub engine: &'a Engine,
+    pub backups: &'a [BackupSummary],
     pub connections: usize,
     /// Whether the node's file differs from the accepted one.
     pub config_refused: bool,
@@ -42,17 +44,18 @@ pub struct OfReplica<'a> {
     catalog: Option<&'a Catalog>,
     /// The catalog's record of its shard.
     pub record: Option<&'a ShardRecord>,
+    backup_until_ms: Option<u64>,
     now: Moment,
 }
 
 impl<'a> OfReplica<'a> {
-    pub fn new(replica: &'a Replica, catalog: Option<&'a Catalog>, now: Moment) -> Self {
+    pub fn new(replica: &'a Replica, catalog: Option<&'a Catalog>, backup_until_ms: Option<u64>, now: Moment) -> Self {
         let remembered = replica.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
         let (status, usage) = (replica.status(now, LogTime(0)), replica.machine().usage());
         let scripts = replica.keyspace().map(Keyspace::script_counts).unwrap_or_default();
         let locks = replica.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
         let record = catalog.and_then(|catalog| catalog.shard(replica.shard()));
-        Self { replica, status, usage, remembered, scripts, locks, catalog, record, now }
+        Self { replica, status, usage, remembered, scripts, locks, catalog, record, backup_until_ms, now }
     }
 
     /// The group's voters on a leader. Empty on a follower, whose view may be stale.
@@ -107,6 +110,10 @@ pub const NODE_GAUGES: &[NodeRow] = &[
         |of| of.engine.clocks().farthest().estimate().as_micros() as u64),
     ("config_refused", "Whether the watched configuration file differs from the accepted one",
         |of| u64::from(of.config_refused)),
+    ("backups_continuous", "Continuous backups that the cluster expects to be running",
+        |of| of.backups.iter().filter(|it| it.health.state != BackupState::OneOff).count() as u64),
+    ("backups_failing", "Continuous backups that have stopped, lag, fail or cannot be restored",
+        |of| of.backups.iter().filter(|it| it.health.state.is_problem()).count() as u64),
     ("moves_rate_bytes",
         "Rate limit for slot moves from this node, in bytes per second; lowered while nodes or clients are waiting",
         |of| of.engine.moves_rate()),
@@ -157,8 +164,8 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("replay_milliseconds", "Apply time of the entries since the last snapshot, which a restart would repeat",
         |of| of.replica.snapshots().since_last().time.as_millis() as u64),
     ("backup_until_seconds",
-        "Latest Unix time that a backup reported as restorable; 0 if none has since the node started",
-        |of| of.replica.backups().until_ms().unwrap_or(0) / 1000),
+        "Latest Unix time that a backup can restore; 0 if there is none",
+        |of| of.backup_until_ms.unwrap_or(0) / 1000),
     ("writes_waiting", "Writes waiting for their log entries", |of| of.replica.waiting().0 as u64),
     ("reads_waiting", "Reads waiting for entries to be applied", |of| of.replica.waiting().1 as u64),
     ("last_verification",

@@ -1,0 +1,142 @@
+//! The health of a cluster's backups. The catalog says which backups exist, and their processes report to every node how they are doing.
+//! `status` and a node's metrics combine the two in the same way.
+
+use serde::{Deserialize, Serialize};
+
+use crate::topology::Catalog;
+use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
+
+/// A continuous backup reports every second. After this much silence it counts as stopped, which leaves time for a restart.
+pub const SILENT_MS_MAX: u64 = 15_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupState {
+    /// It is not expected to keep running.
+    OneOff,
+    /// It is taking its first full copy.
+    Starting,
+    Running,
+    /// Its latest restore point is too old.
+    Lagging,
+    /// It is retrying after an error, usually of its destination.
+    Failing,
+    /// Nothing that it stores can be restored until it has a new full copy.
+    Unrestorable,
+    /// It does not report.
+    Stopped,
+}
+
+impl BackupState {
+    pub const fn is_problem(self) -> bool {
+        !matches!(self, Self::OneOff | Self::Starting | Self::Running)
+    }
+}
+
+/// A backup's own assessment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupHealth {
+    pub state: BackupState,
+    /// The cause of a problem, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The last report that a node has received from a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupReport {
+    pub id: u64,
+    pub ago_ms: u64,
+    pub until_ms: Option<u64>,
+    /// Release 0.2.0 reports none.
+    pub health: Option<BackupHealth>,
+}
+
+/// What is known about one backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct BackupSummary {
+    /// `None` if the catalog cannot record the backup, because it or the cluster has not been upgraded.
+    pub destination: Option<String>,
+    #[serde(flatten)]
+    pub health: BackupHealth,
+    /// Its latest restore point, in Unix milliseconds.
+    pub until_ms: Option<u64>,
+    /// The age of its last report, if it has reported since the nodes started.
+    pub silent_ms: Option<u64>,
+}
+
+impl BackupSummary {
+    /// Summarizes every backup, given the reports of one node or of many.
+    pub fn all(catalog: &Catalog, reports: &[BackupReport]) -> Vec<Self> {
+        let newest = |id| reports.iter().filter(|report| report.id == id).min_by_key(|report| report.ago_ms);
+        let one_off = BackupHealth { state: BackupState::OneOff, reason: None };
+        let recorded = catalog.backups.iter().map(|record| {
+            let is_running = |health: &BackupHealth| health.state != BackupState::OneOff;
+            let report = newest(record.id).filter(|report| report.health.as_ref().is_some_and(is_running));
+            let health = match report.and_then(|report| Some((report.ago_ms, report.health.clone()?))) {
+                _ if !record.is_continuous => one_off.clone(),
+                Some((ago_ms, health)) if ago_ms <= SILENT_MS_MAX => health,
+                last => BackupHealth { state: BackupState::Stopped, reason: last.and_then(|(_, it)| it.reason) },
+            };
+            Self {
+                destination: Some(record.destination.clone()),
+                health,
+                until_ms: report.map_or(record.until_ms, |report| report.until_ms),
+                silent_ms: report.map(|report| report.ago_ms),
+            }
+        });
+        // Any other backup without a record was retired.
+        let unrecordable = reports.iter().filter(|it| it.health.is_none() || catalog.level < BACKUP_RECORDS_FROM);
+        let unrecorded = unrecordable.filter_map(|it| it.until_ms).max().map(|until_ms| Self {
+            destination: None,
+            health: one_off.clone(),
+            until_ms: Some(until_ms),
+            silent_ms: None,
+        });
+        recorded.chain(unrecorded).collect()
+    }
+
+    /// The latest restore point of any of them.
+    pub fn latest_ms(all: &[Self]) -> Option<u64> {
+        all.iter().filter_map(|backup| backup.until_ms).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::BackupState::{Failing, OneOff, Running, Stopped};
+    use super::*;
+    use crate::topology::catalog::backups::BackupRecord;
+    use crate::topology::{ClusterId, Level, ShardsConfig};
+
+    #[test]
+    fn the_newest_report_counts_and_silence_is_a_problem_only_for_a_continuous_backup() {
+        let text = "version = 1\n[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+        let mut catalog =
+            Catalog::found(ClusterId(1), 0, &ShardsConfig::parse(text, "f").unwrap(), &Default::default());
+        let report = |state, ago_ms, until_ms| BackupReport {
+            id: 1,
+            ago_ms,
+            until_ms,
+            health: Some(BackupHealth { state, reason: None }),
+        };
+        let seen = |catalog: &Catalog, reports: &[BackupReport]| {
+            Vec::from_iter(BackupSummary::all(catalog, reports).iter().map(|it| (it.health.state, it.until_ms)))
+        };
+        let (alive, old) = ([report(Running, 0, Some(9))], [report(Running, SILENT_MS_MAX + 1, Some(9))]);
+        assert_eq!(seen(&catalog, &old), [(OneOff, Some(9))], "before the upgrade");
+        catalog.level = Level::NEWEST;
+        assert_eq!(seen(&catalog, &old), [], "retired");
+        assert_eq!(seen(&catalog, &[BackupReport { health: None, ..old[0].clone() }]), [(OneOff, Some(9))]);
+
+        catalog.backups =
+            vec![BackupRecord { id: 1, destination: "/a".into(), is_continuous: true, until_ms: Some(5) }];
+        assert_eq!(seen(&catalog, &alive), [(Running, Some(9))]);
+        assert_eq!(seen(&catalog, &old), [(Stopped, Some(9))]);
+        assert_eq!(seen(&catalog, &[]), [(Stopped, Some(5))], "all nodes have restarted");
+        assert_eq!(seen(&catalog, &[report(OneOff, 0, None)]), [(Stopped, Some(5))]);
+        assert_eq!(seen(&catalog, &[old[0].clone(), report(Failing, 10, None)]), [(Failing, None)]);
+        catalog.backups[0].is_continuous = false;
+        assert_eq!(seen(&catalog, &[]), [(OneOff, Some(5))]);
+    }
+}
