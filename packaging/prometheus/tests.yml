@@ -41,6 +41,18 @@ tests:
           - exp_labels: { service: pontoon, severity: critical, cluster: x }
             exp_annotations: { summary: A node that is not among the targets does not answer, page: docs/alerts/process-gone.md }
 
+  - name: a cluster whose nodes have all left the targets is reported
+    interval: 1m
+    input_series:
+      - { series: 'pontoon_node_catalog_revision{cluster="x", instance="n1"}', values: 7 stale }
+      - { series: 'pontoon_node_cluster_nodes{cluster="x", instance="n1"}', values: 1 stale }
+    alert_rule_test:
+      - alertname: process-gone
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: critical, cluster: x }
+            exp_annotations: { summary: A node that is not among the targets does not answer, page: docs/alerts/process-gone.md }
+
   - name: an election is silent, even if every scrape falls into it, and so is one replica that is cut off
     interval: 30s
     input_series:

@@ -47,10 +47,11 @@ pub async fn serve(listener: TcpListener, process: Arc<dyn MetricsSource>) {
 
 fn answer(method: &Method, path: &str, process: &dyn MetricsSource) -> HttpAnswer {
     let plain = |status, text: &str| http::answer(status, "text/plain", format!("{text}\n"));
-    match path {
-        _ if !matches!(*method, Method::GET | Method::HEAD) => {
-            let mut refusal = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");
-            refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+    // HAProxy checks with OPTIONS by default, so that method gets the same status as GET.
+    match path.trim_end_matches('/') {
+        _ if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) => {
+            let mut refusal = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET, HEAD and OPTIONS");
+            refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
             refusal
         }
         "/metrics" => http::answer(StatusCode::OK, METRICS, process.metrics()),
@@ -117,6 +118,10 @@ mod tests {
         for (line, status) in [
             ("GET /healthz HTTP/1.1", "HTTP/1.1 200 OK"),
             ("GET /readyz?x=1 HTTP/1.0", "HTTP/1.0 200 OK"),
+            ("OPTIONS /readyz HTTP/1.0", "HTTP/1.0 200 OK"),
+            ("HEAD /healthz/ HTTP/1.0", "HTTP/1.0 200 OK"),
+            ("GET http://proxy/readyz/?x HTTP/1.1", "HTTP/1.1 200 OK"),
+            ("OPTIONS / HTTP/1.0", "HTTP/1.0 404 Not Found"),
             ("GET /nope HTTP/1.1", "HTTP/1.1 404 Not Found"),
             ("POST /metrics HTTP/1.1", "HTTP/1.1 405 Method Not Allowed"),
             ("PING", "HTTP/1.1 400 Bad Request"),
@@ -126,6 +131,9 @@ mod tests {
         assert!(ask(ready, "GET /metrics HTTP/1.1").await.ends_with("\r\n\r\nanswer 42\n"));
         let head = ask(ready, "HEAD /metrics HTTP/1.1").await;
         assert!(head.contains("Content-Length: 10\r\n") && head.ends_with("\r\n\r\n"), "{head}");
+        for method in ["OPTIONS", "HEAD"] {
+            assert!(ask(waiting, &format!("{method} /readyz/ HTTP/1.0")).await.starts_with("HTTP/1.0 503"));
+        }
         let refused = ask(waiting, "GET /readyz HTTP/1.1").await;
         assert!(refused.starts_with("HTTP/1.1 503") && refused.ends_with("a shard has no leader\n"));
     }

@@ -7,6 +7,7 @@ pub mod follow;
 pub mod health;
 pub mod last_status;
 pub mod leaders;
+pub mod readiness;
 pub mod routing;
 pub mod security;
 pub mod upgrade;

@@ -15,6 +15,7 @@ use super::stats::load::slow::WaitedFor;
 use super::stats::metrics::WorkerStats;
 use super::transaction::Misplaced;
 use super::{Frontend, ServerStats, Settings};
+use crate::cluster_view::readiness::Reach;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::ClientId;
 use crate::net::Moment;
@@ -117,6 +118,11 @@ pub trait BackendStats {
     /// The number of followers that are guaranteed to hold an acknowledged write, on any shard.
     fn replicas_acknowledging(&self) -> usize {
         0
+    }
+
+    /// How much of the cluster it can reach now.
+    fn reach(&self) -> Reach {
+        Reach::All
     }
 
     /// Publishes the backend's counters to `stats`.

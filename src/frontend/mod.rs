@@ -291,6 +291,7 @@ impl<B: Backend> Frontend<B> {
         stats.in_flight.set(self.requests.used() as u64);
         stats.waiting.set(self.backpressure.waiting().0 as u64);
         stats.transaction_bytes.set(self.transaction_bytes() as u64);
+        stats.readiness.observe(self.backend.reach(), self.env.now());
         self.backend.report(stats);
     }
 }

@@ -33,7 +33,7 @@ impl MetricsSource for ProxyMetrics {
         if self.0.is_ending.load(std::sync::atomic::Ordering::Relaxed) {
             return Some("the proxy is shutting down".to_owned());
         }
-        (!self.0.is_ready()).then(|| "a shard has no leader that can be reached".to_owned())
+        self.0.workers.iter().find_map(|worker| worker.readiness.reason()).map(str::to_owned)
     }
 }
 

@@ -6,7 +6,7 @@ use super::gather::Gathered;
 use crate::cluster_view::leaders::Leaders;
 use crate::protocol::prose::{count_of, joined, table};
 use crate::topology::Catalog;
-use crate::topology::balance::{Candidate, HostShare, Island, Placement, Situation, Transfer, Weigh};
+use crate::topology::balance::{Candidate, HostShare, Island, Placement, Situation, Transfer, Unfit, Weigh};
 
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
@@ -140,7 +140,10 @@ impl HostLeaders {
             return Vec::new();
         }
         let rows = hosts().map(|(island, host)| {
-            let numbers = [island as u64, host.leaders, host.share, host.writes].map(|number| number.to_string());
+            let mut numbers = [island as u64, host.leaders, host.share, host.writes].map(|number| number.to_string());
+            if host.unfit.values().any(|unfit| *unfit == Unfit::Silent) {
+                numbers[3] = "?".to_owned();
+            }
             [host.host.clone()].into_iter().chain(numbers).chain([nodes(host)]).collect()
         });
         let mut lines = table(&["HOST", "ISLAND", "LEADERS", "SHARE", "WRITES/S", "NODES"], rows);

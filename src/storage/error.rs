@@ -79,11 +79,11 @@ impl StorageError {
             Self::Io { .. } if self.is_out_of_space() => "; free up disk space, then restart the node",
             Self::Io { source, .. } if source.raw_os_error() == Some(EIO) => {
                 "; restart the node if the disk is healthy; otherwise start it with an empty directory, and its \
-                 replicas are rebuilt from the others"
+                 replicas are rebuilt from the others. Keep the old disk: it may hold the only copy of a shard"
             }
             Self::Damaged { .. } | Self::Missing { .. } => {
                 "; nothing was changed; start the node with an empty directory, and its replicas are rebuilt from the \
-                 others"
+                 others. Move the old directory aside instead of deleting it: it may hold the only copy of a shard"
             }
             _ => "",
         }

@@ -17,6 +17,7 @@ use std::collections::HashMap;
 
 use slots::Slots;
 
+use super::readiness::Reach;
 use crate::protocol::internal::frame::{ReadLevel, ReplicaStatus, Role};
 use crate::topology::{
     Catalog, ClusterId, Epoch, LogIndex, LogTime, NodeName, ReplicaId, Revision, ShardId, ShardName, ShardRecord, Slot,
@@ -235,6 +236,27 @@ impl RoutingTable {
         self.cluster.is_some()
             && Slot::all().all(|slot| self.owner(slot).is_some())
             && self.owners().all(|s| self.leader_node(s).is_some())
+    }
+
+    /// Tells shards that have no leader from leaders that cannot be reached from here.
+    pub fn reach(&self) -> Reach {
+        if !self.is_charted() {
+            return Reach::Starting;
+        } else if !self.nodes.iter().any(|node| node.up) {
+            return Reach::Nothing;
+        }
+        let unled = || self.owners().filter(|it| self.leader_node(*it).is_none()).map(|it| self.shard(it));
+        let is_up = |replica: &ReplicaRoute| self.node(replica.node).up;
+        // A learner never notices that its leader is gone.
+        let hears_leader = |it: &ReplicaRoute| is_up(it) && it.role == Role::Follower && it.follows.is_some();
+        let replicas = || unled().flat_map(|shard| &shard.replicas);
+        let serves = unled().count() < self.owners().count() || replicas().any(|it| is_up(it) && it.orphan);
+        match () {
+            () if unled().next().is_none() => Reach::All,
+            () if replicas().any(hears_leader) => Reach::MissesLeader,
+            () if serves || replicas().all(is_up) => Reach::AllThatLead,
+            () => Reach::NoShard,
+        }
     }
 
     /// Sets the seed nodes from a file, which are used until a catalog is known.

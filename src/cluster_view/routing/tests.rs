@@ -227,3 +227,20 @@ fn an_answered_write_is_on_a_majority_of_those_who_vote() {
     shrinking.leaving = shrinking.replicas.split_off(1);
     assert_eq!(table.replicas_acknowledging(&catalog), 0, "two may have left shard a already");
 }
+
+#[test]
+fn a_shard_without_a_leader_is_told_from_a_leader_that_is_out_of_reach() {
+    assert_eq!(RoutingTable::new(None).reach(), Reach::Starting);
+    let mut table = table(None);
+    assert_eq!(table.reach(), Reach::AllThatLead, "all nodes respond, so no proxy does better");
+    hear(&mut table, 0, Role::Leader, 1, 4);
+    hear(&mut table, 1, Role::Follower, 1, 4);
+    table.node_mut(NodeIndex(2)).up = false;
+    assert_eq!(table.reach(), Reach::AllThatLead, "shard a is served");
+    table.node_mut(NodeIndex(0)).up = false;
+    assert_eq!(table.reach(), Reach::MissesLeader);
+    hear(&mut table, 1, Role::Follower, 1, 0);
+    assert_eq!(table.reach(), Reach::NoShard);
+    table.node_mut(NodeIndex(1)).up = false;
+    assert_eq!(table.reach(), Reach::Nothing);
+}

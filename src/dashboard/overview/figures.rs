@@ -12,6 +12,11 @@ pub fn grouped(number: u64) -> String {
     }
 }
 
+/// Like [`grouped`], or `?` if the number is unknown.
+pub fn grouped_if_known(number: Option<u64>) -> String {
+    number.map_or_else(|| "?".to_owned(), grouped)
+}
+
 /// Like `0.4 ms`.
 pub fn latency(us: u64) -> String {
     match us {

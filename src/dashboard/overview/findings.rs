@@ -6,13 +6,15 @@ use super::figures::{age, grouped, latency, share};
 use super::health::ShardHealth;
 use super::troubles::{Trouble, subject};
 use super::{ClusterFacts, Finding, Severity};
-use crate::protocol::prose::{count_of, named};
+use crate::protocol::internal::control::ProxyReport;
+use crate::protocol::prose::{count_of, joined, named};
 use crate::protocol::reports::vitals::TroubleKind;
+use crate::status::backup::BackupStatus;
 use crate::topology::SLOT_COUNT;
 
 impl Finding {
     pub(super) fn new(severity: Severity, word: &'static str, says: impl ToString) -> Self {
-        Self { severity, word, says: says.to_string() }
+        Self { severity, word, says: says.to_string(), advice: None }
     }
 }
 
@@ -45,6 +47,7 @@ pub fn clients(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
         .or_else(|| full(facts))
         .or_else(|| without_proxies(facts))
         .or_else(|| parked(facts))
+        .or_else(|| unreported(facts))
         .or_else(|| by_trouble(troubles, TroubleKind::SlowAnswers, "SLOW"))
         .unwrap_or_else(|| Finding::new(Severity::Fine, "OK", served(facts)))
 }
@@ -54,11 +57,13 @@ fn leaderless(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let slots = share(shards.iter().map(|shard| u64::from(shard.status.slots)).sum(), SLOT_COUNT as u64);
     let since = facts.leaderless_since(&shards);
     let since = since.map_or_else(String::new, |since| format!(" for {}", age(facts.now_ms.saturating_sub(since))));
-    let (wait, fail) = (grouped(facts.load.waiting), grouped(facts.load.all.errors_per_second));
-    let says = format!(
-        "no leader of {}{since}, {slots} of all slots; requests: {wait} wait, {fail} a second fail",
-        subject(&shards)
-    );
+    let requests = match (facts.load.waiting.filter(|waiting| *waiting > 0), facts.load.all.errors()) {
+        (Some(wait), Some(fail)) => format!("requests: {} wait, {} a second fail", grouped(wait), grouped(fail)),
+        (Some(wait), None) => format!("requests: {} wait, and fail at their deadline", grouped(wait)),
+        (None, Some(fail)) => format!("requests: {} a second fail", grouped(fail)),
+        (None, None) => "how many requests fail is unknown".to_owned(),
+    };
+    let says = format!("no leader of {}{since}, {slots} of all slots; {requests}", subject(&shards));
     Some(Finding::new(Severity::Critical, "WAIT", says))
 }
 
@@ -80,8 +85,9 @@ fn without_proxies(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let has_proxy = facts.status.proxies.iter().any(|proxy| !connectivity.misses(&proxy.run_id));
     let hit =
         connectivity.missed_proxies.iter().map(|(sign, _)| &*sign.name).chain(connectivity.cut_proxies.keys().copied());
-    let none = |severity| {
-        Finding::new(severity, "NO PROXY", "each shard has a leader, but no proxy is connected to the nodes")
+    let none = |severity| Finding {
+        advice: Some("start a proxy. If one is running, check its network, config file and secret"),
+        ..Finding::new(severity, "NO PROXY", "each shard has a leader, but no proxy is connected to the nodes")
     };
     match (named(hit), has_proxy) {
         (Some(names), true) => Some(Finding::new(
@@ -90,13 +96,13 @@ fn without_proxies(facts: &ClusterFacts<'_>) -> Option<Finding> {
             format!("clients of {names} may need another proxy; {}", served(facts)),
         )),
         (Some(_), false) => Some(none(Severity::Critical)),
-        (None, false) if facts.load.clients == 0 => Some(none(Severity::Warning)),
+        (None, false) if facts.load.clients.is_none() => Some(none(Severity::Warning)),
         (None, _) => None,
     }
 }
 
 fn parked(facts: &ClusterFacts<'_>) -> Option<Finding> {
-    let waiting = Some(facts.load.waiting).filter(|waiting| *waiting > 0)?;
+    let waiting = facts.load.waiting.filter(|waiting| *waiting > 0)?;
     Some(Finding::new(
         Severity::Warning,
         "WAIT",
@@ -104,54 +110,86 @@ fn parked(facts: &ClusterFacts<'_>) -> Option<Finding> {
     ))
 }
 
+fn unreported(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let says = "each shard has a leader, but no proxy has reported its load";
+    let has_reported = |proxy: &ProxyReport| facts.load.processes.contains_key(&proxy.run_id);
+    (facts.load.clients.is_none() && !facts.status.proxies.iter().any(has_reported))
+        .then(|| Finding::new(Severity::Warning, "UNKNOWN", says))
+}
+
 fn served(facts: &ClusterFacts<'_>) -> String {
-    let (clients, all) = (count_of(facts.load.clients as usize, "client"), facts.load.all);
-    let times = all.p50_us.zip(all.p99_us).map(|(p50, p99)| format!(", p50 {}, p99 {}", latency(p50), latency(p99)));
-    let requests = if all.requests_per_second == 1 { "request" } else { "requests" };
-    format!("{clients}, {} {requests} a second{}", grouped(all.requests_per_second), times.unwrap_or_default())
+    let (load, all) = (&facts.load, facts.load.all);
+    let clients = load.clients.map(|clients| count_of(clients as usize, "client"));
+    let requests = match all.requests() {
+        Some(1) => "1 request a second".to_owned(),
+        Some(rate) => format!("{} requests a second", grouped(rate)),
+        None => "the request rate is unknown".to_owned(),
+    };
+    let times = all.p50_us.zip(all.p99_us).map(|(p50, p99)| format!("p50 {}, p99 {}", latency(p50), latency(p99)));
+    let figures = joined(clients.into_iter().chain([requests]).chain(times));
+    if load.complete { figures } else { figures + " (not all proxies have reported)" }
 }
 
 /// The most severe risk to the data.
 pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     if facts.gathered.is_silent() {
-        return Finding::new(Severity::Warning, "UNKNOWN", "stopping a node loses no data");
+        return Finding::new(Severity::Warning, "UNKNOWN", "no node answers here; keep all data directories");
     } else if facts.gathered.catalog.is_none() {
         return Finding::new(Severity::Warning, "NONE", "the nodes that answer have no data");
     }
     by_trouble(troubles, TroubleKind::ShardLost, "LOST")
         .or_else(|| by_trouble(troubles, TroubleKind::ReplicasDiffer, "IN DANGER"))
+        .or_else(|| unseen(facts))
         .or_else(|| thinned(facts))
         .or_else(|| by_trouble(troubles, TroubleKind::BackupFails, "BACKUP FAILS"))
         .unwrap_or_else(|| kept(facts))
 }
 
+/// Without any replica's report, nothing is known about a shard's data.
+fn unseen(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let shards = data_shards(facts, |shard| shard.living.is_empty() && shard.idle.is_empty())?;
+    let nodes = named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>())?;
+    let says = format!("no replica of {} answers: keep the disks of {nodes}", subject(&shards));
+    Some(Finding::new(Severity::Warning, "UNKNOWN", says))
+}
+
+/// The groups, the catalog's included, that have stopped or would stop at the next failure.
 fn thinned(facts: &ClusterFacts<'_>) -> Option<Finding> {
-    let stopped = data_shards(facts, |shard| facts.is_leaderless(shard)).map(|shards| {
+    let groups = |is: &dyn Fn(&ShardHealth<'_>) -> bool| {
+        Some(facts.shards.iter().filter(|shard| is(shard)).collect::<Vec<_>>()).filter(|shards| !shards.is_empty())
+    };
+    let stopped = groups(&|shard| facts.is_leaderless(shard)).map(|shards| {
         match named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>()) {
             Some(nodes) => format!("keep the disks of {nodes}, which may have the last writes of {}", subject(&shards)),
             None => format!("the disks of {} are all intact", subject(&shards)),
         }
     });
-    let full = data_shards(facts, ShardHealth::is_full)
+    let full = groups(&|shard| shard.is_full())
         .map(|shards| format!("no majority of {} has free disk space", subject(&shards)));
-    let thin = data_shards(facts, ShardHealth::has_no_spare)
-        .map(|shards| format!("one more failure stops {}", subject(&shards)));
-    let says = stopped.into_iter().chain(full).chain(thin).reduce(|says, more| says + "; " + &more)?;
-    Some(Finding::new(Severity::Warning, "NOTHING LOST", says))
+    let thin =
+        groups(&|shard| shard.has_no_spare()).map(|shards| format!("one more failure stops {}", subject(&shards)));
+    let (weak, advice): (Vec<String>, Vec<&str>) = facts.weak_points().into_iter().unzip();
+    let says = stopped.into_iter().chain(full).chain(thin).chain(weak).reduce(|says, more| says + "; " + &more)?;
+    let says = if advice.is_empty() { says } else { format!("{says}; {}", backup(facts)) };
+    Some(Finding { advice: advice.first().copied(), ..Finding::new(Severity::Warning, "NOTHING LOST", says) })
 }
 
+fn backup(facts: &ClusterFacts<'_>) -> String {
+    facts.status.backup.as_ref().map_or_else(|| "no backup".to_owned(), BackupStatus::line)
+}
+
+/// The finding if every group survives any single failure, or if the cluster is one node, which is a deliberate choice.
 fn kept(facts: &ClusterFacts<'_>) -> Finding {
-    let backup = facts.status.backup.as_ref().map_or_else(String::new, |backup| format!("; {}", backup.line()));
+    let backup = backup(facts);
     if let Some(shards) = data_shards(facts, |shard| shard.voters == 1) {
-        return Finding::new(
-            Severity::Fine,
-            "NOTHING LOST",
-            format!("only one replica keeps {}{backup}", subject(&shards)),
-        );
+        let says = format!("only one replica keeps {}; {backup}", subject(&shards));
+        return Finding::new(Severity::Fine, "NOTHING LOST", says);
     }
     // During an election no replica has a leader, so count the live voters instead.
-    let disks =
-        |shard: &ShardHealth<'_>| if shard.leader.is_some() { shard.working } else { shard.living - shard.full.len() };
+    let disks = |shard: &ShardHealth<'_>| match shard.leader {
+        Some(_) => shard.working.len(),
+        None => shard.living.len() - shard.full.len(),
+    };
     let fewest = facts.shards.iter().filter(|shard| !shard.is_catalog()).map(disks).min().unwrap_or(0);
-    Finding::new(Severity::Fine, "SAFE", format!("each shard is on {fewest} disks or more{backup}"))
+    Finding::new(Severity::Fine, "SAFE", format!("each shard is on {fewest} disks or more; {backup}"))
 }

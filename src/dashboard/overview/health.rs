@@ -16,10 +16,10 @@ pub struct ShardHealth<'a> {
     /// The node that reports itself as leader, or one that is unreachable from here but that the other replicas follow.
     pub leader: Option<&'a NodeName>,
     pub voters: usize,
-    /// The number of voters that could vote: they responded, or other nodes can reach them.
-    pub living: usize,
-    /// The number of living voters that have the shard's state, know a leader, and have free disk space.
-    pub working: usize,
+    /// The nodes of the voters that could vote: they responded, or other nodes can reach them.
+    pub living: Vec<&'a NodeName>,
+    /// The nodes of the living voters that have the shard's state, know a leader, and have free disk space.
+    pub working: Vec<&'a NodeName>,
     /// The nodes of the voters that no node can reach, or that came back without their disks.
     pub away: Vec<&'a NodeName>,
     /// The nodes of the voters whose disks are nearly full.
@@ -91,11 +91,11 @@ impl<'a> ShardHealth<'a> {
         }
         // A replica that its node has not created yet will be able to vote shortly.
         let lives = votes && report.is_none_or(|it| it.failed.is_none());
-        self.living += usize::from(lives);
+        self.living.extend(lives.then_some(node));
         if lives && member.is_some_and(|member| member.disk.is_full) {
             self.full.push(node);
         } else if lives && report.is_none_or(|it| it.leader.is_some() && it.applied.get() > 0) {
-            self.working += 1;
+            self.working.push(node);
         } else {
             self.idle.push(node);
         }
@@ -105,22 +105,25 @@ impl<'a> ShardHealth<'a> {
         self.record.id == ShardId::CATALOG
     }
 
-    const fn majority(&self) -> usize {
+    pub const fn majority(&self) -> usize {
         self.voters / 2 + 1
     }
 
     /// How many more voters it needs to elect a leader.
     pub const fn lacking(&self) -> usize {
-        self.majority().saturating_sub(self.living)
+        self.majority().saturating_sub(self.living.len())
     }
 
     /// Whether it could elect a leader, but no majority has disk space for writes.
     pub const fn is_full(&self) -> bool {
-        self.lacking() == 0 && self.living - self.full.len() < self.majority()
+        self.lacking() == 0 && self.living.len() - self.full.len() < self.majority()
     }
 
     /// Whether it is serving, but has lost as many voters as it can tolerate.
     pub const fn has_no_spare(&self) -> bool {
-        self.leader.is_some() && !self.is_full() && self.working < self.voters && self.working <= self.majority()
+        self.leader.is_some()
+            && !self.is_full()
+            && self.working.len() < self.voters
+            && self.working.len() <= self.majority()
     }
 }

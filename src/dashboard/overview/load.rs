@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::protocol::reports::measures::{BUCKETS_US, BigKey, HotKey, LoadReport, SlowReport, Tally};
 use crate::status::gather::Insights;
@@ -15,7 +15,7 @@ const SLOW_US: u64 = 100_000;
 const LISTED_MAX: usize = 64;
 
 /// Request rates and latencies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// All requests, including failed ones.
     pub requests_per_second: u64,
@@ -25,6 +25,8 @@ pub struct Rates {
     pub p50_us: Option<u64>,
     /// The 99th percentile latency.
     pub p99_us: Option<u64>,
+    /// Whether the rates are only lower bounds, because a proxy has not reported or requests still wait for their deadline.
+    pub is_partial: bool,
 }
 
 /// `load` of `/api/cluster`.
@@ -33,9 +35,11 @@ pub struct ClusterLoad {
     /// The rates of all requests.
     #[serde(flatten)]
     pub all: Rates,
-    pub clients: u64,
+    /// Whether every known proxy has reported. If not, the figures are lower bounds, and `None` in place of zero.
+    pub complete: bool,
+    pub clients: Option<u64>,
     /// The number of requests waiting for a leader.
-    pub waiting: u64,
+    pub waiting: Option<u64>,
     /// The rates by shard, for shards with requests.
     pub shards: BTreeMap<ShardName, Rates>,
     pub commands: BTreeMap<String, Rates>,
@@ -110,6 +114,7 @@ impl Sum {
             errors_per_second: whole(self.failed),
             p50_us: self.quantile(0.5),
             p99_us: self.quantile(0.99),
+            is_partial: false,
         }
     }
 
@@ -132,7 +137,33 @@ fn whole(rate: f64) -> u64 {
     (rate.round() as u64).max(u64::from(rate > 0.0))
 }
 
+/// A lower bound of zero says nothing, and must not read as an all-clear.
+fn known(figure: u64, is_partial: bool) -> Option<u64> {
+    (figure > 0 || !is_partial).then_some(figure)
+}
+
+impl Serialize for Rates {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map([
+            ("requests_per_second", self.requests()),
+            ("errors_per_second", self.errors()),
+            ("p50_us", self.p50_us),
+            ("p99_us", self.p99_us),
+        ])
+    }
+}
+
 impl Rates {
+    /// Requests per second, or `None` if that is unknown.
+    pub fn requests(&self) -> Option<u64> {
+        known(self.requests_per_second, self.is_partial)
+    }
+
+    /// Errors per second, or `None` if that is unknown.
+    pub fn errors(&self) -> Option<u64> {
+        known(self.errors_per_second, self.is_partial)
+    }
+
     pub fn is_slow(&self) -> bool {
         self.p99_us.is_some_and(|us| us > SLOW_US)
     }
@@ -144,27 +175,35 @@ impl Rates {
 }
 
 impl ClusterLoad {
-    /// Aggregates the nodes' reports. Several nodes relay each proxy's report, so only the newest copy counts.
-    pub fn of(insights: &Insights, catalog: Option<&Catalog>) -> Self {
+    /// Aggregates the nodes' reports. Several nodes relay each proxy's report, so only the newest copy counts. `proxies` are the run
+    /// IDs of the proxies that should have reported.
+    pub fn of(insights: &Insights, catalog: Option<&Catalog>, proxies: &[&str]) -> Self {
         let mut newest: BTreeMap<&str, &LoadReport> = BTreeMap::new();
         for report in insights.values().flat_map(|insight| &insight.measures.loads) {
             let known = newest.entry(&report.run_id).or_insert(report);
             *known = if report.number > known.number { report } else { known };
         }
+        // Without any proxy, clients may be failing at one that no node knows of.
+        let has_clients = !proxies.is_empty() || newest.values().any(|report| report.clients > 0);
+        let complete = has_clients && proxies.iter().all(|run_id| newest.contains_key(run_id));
         let reports: Vec<&LoadReport> = newest.into_values().collect();
         let mut all = Sum::default();
         let mut processes = BTreeMap::new();
         for report in &reports {
             all.add(&report.all, per_second(report));
             let rates = Sum::default().add(&report.all, per_second(report)).rates();
-            processes.insert(report.run_id.clone(), (report.clients, rates));
+            processes
+                .insert(report.run_id.clone(), (report.clients, Rates { is_partial: report.waiting > 0, ..rates }));
         }
+        let waiting = reports.iter().map(|report| report.waiting).sum();
+        let is_partial = !complete || waiting > 0;
         Self {
-            all: all.rates(),
-            clients: reports.iter().map(|report| report.clients).sum(),
-            waiting: reports.iter().map(|report| report.waiting).sum(),
-            shards: rates_by(&reports, |report| &report.shards),
-            commands: rates_by(&reports, |report| &report.commands),
+            all: Rates { is_partial, ..all.rates() },
+            complete,
+            clients: known(reports.iter().map(|report| report.clients).sum(), !complete),
+            waiting: known(waiting, !complete),
+            shards: rates_by(&reports, !complete, |report| &report.shards),
+            commands: rates_by(&reports, is_partial, |report| &report.commands),
             users: counts_by(&reports, |report| &report.users),
             errors: counts_by(&reports, |report| &report.failures),
             processes,
@@ -174,12 +213,16 @@ impl ClusterLoad {
         }
     }
 
+    /// Marks a shard as leaderless. Its clients may be waiting, or pausing between retries, so an absence of errors means nothing.
+    pub fn doubt(&mut self, shard: &ShardName) {
+        let rates = [&mut self.all].into_iter().chain(self.commands.values_mut()).chain(self.shards.get_mut(shard));
+        rates.for_each(|rates| rates.is_partial = true);
+    }
+
     /// A shard's rates, or `None` if the proxies' reports may have been truncated before this shard.
     pub fn of_shard(&self, name: &ShardName) -> Option<Rates> {
-        self.shards
-            .get(name)
-            .copied()
-            .or_else(|| (self.shards.len() < super::tables::SHARDS_SHOWN).then(Rates::default))
+        let idle = Rates { is_partial: self.all.is_partial, ..Rates::default() };
+        self.shards.get(name).copied().or_else(|| (self.shards.len() < super::tables::SHARDS_SHOWN).then_some(idle))
     }
 }
 
@@ -189,13 +232,14 @@ fn per_second(report: &LoadReport) -> f64 {
 
 fn rates_by<K: Clone + Ord>(
     reports: &[&LoadReport],
+    is_partial: bool,
     part: fn(&LoadReport) -> &BTreeMap<K, Tally>,
 ) -> BTreeMap<K, Rates> {
     let mut sums: BTreeMap<&K, Sum> = BTreeMap::new();
     for report in reports {
         part(report).iter().for_each(|(name, tally)| _ = sums.entry(name).or_default().add(tally, per_second(report)));
     }
-    sums.into_iter().map(|(name, sum)| (name.clone(), sum.rates())).collect()
+    sums.into_iter().map(|(name, sum)| (name.clone(), Rates { is_partial, ..sum.rates() })).collect()
 }
 
 fn counts_by(reports: &[&LoadReport], part: fn(&LoadReport) -> &BTreeMap<String, u64>) -> BTreeMap<String, u64> {

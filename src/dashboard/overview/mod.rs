@@ -15,6 +15,7 @@ mod redis;
 pub mod slots;
 pub mod tables;
 pub mod text;
+mod tolerance;
 pub mod troubles;
 
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ use crate::status::report::{ReplicaView, StatusReport};
 use crate::topology::ShardName;
 use connectivity::Connectivity;
 use events::ClusterEvent;
-use figures::{age, grouped};
+use figures::{age, grouped, grouped_if_known};
 use health::ShardHealth;
 use load::{ClusterLoad, Rates};
 use onsets::Onsets;
@@ -66,6 +67,9 @@ pub struct Overview {
     /// The nodes and proxies, least healthy first.
     #[serde(skip)]
     pub processes: Vec<ProcessLine>,
+    /// Whether some shard has no replica that reported, so that lists of keys are incomplete.
+    #[serde(skip)]
+    pub lacks_shards: bool,
     /// The remaining notes of `status`.
     #[serde(skip)]
     pub remarks: Vec<String>,
@@ -94,6 +98,9 @@ pub struct Finding {
     pub word: &'static str,
     /// A one-sentence explanation.
     pub says: String,
+    /// What to do about it, if no problem covers that.
+    #[serde(skip)]
+    pub advice: Option<&'static str>,
 }
 
 /// A row of the shard table.
@@ -152,18 +159,25 @@ pub struct StatusWithTroubles<'a, S> {
 impl<'a> ClusterFacts<'a> {
     pub fn of(gathered: &'a Gathered, insights: &'a Insights, status: &'a StatusReport, now_ms: u64) -> Self {
         let connectivity = Connectivity::of(gathered, insights);
-        let (shards, load) =
-            (ShardHealth::all(gathered, status, &connectivity), ClusterLoad::of(insights, gathered.catalog.as_ref()));
-        Self {
-            gathered,
-            insights,
-            status,
-            onsets: onsets::of_nodes(insights, &connectivity),
-            connectivity,
-            shards,
-            load,
-            now_ms,
+        let shards = ShardHealth::all(gathered, status, &connectivity);
+        let missed = connectivity.missed_proxies.iter().map(|(sign, _)| &*sign.run_id);
+        let proxies: Vec<&str> = status.proxies.iter().map(|proxy| &*proxy.run_id).chain(missed).collect();
+        let load = ClusterLoad::of(insights, gathered.catalog.as_ref(), &proxies);
+        let onsets = onsets::of_nodes(insights, &connectivity);
+        let mut facts = Self { gathered, insights, status, connectivity, shards, load, onsets, now_ms };
+        for shard in &facts.shards {
+            if shard.status.slots > 0 && facts.is_leaderless(shard) {
+                facts.load.doubt(&shard.record.name);
+            }
         }
+        facts
+    }
+
+    /// The single failures that would stop a shard or the catalog and are not reported as problems, each with its remedy.
+    pub fn weak_points(&self) -> Vec<(String, &'static str)> {
+        let Some(catalog) = self.gathered.catalog.as_ref().filter(|it| it.nodes.len() > 1) else { return Vec::new() };
+        let is_working = |it: &&ShardHealth<'_>| !self.is_leaderless(it) && !it.is_full() && !it.has_no_spare();
+        tolerance::weak_points(self.shards.iter().filter(is_working), catalog)
     }
 }
 
@@ -176,7 +190,9 @@ impl Overview {
         let mut remarks: Vec<String> = status.progress.summary().into_iter().chain(status.remarks()).collect();
         remarks.extend(status.logins.as_ref().and_then(|logins| logins.notice()));
         remarks.extend(status.tls.lines(facts.now_ms / 1000));
-        let counts = format!("{}, {}", count_of(status.nodes.len(), "node"), count_of(status.proxies.len(), "proxy"));
+        let proxies =
+            if facts.gathered.is_silent() { "? proxies".to_owned() } else { count_of(status.proxies.len(), "proxy") };
+        let counts = format!("{}, {proxies}", count_of(status.nodes.len(), "node"));
         Self {
             heading: match status.cluster {
                 Some(_) => format!("{}, {counts}, version {}", count_of(status.shards.len(), "shard"), status.version),
@@ -191,11 +207,21 @@ impl Overview {
             }),
             shards: shard_lines(&facts),
             processes: process_lines(&facts),
+            lacks_shards: facts.insights.is_empty()
+                || status.shards.iter().any(|shard| match &shard.leader {
+                    Some(leader) => !facts.insights.contains_key(leader),
+                    None => !shard.replicas.iter().any(|replica| replica.alive),
+                }),
             remarks,
             status: raw(&StatusWithTroubles { status, troubles: &troubles }),
             troubles,
             load: Some(facts.load),
         }
+    }
+
+    /// What to do while there are no problems.
+    pub fn calm_advice(&self) -> &'static str {
+        self.clients.advice.or(self.data.advice).unwrap_or("nothing")
     }
 
     /// The highest severity among its problems.
@@ -225,7 +251,7 @@ fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
             name: status.name.to_string(),
             severity: match () {
                 () if facts.is_leaderless(shard) || is_failing => Severity::Critical,
-                () if shard.working < shard.voters => Severity::Warning,
+                () if shard.working.len() < shard.voters => Severity::Warning,
                 () => Severity::Fine,
             },
             slots: if is_catalog { String::new() } else { grouped(status.slots.into()) },
@@ -290,9 +316,12 @@ fn process_lines(facts: &ClusterFacts<'_>) -> Vec<ProcessLine> {
         part: "proxy",
         address: format!("{}:{}", proxy.from.as_deref().unwrap_or_default(), proxy.port),
         state: if proxy.is_ending { "ends" } else { "up" }.to_owned(),
-        work: facts.load.processes.get(&proxy.run_id).map_or_else(String::new, |(clients, rates)| {
-            format!("{}, {} requests/s", count_of(*clients as usize, "client"), grouped(rates.requests_per_second))
-        }),
+        work: match facts.load.processes.get(&proxy.run_id) {
+            Some((clients, rates)) => {
+                format!("{}, {} requests/s", count_of(*clients as usize, "client"), grouped_if_known(rates.requests()))
+            }
+            None => "?".to_owned(),
+        },
         release: proxy.release.version.clone(),
         ..ProcessLine::default()
     });

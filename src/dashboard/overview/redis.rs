@@ -30,12 +30,29 @@ fn troubles_of(group: &GroupStatus) -> Vec<Trouble> {
     let sentinels = group.sentinels.iter().map(|it| ("sentinel", &it.addr, &it.problem));
     let gone = servers.chain(sentinels).filter_map(|(part, addr, problem)| {
         let says = format!("{part} {addr} of shard {name} cannot be asked: {}", problem.as_ref()?);
-        let advice = "restart it; a former leader rejoins as a replica of the current leader";
+        let advice = match &group.leader {
+            _ if part == "sentinel" => "restart it".to_owned(),
+            Some(leader) => format!("restart it as a replica of {leader}, so that it does not claim to lead"),
+            None if group.servers_seen.len() == 1 => "restart it, with its RDB or AOF files".to_owned(),
+            None => "if it led, promote a replica before you restart it: it may come back empty or outdated, and its \
+                replicas would copy that"
+                .to_owned(),
+        };
         Some(Trouble::new(TroubleKind::ProcessGone, addr, says, advice))
     });
     let leaderless = group.problem.as_ref().map(|problem| {
-        let advice =
-            "wait for the sentinels, if there are any; otherwise use REPLICAOF to make exactly one server the leader";
+        let leads = |server: &&ServerStatus| matches!(server.seen, Some(ServerRole::Leader { .. }));
+        let advice = match group.servers_seen.iter().filter(leads).count() {
+            _ if is_silent(group) => "start its servers. If they are running, check this machine's network and file",
+            0 => {
+                "wait for the sentinels, if there are any; otherwise make sure that the old leader is down, and run \
+                 REPLICAOF NO ONE on the replica with the highest offset"
+            }
+            _ => {
+                "wait for the sentinels, if there are any; otherwise keep the leader that has the data. REPLICAOF \
+                 erases a server's keys, so save them first"
+            }
+        };
         Trouble::new(TroubleKind::ShardWithoutLeader, name, format!("shard {name}: {problem}"), advice)
     });
     let alone = is_alone(group).then(|| {
@@ -56,6 +73,16 @@ fn is_alone(group: &GroupStatus) -> bool {
     group.leader.is_some() && group.servers_seen.len() > 1 && !group.servers_seen.iter().any(follows)
 }
 
+/// Whether a group's leader has no replica, listed in the file or not.
+fn is_unreplicated(group: &GroupStatus) -> bool {
+    let is_bare = |it: &ServerStatus| it.seen == Some(ServerRole::Leader { replicas: 0 });
+    is_alone(group) || group.servers_seen.iter().any(|it| group.leader.as_ref() == Some(&it.addr) && is_bare(it))
+}
+
+fn is_silent(group: &GroupStatus) -> bool {
+    group.servers_seen.iter().all(|server| server.seen.is_none())
+}
+
 fn slot_count(group: &GroupStatus) -> u64 {
     group.share.first_slot.zip(group.share.last_slot).map_or(0, |(first, last)| u64::from(last - first) + 1)
 }
@@ -74,17 +101,24 @@ impl Overview {
             heading: format!("{} of Redis servers, version {}", count_of(groups.len(), "shard"), status.version),
             at_ms: now_ms,
             clients: match names(|group| group.leader.is_none()) {
+                _ if groups.iter().all(is_silent) => {
+                    Finding::new(Severity::Critical, "UNKNOWN", "no server answers here")
+                }
                 Some(names) => {
                     let says =
                         format!("no leader of shard {names}, {} of all slots", share(waiting, SLOT_COUNT as u64));
                     Finding::new(Severity::Critical, "WAIT", says)
                 }
-                None => Finding::new(Severity::Fine, "OK", "each shard has a leader"),
+                None => Finding::new(Severity::Fine, "OK", "each shard has a leader; the proxies are not checked"),
             },
-            data: match names(|group| group.leader.is_none() || is_alone(group)) {
-                Some(names) => {
-                    Finding::new(Severity::Warning, "IN DANGER", format!("nothing is replicated in shard {names}"))
+            data: match names(|group| group.leader.is_none() || is_unreplicated(group)) {
+                _ if groups.iter().all(is_silent) => {
+                    Finding::new(Severity::Warning, "UNKNOWN", "no server answers here")
                 }
+                Some(names) => Finding {
+                    advice: Some("give each leader a replica on another machine"),
+                    ..Finding::new(Severity::Warning, "IN DANGER", format!("nothing is replicated in shard {names}"))
+                },
                 None => Finding::new(Severity::Fine, "AS USUAL", "a leader that fails may lose its latest writes"),
             },
             events: Vec::new(),
@@ -92,6 +126,7 @@ impl Overview {
             shards,
             processes,
             load: None,
+            lacks_shards: groups.iter().any(is_silent),
             remarks: status.logins.notice().into_iter().chain([PROMISE.to_owned()]).collect(),
             status: raw(&StatusWithTroubles { status, troubles: &troubles }),
             troubles,

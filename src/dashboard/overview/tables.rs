@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::events::ClusterEvent;
-use super::figures::{age, grouped, latency, share, time};
+use super::figures::{age, grouped, grouped_if_known, latency, share, time};
 use super::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
 use super::{Overview, ProcessLine, Severity, ShardLine};
 use crate::protocol::prose::{count_of, size};
@@ -76,7 +76,7 @@ impl Overview {
     pub fn tables(&self, find: &str) -> Vec<TextTable> {
         let mut tables = vec![shards(&self.shards, find), processes(&self.processes, find)];
         if let Some(load) = &self.load {
-            tables.extend([hot_keys(load), big_keys(load), commands(load)]);
+            tables.extend([hot_keys(load), big_keys(load, self.lacks_shards), commands(load)]);
             tables.extend((!load.users.is_empty()).then(|| users(load)));
             tables.extend([
                 slow(load, self.at_ms),
@@ -107,12 +107,21 @@ impl Overview {
         let busy = [key, user, command, shard].into_iter().flatten().filter(|_| load.all.requests_per_second > 0);
         let mut all: Vec<String> = busy.collect();
         if all.is_empty() {
-            all.push("no requests".to_owned());
+            all.push(or_unknown(load, "no requests").to_owned());
         }
         all.extend(
             load.big_keys.first().map(|it| format!("big: {}, a {} of {}", key_name(&it.key), it.kind, size(it.bytes))),
         );
         all
+    }
+}
+
+/// The note for an empty list, unless the list may be empty only because requests are missing from the reports.
+const fn or_unknown(load: &ClusterLoad, note: &'static str) -> &'static str {
+    match (load.complete, load.all.is_partial) {
+        (false, _) => "unknown: no proxy has reported, or not all",
+        (true, true) => "unknown while requests have to wait",
+        (true, false) => note,
     }
 }
 
@@ -136,7 +145,7 @@ fn command_name(name: &str) -> String {
 fn rate_cells(rates: Option<Rates>) -> [String; 4] {
     let time = |us: Option<u64>| us.map_or_else(|| "-".to_owned(), latency);
     rates.map_or_else(Default::default, |it| {
-        [grouped(it.requests_per_second), time(it.p50_us), time(it.p99_us), grouped(it.errors_per_second)]
+        [grouped_if_known(it.requests()), time(it.p50_us), time(it.p99_us), grouped_if_known(it.errors())]
     })
 }
 
@@ -214,16 +223,18 @@ fn hot_keys(load: &ClusterLoad) -> TextTable {
         [key_name(&key.key), database(key.database), or_empty(shard.as_ref()), grouped(reads), grouped(writes), part]
     };
     let columns = ["key", "#database", "shard", "#reads/s", "#writes/s", "#share"];
-    TextTable::new(("hot", "Hot keys"), columns, first(load.hot_keys.iter().map(row))).or_else("no hot keys")
+    TextTable::new(("hot", "Hot keys"), columns, first(load.hot_keys.iter().map(row)))
+        .or_else(or_unknown(load, "no hot keys"))
 }
 
-fn big_keys(load: &ClusterLoad) -> TextTable {
+fn big_keys(load: &ClusterLoad, lacks_shards: bool) -> TextTable {
     let rows = load.big_keys.iter();
     let rows = rows.map(|it| {
         [key_name(&it.key), database(it.database), or_empty(it.shard.as_ref()), it.kind.clone(), size(it.bytes)]
     });
     let columns = ["key", "#database", "shard", "type", "#size"];
-    TextTable::new(("big", "Big keys"), columns, first(rows)).or_else("no key is 1 MiB or larger")
+    let note = if lacks_shards { "unknown: not all shards have reported" } else { "no key is 1 MiB or larger" };
+    TextTable::new(("big", "Big keys"), columns, first(rows)).or_else(note)
 }
 
 fn commands(load: &ClusterLoad) -> TextTable {
@@ -233,7 +244,7 @@ fn commands(load: &ClusterLoad) -> TextTable {
     };
     let columns = ["command", "#requests/s", "#p50", "#p99", "#errors/s"];
     let rows = busiest(load.commands.iter()).into_iter().map(row);
-    TextTable::new(("commands", "Commands"), columns, first(rows)).or_else("no requests")
+    TextTable::new(("commands", "Commands"), columns, first(rows)).or_else(or_unknown(load, "no requests"))
 }
 
 fn users(load: &ClusterLoad) -> TextTable {
@@ -261,7 +272,8 @@ fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
         [at, took, command, key, shard, waited_for, request.client.clone(), proxy.clone(), or_empty(more)]
     };
     let columns = ["at", "#took", "command", "key", "shard", "waited for", "client", "proxy", "#similar"];
-    TextTable::new(("slow", "Slow requests"), columns, first(load.slow.chunk_by(are_alike).map(row))).or_else("none")
+    TextTable::new(("slow", "Slow requests"), columns, first(load.slow.chunk_by(are_alike).map(row)))
+        .or_else(or_unknown(load, "none"))
 }
 
 pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {

@@ -90,9 +90,10 @@ fn the_first_lines_answer_the_five_questions() {
     let expected = format!(
         "\
 1 shard, 3 nodes, 0 proxies, version 4                                                  03:12:44 UTC
-CLIENTS  WAIT: no leader of shard a for 41 s, 100% of all slots; requests: 1,204 wait, 0 a second
-         fail
-DATA     NOTHING LOST: keep the disks of n2, n3, which may have the last writes of shard a
+CLIENTS  WAIT: no leader of shard a for 41 s, 100% of all slots; requests: 1,204 wait, and fail at
+         their deadline
+DATA     NOTHING LOST: keep the disks of n2, n3, which may have the last writes of shard a and the
+         catalog
 TROUBLE  shard a and the catalog have no leader: requests for 16384 of 16384 slots wait (for 41 s)
   DO     start n2 or n3, with the old disk: recovery is automatic > alerts/shard-without-leader
 TROUBLE  node n2 at h2:1 does not answer: connection refused (for 46 s)
@@ -162,7 +163,13 @@ fn proxies_are_summed_by_their_newest_reports_and_a_wave_of_failures_stays_a_whi
     let mut look = |insights, after_ms| overview(&gathered, insights, &mut onsets, NOW_MS + after_ms);
     let calm = insights(&["n1"], |_, _| ());
     assert!(look(&calm, 0).troubles.is_empty());
-    let rates = Rates { requests_per_second: 200, errors_per_second: 4, p50_us: Some(104), p99_us: Some(600) };
+    let rates = Rates {
+        requests_per_second: 200,
+        errors_per_second: 4,
+        p50_us: Some(104),
+        p99_us: Some(600),
+        is_partial: true,
+    };
     assert_eq!(look(&busy, 1000).load.unwrap().all, rates);
     let later = look(&calm, 3000);
     assert_eq!((later.clients.word, later.troubles[0].since_ms), ("FAIL", Some(NOW_MS + 1000)));
@@ -293,4 +300,65 @@ fn a_proxy_that_some_nodes_miss_is_cut_off_and_one_that_ended_is_no_trouble() {
     let gathered = cluster(1, &["n1", "n2", "n3"]);
     assert_has(&lines(&gathered, &seen(ProxyState::Heard)), &["proxy p runs, and is cut off from n2"]);
     assert_eq!(kinds(&gathered, &seen(ProxyState::Ended)), [""; 0]);
+}
+
+/// A healthy cluster, changed by a test. Returns the first lines.
+fn changed(change: impl FnOnce(&mut Gathered)) -> String {
+    let mut gathered = cluster(1, &["n1", "n2", "n3"]);
+    change(&mut gathered);
+    lines(&gathered, &Insights::new())
+}
+
+/// Keeps the first `voters` of a group as voters, and the first `replicas` in the catalog.
+fn shrink(gathered: &mut Gathered, group: usize, voters: usize, replicas: usize) {
+    gathered.catalog.as_mut().unwrap().shards[group].replicas.truncate(replicas);
+    gathered.answers.iter_mut().for_each(|it| it.report.as_mut().unwrap().replicas[group].voters.truncate(voters));
+}
+
+#[test]
+fn data_is_safe_only_if_no_single_failure_costs_a_quorum() {
+    let stops = |what: &str, change: &dyn Fn(&mut Gathered)| {
+        assert_has(&changed(change), &[&format!("DATA     NOTHING LOST: one more failure stops {what}")]);
+    };
+    stops("shard a (two replicas", &|it| shrink(it, 1, 2, 2));
+    stops("shard a (only one replica", &|it| shrink(it, 1, 1, 1));
+    stops("the catalog (two replicas", &|it| shrink(it, 0, 2, 2));
+    stops("the catalog (only one replica", &|it| shrink(it, 0, 1, 1));
+    stops("shard a (too few voters", &|it| shrink(it, 1, 2, 3));
+    stops("shard a (too few voters", &|it| {
+        (0..2).for_each(|node| replica_of_a(it, node).applied = crate::topology::LogIndex(1_000_000));
+    });
+    let place = |gathered: &mut Gathered, hosts: [&str; 3], zones: [&str; 3]| {
+        for (at, node) in gathered.catalog.as_mut().unwrap().nodes.values_mut().enumerate() {
+            (node.addr, node.zone) = (format!("{}:{}", hosts[at], at + 1), Some(zones[at].to_owned()));
+        }
+    };
+    stops("shard a and the catalog (that of host h)", &|it| place(it, ["h", "i", "h"], ["x", "y", "z"]));
+    stops("shard a and the catalog (that of zone y)", &|it| place(it, ["h", "i", "j"], ["x", "y", "y"]));
+    assert_has(&changed(|it| place(it, ["127.0.0.1"; 3], ["x", "y", "z"])), &["SAFE: each shard is on 3", "no backup"]);
+}
+
+#[test]
+fn figures_that_nobody_reported_are_unknown() {
+    let silent = overview(&cluster(1, &[]), &Insights::new(), &mut Onsets::default(), NOW_MS);
+    let json = serde_json::to_value(&silent.load).unwrap();
+    for field in ["requests_per_second", "errors_per_second", "clients", "waiting"] {
+        assert_eq!(json.get(field), Some(&serde_json::Value::Null), "{field}");
+    }
+    let text = TextSheet::new(400).overview(&silent, "").text();
+    assert_has(&text, &["? proxies", "DATA     UNKNOWN", "LOAD     unknown", "BIG KEYS: unknown", "COMMANDS: unknown"]);
+    assert!(!text.contains(" 0 "), "{text}");
+    assert_has(&lines(&cluster(1, &["n1"]), &Insights::new()), &["how many requests fail is unknown"]);
+}
+
+#[test]
+fn zero_is_a_figure_only_if_all_proxies_reported_and_nothing_waits() {
+    let figures = |waiting, proxies: &[&str]| {
+        let report = LoadReport { waiting, ..load("p", 1, 1000, Tally::default()) };
+        let load = ClusterLoad::of(&insights(&["n1"], |_, it| it.measures.loads = vec![report.clone()]), None, proxies);
+        (load.all.errors(), load.waiting)
+    };
+    assert_eq!(figures(0, &["p"]), (Some(0), Some(0)));
+    assert_eq!(figures(7, &["p"]), (None, Some(7)));
+    assert_eq!(figures(0, &["p", "q"]), (None, None));
 }

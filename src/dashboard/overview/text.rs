@@ -47,11 +47,12 @@ impl TextSheet {
         let clock = format!("{} UTC", time(now_ms, now_ms));
         let room = self.width.saturating_sub(clock.len() + 2);
         self.line(Emphasis::Head, &format!("{:room$}  {clock}", overview.heading));
-        for (label, Finding { severity, word, says }) in [("CLIENTS", &overview.clients), ("DATA", &overview.data)] {
+        for (label, Finding { severity, word, says, .. }) in [("CLIENTS", &overview.clients), ("DATA", &overview.data)]
+        {
             self.labelled(label, Emphasis::By(*severity), &format!("{word}: {says}"));
         }
         if overview.troubles.is_empty() {
-            self.labelled("DO", PLAIN, "nothing");
+            self.labelled("DO", PLAIN, overview.calm_advice());
         }
         self = self.troubles(&overview.troubles, now_ms);
         let events = overview.events.iter().take(EVENTS_FIRST);

@@ -95,7 +95,7 @@ pub fn now(overview: &Overview, find: &str, is_still: bool) -> Markup {
 /// Renders the answers to the overview's five questions.
 fn answers(overview: &Overview) -> Markup {
     let now_ms = overview.at_ms;
-    let finding = |id: &str, Finding { severity, word, says }: &Finding| {
+    let finding = |id: &str, Finding { severity, word, says, .. }: &Finding| {
         html! { dd id=(id) { strong class={ "word " (class(*severity)) } { (word) } " " (says) } }
     };
     html! {
@@ -104,7 +104,7 @@ fn answers(overview: &Overview) -> Markup {
             dt { "Data" } (finding("data", &overview.data))
             dt { "Do" }
             dd #troubles {
-                @if overview.troubles.is_empty() { "nothing" }
+                @if overview.troubles.is_empty() { (overview.calm_advice()) }
                 @for it in overview.troubles.iter().take(TROUBLES_SHOWN) { (trouble(it, now_ms)) }
                 @if overview.troubles.len() > TROUBLES_SHOWN { p { (more_troubles(overview.troubles.len() - TROUBLES_SHOWN)) } }
             }

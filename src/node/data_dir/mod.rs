@@ -49,7 +49,8 @@ pub enum NodeDataError {
     /// A snapshot that was here is gone.
     #[error(
         "shard {shard}: its snapshot was in {dir} and is gone; start the node with an empty directory, and its \
-         replicas are rebuilt from the others"
+         replicas are rebuilt from the others. Move the old directory aside instead of deleting it: \
+         it may hold the only copy of a shard"
     )]
     Lost { shard: ShardId, dir: PathBuf },
     /// The log was lost.
@@ -70,7 +71,8 @@ pub enum NodeDataError {
     /// The directory is a stale copy: other nodes know that it had acknowledged more.
     #[error(
         "{dir}: this data directory is an old copy: replica {} of shard {} had acknowledged entry {} in term {}, and has {} in term {} now; start \
-         the node with an empty directory, and its replicas are rebuilt from the others",
+         the node with an empty directory, and its replicas are rebuilt from the others. Move the old directory aside instead of deleting it: \
+         it may hold the only copy of a shard",
         found.replica, found.shard, found.had.index, found.had.term, found.has.index, found.has.term
     )]
     OldCopy {
@@ -100,7 +102,8 @@ impl NodeDataError {
             Self::Storage(error) => error.advice(),
             Self::State { .. } | Self::Restore { .. } | Self::LogLost(_) | Self::OtherReplica { .. } => {
                 "; nothing was changed; start the node with an empty directory, and its replicas are rebuilt from the \
-                 others"
+                 others. Move the old directory aside instead of deleting it: \
+                 it may hold the only copy of a shard"
             }
             Self::Lost { .. } | Self::Retired { .. } | Self::Removed { .. } | Self::OldCopy { .. } | Self::Init(_) => {
                 ""

@@ -1,17 +1,23 @@
-//! Node readiness: whether this node's shards could now tolerate losing another node. A rolling restart waits for it.
+//! Node readiness: whether this node does its part for its shards. A rolling restart waits for it.
 //!
 //! Knowing a leader is not enough, since a replica learns of one long before it has what it missed. It is *caught up* once it has applied
 //! an index that the leader confirmed after the node started.
+//!
+//! A replica that has caught up and then loses its leader is not at fault. It makes the node unready only if no other shard of the node
+//! has a leader either, because the node itself may then be cut off.
 
 use std::time::Duration;
 
 use super::Engine;
+use crate::cluster_view::readiness::ELECTION_GRACE;
 use crate::net::Moment;
 use crate::node::replica::Replica;
 use crate::topology::{Catalog, ShardId};
 
 /// How long a starting replica may take to discover an existing leader.
 const LEADER_HEARD_MAX: Duration = Duration::from_secs(5);
+/// A replica that has a leader and is staler than this is catching up again, as after a partition.
+const BEHIND_MAX: Duration = Duration::from_secs(15);
 
 /// A node's progress towards readiness.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,26 +45,33 @@ impl NodeReadiness {
         let wanted = catalog.shards.iter().filter(|shard| !shard.closing);
         let missing = wanted.filter(|it| it.replica_on(engine.node()).is_some() && engine.replica(it.id).is_none());
         let missing = missing.map(|shard| Self::Waits(about(catalog, shard.id, "does not exist yet")));
+        let is_led = |replica: &Replica| !replica.reads().is_leaderless_for(ELECTION_GRACE, now);
+        let data = || engine.replicas().filter(|replica| replica.shard() != ShardId::CATALOG);
+        let is_connected = if data().next().is_some() { data().any(is_led) } else { engine.replicas().any(is_led) };
         let mut all: Vec<Self> =
-            engine.replicas().map(|it| Self::of_replica(it, catalog, now)).chain(missing).collect();
+            engine.replicas().map(|it| Self::of_replica(it, catalog, is_connected, now)).chain(missing).collect();
         let first = all.iter().position(|it| matches!(it, Self::CatchesUp(_)));
         let first = first.or_else(|| all.iter().position(|it| *it != Self::Ready));
         first.map_or(Self::Ready, |first| all.swap_remove(first))
     }
 
-    fn of_replica(replica: &Replica, catalog: &Catalog, now: Moment) -> Self {
+    fn of_replica(replica: &Replica, catalog: &Catalog, is_connected: bool, now: Moment) -> Self {
         let says = |what| about(catalog, replica.shard(), what);
         let is_to_vote =
             catalog.shard(replica.shard()).is_some_and(|it| it.replicas.iter().any(|it| it.id == replica.id()));
+        let has_leader = replica.group().leader().is_some();
+        let has_caught_up = replica.reads().age(now).is_some_and(|age| !has_leader || age <= BEHIND_MAX);
         if replica.failure().is_some() {
             Self::Waits(says("has stopped"))
+        } else if is_connected && has_caught_up && replica.log().is_readable() && replica.group().votes() {
+            Self::Ready
         } else if replica.reads().is_leaderless_for(LEADER_HEARD_MAX, now) {
             Self::Waits(says("has no leader"))
-        } else if replica.group().leader().is_none() {
+        } else if !has_leader {
             Self::CatchesUp(says("has no leader"))
         } else if !replica.log().is_readable() {
             Self::CatchesUp(says("has no data"))
-        } else if replica.reads().is_starting() {
+        } else if !has_caught_up {
             Self::CatchesUp(says("is catching up"))
         } else if is_to_vote && !replica.group().votes() {
             Self::CatchesUp(says("does not vote yet"))

@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::cluster_view::readiness::Reach;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{AnswerHook, CrossShard, FanOut, PubSub, Subscribers, Supported, Unsupported};
@@ -155,6 +156,10 @@ impl BackendStats for RaftShards {
 
     fn replicas_acknowledging(&self) -> usize {
         self.catalog.as_ref().map_or(0, |catalog| self.routing.replicas_acknowledging(catalog))
+    }
+
+    fn reach(&self) -> Reach {
+        self.routing.reach()
     }
 
     fn report(&self, stats: &WorkerStats) {

@@ -37,6 +37,7 @@ mod tests;
 mod undeclared;
 mod waits;
 
+use crate::cluster_view::readiness::Reach;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{ExternalServers, FanOut, Subscribers, Supported, Unsupported};
@@ -130,6 +131,10 @@ impl ShardMap for RedisShards {
 }
 
 impl BackendStats for RedisShards {
+    fn reach(&self) -> Reach {
+        self.reach_of_groups()
+    }
+
     fn report(&self, _: &WorkerStats) {
         let requests = |link: &Link| link.due.iter().filter(|e| matches!(e.due, AnswerTo::Request(_))).count() as u64;
         // A server appears again for each database other than 0.

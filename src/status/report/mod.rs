@@ -342,8 +342,10 @@ impl ShardStatus {
         let replicas = joined(self.replicas.iter().map(ReplicaView::text));
         let types = joined(self.types.iter().map(|(kind, held)| format!("{kind} ({}, {})", held.keys, held.bytes)));
         let mut row = vec![self.name.to_string()];
-        row.extend([slots, self.keys.to_string(), self.bytes.to_string()]);
-        row.extend([leader, self.term.to_string(), voters, replicas, types]);
+        let is_known = self.replicas.iter().any(|replica| replica.alive);
+        let [keys, bytes, term] = [self.keys.to_string(), self.bytes.to_string(), self.term.to_string()]
+            .map(|figure| if is_known { figure } else { "?".to_owned() });
+        row.extend([slots, keys, bytes, leader, term, voters, replicas, types]);
         row
     }
 }

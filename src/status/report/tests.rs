@@ -179,13 +179,13 @@ n2    h2:1     -     1000 of 999: full  yes
 n3    h3:1     -     -                  no: connection refused
 
 SHARD    SLOTS  KEYS  BYTES  LEADER  TERM  VOTERS  REPLICAS (LAG)                          TYPES (KEYS, BYTES)
-catalog  0      0     0      none    0     ? of 3  n1 down, n2 down, n3 down
+catalog  0      ?     ?      none    ?     ? of 3  n1 down, n2 down, n3 down
 a        16384  100   1000   n2      5     3 of 3  n1 leader (11), n2 leader (1), n3 down  string (100, 1000)
 
 HOST  ISLAND  LEADERS  SHARE  WRITES/S  NODES
 h1    1       0        0      0         n1
 h2    1       0        0      0         n2
-h3    1       0        0      0         n3 (does not answer)
+h3    1       0        0      ?         n3 (does not answer)
 
 backup: none
 

@@ -11,7 +11,7 @@ mod databases;
 pub mod edit;
 pub mod edit_users;
 mod error;
-mod hosts;
+pub mod hosts;
 mod memory;
 pub mod nearest;
 mod parse;

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::support::{
-    Cluster, PATIENCE, Process, Stop, await_unready, connect, free_ports, metric, probe, until, while_counting,
+    Cluster, PATIENCE, Process, Stop, await_text, await_unready, connect, free_ports, metric, probe, until,
+    while_counting,
 };
 
 const ALL: &[usize] = &[1, 2, 3];
@@ -182,4 +183,32 @@ fn a_client_that_reads_nothing_learns_of_the_end_at_once() {
     let lost = sent + 1 - count(&cluster).unwrap();
     assert!(lost < 40 && !cluster.log("proxy1").contains("before their requests"), "{lost} of {sent}");
     cluster.end();
+}
+
+#[test]
+fn a_shard_without_a_leader_takes_no_process_out_of_its_balancer() {
+    let mut cluster = Cluster::start(2, &[&[1], &[1, 2]], &[]);
+    let admins = admin_addresses(3);
+    let [node, proxy, later] = [0, 1, 2].map(|at| admins[at].as_str());
+    cluster.nodes.get_mut("n1").unwrap().kill();
+    cluster.start_node_with("n1", &format!("--admin-listen={node}"));
+    cluster.start_proxy(&["--admin-listen", proxy]);
+    until("both are ready", || probe(node, "/readyz").and(probe(proxy, "/readyz")));
+    let top = |cluster: &Cluster| String::from_utf8(cluster.run(&["top", "--once"]).stdout).unwrap();
+    await_text(&["NOTHING LOST: one more failure stops", "shard b (two replicas"], || top(&cluster));
+
+    cluster.nodes.get_mut("n2").unwrap().kill();
+    until("shard b has had no leader for longer than an election takes", || {
+        let ms = metric(node, "pontoon_node_leaderless_milliseconds{shard=\"b\"} ");
+        if ms > Some(4000) { Ok(()) } else { Err(format!("{ms:?}")) }
+    });
+    assert_eq!((probe(node, "/readyz"), probe(proxy, "/readyz")), (Ok(()), Ok(())));
+    assert_eq!(metric(proxy, "pontoon_proxy_ready "), Some(0));
+    cluster.start_proxy(&["--admin-listen", later]);
+    until("a new proxy is ready too", || probe(later, "/readyz"));
+
+    cluster.nodes.get_mut("n1").unwrap().kill();
+    await_unready(proxy, "/readyz", "no node or server can be reached");
+    await_text(&["CLIENTS  UNKNOWN", "LOAD     unknown"], || top(&cluster));
+    cluster.abandon();
 }

@@ -16,8 +16,8 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     config_file::warn_if_exposed(&file, &args.files.config);
     if let Some(reason) = refused {
         tracing::warn!(
-            "{} is not applied; using the previously accepted {accepted}: {reason}. To start over, delete the \
-             accepted copy",
+            "{} is not applied; using the previously accepted {accepted}: {reason}. Deleting the accepted copy applies \
+             the file unchecked, even if it lacks passwords or gives slots to other servers",
             args.files.config.display()
         );
     }

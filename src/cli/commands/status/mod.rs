@@ -28,8 +28,10 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let operator = args.files.operator("status")?;
     let (gathered, insights) = ClusterQuery { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
     let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
-    let troubles = ClusterFacts::of(&gathered, &insights, &report, now_ms).troubles();
-    let text = || format!("{}\n{}", report.table(), report.tls.lines(now_ms / 1000).join("\n"));
+    let facts = ClusterFacts::of(&gathered, &insights, &report, now_ms);
+    let (troubles, mut notes) = (facts.troubles(), report.tls.lines(now_ms / 1000));
+    notes.extend(facts.weak_points().into_iter().map(|(says, advice)| format!("{says}: {advice}")));
+    let text = || format!("{}\n{}", report.table(), notes.join("\n"));
     show(&report, text, &troubles, args.output.json)?;
     if gathered.is_silent() {
         bail!("no node answered");

@@ -62,6 +62,8 @@ fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<St
     if gathered.is_silent() {
         lines.push(format!("no node answered: {}", gathered.first_problem().unwrap_or("there is none")));
         return lines;
+    } else if gathered.catalog.is_none() {
+        return vec!["the nodes that answer belong to no cluster".to_owned()];
     }
     let progress = &report.progress;
     if let Some(summary) = progress.summary() {
@@ -75,6 +77,9 @@ fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<St
     if lines.is_empty() {
         lines.push(format!("version {}: no change is in progress", report.version));
     }
+    let troubled = gathered.answers.iter().zip(&report.nodes);
+    lines
+        .extend(troubled.filter_map(|(it, node)| Some(format!("node {}: {}", it.target.node, node.problem.as_ref()?))));
     lines
 }
 

@@ -173,7 +173,8 @@ fn differing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let shards: Vec<_> = facts.shards.iter().filter(|shard| onset(shard).is_some() && !is_stopped(shard)).collect();
     let compared = shards.first().map(|first| {
         let says = format!("the replicas of {} differed at the last comparison", subject(&shards));
-        let advice = "run `pontoon verify`, which names the keys; give the node that differs an empty directory, and verify again";
+        let advice = "run `pontoon verify`, which names the keys and the nodes. Delete no data directory: it may hold the only \
+            correct copy, of this or another shard";
         Trouble::new(kind, about(&shards), says, advice).since(onset(first))
     });
     stopped.chain(compared)

@@ -86,6 +86,8 @@ worker_stats! {
         pub config_version: Counter,
         /// One when every shard has a leader that can be reached.
         pub ready: Counter,
+        /// Its answer to load balancers.
+        pub readiness: crate::cluster_view::readiness::ProxyReadiness,
         /// Requests by their command, and errors by their code.
         pub command_stats: CommandStats,
         /// The `INFO` counters for pub/sub and key tracking.

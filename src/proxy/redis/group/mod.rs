@@ -23,6 +23,7 @@ use super::link::{AnswerTo, Link, Stage, Use};
 use super::refusal::{ServerRefusal, refuses_connection};
 use super::request::QUEUES;
 use super::{NO_LINK, RedisShards};
+use crate::cluster_view::readiness::Reach;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::stats::metrics::{NodeStats, ReadStats, ShardStats};
@@ -129,6 +130,24 @@ impl RedisShards {
     /// Whether every shard has a leader that can be reached.
     pub(super) fn is_ready(&self) -> bool {
         !self.order.is_empty() && self.order.iter().all(|at| self.shards[*at].lanes[0] != NO_LINK)
+    }
+
+    /// A replica takes up to a minute to notice that its leader hangs, so unlike a Raft follower it does not prove that the leader lives.
+    pub(super) fn reach_of_groups(&self) -> Reach {
+        let responds = |at: &usize| self.lane_of(*at, false).is_some() && !self.servers[*at].silent;
+        let is_served = |at: &&usize| {
+            let shard = &self.shards[**at];
+            shard.lanes[0] != NO_LINK && shard.leader.as_ref().is_some_and(responds)
+        };
+        // Such a server shows that its group, and not this proxy, is at fault.
+        let is_unled =
+            |at: usize| self.servers[at].role.is_some_and(|(role, _)| role != ServerRole::Replica { connected: true });
+        match self.order.iter().filter(is_served).count() {
+            _ if self.order.is_empty() => Reach::Starting,
+            served if served == self.order.len() => Reach::All,
+            0 if !(0..self.servers.len()).filter(responds).any(is_unled) => Reach::NoShard,
+            _ => Reach::AllThatLead,
+        }
     }
 
     /// The connection for command lookups: to any responsive server, preferably a leader.
