@@ -202,16 +202,23 @@ groups:
           summary: "{{ $value }} slots should move from shard {{ $labels.shard }}, but the move is stalled"
           page: docs/alerts/moves-stand.md
 
+      # The value is the time left, or 0 if it is not yet valid. A short-lived certificate gets less than 14 days of notice.
       - alert: certificate-ends
         expr: |
-          min by (cluster, instance) (
+          0 * (max by (cluster, instance) (
+            pontoon_node_certificate_start_timestamp_seconds or pontoon_proxy_certificate_start_timestamp_seconds
+          ) > time())
+          or (min by (cluster, instance) (
             pontoon_node_certificate_expiry_timestamp_seconds or pontoon_proxy_certificate_expiry_timestamp_seconds
           ) - time() < 14 * 86400
+          unless min by (cluster, instance) (
+            pontoon_node_certificate_warning_timestamp_seconds or pontoon_proxy_certificate_warning_timestamp_seconds
+          ) > time())
         labels: { service: pontoon, severity: warning }
         annotations:
           summary: >-
             The certificate of {{ $labels.instance }}
-            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else if lt $value 0.0 }}has expired{{ else }}is not yet valid{{ end }}
           page: docs/alerts/certificate-ends.md
 
       # Looks back ten minutes, so that a restart does not reset the three days.

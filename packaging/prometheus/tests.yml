@@ -343,3 +343,21 @@ tests:
             exp_annotations: { summary: The certificate of p1 expires in 13d 0h 0m 0s, page: &ends docs/alerts/certificate-ends.md }
           - exp_labels: { service: pontoon, severity: warning, cluster: x, instance: n1 }
             exp_annotations: { summary: The certificate of n1 has expired, page: *ends }
+
+  - name: a certificate for a week is new, one is in its last day, and one is not yet valid
+    interval: 1m
+    input_series:
+      - { series: 'pontoon_proxy_certificate_expiry_timestamp_seconds{cluster="x", instance="p1"}', values: 604800x1 }
+      - { series: 'pontoon_proxy_certificate_warning_timestamp_seconds{cluster="x", instance="p1"}', values: 453600x1 }
+      - { series: 'pontoon_proxy_certificate_expiry_timestamp_seconds{cluster="x", instance="p2"}', values: 86460x1 }
+      - { series: 'pontoon_proxy_certificate_warning_timestamp_seconds{cluster="x", instance="p2"}', values: 1x1 }
+      - { series: 'pontoon_node_certificate_expiry_timestamp_seconds{cluster="x", instance="n1"}', values: 9000000x1 }
+      - { series: 'pontoon_node_certificate_start_timestamp_seconds{cluster="x", instance="n1"}', values: 3600x1 }
+    alert_rule_test:
+      - alertname: certificate-ends
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: warning, cluster: x, instance: p2 }
+            exp_annotations: { summary: The certificate of p2 expires in 1d 0h 0m 0s, page: *ends }
+          - exp_labels: { service: pontoon, severity: warning, cluster: x, instance: n1 }
+            exp_annotations: { summary: The certificate of n1 is not yet valid, page: *ends }

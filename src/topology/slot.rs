@@ -65,9 +65,8 @@ impl fmt::Display for Slot {
 
 /// The slot of a key in a Redis Cluster: CRC-16/XMODEM of its hash tag.
 pub fn redis_cluster_slot(key: &[u8]) -> u16 {
-    const POLYNOMIAL: u16 = 0x1021;
-    let step = |crc: u16, _| if crc >> 15 == 0 { crc << 1 } else { crc << 1 ^ POLYNOMIAL };
-    hash_tag(key).iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte) << 8, step)) % SLOT_COUNT as u16
+    const CRC16: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
+    CRC16.checksum(hash_tag(key)) % SLOT_COUNT as u16
 }
 
 /// The part of a key that decides its slot.

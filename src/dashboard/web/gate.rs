@@ -83,8 +83,8 @@ pub fn key_of(path: &Path) -> anyhow::Result<String> {
         FileRead::Missing => bail!("{file}: it is a dangling symlink"),
         FileRead::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
     };
-    let text = String::from_utf8_lossy(&bytes);
-    let key = text.trim_start_matches('\u{feff}').trim();
+    let text = String::from_utf8_lossy(&crate::storage::text_file::decode(&bytes)).into_owned();
+    let key = text.trim();
     let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~+/=".contains(&byte));
     ensure!(
         is_plain && KEY_CHARS.contains(&key.len()),

@@ -42,7 +42,7 @@ pub enum TroubleKind {
     FileRefused,
     /// Slot migration is stalled.
     MovesStand,
-    /// A certificate expires within two weeks.
+    /// A certificate expires soon, or is not valid.
     CertificateEnds,
     /// An upgrade was begun and not finished.
     UpgradeOpen,

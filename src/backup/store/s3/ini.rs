@@ -37,13 +37,7 @@ pub fn parse(bytes: &[u8]) -> BTreeMap<String, Section> {
 
 /// Editors on Windows write a byte order mark, and PowerShell writes UTF-16.
 fn decode(bytes: &[u8]) -> String {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => {
-            let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
-            String::from_utf16_lossy(&units)
-        }
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    }
+    String::from_utf8_lossy(&crate::storage::text_file::decode(bytes)).into_owned()
 }
 
 /// A comment starts a line or follows white space. Elsewhere `#` and `;` may be part of a secret key.

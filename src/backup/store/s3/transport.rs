@@ -144,18 +144,14 @@ fn listing(body: &[u8]) -> Result<HttpResponse, Failure> {
 }
 
 fn tls_config(settings: &AwsSettings) -> Result<rustls::ClientConfig, String> {
-    if let Some(path) = settings.find("AWS_CA_BUNDLE", "ca_bundle") {
-        let path = settings.environment.path(path);
-        let wrong = |error: &dyn fmt::Display| format!("the CA bundle {path}: {error}");
-        let pem = std::fs::read(&path).map_err(|error| wrong(&error))?;
-        let config = crate::net::tls::client_config(&[], &[], &pem).map_err(|_| wrong(&"it has no certificate"))?;
-        return Ok((*config).clone());
-    }
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let builder = rustls::ClientConfig::builder_with_provider(crate::net::tls::provider());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    use crate::net::tls::client_config;
+    let Some(path) = settings.find("AWS_CA_BUNDLE", "ca_bundle") else {
+        return client_config(None, None).map_err(|error| error.to_string());
+    };
+    let path = settings.environment.path(path);
+    let wrong = |error: &dyn fmt::Display| format!("the CA bundle {path}: {error}");
+    let pem = std::fs::read(&path).map_err(|error| wrong(&error))?;
+    client_config(Some(&crate::storage::text_file::decode(&pem)), None).map_err(|_| wrong(&"it has no certificate"))
 }
 
 #[async_trait]

@@ -62,7 +62,7 @@ fn key_files<'a>(reports: impl Iterator<Item = (&'a str, &'a TlsReport)>) -> imp
             TroubleKind::FileRefused,
             names,
             says,
-            "copy the files again, and do not restart the process until then",
+            "copy the files again, or wait for a certificate that is not yet valid; do not restart the process until then",
         )
     })
 }
@@ -74,7 +74,8 @@ fn certificates<'a>(
     let told = reports.filter_map(move |(name, tls)| Some((name, tls.certificate.as_ref()?.warning(now_ms / 1000)?)));
     alike(told).map(|(names, _, warning)| {
         let says = format!("the certificate of {names} {warning}");
-        let advice = "replace tls.crt and tls.key in the directory of --tls; no restart is needed";
+        let advice =
+            "replace tls.crt and tls.key, or ca.crt if it is named, in the directory of --tls; no restart is needed";
         Trouble::new(TroubleKind::CertificateEnds, names, says, advice)
     })
 }
