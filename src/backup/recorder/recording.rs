@@ -247,7 +247,7 @@ impl<'a> SpanRecording<'a> {
             return Err(BackupError::Unavailable(trouble));
         }
         tracing::warn!("{trouble}");
-        self.recorder.reporter.stall(BackupState::Lagging, &trouble);
+        self.recorder.reporter.stall(BackupState::Lagging, &format!("it is waiting for the log of {shard}: {reason}"));
         self.warned = now;
         Ok(())
     }

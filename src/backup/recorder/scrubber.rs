@@ -24,8 +24,8 @@ const LISTING_INTERVALS: u32 = 5;
 const LISTING_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A large backup is listed at this average rate, in objects per second.
 const LISTED_PER_SECOND: u64 = 100;
-/// A large backup is read at these average rates, unless `--check-every` demands more.
-const READ_BYTES_PER_SECOND: u64 = 64 << 10;
+/// A large backup is read at these average rates per segment interval, unless `--check-every` demands more.
+const READ_BYTES_PER_INTERVAL: f64 = (1 << 20) as f64;
 const READS_PER_INTERVAL: u32 = 10;
 /// The most objects that are read because a listing shows that they have gone or returned. If there are more, everything is read.
 const CONFIRMED_MAX: usize = 256;
@@ -93,8 +93,8 @@ impl Scrubber {
         } else if let Some(name) = self.unread.last().cloned() {
             let bytes = self.read(name).await?;
             self.unread.pop();
-            self.cost += Duration::from_millis(bytes * 1000 / READ_BYTES_PER_SECOND);
-            self.cost += self.options.every / READS_PER_INTERVAL;
+            let interval = self.least_pause() / LISTING_INTERVALS;
+            self.cost += interval.mul_f64(bytes as f64 / READ_BYTES_PER_INTERVAL) + interval / READS_PER_INTERVAL;
             self.next_pass = self.clock.now() + self.cost.max(2 * self.least_pause()).min(self.options.check_every);
             if self.is_changed && (self.unread.is_empty() || now >= self.next_publication) {
                 self.publish().await?;
@@ -168,7 +168,7 @@ impl Scrubber {
         self.damaged.retain(|name, _| objects.contains(name));
         let lost = BTreeSet::from_iter(self.damaged.keys().cloned());
         let losses = self.archive.run(move |archive| Losses::of(archive, &manifest, |it| lost.contains(it))).await?;
-        let reasons = self.damaged.iter().filter_map(|(name, what)| Some(format!("{name} ({})", what.as_ref()?)));
+        let reasons = self.damaged.iter().rev().filter_map(|(name, what)| Some(format!("{name} ({})", what.as_ref()?)));
         if let Some(objects) = named(reasons).filter(|_| self.is_changed) {
             tracing::error!(
                 "objects of the backup are lost, and with them the restore points that need them: {objects}"
