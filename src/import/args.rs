@@ -22,9 +22,9 @@ pub struct ImportArgs {
     /// redis://HOST:PORT (rediss:// with TLS), memcached://HOST:PORT, gobeansdb://HOST:PORT, an RDB or AOF file (- is standard input), or an appendonlydir
     #[arg(value_parser = source, required_unless_present = "release")]
     pub source: Option<SourceAddress>,
-    /// Address of a proxy of the target cluster
+    /// Address of a proxy of the target cluster (rediss://HOST:PORT with TLS)
     #[arg(long, env = "PONTOON_TO", value_name = "HOST:PORT", value_parser = proxy)]
-    pub to: HostPort,
+    pub to: ProxyAddress,
     /// Import only keys that match this pattern
     #[arg(long = "match", value_name = "GLOB")]
     pub pattern: Option<OsString>,
@@ -133,8 +133,23 @@ fn source(text: &str) -> Result<SourceAddress, String> {
     }
 }
 
-fn proxy(text: &str) -> Result<HostPort, String> {
-    server(text.strip_prefix("redis://").unwrap_or(text), 6379)
+/// Where the data goes. Displays as `host:port`.
+#[derive(Clone, Debug)]
+pub struct ProxyAddress {
+    address: HostPort,
+    pub is_tls: bool,
+}
+
+impl fmt::Display for ProxyAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.address)
+    }
+}
+
+fn proxy(text: &str) -> Result<ProxyAddress, String> {
+    let secured = text.strip_prefix("rediss://");
+    let address = server(secured.or_else(|| text.strip_prefix("redis://")).unwrap_or(text), 6379)?;
+    Ok(ProxyAddress { address, is_tls: secured.is_some() })
 }
 
 fn server(text: &str, usual_port: u16) -> Result<HostPort, String> {
@@ -162,6 +177,14 @@ fn has_password(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_scheme_of_a_proxy_chooses_tls() {
+        for (text, is_tls) in [("db:1", false), ("redis://db:1", false), ("rediss://db:1/", true)] {
+            let parsed = proxy(text).unwrap();
+            assert_eq!((parsed.to_string(), parsed.is_tls), ("db:1".to_owned(), is_tls));
+        }
+    }
 
     #[test]
     fn sources_are_read_or_refused() {

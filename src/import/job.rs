@@ -93,7 +93,7 @@ impl ImportJob {
     pub fn new(args: ImportArgs, writes: bool) -> Result<Self> {
         let logins = &args.logins;
         let (password, tls) = (logins.to_password_file.as_deref(), logins.to_tls.as_deref());
-        let target = endpoint(args.to.to_string(), logins.to_user.as_deref(), password, tls, false)?;
+        let target = endpoint(args.to.to_string(), logins.to_user.as_deref(), password, tls, args.to.is_tls)?;
         let ping = || target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to));
         ping().map_err(|error| with_login_advice(error, Side::Target))?;
         let (state, clock) = (writes.then(|| StateDirectory::open(&args.state)).transpose()?, Clock::system());

@@ -88,10 +88,9 @@ impl TlsClient {
     }
 
     fn explain(&self, error: io::Error) -> io::Error {
+        use rustls::CertificateError::{BadSignature, UnknownIssuer};
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-            Some(Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
-                if self.uses_system_authorities =>
-            {
+            Some(Error::InvalidCertificate(UnknownIssuer | BadSignature)) if self.uses_system_authorities => {
                 let problem = if self.trust.is_empty() {
                     "this system has no CA certificates"
                 } else {
