@@ -1,3 +1,5 @@
+//! The feasibility of edits, judged from made-up reports of three nodes.
+
 use serde_json::json;
 
 use super::*;

@@ -95,7 +95,8 @@ impl Call<'_, '_> {
             match kind.fit(args.get(at + 1), &parameters.value(name)) {
                 // If the cluster-wide setting can be changed from here, that has already happened.
                 Ok(value) if !parameters.follows(name) && self.memory_parameter(name).is_some() => {
-                    if self.memory_parameter(name) != Some(value) {
+                    let is_lifted = name == MEMORY_LIMIT && value == "0" && !self.has_configured_limit();
+                    if !is_lifted && self.memory_parameter(name) != Some(value) {
                         unchanged = Some(name);
                     }
                 }
@@ -120,11 +121,19 @@ impl Call<'_, '_> {
         match name {
             MEMORY_LIMIT => {
                 let own = self.context.server_state.parameters.memory_limit_bytes();
-                Some(lower_limit(own, memory().limit_bytes()).to_string())
+                let mut report = memory();
+                report.cgroup = report.cgroup.filter(|_| own == 0);
+                Some(lower_limit(own, report.limit_bytes()).to_string())
             }
             EVICTION_POLICY => Some(memory().config.policy.name().to_owned()),
             _ => None,
         }
+    }
+
+    /// Whether the cluster or a node has a memory limit other than one derived from a cgroup.
+    fn has_configured_limit(&self) -> bool {
+        let memory = self.context.process_info.server_stats().memory;
+        memory.config.limit_bytes > 0 || memory.own_limit_bytes > 0
     }
 
     /// Whether a node's own limit would exceed the cluster's, and so have no effect.

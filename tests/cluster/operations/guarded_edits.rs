@@ -43,6 +43,9 @@ fn a_raised_old_copy_does_not_open_the_cluster() {
     save_in_vain(&cluster, &first.replace("version = 1", "version = 3"), "without a password");
     cluster.nodes.remove("n1").unwrap().kill();
     cluster.start_node("n1");
+    until("the catalog has a leader", || {
+        cluster.status()["catalog"]["leader"].as_str().map(drop).ok_or_else(String::new)
+    });
     save_in_vain(&cluster, &read(&cluster), "reshard show --output FILE");
     await_open(&cluster, false);
 

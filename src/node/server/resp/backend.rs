@@ -31,7 +31,7 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reports::key_counts::DatabaseKeys;
-use crate::protocol::reports::memory::MemoryReport;
+use crate::protocol::reports::memory::{CgroupShare, MemoryReport};
 use crate::protocol::resp::request::Args;
 use crate::topology::{
     Catalog, DATABASES_FROM, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot, Spread, WriteId,
@@ -51,6 +51,7 @@ pub struct OwnReplicas {
     /// A `ShardIndex` is a position in this catalog.
     catalog: Option<Arc<Catalog>>,
     level: Level,
+    cgroup: Option<CgroupShare>,
     /// Clients with requests that may be ready to send.
     due: Vec<ClientId>,
     /// Clients that are waiting for the node's statistics to be collected.
@@ -127,7 +128,10 @@ impl BackendStats for OwnReplicas {
     fn complete(&self, stats: ServerStats) -> ServerStats {
         let Some(facts) = &self.facts else {
             let config = self.catalog.as_ref().map(|catalog| catalog.memory.config).unwrap_or_default();
-            return ServerStats { memory: MemoryReport { config, ..MemoryReport::default() }, ..stats };
+            return ServerStats {
+                memory: MemoryReport { config, cgroup: self.cgroup, ..MemoryReport::default() },
+                ..stats
+            };
         };
         ServerStats {
             uptime: facts.uptime,
@@ -295,6 +299,7 @@ impl Clients {
         self.at(now);
         let backend = &mut self.backend;
         backend.level = engine.level();
+        backend.cgroup = engine.memory().own_limits().cgroup;
         if backend.catalog.as_ref().map(|known| known.revision) != engine.catalog().map(|catalog| catalog.revision) {
             backend.catalog = engine.catalog().cloned();
             if let Some(catalog) = engine.catalog() {
