@@ -50,9 +50,13 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
     {
         let _ = writeln!(std::io::stderr(), "{notice}");
     }
+    let failure = match parsed.command {
+        Command::Verify(_) => ExitCode::from(commands::verify::INCOMPLETE),
+        _ => ExitCode::FAILURE,
+    };
     let code = dispatch(parsed.command, &log).unwrap_or_else(|error| {
         log.say(&redact::message(advice::message(&error, parsed.has_default_config), &command_line));
-        ExitCode::FAILURE
+        failure
     });
     log.finish();
     code
@@ -84,7 +88,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Export(args) => block_on(commands::export::run(&args)),
         Command::Backup(args) => block_on(commands::backup::run(&args)),
         Command::Restore(args) => block_on(commands::backup::restore::run(&args, log)),
-        Command::Verify(args) => return block_on(async { Ok(commands::verify::run(&args).await) }),
+        Command::Verify(args) => return block_on(commands::verify::run(&args)),
     };
     done.map(|()| ExitCode::SUCCESS)
 }

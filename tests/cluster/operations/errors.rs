@@ -98,7 +98,7 @@ fn a_misplaced_password_is_not_quoted() {
         format!("status --log-level {url}=a=b"),
         format!("dashboard --listen 127.0.0.1:0 --key {digits}"),
     ];
-    for start in ["status ", "status --config ", "status --secret=", "check ", "secret ", "balance --redis-cluster "] {
+    for start in ["status ", "verify --config ", "status --secret=", "check ", "secret ", "balance --redis-cluster "] {
         lines.extend([format!("{start}{url}"), format!("{start}{secret}")]);
     }
     for line in lines {

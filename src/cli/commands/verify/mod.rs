@@ -11,7 +11,6 @@ mod collect;
 mod compare;
 mod report;
 
-use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -29,18 +28,16 @@ use report::{Report, ShardOutcome};
 
 /// The number of shards compared concurrently. Each comparison makes the shard's replicas read all their data.
 const SHARDS_AT_ONCE: usize = 4;
+/// The exit code if not all replicas could be compared, also because of an error.
+pub const INCOMPLETE: u8 = 2;
 
 /// Runs the comparison, and returns the verdict as an exit code.
-pub async fn run(args: &VerifyArgs) -> ExitCode {
-    match verify(args).await {
-        Ok(Verdict::Identical) => ExitCode::SUCCESS,
-        Ok(Verdict::Different) => ExitCode::from(1),
-        Ok(Verdict::Incomplete) => ExitCode::from(2),
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "{error:#}");
-            ExitCode::from(2)
-        }
-    }
+pub async fn run(args: &VerifyArgs) -> anyhow::Result<ExitCode> {
+    Ok(match verify(args).await? {
+        Verdict::Identical => ExitCode::SUCCESS,
+        Verdict::Different => ExitCode::from(1),
+        Verdict::Incomplete => ExitCode::from(INCOMPLETE),
+    })
 }
 
 async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
