@@ -195,7 +195,7 @@ fn a_shard_without_a_leader_takes_no_process_out_of_its_balancer() {
     cluster.start_proxy(&["--admin-listen", proxy]);
     until("both are ready", || probe(node, "/readyz").and(probe(proxy, "/readyz")));
     let top = |cluster: &Cluster| String::from_utf8(cluster.run(&["top", "--once"]).stdout).unwrap();
-    await_text(&["NOTHING LOST: one more failure stops", "shard b (two replicas"], || top(&cluster));
+    await_text(&["NOTHING LOST: one more failure stops", "replicas on different machines"], || top(&cluster));
 
     cluster.nodes.get_mut("n2").unwrap().kill();
     until("shard b has had no leader for longer than an election takes", || {
