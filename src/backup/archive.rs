@@ -1,5 +1,6 @@
 //! A backup's objects by their content: the [`Store`] below it sees only [framed](super::framing) bytes. All calls block.
 
+use super::objects::{self, MANIFESTS};
 use super::{BackupError, BackupKey, Store, framing};
 use crate::topology::Level;
 
@@ -8,6 +9,9 @@ const COMPRESSED_FROM: Level = Level(2);
 
 /// The damage of an object that does not exist.
 pub const MISSING: &str = "it is missing";
+
+/// The most objects that are tried to find out how a backup without a manifest is encrypted.
+const KEY_TRIALS_MAX: usize = 100;
 
 /// A handle to a backup.
 #[derive(Clone)]
@@ -39,6 +43,42 @@ impl Archive {
     /// Like `find`, but a missing object counts as damage.
     pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, BackupError> {
         self.find(name)?.ok_or_else(|| BackupError::damaged(name, MISSING))
+    }
+
+    /// Like `read`, for a backup whose manifest has been read: any fault of this object alone, such as a bad sector or an archive storage
+    /// class, counts as damage. Only an outage of the whole store does not.
+    pub(super) fn read_or_blame(&self, name: &str) -> Result<Vec<u8>, BackupError> {
+        let read = match self.read(name) {
+            Err(BackupError::Unavailable(_)) if self.probe().is_ok() => match self.read(name) {
+                Err(BackupError::Unavailable(what)) if self.probe().is_ok() => Err(BackupError::damaged(name, what)),
+                again => again,
+            },
+            first => first,
+        };
+        read.map_err(|error| match error {
+            BackupError::Refused(what) => BackupError::damaged(name, what),
+            other => other,
+        })
+    }
+
+    /// Succeeds if the store serves either manifest, and so is neither down nor unmounted.
+    pub(super) fn probe(&self) -> Result<(), BackupError> {
+        let get = |name: &str| self.store.get(name)?.map(drop).ok_or_else(|| BackupError::damaged(name, MISSING));
+        get(MANIFESTS[0]).or_else(|error| get(MANIFESTS[1]).map_err(|_| error))
+    }
+
+    /// Fails unless the newest intact one of these objects was written with this handle's key, or like it without one.
+    pub(super) fn check_key(&self, mut names: Vec<String>) -> Result<(), BackupError> {
+        names.sort_by_cached_key(|name| objects::segment_number(name));
+        let mut verdict = Ok(());
+        for name in names.iter().rev().take(KEY_TRIALS_MAX) {
+            match self.read(name) {
+                Err(BackupError::Damaged { .. }) => {}
+                Err(unreadable @ BackupError::Unavailable(_)) => verdict = Err(unreadable),
+                read => return read.map(drop),
+            }
+        }
+        verdict
     }
 
     pub(super) fn write(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {

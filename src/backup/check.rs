@@ -63,7 +63,7 @@ fn check_by(archive: &Archive, manifest: &Manifest) -> Result<BackupCheck, Backu
     }
     // Verify the remaining objects too: a replay stops at the first damage, and reads no segment after its last checkpoint.
     for name in unread.into_iter().chain(MANIFESTS.map(str::to_owned)) {
-        archive.read(&name).map(drop).or_else(|error| found.note(error))?;
+        archive.read_or_blame(&name).map(drop).or_else(|error| found.note(error))?;
     }
     if found.keys.is_some() {
         let known = manifest.lost.objects(manifest);

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{BackupSpan, FullCopy, Manifest, TimeSpan};
-use super::objects::MANIFESTS;
 use super::{Archive, BackupError, segment};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,11 +79,9 @@ impl Losses {
 /// The time of the last checkpoint that these segments seal. Returns zero if there is none, or if it is behind further damage.
 fn sealed_ms(archive: &Archive, manifest: &Manifest, numbers: std::ops::Range<u64>) -> Result<u64, BackupError> {
     for number in numbers.rev() {
-        let bytes = match archive.read(&manifest.segment_name(number)) {
-            Err(BackupError::Damaged { .. } | BackupError::Refused(_)) => break,
-            // Tell an outage of the store from one unreadable object.
-            Err(BackupError::Unavailable(_)) => return archive.store().get(MANIFESTS[0]).map(|_| 0),
-            Ok(bytes) => bytes,
+        let bytes = match archive.read_or_blame(&manifest.segment_name(number)) {
+            Err(BackupError::Damaged { .. }) => break,
+            read => read?,
         };
         if let Some(sealed) = segment::decode(&bytes).and_then(|(head, _)| head.sealed) {
             return Ok(sealed.complete_ms);

@@ -136,19 +136,19 @@ impl Manifest {
 
     /// Returns `None` if the store holds no backup objects at all.
     pub(super) fn find(archive: &Archive) -> Result<Option<Self>, BackupError> {
-        let damage = match Self::named(archive, MANIFESTS[0]) {
+        let failure = match Self::named(archive, MANIFESTS[0]) {
             Ok(Some(manifest)) => return Ok(Some(manifest)),
-            Ok(None) => None,
-            Err(damage @ BackupError::Damaged { .. }) => Some(damage),
-            Err(other) => return Err(other),
+            Err(refusal @ BackupError::Refused(_)) => return Err(refusal),
+            other => other.err(),
         };
-        match (Self::named(archive, MANIFESTS[1])?, damage) {
-            (Some(manifest), _) => Ok(Some(manifest)),
-            (None, Some(damage)) => Err(damage),
-            (None, None) if archive.store().list()?.iter().any(|name| objects::is_data(name)) => {
+        match (Self::named(archive, MANIFESTS[1]), failure) {
+            (Ok(Some(manifest)), _) => Ok(Some(manifest)),
+            // An unreadable manifest may be intact, so it must not be reported as lost.
+            (_, Some(error @ BackupError::Unavailable(_))) | (Err(error), _) | (Ok(None), Some(error)) => Err(error),
+            (Ok(None), None) if archive.store().list()?.iter().any(|name| objects::is_data(name)) => {
                 Err(BackupError::damaged(MANIFESTS[0], "it is missing, although other backup objects exist"))
             }
-            (None, None) => Ok(None),
+            (Ok(None), None) => Ok(None),
         }
     }
 

@@ -26,7 +26,7 @@ pub struct RestoredCluster {
     pub slots: Vec<RestoredSlot>,
 }
 
-/// Restores the data at `at_ms`, or by default at the backup's latest time. If a full copy is damaged, falls back to the previous one.
+/// Restores the data at `at_ms`, or by default at the backup's latest time. If a full copy is damaged or unreadable, falls back to the previous one.
 ///
 /// # Errors
 /// The backup does not cover that time, or a required object is damaged.
@@ -192,7 +192,7 @@ impl<'a> Replay<'a> {
     }
 
     fn read(&mut self, name: String) -> Result<Vec<u8>, BackupError> {
-        let bytes = self.archive.read(&name);
+        let bytes = self.archive.read_or_blame(&name);
         self.read.push(name);
         bytes
     }

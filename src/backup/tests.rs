@@ -345,3 +345,48 @@ fn a_crash_at_any_step_leaves_the_old_backup_or_the_new() {
     }
     assert_eq!([&seen[0], &seen[16]], ["10", "11"]);
 }
+
+#[test]
+fn an_unreadable_object_is_damage_and_an_unreadable_store_is_not() {
+    let mut world = World::with_accounts([0; 3]);
+    world.copy(|_| ()).unwrap();
+    world.copy(|_| ()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    for name in world.manifest.objects().into_iter().chain(objects::MANIFESTS.map(str::to_owned)) {
+        std::fs::write(dir.path().join(&name), world.archive.store().get(&name).unwrap().unwrap()).unwrap();
+    }
+    world.archive = Archive::new(Store::directory(crate::storage::Disk::system(), dir.path()), None);
+    let make_unreadable = |name: &str| {
+        let path = dir.path().join(name);
+        std::fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+    };
+    let part = objects::part_name(1, A, 0, 1);
+    make_unreadable("manifest");
+    make_unreadable(&part);
+    assert_eq!(read(&world.restored(None).unwrap(), "GET y"), "10");
+    let found = check(&world.archive).unwrap();
+    assert_eq!(Vec::from_iter(found.damaged.keys()), ["manifest", part.as_str()]);
+    assert_eq!(found.spans, world.manifest.times());
+
+    // An unreadable manifest may be intact, so a backup must not start over.
+    std::fs::write(dir.path().join("manifest-2"), "damaged").unwrap();
+    assert!(matches!(Manifest::find(&world.archive), Err(BackupError::Unavailable(_))));
+    make_unreadable("manifest-2");
+    assert!(matches!(restore(&world.archive, &world.manifest, None), Err(BackupError::Unavailable(_))));
+}
+
+#[test]
+fn objects_without_a_manifest_still_demand_their_key() {
+    let world = World::new([0; 3]);
+    let store = world.archive.store();
+    let with = |key: Option<u8>| Archive::new(store.clone(), key.map(|byte| BackupKey::of_file(&[byte; 32]).unwrap()));
+    let names = [0, 1].map(|number| objects::segment_name(number, 1));
+    store.put(&names[1], b"damaged").unwrap();
+    for written in [None, Some(1)] {
+        with(written).write(&names[0], b"content").unwrap();
+        for given in [None, Some(1), Some(2)] {
+            assert_eq!(with(given).check_key(names.to_vec()).is_ok(), given == written, "{written:?} {given:?}");
+        }
+    }
+}

@@ -1,7 +1,9 @@
 //! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
 
 use super::gather::Gathered;
+use crate::backup::times::date;
 use crate::cluster_view::upgrade::hindrances;
+use crate::protocol::reports::backups::BackupReport;
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{Catalog, Level, NodeName, Release, ShardRecord};
 
@@ -15,6 +17,27 @@ const OPEN_LONG_MS: u64 = 3 * 24 * 60 * 60 * 1_000;
 pub fn lagging(gathered: &Gathered, level: Level) -> Option<String> {
     let reports = gathered.answers.iter().map(|a| (&a.target.node, a.report.as_ref().map_err(String::as_str)));
     let found = hindrances(level, reports);
+    (!found.is_empty()).then(|| found.join("; "))
+}
+
+/// The only release whose backups do not report their health.
+pub fn outdated_backup_release() -> Release {
+    Release { level: Level(1), version: "0.2.0".to_owned() }
+}
+
+/// Names the running backups that the nodes would refuse at the newest feature level. They do not report their destinations.
+pub fn outdated_backups(gathered: &Gathered) -> Vec<String> {
+    let name = |report: &BackupReport| match report.until_ms {
+        Some(until_ms) => format!("the backup process with restore points up to {}", date(until_ms)),
+        None => "the backup process that is taking its first full copy".to_owned(),
+    };
+    BackupReport::outdated(gathered.reports().flat_map(|report| &report.backups)).into_iter().map(name).collect()
+}
+
+/// Like [`lagging`], for backups.
+pub fn lagging_backups(gathered: &Gathered) -> Option<String> {
+    let version = outdated_backup_release().version;
+    let found = Vec::from_iter(outdated_backups(gathered).iter().map(|name| format!("{name} runs release {version}")));
     (!found.is_empty()).then(|| found.join("; "))
 }
 
@@ -103,9 +126,12 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     if let Some((report, Some(reason))) = needed.into_iter().next() {
         return Some(format!("{}; {}", replace(&report.node, &report.release, &own), reason.into_text()));
     }
-    Some(match lagging(gathered, newest) {
-        Some(proxies) => format!("start the proxies with release {own}: {proxies}"),
-        None => "`pontoon upgrade --finish`; until then each process can roll back to the previous release".to_owned(),
+    Some(match (lagging(gathered, newest), lagging_backups(gathered)) {
+        (Some(proxies), _) => format!("start the proxies with release {own}: {proxies}"),
+        (None, Some(backups)) => format!("restart `pontoon backup` with release {own}: {backups}"),
+        (None, None) => {
+            "`pontoon upgrade --finish`; until then each process can roll back to the previous release".to_owned()
+        }
     })
 }
 

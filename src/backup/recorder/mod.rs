@@ -189,17 +189,27 @@ impl Recorder {
         match (found, last) {
             (Ok(None) | Err(BackupError::Damaged { .. }), Some(last)) => Ok(last.clone()),
             (Err(damage @ BackupError::Damaged { .. }), None) => {
+                let mut names = self.archive.run(|archive| archive.store().list()).await?;
+                names.retain(|name| objects::is_data(name));
                 // Without other objects, this may be somebody else's file of that name.
-                if !self.archive.run(|archive| archive.store().list()).await?.iter().any(|it| objects::is_data(it)) {
+                if names.is_empty() {
                     return Err(damage);
                 }
+                self.archive.run(move |archive| archive.check_key(names)).await?;
                 tracing::error!("both manifests are lost, and with them all restore points; starting over: {damage}");
                 self.reporter.gap("its manifest was lost");
                 let until_ms = self.cluster.clock.wall().get().saturating_add(self.options.keep.as_millis() as u64);
                 Ok(Manifest { orphans_until_ms: Some(until_ms), ..new })
             }
             (Err(other), _) => Err(other),
-            (Ok(found), None) => Ok(found.unwrap_or(new)),
+            (Ok(None), None) => Ok(new),
+            (Ok(Some(found)), None) => {
+                // Otherwise a process that is killed during every attempt would look like a new one forever.
+                if found.spans.is_empty() {
+                    self.reporter.gap("it was restarted before its first full copy was complete");
+                }
+                Ok(found)
+            }
             (Ok(Some(found)), Some(_)) => check_writer(&found, &self.writers).map(|()| found),
         }
     }

@@ -136,7 +136,9 @@ impl<'a> SpanRecording<'a> {
                 }
             }
             if let Some(copy) = self.take_finished_copy() {
-                self.store(Some(copy)).await?;
+                let stored = self.store(Some(copy)).await;
+                self.recorder.reporter.copied(stored.as_ref().err());
+                stored?;
                 if !follows {
                     return Ok(SpanEnd::Done);
                 }
@@ -183,7 +185,8 @@ impl<'a> SpanRecording<'a> {
         tokio::select! {
             Some((shard, news)) = self.news.recv() => return Ok(self.take(shard, news).or_else(|| self.take_waiting())),
             Some(copied) = self.copier.join_next() => {
-                let copied = copied.map_err(|error| BackupError::Unavailable(error.to_string()))??;
+                let copied = copied.unwrap_or_else(|error| Err(BackupError::Unavailable(error.to_string())));
+                let copied = copied.inspect_err(|error| self.recorder.reporter.copied(Some(error)))?;
                 self.ends.newest_target = self.ends.newest_target.max(copied.newest_target);
                 let now = self.now();
                 self.copying.as_mut().expect("states are taken for a copy").states = Some((copied, now));
@@ -282,6 +285,7 @@ impl<'a> SpanRecording<'a> {
         let options = self.recorder.options;
         self.manifest.open_span().and_then(|span| span.copies.last()).filter(|_| options.follows).is_none_or(|last| {
             !self.manifest.lost.spares(last)
+                || self.recorder.reporter.has_failed_copy()
                 || Duration::from_millis(sealed.checkpoint.noted_ms.saturating_sub(last.first_ms()))
                     >= options.full_every
                 || self.logged_bytes > REPLAYED_BYTES_MIN.max(4 * last.bytes())

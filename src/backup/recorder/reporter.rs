@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::BackupOptions;
+use crate::backup::BackupError;
 use crate::backup::link::{PATIENCE, ReadCluster};
 use crate::backup::manifest::{LogEnds, Manifest};
 use crate::protocol::internal::backup::BackupProgress;
@@ -48,6 +49,8 @@ struct Facts {
     gap: Option<String>,
     /// Why nothing new is being stored.
     stall: Option<BackupHealth>,
+    /// Why the last full copy failed. Segments may still be stored, but nothing expires.
+    failed_copy: Option<String>,
 }
 
 impl Facts {
@@ -57,6 +60,7 @@ impl Facts {
             _ if !options.follows => (BackupState::OneOff, None),
             (Some(stall), _) => return stall.clone(),
             (None, Some(gap)) => (BackupState::Unrestorable, Some(gap.clone())),
+            (None, None) if self.failed_copy.is_some() => (BackupState::Failing, self.failed_copy.clone()),
             (None, None) if !self.is_current => (BackupState::Starting, None),
             (None, None) if lag > options.every.saturating_mul(2) + LAG_MAX => (BackupState::Lagging, None),
             (None, None) => (BackupState::Running, None),
@@ -102,6 +106,16 @@ impl Reporter {
                 facts.gap = Some(format!("the last attempt at a full copy failed: {}", shortened(reason)));
             }
         });
+    }
+
+    /// Publishes how an attempt at a full copy ended. A failure stays until an attempt succeeds.
+    pub fn copied(&self, failure: Option<&BackupError>) {
+        let reason = failure.map(|error| shortened(&format!("the last attempt at a full copy failed: {error}")));
+        self.facts.send_modify(|facts| facts.failed_copy = reason);
+    }
+
+    pub fn has_failed_copy(&self) -> bool {
+        self.facts.borrow().failed_copy.is_some()
     }
 
     pub fn is_stalled(&self) -> bool {

@@ -14,7 +14,7 @@ use super::BackupOptions;
 use crate::backup::archive::MISSING;
 use crate::backup::losses::Losses;
 use crate::backup::manifest::Manifest;
-use crate::backup::objects::{self, MANIFESTS};
+use crate::backup::objects;
 use crate::backup::{Archive, BackupError};
 use crate::net::{Clock, Moment};
 use crate::protocol::prose::named;
@@ -190,8 +190,9 @@ fn verify(archive: &Archive, name: &str, is_known_lost: bool) -> Result<Result<u
     }
     // An outage or an unmounted directory loses no object. But if only this one is unreadable, as with a bad sector or an archive storage
     // class, a restore could not read it either.
-    let probe = || archive.store().get(MANIFESTS[0])?.ok_or_else(|| BackupError::damaged(MANIFESTS[0], MISSING));
-    let (_, again, _) = (probe()?, read(), probe()?);
+    archive.probe()?;
+    let again = read();
+    archive.probe()?;
     Ok(again.map_err(|error| match error {
         BackupError::Damaged { what, .. } => what,
         other => other.to_string(),

@@ -11,9 +11,12 @@ use crate::cli::args::UpgradeArgs;
 use crate::cli::{print, print_json};
 use crate::cluster_view::upgrade::name_of;
 use crate::protocol::internal::control::ControlRequest;
+use crate::protocol::reports::backups::OUTDATED_SILENT_MS;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::status::report::StatusReport;
-use crate::status::upgrade::{Needed, lagging, needed, next_step};
+use crate::status::upgrade::{
+    Needed, lagging, lagging_backups, needed, next_step, outdated_backup_release, outdated_backups,
+};
 use crate::topology::{Catalog, Level, NodeName, Release, ShardsConfig};
 
 /// The timeout and polling interval with which `--finish` waits for all processes to use the new feature level.
@@ -29,6 +32,8 @@ struct Upgrade {
     newest: Level,
     nodes: Vec<Process>,
     proxies: Vec<Process>,
+    /// Only those that run an older release.
+    backups: Vec<Process>,
     /// The next step, in human-readable form.
     next: String,
     /// Whether there is nothing left to do.
@@ -57,6 +62,14 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     if args.finish {
         if let Some(reason) = lagging(&gathered, Level::NEWEST) {
             bail!("nothing was changed: {reason}");
+        }
+        if lagging_backups(&gathered).is_some() {
+            // Only silence tells a backup that has just ended from one that still runs.
+            tokio::time::sleep(Duration::from_millis(OUTDATED_SILENT_MS)).await;
+            let later = gather(&operator, &config).await;
+            if let Some(reason) = lagging(&later, Level::NEWEST).or_else(|| lagging_backups(&later)) {
+                bail!("nothing was changed: {reason}");
+            }
         }
         gathered.commit(&operator, &ControlRequest::Raise { level: Level::NEWEST }, "nothing was changed").await?;
         let gathered = await_new_level(&operator, &config).await?;
@@ -141,12 +154,19 @@ impl Upgrade {
             problem: None,
             needed: None,
         });
+        let backups = outdated_backups(gathered).into_iter().map(|name| Process {
+            name,
+            release: Some(outdated_backup_release()),
+            problem: None,
+            needed: None,
+        });
         let next = next_step(gathered, catalog);
         Self {
             level: catalog.level,
             newest: Level::NEWEST,
             nodes: nodes.collect(),
             proxies: proxies.collect(),
+            backups: backups.collect(),
             finished: next.is_none(),
             next: next.unwrap_or_else(|| "nothing: the cluster uses all features of this release".to_owned()),
         }
@@ -154,7 +174,7 @@ impl Upgrade {
 
     fn text(&self) -> String {
         let mut out = format!("the cluster is at level {}, this release understands {}\n\n", self.level, self.newest);
-        for Process { name, release, problem, .. } in self.nodes.iter().chain(&self.proxies) {
+        for Process { name, release, problem, .. } in self.nodes.iter().chain(&self.proxies).chain(&self.backups) {
             let runs = release.as_ref().map_or_else(|| "does not answer".to_owned(), |r| format!("runs {}", r.version));
             let why = problem.as_ref().map_or_else(String::new, |problem| format!(": {problem}"));
             out += &format!("{name}   {runs}{why}\n");

@@ -8,6 +8,8 @@ use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
 
 /// A continuous backup reports every second. After this much silence it counts as stopped, which leaves time for a restart.
 pub const SILENT_MS_MAX: u64 = 15_000;
+/// Release 0.2.0 reports every second too, but not that it has ended. After this much silence it is taken to have.
+pub const OUTDATED_SILENT_MS: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -50,6 +52,17 @@ pub struct BackupReport {
     pub until_ms: Option<u64>,
     /// Release 0.2.0 reports none.
     pub health: Option<BackupHealth>,
+}
+
+impl BackupReport {
+    /// The newest report of each backup that still runs release 0.2.0.
+    pub fn outdated<'a>(reports: impl IntoIterator<Item = &'a Self>) -> Vec<&'a Self> {
+        let mut newest = Vec::from_iter(reports);
+        newest.sort_by_key(|report| (report.id, report.ago_ms));
+        newest.dedup_by_key(|report| report.id);
+        newest.retain(|report| report.health.is_none() && report.ago_ms < OUTDATED_SILENT_MS);
+        newest
+    }
 }
 
 /// What is known about one backup.
@@ -138,5 +151,13 @@ mod tests {
         assert_eq!(seen(&catalog, &[old[0].clone(), report(Failing, 10, None)]), [(Failing, None)]);
         catalog.backups[0].is_continuous = false;
         assert_eq!(seen(&catalog, &[]), [(OneOff, Some(5))]);
+    }
+
+    #[test]
+    fn a_backup_is_outdated_until_it_ends_or_is_upgraded() {
+        let old = |id, ago_ms| BackupReport { id, ago_ms, until_ms: None, health: None };
+        let upgraded = BackupReport { health: Some(BackupHealth { state: Running, reason: None }), ..old(2, 10) };
+        let reports = [old(1, 60_000), old(2, 900), old(3, OUTDATED_SILENT_MS), old(1, 900), upgraded, old(1, 800)];
+        assert_eq!(BackupReport::outdated(&reports), [&old(1, 800)]);
     }
 }

@@ -1,12 +1,12 @@
 //! Backups to an object store that fails intermittently, and destinations that are mistyped.
 
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use redis::Commands;
 
-use super::{Follower, done, empty_nodes, refused};
+use super::{Follower, done, empty_nodes, now_ms, refused};
 use crate::support::s3::{FakeS3, Request, Response};
-use crate::support::{Cluster, Process, pontoon, printed, until};
+use crate::support::{Cluster, Process, pontoon, printed, until, until_true};
 
 const URL: &str = "s3://bucket/some/where";
 
@@ -98,4 +98,65 @@ fn a_bucket_does_what_a_directory_does() {
     refused(&run(&["backup", URL, "--check"]), "it is missing");
     old.end();
     new.end();
+}
+
+/// A backup that keeps only its newest full copy.
+fn expiring(cluster: &Cluster, bucket: &FakeS3) -> Command {
+    let mut command = pontoon();
+    command.env_clear().env("HOME", cluster.dir.path()).env("AWS_ENDPOINT_URL", &bucket.endpoint);
+    command.env("AWS_ACCESS_KEY_ID", "key").env("AWS_SECRET_ACCESS_KEY", "secret");
+    command.args(["backup", URL, "--keep", "1ms", "--config"]).arg(cluster.config());
+    command
+}
+
+fn follow_with_frequent_copies(cluster: &Cluster, bucket: &FakeS3) -> Follower {
+    let (mut command, log) = (expiring(cluster, bucket), cluster.data("backup.log"));
+    command.args(["--follow", "--every", "300ms", "--full-every", "1s"]);
+    let process = Process::spawn(command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap()));
+    let follower = Follower { process, log };
+    follower.catch_up(cluster);
+    follower
+}
+
+fn denied() -> Response {
+    Response::error(403, "AccessDenied", "not allowed")
+}
+
+#[test]
+fn a_refusal_to_delete_does_not_stop_a_backup() {
+    let bucket = FakeS3::start(|request| matches!(request.method.as_str(), "DELETE" | "POST").then(denied));
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let copies = || bucket.state().objects.keys().filter(|key| key.contains("/state-")).count();
+    let follower = follow_with_frequent_copies(&cluster, &bucket);
+    until_true("a refused deletion", || follower.log().contains("old objects are not removed"));
+    follower.catch_up(&cluster);
+    assert!(!follower.log().contains("is stalled"), "{}", follower.log());
+    follower.stop();
+    done(&expiring(&cluster, &bucket).output().unwrap());
+    assert!(copies() >= 3);
+
+    bucket.state().rule = Box::new(|_| None);
+    done(&expiring(&cluster, &bucket).output().unwrap());
+    assert_eq!(copies(), 1);
+    cluster.end();
+}
+
+#[test]
+fn failing_full_copies_are_a_problem_although_segments_are_stored() {
+    let (bucket, cluster) = (FakeS3::start(|_| None), Cluster::start(1, &[&[1]], &[]));
+    let follower = follow_with_frequent_copies(&cluster, &bucket);
+    let backup = || cluster.status()["backups"][0].clone();
+    bucket.state().rule =
+        Box::new(|request| (request.method == "PUT" && request.path.contains("/state-")).then(denied));
+    until_true("a failure", || backup()["state"] == "failing");
+    let failed_ms = now_ms();
+    until_true("a later restore point", || {
+        let seen = backup();
+        assert_eq!(seen["state"], "failing", "{seen}");
+        seen["until_ms"].as_u64() > Some(failed_ms + 2000)
+    });
+    bucket.state().rule = Box::new(|_| None);
+    until_true("a full copy", || backup()["state"] == "running");
+    follower.stop();
+    cluster.end();
 }

@@ -51,11 +51,16 @@ fn an_encrypted_backup_follows_a_rotation_and_an_edit_and_gives_nothing_away() {
     refused(&old.run(&["backup", url, "--key-file", other]), "wrong key");
     refused(&new.run(&["restore", url, "--key-file", other]), "wrong key");
     let said = done(&new.run(&["restore", url, "--key-file", pasted]));
+    let (before, _) = said.split_once("created cluster").unwrap();
     for warning in ["the old cluster required a login, but the new cluster is open", "[access]", "--print-config"] {
-        assert!(said.contains(warning), "{said}");
+        assert!(before.contains(warning), "{said}");
     }
     new.start_proxy(&[]);
     assert_eq!(new.connect().get("key"), Ok(VALUE.to_owned()));
+    for name in ["manifest", "manifest-2"] {
+        fs::remove_file(dir.join(name)).unwrap();
+    }
+    refused(&old.run(&["backup", url]), "the backup is encrypted");
     old.end();
     new.end();
 }

@@ -113,3 +113,20 @@ fn lost_objects_are_not_reported_as_restorable_and_a_full_copy_repairs_the_backu
     old.end();
     new.end();
 }
+
+#[test]
+fn a_restart_during_the_first_full_copy_is_a_problem_until_one_is_stored() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let (dir, slow) = (cluster.data("backup"), ["--bytes-per-second", "1kb"]);
+    let () = cluster.connect().set("key", "v".repeat(100_000)).unwrap();
+    let mut first = Follower::spawn(&cluster, &dir, &slow);
+    await_text(&["taking its first full copy"], || says(&cluster, &["status"]));
+    first.process.kill();
+    let mut second = Follower::spawn(&cluster, &dir, &slow);
+    await_problem(&cluster, Some("restarted before its first full copy"));
+    second.process.kill();
+    let third = Follower::start(&cluster, &dir, &[]);
+    await_problem(&cluster, None);
+    third.stop();
+    cluster.end();
+}

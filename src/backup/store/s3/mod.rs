@@ -70,6 +70,7 @@ impl S3Bucket {
         let address = Address::new(name, &settings)?;
         let transport = Transport::new(&settings, name, &address.url()?)?;
         let credentials = Credentials::new(&settings, uses_cloud, transport.clone())?;
+        settings.check_profile()?;
         for reason in &settings.unreadable {
             tracing::warn!("an AWS file is ignored: {reason}");
         }

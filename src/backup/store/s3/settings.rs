@@ -64,6 +64,19 @@ impl<'a> AwsSettings<'a> {
         self.environment.get("AWS_PROFILE").or_else(|| self.environment.get("AWS_DEFAULT_PROFILE")).unwrap_or("default")
     }
 
+    /// Rejects a mistyped profile, which would otherwise select Amazon's endpoint or the machine's identity.
+    pub fn check_profile(&self) -> Result<(), String> {
+        let profile = self.profile();
+        if profile == "default" || !self.sections(profile).is_empty() {
+            return Ok(());
+        }
+        let unreadable =
+            if self.unreadable.is_empty() { String::new() } else { format!(" ({})", self.unreadable.join("; ")) };
+        Err(format!(
+            "AWS_PROFILE is `{profile}`, and the AWS files have no such profile{unreadable}: correct or unset it"
+        ))
+    }
+
     /// A profile's sections, with those of the config file first.
     pub fn sections(&self, profile: &str) -> Vec<&Section> {
         let plain = self.config.get(profile).filter(|_| profile == "default");

@@ -62,9 +62,7 @@ impl Source {
             return Ok(source);
         }
         // A mistyped profile must not fall through to the machine's identity.
-        if profile != "default" && settings.sections(profile).is_empty() {
-            return Err(format!("no credentials: AWS_PROFILE is `{profile}`, and the AWS files have no such profile"));
-        }
+        settings.check_profile().map_err(|reason| format!("no credentials: {reason}"))?;
         Self::of_container(settings)?.map_or_else(|| Self::of_instance(settings), Ok)
     }
 

@@ -13,6 +13,7 @@ use super::settings;
 use crate::admin_client::operator::{Operator, Target};
 use crate::backup::{self, Archive, BackupError, Manifest, Store, times};
 use crate::cli::commands::init;
+use crate::cli::print;
 use crate::cli::process::logging::Log;
 use crate::cluster_view::config_file;
 use crate::keyspace::{Keyspace, RestoredSlot};
@@ -60,6 +61,9 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots));
     check_memory(&catalog, &states, &gathered)?;
     let [keys, bytes] = states.values().fold([0, 0], |sum, it| [sum[0] + it.usage().keys, sum[1] + it.usage().bytes]);
+    // Warn first: the command may fail or be interrupted after the cluster exists.
+    let warnings = settings::not_restored(manifest.config.as_deref(), &config);
+    warn(args, &warnings, manifest.config.is_some())?;
     send(operator, &config, &catalog, states).await?;
     init::create(operator, &config, &catalog).await?;
     let leaders = || init::await_leaders(operator, &config, catalog.cluster, true, std::time::Duration::ZERO, log);
@@ -69,22 +73,25 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     leaders().await?;
     let (cluster, shards) = (catalog.cluster, config.shards.len());
     let (at, bytes) = (times::date(at_ms), size(bytes));
-    let mut text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
-    let warnings = settings::not_restored(manifest.config.as_deref(), &config);
-    for warning in &warnings {
-        text.extend(["\nwarning: ", warning]);
+    let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
+    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)
+}
+
+fn warn(args: &RestoreArgs, warnings: &[String], has_old_file: bool) -> anyhow::Result<()> {
+    for warning in warnings {
         if args.output.json {
             tracing::warn!("{warning}");
+        } else {
+            print(&format!("warning: {warning}"))?;
         }
     }
-    if manifest.config.is_some() && !warnings.is_empty() {
-        text.extend([
-            "\n`pontoon backup ",
-            &args.url,
-            " --print-config` prints the old shards.toml. Copy what you need into the new one before you start proxies",
-        ]);
+    if has_old_file && !warnings.is_empty() && !args.output.json {
+        print(&format!(
+            "`pontoon backup {} --print-config` prints the old shards.toml. Copy what you need into the new one before you start proxies",
+            args.url
+        ))?;
     }
-    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)
+    Ok(())
 }
 
 /// Rejects a database number that changes between spread and whole: it would select a different database, and its keys would be hidden.

@@ -46,6 +46,7 @@ fn a_wrong_setting_is_named_without_its_secret() {
     for (name, value, reason) in [
         ("AWS_ENDPOINT_URL", "http://me:hunter2@localhost", "AWS_ENDPOINT_URL: the endpoint is not like"),
         ("AWS_ENDPOINT_URL", "localhost:9000", "AWS_ENDPOINT_URL: the endpoint is not like"),
+        ("AWS_PROFILE", "mistyped", "AWS_PROFILE is `mistyped`, and the AWS files have no such profile"),
         ("AWS_REGION", "eu/", "correct AWS_REGION"),
         ("AWS_SESSION_TOKEN", "hunter2\nmore", "line break"),
         ("AWS_CA_BUNDLE", "~/absent.pem", "absent.pem"),
