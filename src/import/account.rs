@@ -25,6 +25,8 @@ pub struct LeftOutAccount {
     seen: HashSet<u128>,
     /// Hashes of the keys.
     keys: HashSet<u128>,
+    /// Whether any line has no key.
+    has_unnamed: bool,
     reasons: BTreeMap<String, LeftOutGroup>,
     /// The number of keys that the cluster has evicted. Their names are unknown, so the file does not list them.
     evicted: u64,
@@ -68,10 +70,14 @@ impl LeftOutAccount {
         written.with_context(|| format!("{} cannot be written", path.display()))
     }
 
-    /// Whether the account explains why the cluster lacks this key.
+    /// Whether this key was left out by name. Evicted keys have no names.
     pub fn explains(&self, database: u32, name: &[u8]) -> bool {
-        self.evicted > 0
-            || !self.keys.is_empty() && self.keys.contains(&hash_of(database, &name.escape_ascii().to_string()))
+        !self.keys.is_empty() && self.keys.contains(&hash_of(database, &name.escape_ascii().to_string()))
+    }
+
+    /// The most keys that can be affected. `None` if something without a key was left out, such as a script, which may write any number.
+    pub fn keys_max(&self) -> Option<u64> {
+        (!self.has_unnamed).then_some(self.keys.len() as u64 + self.evicted)
     }
 
     pub const fn set_evicted(&mut self, keys: u64) {
@@ -95,6 +101,7 @@ impl LeftOutAccount {
         if !self.seen.insert(xxh3_128(text.as_bytes())) {
             return false;
         }
+        self.has_unnamed |= key.is_none();
         self.keys.extend(key.as_ref().map(|key| hash_of(db, key)));
         let group = self.reasons.entry(reason.clone()).or_insert(LeftOutGroup { reason, ..LeftOutGroup::default() });
         group.count += 1;

@@ -75,6 +75,8 @@ struct Comparer<'a> {
     batch: Vec<SourceKey>,
     batch_bytes: usize,
     suspects: Vec<Suspect>,
+    /// The number of missing keys that were attributed to evictions.
+    excused: u64,
     found: ImportComparison,
 }
 
@@ -82,7 +84,8 @@ struct Comparer<'a> {
 pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -> Result<ImportComparison> {
     job.meter.enter(0, ImportPhase::Comparing);
     let (seen, batch, suspects, found) = Default::default();
-    let mut comparer = Comparer { job, connection: None, keys_max, seen, batch, batch_bytes: 0, suspects, found };
+    let mut comparer =
+        Comparer { job, connection: None, keys_max, seen, batch, batch_bytes: 0, suspects, excused: 0, found };
     match source.read(None, &mut comparer) {
         Ok(()) => comparer.found.is_whole = true,
         Err(error) if error.is::<Enough>() => {}
@@ -159,7 +162,9 @@ impl Comparer<'_> {
         if ours.is_none() && lock(&self.job.account).explains(key.database, &key.name) {
             return;
         }
+        let evicted = lock(&self.job.account).evicted();
         match difference(key.theirs, ours, self.job.clock.wall().get()) {
+            Some(_) if ours.is_none() && self.excused < evicted => self.excused += 1,
             Some(_) if self.suspects.len() < SUSPECTS_MAX => self.suspects.push(key),
             difference => self.count(&key, ours, difference),
         }

@@ -28,6 +28,16 @@ pub enum ImportPhase {
     Comparing,
 }
 
+/// The state of the connection on which a master sends its replication stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StreamLink {
+    #[default]
+    Down,
+    /// The stream cannot be continued, and a new snapshot may not be requested yet.
+    Postponed,
+    Up,
+}
+
 /// The progress of one source: a file, a server, or a master of a Redis Cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PartProgress {
@@ -38,6 +48,7 @@ pub struct PartProgress {
     /// The bytes received but not yet written to the cluster. `lag` is the age of the oldest one.
     pub lag_bytes: u64,
     pub lag: Duration,
+    link: StreamLink,
 }
 
 /// The counters that all threads share.
@@ -104,7 +115,18 @@ impl ImportMeter {
     }
 
     pub fn phase(&self) -> ImportPhase {
-        lock(&self.parts).values().map(|part| part.phase).min().unwrap_or_default()
+        let shown =
+            |part: &PartProgress| if part.link == StreamLink::Postponed { ImportPhase::Connecting } else { part.phase };
+        lock(&self.parts).values().map(shown).min().unwrap_or_default()
+    }
+
+    pub fn set_link(&self, part: usize, link: StreamLink) {
+        self.update(part, |progress| progress.link = link);
+    }
+
+    /// Whether every snapshot has been copied, and every master is sending its stream.
+    pub fn is_following(&self) -> bool {
+        self.phase() >= ImportPhase::Following && lock(&self.parts).values().all(|part| part.link == StreamLink::Up)
     }
 
     pub fn read(&self, before: &MeterReading, elapsed: Duration, left_out: u64) -> MeterReading {
@@ -179,6 +201,22 @@ impl MeterReading {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_import_follows_only_while_all_masters_send_their_streams() {
+        let meter = ImportMeter::default();
+        assert!(!meter.is_following());
+        (0..2).for_each(|part| meter.enter(part, ImportPhase::Following));
+        meter.set_link(0, StreamLink::Up);
+        for (link, phase, is_following) in [
+            (StreamLink::Down, ImportPhase::Following, false),
+            (StreamLink::Postponed, ImportPhase::Connecting, false),
+            (StreamLink::Up, ImportPhase::Following, true),
+        ] {
+            meter.set_link(1, link);
+            assert_eq!((meter.phase(), meter.is_following()), (phase, is_following));
+        }
+    }
 
     #[test]
     fn speed_and_time_left_follow_from_two_looks() {

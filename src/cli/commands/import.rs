@@ -15,7 +15,7 @@ use crate::import::account::{ACCOUNT_FILE, LeftOutGroup};
 use crate::import::args::ImportArgs;
 use crate::import::compare::ImportComparison;
 use crate::import::job::{ImportJob, StopRequested};
-use crate::import::meter::{ImportPhase, MeterReading};
+use crate::import::meter::MeterReading;
 use crate::import::{Ending, lock, work};
 use crate::protocol::prose::duration;
 
@@ -89,7 +89,7 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
         print(&outcome.text(&job, writes))?
     }
     Ok(match result {
-        Ending::Stopped if meter.phase() != ImportPhase::Following || job.args.switch => ExitCode::FAILURE,
+        Ending::Stopped if !meter.is_following() || job.args.switch => ExitCode::FAILURE,
         _ if outcome.comparison.is_some_and(|found| found.different > 0) => ExitCode::FAILURE,
         _ if !outcome.left_out.is_empty() => ExitCode::from(EXIT_LEFT_OUT),
         _ => ExitCode::SUCCESS,
@@ -119,6 +119,9 @@ impl Outcome {
             lines.push(format!("{} names them all{except}", job.args.state.join(ACCOUNT_FILE).display()));
         }
         lines.extend(self.way_back.iter().map(|line| format!("to go back: {line}")));
+        if self.result == Ending::Stopped && !job.claimed().is_empty() && !job.meter.is_following() {
+            lines.push("the copy may be incomplete: the importer was not following its source".to_owned());
+        }
         let others = [(self.commands, "commands"), (self.libraries, "libraries"), (self.kept, "keys already existed")];
         let others: String =
             others.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}")).collect();

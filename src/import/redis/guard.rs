@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::server::ServerInfo;
+use super::server::{RedisMaster, ServerInfo};
 use super::spool::MasterSpool;
 use super::switch::min_replicas;
 use crate::net::Moment;
@@ -125,6 +125,24 @@ impl<'a> MasterGuard<'a> {
             Err(_) => {}
         }
         Ok(())
+    }
+}
+
+/// Warns if the guard would not be allowed to abort a `FAILOVER`. Nothing else ends one: the master keeps waiting even if its last replica
+/// disconnects. A Redis Cluster does not have the command.
+pub fn warn_if_abort_is_denied(master: &RedisMaster) {
+    if !master.slots.is_empty() {
+        return;
+    }
+    let endpoint = master.endpoint();
+    // Permissions are checked first. The extra word then makes it a syntax error, so a running failover is not affected.
+    let reply = endpoint.connect().and_then(|mut connection| connection.ask(&["FAILOVER", "ABORT", "PROBE"]));
+    if reply.is_err_and(|error| error.downcast_ref::<ErrorReply>().is_some_and(|said| said.0.starts_with("NOPERM"))) {
+        tracing::warn!(
+            "the source's user lacks +failover. While the importer is the only replica of {}, a FAILOVER there pauses \
+             all writes until you send FAILOVER ABORT. Grant +failover, so that the importer can abort it",
+            endpoint.address
+        );
     }
 }
 

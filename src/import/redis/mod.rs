@@ -41,6 +41,7 @@ pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparis
     let spools = spools.collect::<Result<Vec<_>>>()?;
     // The import is not following until every master has been reached.
     (0..masters.len()).for_each(|part| job.meter.enter(part, ImportPhase::Connecting));
+    masters.iter().for_each(guard::warn_if_abort_is_denied);
     if !job.args.switch && job.state().path.join(switch::SWITCH_FILE).exists() {
         tracing::warn!("a cutover was started, so the source may refuse writes: --switch finishes it");
     }

@@ -14,7 +14,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::super::backoff::{RetryBackoff, SnapshotBackoff};
 use super::super::connection::{SILENCE_MAX, is_refusal, is_transient};
-use super::super::meter::ImportPhase;
+use super::super::job::StopRequested;
+use super::super::meter::{ImportPhase, StreamLink};
 use super::guard::{ACKNOWLEDGED_OFFSET, MasterGuard, Objection, POLL_PAUSE};
 use super::spool::{MasterSpool, Superseded};
 use crate::net::Moment;
@@ -75,10 +76,17 @@ pub fn run<'a>(spool: &'a MasterSpool<'a>) -> Result<()> {
                 .receive(&address, objection)
         });
         spool.is_suspended.store(error.downcast_ref() == Some(&Objection::TooFewReplicas), Relaxed);
+        if !error.is::<StopRequested>() {
+            let link = if error.is::<SnapshotTooSoon>() { StreamLink::Postponed } else { StreamLink::Down };
+            job.meter.set_link(spool.part, link);
+        }
         if connected_at.is_some_and(|at| job.clock.now().since(at) >= STABLE_LINK) {
             backoff = RetryBackoff::default();
         }
         if error.is::<LinkLost>() {
+            if connected_at.is_some() {
+                tracing::warn!("the connection to {address} was lost: {error}");
+            }
             job.meter.set_trouble(&address, Some(error.to_string()));
             job.pause(backoff.next_pause())?;
             spool.master.find_again()?;
@@ -157,6 +165,7 @@ impl Receiver<'_, '_> {
         self.connection.flush().map_err(lost)?;
         let answer = self.line()?;
         job.meter.set_trouble(address, None);
+        job.meter.set_link(spool.part, StreamLink::Down);
         match (answer.strip_prefix('-'), &answer.split(' ').collect::<Vec<_>>()[..]) {
             (Some(error), _) if is_transient(error) => bail!(LinkLost(error.to_owned())),
             (Some(error), _) if spool.has_begun() => {
@@ -172,6 +181,7 @@ impl Receiver<'_, '_> {
         }
         objection.map_or(Ok(()), Err)?;
         spool.is_suspended.store(false, Relaxed);
+        job.meter.set_link(spool.part, StreamLink::Up);
         if lowers_version {
             // A master disconnects a replica whose request has a reply.
             self.connection.push(&["CLIENT", "REPLY", "SKIP"]);

@@ -176,13 +176,11 @@ impl Switch<'_> {
     }
 
     /// Checks that both sides have the same number of keys without an expiry, which catches what a sample would miss. Other keys may
-    /// expire.
+    /// expire. Each key that was left out or evicted excuses a difference of one.
     fn check_counts(&self) -> Result<()> {
         let job = self.job;
-        if job.args.pattern.is_some() || lock(&job.account).total() > 0 {
-            return Ok(());
-        }
-        let mut counts = (0, 0);
+        let Some(excused) = lock(&job.account).keys_max().filter(|_| job.args.pattern.is_none()) else { return Ok(()) };
+        let mut counts: (u64, u64) = (0, 0);
         for _ in 0..COUNTS_MAX {
             let ours = ServerInfo::of(job.ask(0, &["INFO", "keyspace"])?)?;
             counts = (0, job.claimed().into_iter().map(|database| ours.lasting_keys(database)).sum());
@@ -190,7 +188,7 @@ impl Switch<'_> {
                 let theirs = ServerInfo::ask(&mut master.endpoint().connect()?, "keyspace")?;
                 counts.0 += job.databases().map(|database| theirs.lasting_keys(database)).sum::<u64>();
             }
-            if counts.0 == counts.1 {
+            if counts.0.abs_diff(counts.1) <= excused {
                 return Ok(());
             }
             job.pause(RETRY_PAUSE)?;

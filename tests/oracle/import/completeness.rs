@@ -55,6 +55,50 @@ fn evicted_keys_are_reported_and_prevent_the_switch() {
 }
 
 #[test]
+fn one_eviction_excuses_one_missing_key() {
+    let (cluster, source) = (Cluster::start(1, &[&[1]], &[]), RedisServer::configured(""));
+    let (mut theirs, mut ours, url) = (source.connect(), cluster.connect(), source.url());
+    say(&mut theirs, "MSET a 1 b 1 c 1 d 1");
+    let importer = Importer::start(&cluster, &url);
+    importer.await_words("following");
+    importer.terminate().ends(0, "stopped");
+    std::fs::write(cluster.dir.path().join("state/evictions.json"), r#"{"counter":0,"total":1}"#).unwrap();
+    say(&mut ours, "DEL a; DEL b; DEL c");
+    let switch = || Importer::start(&cluster, &format!("{url} --switch --allow-left-out"));
+    switch().ends(1, "the source has 4 keys without an expiry, and the cluster 1");
+    say(&mut theirs, "EXPIRE a 1000; EXPIRE b 1000; EXPIRE c 1000");
+    switch().ends(1, "2 keys differ");
+    say(&mut theirs, "MSET a 2 b 2 c 2; SET e 2");
+    let importer = Importer::start(&cluster, &url);
+    await_answer(&mut ours, "GET e", "2", &importer);
+    importer.terminate().ends(3, "1 left out");
+    say(&mut ours, "DEL a");
+    switch().ends(3, "point clients at");
+    cluster.end();
+}
+
+#[test]
+fn a_stop_fails_while_a_snapshot_is_postponed() {
+    let (cluster, source) = (Cluster::start(1, &[&[1]], &[]), RedisServer::configured(""));
+    let (mut theirs, url) = (source.connect(), source.url());
+    say(&mut theirs, "SET n 1");
+    let importer = Importer::start(&cluster, &url);
+    importer.await_words("following");
+    importer.terminate().ends(0, "stopped");
+
+    let mut files = std::fs::read_dir(cluster.dir.path().join("state")).unwrap().map(|entry| entry.unwrap().path());
+    let record = files.find(|path| path.to_string_lossy().ends_with("snapshots.json")).unwrap();
+    std::fs::write(record, r#"{"count":20,"began_ms":0,"ended_ms":99999999999999,"completed":null}"#).unwrap();
+    // After two promotions, the source has forgotten the history that the importer followed.
+    let promotion = format!("REPLICAOF 127.0.0.1 {}; REPLICAOF NO ONE", free_ports(1)[0]);
+    say(&mut theirs, &format!("{promotion}; {promotion}; SET missing 1"));
+    let importer = Importer::start(&cluster, &url);
+    importer.await_words("a new snapshot is needed");
+    importer.terminate().ends(1, "the copy may be incomplete");
+    cluster.end();
+}
+
+#[test]
 fn a_value_that_cannot_be_refetched_does_not_keep_its_old_one() {
     let (cluster, source) = (Cluster::start(1, &[&[1]], &[]), RedisServer::configured(""));
     let (mut theirs, mut ours) = (source.connect(), cluster.connect());

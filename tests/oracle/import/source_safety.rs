@@ -40,6 +40,22 @@ fn failover_wait_and_shutdown_ignore_the_importer() {
 }
 
 #[test]
+fn a_user_that_cannot_abort_a_failover_is_warned_at_the_start() {
+    let (cluster, source) = (one_shard(), RedisServer::configured(""));
+    let mut theirs = source.connect();
+    std::fs::write(cluster.dir.path().join("file"), "secret\n").unwrap();
+    let line = format!("{} --source-user importer --source-password-file file", source.url());
+    for (rule, warns) in [("-failover", true), ("+failover", false)] {
+        say(&mut theirs, &format!("ACL SETUSER importer on >secret ~* +@all {rule}; SET rule {rule}"));
+        let importer = Importer::start(&cluster, &line);
+        await_answer(&mut cluster.connect(), "GET rule", rule, &importer);
+        let said = importer.terminate().ends(0, "stopped");
+        assert_eq!(said.contains("lacks +failover"), warns, "{said}");
+    }
+    cluster.end();
+}
+
+#[test]
 fn the_importer_is_not_one_of_the_replicas_that_writes_require() {
     let (cluster, source) = (one_shard(), RedisServer::configured(""));
     let (mut theirs, mut ours, url) = (source.connect(), cluster.connect(), source.url());
@@ -55,7 +71,7 @@ fn the_importer_is_not_one_of_the_replicas_that_writes_require() {
     await_answer(&mut ours, "GET n", "2", &importer);
     replica.kill();
     until_true("the source refuses writes", refuses);
-    importer.terminate().ends(0, "too few replicas for min-replicas-to-write");
+    importer.terminate().ends(1, "too few replicas for min-replicas-to-write");
     Importer::start(&cluster, &format!("{url} --switch")).ends(0, "`CONFIG SET min-slaves-to-write 1`");
     assert_eq!(source.info("sync_full"), "2");
     cluster.end();

@@ -220,7 +220,8 @@ fn a_promoted_replica_is_the_same_source_and_another_server_is_not() {
     await_answer(&mut ours, "GET n", "2", &importer);
     await_answer(&mut replica.connect(), "GET n", "2", &importer);
     source.kill();
-    importer.terminate().ends(0, "stopped");
+    importer.await_words("was lost");
+    importer.terminate().ends(1, "the copy may be incomplete");
     say(&mut replica.connect(), "REPLICAOF NO ONE; INCR n");
     Importer::start(&cluster, &other.url()).ends(1, "that is not finished");
     Importer::start(&cluster, &format!("{} --switch", replica.url())).ends(0, "point clients at");
