@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::support::access::{await_status, demand, save, says};
-use crate::support::certificates::{Authority, DAY, openssl};
+use crate::support::certificates::{Authority, DAY, NEW_KEY, openssl};
 use crate::support::{Cluster, PATIENCE, Process, await_text, free_ports, metric, until};
 
 type Client = StreamOwned<ClientConnection, TcpStream>;
@@ -146,6 +146,18 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
         }
         assert_eq!(redis_cli(address, &good, shown), "PONG");
     }
+
+    // A certificate with `CA:FALSE` in ca.crt admits its own client, but none that it signed.
+    for (name, signer) in [("own", ""), ("issued", " -CA own.crt -CAkey own.key")] {
+        let output = format!("-subj /CN={name} -keyout {name}.key -out {name}.crt{signer}");
+        openssl(&good, &format!("req -x509 {NEW_KEY} -addext basicConstraints=CA:FALSE {output}"));
+    }
+    let bundle = ["ca.crt", "own.crt"].map(|name| std::fs::read_to_string(good.join(name)).unwrap()).concat();
+    save(&dir.join("ca.crt"), &bundle);
+    let reply = |name| redis_cli(&addresses[0], &good, &format!("--tls --insecure --cert {name}.crt --key {name}.key"));
+    await_text(&["PONG"], || reply("own"));
+    assert_ne!(reply("issued"), "PONG");
+
     std::fs::remove_file(dir.join("ca.crt")).unwrap();
     await_text(&["`clients = \"certificate\"` needs a ca.crt"], || cluster.log("proxy1"));
     assert_eq!(redis_cli(&addresses[0], &good, shown), "PONG");

@@ -102,6 +102,17 @@ fn a_self_signed_certificate_is_trusted_only_if_it_is_named() {
 }
 
 #[test]
+fn a_trusted_certificate_that_is_no_authority_vouches_only_for_itself() {
+    let files = Files::new();
+    let leaf = "-addext basicConstraints=CA:FALSE";
+    files.make("own", "other", &format!("{leaf} -addext subjectAltName=DNS:other"));
+    files.make("issued", "db", &format!("{leaf} -addext subjectAltName=DNS:db -CA own.crt -CAkey own.key"));
+    assert_eq!(files.check("own", &["own"], "other"), Ok(()));
+    assert_refused(files.check("own", &["issued"], "db"), UNSIGNED);
+    assert_refused(files.check("own", &["issued", "own"], "db"), UNSIGNED);
+}
+
+#[test]
 fn a_certificate_without_extensions_is_checked_like_any_other() {
     let files = Files::new();
     files.make("root", "root", "");

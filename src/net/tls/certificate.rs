@@ -6,16 +6,16 @@
 use std::fmt;
 use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{RootCertStore, ServerConfig};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::{Decode, Encode};
+use x509_cert::ext::pkix::BasicConstraints;
 
+use super::mutual::client_verifier;
 use super::validity;
 use crate::protocol::reports::tls::CertificateReport;
 use crate::topology::config::ClientPolicy;
@@ -74,7 +74,7 @@ impl Certificate {
             let builder = builder.expect("ring has TLS 1.2 and 1.3");
             builder.with_client_cert_verifier(verifier).with_cert_resolver(shown.clone())
         };
-        let mutual = verifier(authorities, &provider)?.map(|verifier| {
+        let mutual = client_verifier(authorities)?.map(|verifier| {
             let mut config = config(verifier);
             // A resumed session would outlive its client's certificate.
             config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -106,19 +106,10 @@ pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Ce
     Ok(CertifiedKey::new(chain, key))
 }
 
-fn verifier(
-    authorities: Vec<CertificateDer<'_>>,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Option<Arc<dyn ClientCertVerifier>>, CertificateError> {
-    if authorities.is_empty() {
-        return Ok(None);
-    }
-    let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(authority).map_err(|_| CertificateError::Malformed(AUTHORITIES))?;
-    }
-    let built = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build();
-    built.map(Some).map_err(|_| CertificateError::Malformed(AUTHORITIES))
+/// Whether a trusted certificate vouches for others. One with `CA:FALSE` vouches only for itself, which rustls does not check.
+pub(super) fn may_issue(trusted: &CertificateDer<'_>) -> bool {
+    let Ok(parsed) = X509::from_der(trusted) else { return true };
+    !matches!(parsed.tbs_certificate().get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if !constraints.ca)
 }
 
 /// Parses the certificates in a PEM file, which must have at least one, or a single certificate in DER format.

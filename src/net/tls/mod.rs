@@ -5,11 +5,13 @@
 //!
 //! `secret` and `certificate` build rustls configurations from file contents. The `keyring` publishes them to all threads of a process,
 //! together with the `[access]` policy. `session` is one connection without its socket, and `stream` is one with a tokio socket.
-//! `client` connects to servers that present a certificate, which `trust` verifies. `validity` finds when a chain begins and ends.
+//! `client` connects to servers that present a certificate, which `trust` verifies. `mutual` verifies clients' certificates.
+//! `validity` finds when a chain begins and ends.
 
 mod certificate;
 mod client;
 mod keyring;
+mod mutual;
 mod secret;
 mod session;
 mod stream;

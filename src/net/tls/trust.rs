@@ -25,22 +25,26 @@ use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 
-use super::certificate::X509;
+use super::certificate::{X509, may_issue};
 
 /// The certificates that a client trusts.
 #[derive(Debug)]
 pub struct Trust {
     certificates: Vec<CertificateDer<'static>>,
+    /// The anchors for a certificate that is itself one of `certificates`.
     roots: RootCertStore,
+    /// The anchors for any other.
+    issuers: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Trust {
     /// Skips certificates that rustls cannot parse, which a system's bundle may contain.
     pub fn new(certificates: Vec<CertificateDer<'static>>) -> Self {
-        let mut roots = RootCertStore::empty();
+        let (mut roots, mut issuers) = (RootCertStore::empty(), RootCertStore::empty());
         roots.add_parsable_certificates(certificates.iter().cloned());
-        Self { certificates, roots, algorithms: super::provider().signature_verification_algorithms }
+        issuers.add_parsable_certificates(certificates.iter().filter(|it| may_issue(it)).cloned());
+        Self { certificates, roots, issuers, algorithms: super::provider().signature_verification_algorithms }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -68,9 +72,11 @@ impl ServerCertVerifier for ServerVerifier {
         let parsed = ParsedCertificate::try_from(&leaf.certificate)?;
         let algorithms: Vec<_> = trust.algorithms.all.iter().map(|&inner| AsSigned { inner, leaf: &leaf }).collect();
         let algorithms: Vec<_> = algorithms.iter().map(|one| one as &dyn SignatureVerificationAlgorithm).collect();
-        verify_server_cert_signed_by_trust_anchor(&parsed, &trust.roots, intermediates, now, &algorithms)?;
+        let is_listed = trust.certificates.iter().any(|known| known[..] == presented[..]);
+        let anchors = if is_listed { &trust.roots } else { &trust.issuers };
+        verify_server_cert_signed_by_trust_anchor(&parsed, anchors, intermediates, now, &algorithms)?;
         // A certificate that is itself trusted identifies its server, and its CN is often a mere label.
-        let is_pinned = leaf.lacks_alt_names && trust.certificates.iter().any(|known| known[..] == presented[..]);
+        let is_pinned = is_listed && leaf.lacks_alt_names;
         if !is_pinned && self.alias.as_ref().is_none_or(|alias| verify_server_name(&parsed, alias).is_err()) {
             verify_server_name(&parsed, name)?;
         }
