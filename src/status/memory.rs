@@ -22,6 +22,9 @@ pub struct MemoryStatus {
     /// The nodes whose limit is derived from their cgroup's.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     cgroups: BTreeMap<NodeName, CgroupShare>,
+    /// The nodes whose cgroup cannot hold a process that reaches the cluster's limit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    above_cgroup: Vec<NodeName>,
     /// Whether any node has a limit.
     #[serde(skip)]
     is_limited: bool,
@@ -33,7 +36,12 @@ impl MemoryStatus {
         let cgroups = gathered.reports().filter_map(|report| {
             Some((report.node.clone(), report.own_limits?.deciding_share(record.config.limit_bytes)?))
         });
+        // A process uses about 1.5 times its limit.
+        let is_too_small = |share: CgroupShare| share.bytes() / 3 * 2 < record.config.limit_bytes;
+        let above =
+            gathered.reports().filter(|report| report.own_limits.and_then(|it| it.cgroup).is_some_and(is_too_small));
         Self {
+            above_cgroup: above.map(|report| report.node.clone()).collect(),
             cgroups: cgroups.collect(),
             config: record.config,
             set_by_client: record.config != record.filed,
@@ -49,7 +57,13 @@ impl MemoryStatus {
         let derived = alike
             .into_iter()
             .map(|(share, nodes)| format!("memory limit of {}: {}, {share}", joined(nodes), size(share.limit_bytes())));
-        let lines: Vec<String> = self.settings().into_iter().chain(derived).collect();
+        let warning = (!self.above_cgroup.is_empty()).then(|| {
+            let nodes = joined(&self.above_cgroup);
+            format!(
+                "warning: the cgroup of {nodes} may run out of memory before the cluster's limit is reached: lower it"
+            )
+        });
+        let lines: Vec<String> = self.settings().into_iter().chain(derived).chain(warning).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 

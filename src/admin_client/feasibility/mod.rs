@@ -16,7 +16,6 @@ use crate::protocol::internal::control::{
     ControlReply, ControlRequest, Hindrance, NodeReport, ReplicaReport, SlotUsage,
 };
 use crate::protocol::internal::frame::Role;
-use crate::protocol::reports::memory::lower_limit;
 use crate::topology::config::{CATALOG_NAME, Risk};
 use crate::topology::{Catalog, NodeName, ShardId, ShardName, ShardsConfig};
 
@@ -46,13 +45,11 @@ pub struct Transition<'a> {
 }
 
 impl Transition<'_> {
-    /// Whether the edit moves data or lowers the memory limit. Other edits need no check.
+    /// Whether the edit moves data or changes the memory limit. Even removing that can lower a node's, to what its cgroup allows.
     pub fn needs_check(self) -> bool {
         let Self { before, after, .. } = self;
         let (old_limit, new_limit) = (before.memory.config.limit_bytes, after.memory.config.limit_bytes);
-        before.targets != after.targets
-            || before.data_shards() != after.data_shards()
-            || lower_limit(old_limit, new_limit) != old_limit
+        before.targets != after.targets || before.data_shards() != after.data_shards() || old_limit != new_limit
     }
 
     /// Asks the nodes that the edit adds for their reports, which `reports` lack.
@@ -99,8 +96,8 @@ impl Transition<'_> {
             }
             let reason = format!(
                 "{excess}: add nodes, raise the limit or delete keys first. To proceed anyway, pass `--force` to \
-                 `pontoon reshard`, or add `{}` below `version`",
-                Risk::OverLimit.line(file.version, before.version, before.level)
+                 `pontoon reshard`, or add the line `{}` below `version`",
+                Risk::OverLimit.line(file.version, before.level)
             );
             found.hindrances.push(Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(excess.node), reason });
         }

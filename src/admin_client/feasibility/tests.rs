@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::protocol::reports::memory::OwnLimits;
+use crate::protocol::reports::memory::{CgroupShare, OwnLimits};
 use crate::topology::{CatalogCommand, ClusterId, Incarnation, Level, LogIndex, Slot};
 
 /// Shards as `NAME:NODES:WEIGHT`, where each digit of `NODES` is one of three nodes.
@@ -86,6 +86,24 @@ fn only_what_the_edit_makes_worse_counts() {
     let limited = founded("memory.limit = 1000", "a:1 b:2");
     assert!(passes(&limited, "memory.limit = 2000", "a:1", 0));
     assert!(!passes(&limited, "memory.limit = 2000", "a:1", 1200), "the nodes' own limit still applies");
+}
+
+#[test]
+fn while_older_releases_run_only_a_comment_confirms() {
+    let catalog = Catalog { level: Level(1), ..founded("", "a:1 b:2") };
+    for (head, blocked) in [("base = 1", 1), ("# confirm_over_limit = 2", 0)] {
+        let found = judge(&catalog, &file(2, head, "a:1"), &reports(&catalog, 1000), &SlotUsages::new());
+        assert_eq!(found.hindrances.len(), blocked, "{head}");
+    }
+}
+
+#[test]
+fn removing_the_limit_leaves_the_one_of_the_cgroup() {
+    let catalog = founded("memory.limit = 1000", "a:1");
+    let mut reports = reports(&catalog, 0);
+    reports[0].own_limits =
+        Some(OwnLimits { set_bytes: 0, cgroup: Some(CgroupShare { cgroup_bytes: 2000, nodes: 1 }) });
+    assert_eq!(judge(&catalog, &file(2, "", "a:1"), &reports, &SlotUsages::new()).hindrances.len(), 1);
 }
 
 #[test]

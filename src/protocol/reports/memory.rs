@@ -62,9 +62,9 @@ pub struct OwnLimits {
 }
 
 impl OwnLimits {
-    /// The share that determines the limit, if one does. A configured limit wins, except for a cluster's limit that the cgroup cannot hold.
+    /// The share that determines the limit, if one does. Any configured limit wins.
     pub fn deciding_share(self, cluster_bytes: u64) -> Option<CgroupShare> {
-        self.cgroup.filter(|share| self.set_bytes == 0 && !(1..share.bytes()).contains(&cluster_bytes))
+        self.cgroup.filter(|_| self.set_bytes == 0 && cluster_bytes == 0)
     }
 
     /// The effective limit under this limit of the cluster, or zero for no limit.
@@ -109,9 +109,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configured_limit_wins_over_the_derived_one_if_it_can_work() {
+    fn a_configured_limit_wins_over_the_derived_one() {
         let cgroup = Some(CgroupShare { cgroup_bytes: 2048 << 20, nodes: 2 });
-        for (own, cluster, expected) in [(0, 0, 480), (4000, 0, 4000), (0, 100, 100), (0, 700, 700), (0, 4000, 480)] {
+        for (own, cluster, expected) in [(0, 0, 480), (4000, 0, 4000), (0, 100, 100), (0, 700, 700), (0, 4000, 4000)] {
             assert_eq!(OwnLimits { set_bytes: own << 20, cgroup }.limit_bytes(cluster << 20), expected << 20);
         }
         assert_eq!(OwnLimits::default().limit_bytes(0), 0);

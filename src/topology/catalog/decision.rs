@@ -186,14 +186,14 @@ impl Catalog {
         CatalogOutcome::Accepted { version: self.version }
     }
 
-    /// Why a newer file is refused, if it removes the need for a password without confirming that. Below [`CONFIRMATIONS_FROM`], apply
+    /// Why a newer file is refused, if it removes the need for a credential without confirming that. Below [`CONFIRMATIONS_FROM`], apply
     /// must accept such a file as older releases do, so proposers check this.
     pub fn unconfirmed_opening(&self, wanted: &ShardsConfig) -> Option<String> {
         if wanted.version <= self.version || wanted.confirms(Risk::Open, self.version, self.level) {
             return None;
         }
-        let user = self.users()?.opened_by(&wanted.users)?;
-        Some(unconfirmed_opening(user, REDO_ON_ACCEPTED, &Risk::Open.line(wanted.version, self.version, self.level)))
+        let (users, line) = (self.users()?, Risk::Open.line(wanted.version, self.level));
+        unconfirmed_opening((&users, self.access), (&wanted.users, wanted.access), REDO_ON_ACCEPTED, &line)
     }
 
     /// Describes how a file with the accepted version number differs from the accepted file.

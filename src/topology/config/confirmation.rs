@@ -5,16 +5,16 @@
 
 use super::edit::{EditError, rewritten};
 use super::parse::{Reader, Section};
-use super::{DEFAULT_USER, ShardsConfig, UserList};
+use super::{AccessConfig, ClientPolicy, DEFAULT_USER, ShardsConfig, UserList};
 use crate::topology::Level;
 
-/// The feature level of the keys. Below it, a cluster takes `base` instead, which also ties an edit to one accepted version.
+/// The feature level of the keys. Below it, they are written as comments, which older releases ignore.
 pub const CONFIRMATIONS_FROM: Level = Level(2);
 
 /// An edit that needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Risk {
-    /// Clients get in without a password.
+    /// Clients get in without a password, a certificate or the secret.
     Open,
     /// A node exceeds its memory limit.
     OverLimit,
@@ -28,24 +28,29 @@ impl Risk {
         }
     }
 
-    /// The key and value that confirm `version`, which follows `accepted`, at this feature level.
-    fn setting(self, version: u64, accepted: u64, level: Level) -> (&'static str, u64) {
-        if level < CONFIRMATIONS_FROM { ("base", accepted) } else { (self.key(), version) }
+    /// The line that confirms `version` at this feature level.
+    pub fn line(self, version: u64, level: Level) -> String {
+        format!("{}{} = {version}", if level < CONFIRMATIONS_FROM { "# " } else { "" }, self.key())
     }
 
-    /// The line that an operator adds to confirm the edit.
-    pub fn line(self, version: u64, accepted: u64, level: Level) -> String {
-        let (key, value) = self.setting(version, accepted, level);
-        format!("{key} = {value}")
-    }
-
-    /// Adds that line to the text of an edit.
+    /// Adds that line to the text of an edit that follows version `accepted`.
     pub fn confirm(self, text: &str, version: u64, accepted: u64, level: Level) -> Result<String, EditError> {
-        let (key, value) = self.setting(version, accepted, level);
-        rewritten(text, version, accepted, |document| {
-            document.set_number(key, value);
-            Ok(())
-        })
+        if level >= CONFIRMATIONS_FROM {
+            return rewritten(text, version, accepted, |document| {
+                document.set_number(self.key(), version);
+                Ok(())
+            });
+        }
+        let kept: String = text.split_inclusive('\n').filter(|line| self.in_comment(line).is_none()).collect();
+        let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
+        let gap = if kept.ends_with('\n') { "" } else { end };
+        Ok(format!("{kept}{gap}{}{end}", self.line(version, level)))
+    }
+
+    /// The version that a line confirms in the form of a comment.
+    fn in_comment(self, line: &str) -> Option<u64> {
+        let (key, version) = line.trim().strip_prefix('#')?.split_once('=')?;
+        version.trim().parse().ok().filter(|_| key.trim() == self.key())
     }
 }
 
@@ -69,7 +74,9 @@ impl Confirmations {
 impl ShardsConfig {
     /// Whether the file confirms the risk to a cluster with this accepted version and feature level.
     pub fn confirms(&self, risk: Risk, accepted: u64, level: Level) -> bool {
-        self.confirmations.covers(risk, accepted) || (level < CONFIRMATIONS_FROM && self.base == Some(accepted))
+        let mut comments = self.text.lines().filter_map(|line| risk.in_comment(line));
+        self.confirmations.covers(risk, accepted)
+            || (level < CONFIRMATIONS_FROM && comments.any(|version| accepted < version && version <= self.version))
     }
 }
 
@@ -98,12 +105,26 @@ impl UserList {
     }
 }
 
-/// Why an unconfirmed edit that opens `user` is refused. `redo` is the cure for an old copy, and `line` the confirmation.
-pub fn unconfirmed_opening(user: &str, redo: &str, line: &str) -> String {
-    format!(
-        "it would let clients in as user `{user}` without a password. If the file is an old copy, {redo}. To open the \
-         cluster on purpose, use `pontoon user`, or add `{line}` below `version`"
-    )
+/// What guards a cluster: its users and `[access]`.
+pub type Guards<'a> = (&'a UserList, AccessConfig);
+
+/// Why an edit is refused unless it is confirmed, if it removes the need for a credential. `redo` is the cure for an old copy, and `line`
+/// the confirmation.
+pub fn unconfirmed_opening(before: Guards<'_>, after: Guards<'_>, redo: &str, line: &str) -> Option<String> {
+    let (effect, command) = if let Some(user) = before.0.opened_by(after.0) {
+        (format!("clients in as user `{user}` without a password"), "use `pontoon user`, or ")
+    } else if after.1.links < before.1.links {
+        // A link has full access, and can change the users.
+        ("anyone in as a proxy or operator, without the secret and without a password".to_owned(), "")
+    } else if before.1.clients == ClientPolicy::Certificate && after.1.clients != ClientPolicy::Certificate {
+        ("clients in without a certificate".to_owned(), "")
+    } else {
+        return None;
+    };
+    Some(format!(
+        "it would let {effect}. If the file is an old copy, {redo}. To open the cluster on purpose, {command}add the \
+         line `{line}` below `version`"
+    ))
 }
 
 impl Reader<'_> {
@@ -183,8 +204,14 @@ mod tests {
                 };
             let open = file("version = 3", "");
             let reason = refusal(&catalog, &open.text).unwrap();
-            assert!(reason.contains("show --output") && reason.contains(&Risk::Open.line(3, 2, level)), "{reason}");
+            assert!(reason.contains("show --output") && reason.contains(&Risk::Open.line(3, level)), "{reason}");
             assert_eq!(catalog.after(&open).is_some(), level < CONFIRMATIONS_FROM, "0.2.0 must decide alike");
+
+            for head in ["base = 2", "# confirm_open = 4", "# confirm_over_limit = 3"] {
+                assert!(refusal(&catalog, &file(&format!("version = 3\n{head}"), "").text).is_some(), "{head}");
+            }
+            let commented = file("version = 3\n# confirm_open = 3", "");
+            assert_eq!(refusal(&catalog, &commented.text).is_none(), level < CONFIRMATIONS_FROM);
 
             let confirmed = Risk::Open.confirm(&open.text, 3, 2, level).unwrap();
             assert_eq!(refusal(&catalog, &confirmed), None);
@@ -211,6 +238,30 @@ mod tests {
             ("version = 7\nconfirm_open = 5", true),
         ] {
             assert_eq!(file(head, "").may_follow(&closed).is_ok(), follows, "{head}");
+        }
+    }
+
+    #[test]
+    fn dropping_the_secret_or_client_certificates_is_an_opening() {
+        for (before, after, opens) in [
+            ("access.links = 'secret'", "", true),
+            ("access.links = 'secret'", "confirm_open = 3", false),
+            ("access.clients = 'certificate'", "access.clients = 'tls'", true),
+            ("access.clients = 'tls'", "", false),
+            ("", "access.links = 'secret'", false),
+        ] {
+            let heads = [format!("version = 2\n{before}"), format!("version = 3\n{after}")];
+            let mut catalog = Catalog::found(ClusterId(1), 0, &file(&heads[0], CLOSED), &Default::default());
+            catalog.level = Level::NEWEST;
+            assert_eq!(catalog.after(&file(&heads[1], CLOSED)).is_none(), opens, "{before} -> {after}");
+            // Redis servers have no links.
+            if let [Ok(ShardsFile::Redis(old)), Ok(ShardsFile::Redis(new))] =
+                heads.map(|head| ShardsFile::parse(&text(&head, SERVERS, CLOSED), "f"))
+            {
+                assert_eq!(new.may_follow(&old).is_err(), opens, "{before} -> {after}");
+            } else {
+                assert!(before.contains("links") || after.contains("links"));
+            }
         }
     }
 

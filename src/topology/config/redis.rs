@@ -207,14 +207,12 @@ impl RedisConfig {
         if let Some(base) = self.base.filter(|base| *base != current.version) {
             return Err(format!("it was made from version {base}, and version {} is in use: {REDO}", current.version));
         }
-        if let Some(user) = current.users.opened_by(&self.users)
-            && !self.confirmations.covers(Risk::Open, current.version)
+        let line = Risk::Open.line(self.version, Level::NEWEST);
+        if !self.confirmations.covers(Risk::Open, current.version)
+            && let Some(reason) =
+                unconfirmed_opening((&current.users, current.access), (&self.users, self.access), REDO, &line)
         {
-            return Err(unconfirmed_opening(
-                user,
-                REDO,
-                &Risk::Open.line(self.version, current.version, Level::NEWEST),
-            ));
+            return Err(reason);
         }
         let remapped = current.remapped_by(self);
         if remapped.is_empty() || self.remap {

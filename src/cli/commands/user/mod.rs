@@ -19,8 +19,8 @@ use crate::status::gather::{Gathered, gather};
 use crate::status::users::{UsersOverview, UsersPlan, usage};
 use crate::storage::replacement::Replacement;
 use crate::topology::ShardsFile;
+use crate::topology::config::Risk;
 use crate::topology::config::edit_users::with_users;
-use crate::topology::config::{CONFIRMATIONS_FROM, Risk};
 use args::{UserAction, UserArgs};
 use change::ChangedUsers;
 
@@ -57,9 +57,8 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     let plan = UsersPlan::of(file.users(), wanted.users(), usage(&gathered));
     let changes = !args.dry_run && !plan.is_empty();
     let handout = if changes || args.print { Handout::of(args.print, &args.files.config, file.text()) } else { None };
-    // While older releases may read the file, the cluster takes an edit that this command submits as confirmed.
     let level = reshard::level(&gathered);
-    if file.users().opened_by(wanted.users()).is_some() && (level >= CONFIRMATIONS_FROM || handout.is_some()) {
+    if file.users().opened_by(wanted.users()).is_some() {
         wanted = ShardsFile::parse(&Risk::Open.confirm(wanted.text(), accepted + 1, accepted, level)?, EDITED)?;
     }
     let written = changes && handout.is_none();

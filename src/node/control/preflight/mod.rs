@@ -256,7 +256,7 @@ fn propose(node: &mut Node, tickets: &[Ticket], text: String, origin: String) {
     registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level }]);
 }
 
-/// The check that apply cannot make while older releases may run. Their files cannot have the confirming key, so `pontoon user` is exempt.
+/// The check that apply cannot make while older releases may run. Their `pontoon user` writes no confirmation, so that command is exempt.
 fn unconfirmed_opening(node: &Node, text: &str) -> Option<String> {
     let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
     let catalog = node.engine.catalog().filter(|catalog| leads && catalog.level < CONFIRMATIONS_FROM)?;

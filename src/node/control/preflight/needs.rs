@@ -20,7 +20,7 @@ pub struct Needs {
     pub hidden: Vec<Database>,
     /// The current and new `[access]`, if the new one is stricter. All processes must be ready for it.
     pub access: Option<(AccessConfig, AccessConfig)>,
-    /// Whether the change moves data or lowers the memory limit, so that its feasibility must be checked.
+    /// Whether the change moves data or changes the memory limit, so that its feasibility must be checked.
     pub checks_data: bool,
     changes: Vec<Change>,
     moves: Vec<Move>,
