@@ -12,7 +12,9 @@ fn redis_servers_are_shown_without_their_passwords() {
     let shard = format!("[[shard]]\nname = \"r1\"\nkind = \"redis\"\nservers = [\"127.0.0.1:{port}\"]\n");
     fs::write(&config, format!("version = 1\n{shard}password = \"sesame\" # was open-sesame\n")).unwrap();
     let page = Page::of_file(&config);
-    await_text(&["CLIENTS  WAIT", "alerts/shard-without-leader", "alerts/process-gone"], || page.ask("GET", "/", "").1);
+    await_text(&["CLIENTS  UNKNOWN", "alerts/shard-without-leader", "alerts/process-gone"], || {
+        page.ask("GET", "/", "").1
+    });
     let server = RedisServer::start_at("127.0.0.1", port, &["--requirepass", "sesame"]);
     page.await_calm();
     drop(server);
