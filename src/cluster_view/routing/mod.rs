@@ -428,6 +428,7 @@ impl RoutingTable {
     }
 
     /// Records the applied index that a replica's reply revealed.
+    #[inline]
     pub fn merge_applied(&mut self, shard: ShardIndex, node: NodeIndex, index: LogIndex) {
         let shard = &mut self.shards[shard.at()];
         if let Some(replica) = shard.replicas.iter_mut().find(|r| r.node == node) {

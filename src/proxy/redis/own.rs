@@ -22,7 +22,7 @@ use crate::topology::Slot;
 
 impl Frontend<RedisShards> {
     /// Delivers the reply to a request that has already left its queue.
-    #[inline]
+    #[inline(always)]
     pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         if self.requests[key].backend.own {
             self.finish_own(key, body, large);

@@ -149,7 +149,7 @@ impl Frontend<RedisShards> {
         Ok(taken)
     }
 
-    #[inline]
+    #[inline(always)]
     fn take_reply(&mut self, key: usize, body: &[u8], large: Option<Bytes>) -> Result<(), LinkError> {
         let link = &mut self.backend.links[key];
         let Some(expected) = link.due.front_mut() else { return self.take_message(key, body, large.as_ref()) };
