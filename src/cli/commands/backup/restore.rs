@@ -127,7 +127,7 @@ fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathere
         let (bytes, limit) = (own.map(|state| state.usage().bytes).sum(), report.memory_limit_bytes);
         ensure!(
             limit == 0 || bytes <= limit,
-            "node `{}` would have {} of data, and its --max-memory is {}",
+            "node `{}` would have {} of data, and its memory limit (--max-memory) is {}",
             report.node,
             size(bytes),
             size(limit)
