@@ -206,6 +206,12 @@ impl ImportJob {
         }
         let keys = self.ask(database, &["DBSIZE"])?.into_integer()?;
         ensure!(
+            keys == 0 || !self.holder(database).is_ok_and(|holder| holder != 0 && holder != record.number),
+            "another import holds database {database} of {}, which has {keys} keys: resume that import with its --state, \
+             or abandon it with --release and empty the database",
+            self.args.to
+        );
+        ensure!(
             keys == 0,
             "database {database} of {} has {keys} keys: an import needs an empty one, and --merge adds to one that is in use",
             self.args.to
@@ -213,7 +219,7 @@ impl ImportJob {
         self.ask(database, &["IMPORT.HOLD", &record.number.to_string()]).map_err(|error| {
             let advice = match error.downcast_ref::<ErrorReply>() {
                 Some(ErrorReply(text)) if text.starts_with("ERR unknown") => " (is the cluster's upgrade finished?)",
-                Some(ErrorReply(text)) if text.starts_with("ERR another") => {
+                Some(ErrorReply(text)) if text.contains("another import holds") => {
                     " (if that has stopped, --release abandons it)"
                 }
                 _ => "",

@@ -162,8 +162,10 @@ fn an_import_writes_only_while_the_hold_is_its_own() {
     say(&mut theirs, "SET k v");
     let importer = Importer::start(&cluster, &url);
     await_answer(&mut ours, "GET k", "v", &importer);
+    Importer::start(&cluster, &format!("{url} --state other")).ends(1, "abandon it with --release");
     say(&mut ours, "DEL k");
     Importer::start(&cluster, &format!("{url} --state other")).ends(1, "another import holds this database");
+    Importer::start(&cluster, &format!("{url} --state other")).ends(1, "--release abandons it");
     Importer::start(&cluster, "--release").ends(0, "keys expire again");
     say(&mut ours, "SET ours 1");
     say(&mut theirs, "FLUSHALL");
