@@ -87,7 +87,8 @@ impl Frontend<RaftShards> {
                 if target.is_some_and(|node| self.backend.links[node].flow.is_sending(self.env.now())) {
                     queue.pace.note_congestion(request.born, self.env.now());
                 }
-                if queue.handed == 0 && !queue.listed {
+                // The last reply in flight resumes the queue. But the reply to a blocking request may itself wait for this cancel.
+                if (queue.handed == 0 || request.backend.kind.is_blocking()) && !queue.listed {
                     queue.listed = true;
                     self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
                 }

@@ -88,6 +88,30 @@ fn a_wait_is_ended_once_though_time_went_by() {
 }
 
 #[test]
+fn a_wait_that_times_out_while_its_leader_is_in_doubt_is_cancelled_afterwards() {
+    let mut w = World::new();
+    let (c, got) = w.blocked("0.5");
+    w.tick(499);
+    // The leader refuses writes while it tries to transfer its leadership, and keeps its waiters.
+    let other = w.client();
+    w.send(other, &["APPEND", &key_of(0, 2), "x"]);
+    let write = w.take(0);
+    w.refuse(0, &write, RefusalReason::NotLeader, Some(ReplicaId(4)));
+    w.tick(1);
+    assert!(w.nodes[0].got.is_empty(), "no leader is known");
+    w.push_status(0);
+    w.tick(50);
+    let (first, second) = (w.take(0), w.take(0));
+    let (cancel, write) = if is_cancel(&first, CancelHow::Timeout) { (first, second) } else { (second, first) };
+    assert!(is_cancel(&cancel, CancelHow::Timeout));
+    w.reply(0, &write, 30, ":1\r\n");
+    w.reply(0, &cancel, 30, "");
+    w.reply(0, &got, 30, "*-1\r\n");
+    assert_eq!(w.read(c), "*-1\r\n");
+    w.nothing_left();
+}
+
+#[test]
 fn a_wait_and_its_end_may_both_be_overdue() {
     let mut w = World::new();
     let (c, _) = w.blocked("1");
