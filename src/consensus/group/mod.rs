@@ -99,6 +99,8 @@ pub struct Group {
     members_told_after: LogIndex,
     /// The last term in which this leader began a leadership transfer.
     transferred_in: Option<Term>,
+    /// The term of the last election that a leader asked this replica to start.
+    invited_to: Option<Term>,
     /// Whether it refrains from starting elections.
     stands_back: bool,
     /// Whether it declines leadership transfers.
@@ -167,6 +169,7 @@ impl Group {
             members_at: LogIndex(0),
             members_told_after: LogIndex(0),
             transferred_in: None,
+            invited_to: None,
             stands_back: false,
             declines: false,
             elections: Elections::default(),
@@ -204,6 +207,7 @@ impl Group {
         match message.get_msg_type() {
             MessageType::MsgReadIndex if self.is_confirmed_by_sender(&message) => return self.answer_at_once(message),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
+            MessageType::MsgTimeoutNow => self.invited_to = Some(Term(message.term + 1)),
             _ => {}
         }
         let from = ReplicaId(message.from);
@@ -264,6 +268,11 @@ impl Group {
         let to = LeaderView { me, members, progress: &progress, committed }.successor(&among)?;
         self.transfer(to);
         Some(to)
+    }
+
+    /// Whether it leads because the previous leader transferred the leadership to it.
+    pub fn leads_by_transfer(&self) -> bool {
+        self.leads() && self.invited_to == Some(self.term())
     }
 
     /// Records a transfer, because `MsgTimeoutNow` may arrive long after raft-rs has aborted it.

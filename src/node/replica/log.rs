@@ -162,6 +162,9 @@ impl AppliedLog {
         if leads == self.is_leading() {
             return false;
         }
+        if self.group.leads_by_transfer() {
+            self.clock.note_recent(&self.machine, turn.now);
+        }
         self.clock.set_leading(leads, &self.machine, self.entry_level(), turn);
         true
     }

@@ -51,6 +51,13 @@ impl ShardClock {
         self.heard.at(now, wall, distance_ms).max(machine.log_time())
     }
 
+    /// Notes that the state is up to date with a live leader's. Its log time is then recent, so a wall clock far from it is wrong.
+    pub fn note_recent(&mut self, machine: &Machine, now: Moment) {
+        if counts_elapsed(machine.level()) {
+            self.heard.begin(machine.log_time(), now);
+        }
+    }
+
     /// Updates the estimate of log time after entries were applied.
     pub fn observe(&mut self, machine: &Machine, is_starting: bool, turn: &Turn<'_>) {
         if counts_elapsed(machine.level()) && !is_starting {
@@ -66,8 +73,8 @@ impl ShardClock {
     /// Called periodically. Returns whether a leader has just begun to count elapsed time, because the feature level was raised.
     pub fn advance(&mut self, machine: &Machine, level: Level, is_starting: bool, turn: &Turn<'_>) -> bool {
         let (now, wall, last) = (turn.now, turn.wall, machine.log_time());
-        if counts_elapsed(machine.level()) && !is_starting {
-            self.heard.begin(last, now);
+        if !is_starting {
+            self.note_recent(machine, now);
         }
         let Some(leader) = &mut self.leader else { return false };
         let switches = counts_elapsed(level) && !leader.is_elapsed();

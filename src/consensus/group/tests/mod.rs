@@ -233,6 +233,16 @@ fn hand_to(trio: &mut Trio, from: u64, to: u64) {
 }
 
 #[test]
+fn a_leader_knows_whether_it_was_elected_by_a_transfer() {
+    let mut trio = Trio::led();
+    assert!(!trio.of(1).leads_by_transfer());
+    hand_to(&mut trio, 1, 2);
+    assert!(trio.of(2).leads_by_transfer());
+    hand_to(&mut trio, 2, 3);
+    assert!(!trio.of(2).leads_by_transfer() && trio.of(3).leads_by_transfer());
+}
+
+#[test]
 fn a_change_that_was_lost_with_its_leader_hinders_no_later_one() {
     for by_snapshot in [false, true] {
         let mut trio = Trio::led();

@@ -54,6 +54,22 @@ fn r8_who_leads_next_goes_on_with_log_time_though_all_clocks_were_set() {
 }
 
 #[test]
+fn r8_a_transfer_to_a_starting_replica_keeps_log_time_though_all_clocks_were_set() {
+    let mut trio = Trio::led(second(), true);
+    trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+    trio.ticks(40);
+    let (since_ms, before) = (trio.now_ms, trio.told_time(0));
+    trio.restart(1);
+    trio.engines[1].take_on(Level::NEWEST);
+    trio.exchange();
+    assert!(trio.replica(1).reads().is_starting());
+    trio.off_ms = [300_000; 3];
+    trio.hand_over(0, 1);
+    let (counted_ms, took_ms) = trio.counted_ms(1, since_ms, before);
+    assert!(counted_ms <= took_ms + 200, "{took_ms} ms, of which {counted_ms} were counted");
+}
+
+#[test]
 fn the_catalog_has_no_time_to_be_logged() {
     let mut trio = Trio::new(second(), true);
     let catalog = Arc::clone(&trio.catalog);
