@@ -29,6 +29,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     /// Finishes a reply, replacing it with `error` if it became too long.
+    #[inline]
     pub fn end(&mut self, error: &str) {
         if self.is_too_long {
             self.out.truncate(self.start);
