@@ -109,7 +109,7 @@ fn a_trusted_certificate_that_is_no_authority_vouches_only_for_itself() {
     files.make("issued", "db", &format!("{leaf} -addext subjectAltName=DNS:db -CA own.crt -CAkey own.key"));
     assert_eq!(files.check("own", &["own"], "other"), Ok(()));
     assert_refused(files.check("own", &["issued"], "db"), UNSIGNED);
-    assert_refused(files.check("own", &["issued", "own"], "db"), UNSIGNED);
+    assert_refused(files.check("own", &["issued", "own"], "db"), "EndEntityUsedAsCa");
 }
 
 #[test]
