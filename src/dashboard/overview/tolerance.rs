@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::health::ShardHealth;
 use super::troubles::subject;
 use crate::cluster_view::routing::LAG_ENTRIES_MAX;
+use crate::topology::config::REPLICAS_SAFE;
 use crate::topology::config::hosts::is_loopback;
 use crate::topology::{Catalog, NodeName, NodeRecord};
 
@@ -34,7 +35,7 @@ impl Weakness {
         let spare = able.len().saturating_sub(shard.majority());
         if spare == 0 {
             let wanted = shard.record.replicas.len();
-            return Some(if wanted < 3 { Self::FewReplicas(wanted) } else { Self::FewCaughtUp });
+            return Some(if wanted < REPLICAS_SAFE { Self::FewReplicas(wanted) } else { Self::FewCaughtUp });
         }
         let hosts = able.iter().map(|node| node.host()).filter(|host| !is_loopback(host)).map(|host| ("host", host));
         let zones = able.iter().filter_map(|node| Some(("zone", node.zone.clone()?)));

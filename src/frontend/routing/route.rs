@@ -2,6 +2,8 @@
 //!
 //! Every client request passes through `Frontend::take_request` once, before any part of it is executed.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::request::{Answer, Request, RequestKey, State};
@@ -366,6 +368,12 @@ impl<B: Backend> Frontend<B> {
             self.error_here(id, errors::NO_OWNER);
         }
         taken
+    }
+
+    /// Postpones a client's request, unless it has already waited for `timeout`.
+    pub fn postpone_within(&mut self, id: ClientId, timeout: Duration) -> Option<Taken> {
+        let since = self.clients[id].wait_start(self.env.now);
+        (self.env.now.since(since) < timeout).then(|| self.clients.postpone(id))
     }
 
     /// Postpones a request whose slot owner is unknown. Returns `Taken::Yes` once it should wait no longer.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use super::data_dir::NodeDataError;
 use super::engine::Room;
 use super::server::Node;
+use crate::node::answers::{Answers, Ticket};
 use crate::protocol::internal::control::{
     ActivityReport, ClockReport, ControlReply, ControlRequest, DiskReport, NodeReport, ProxyReport, ReleasedSlot,
     ReplicaReport, SlotUsage, TypeReport, Welcome,
@@ -139,6 +140,12 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
     };
     put(node, key, id, &serde_json::to_vec(&reply).expect("an answer is plain data"));
     Ok(())
+}
+
+/// Replies to a control request that has a ticket.
+fn answer(node: &mut Node, ticket: Ticket, reply: &ControlReply) {
+    let json = serde_json::to_vec(reply).expect("an answer is plain data");
+    node.connections.reply(ticket, LogIndex(0), &json);
 }
 
 fn put(node: &mut Node, key: usize, id: u64, json: &[u8]) {

@@ -20,7 +20,7 @@ use crate::node::answers::{Answers, Ticket};
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Incarnation, LogIndex, NodeName, ReplicaId, ShardId};
+use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Incarnation, NodeName, ReplicaId, ShardId};
 
 /// Maximum number of replacements checked concurrently. Further requests are told to retry.
 const LOOKED_INTO_MAX: usize = 64;
@@ -139,8 +139,7 @@ fn decide(node: &mut Node, claim: Claim, judgement: Result<(), String>) {
             tracing::debug!(node = %name, "replacement data directory refused: {reason}");
             let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
             let reply = ControlReply::Decided(CatalogOutcome::Refused { version, reason });
-            let json = serde_json::to_vec(&reply).expect("an answer is plain data");
-            node.connections.reply(claim.ticket, LogIndex(0), &json);
+            super::answer(node, claim.ticket, &reply);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::node::answers::{Answers, Ticket};
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId};
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, ShardId};
 
 /// How long a node may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,6 +75,5 @@ fn decide(node: &mut Node, ticket: Ticket, (level, version): (Level, u64), found
     }
     let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
     let reply = ControlReply::Decided(CatalogOutcome::Unready { version, reason: found.join("; ") });
-    let json = serde_json::to_vec(&reply).expect("an answer is plain data");
-    node.connections.reply(ticket, LogIndex(0), &json);
+    super::answer(node, ticket, &reply);
 }

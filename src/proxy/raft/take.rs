@@ -1,8 +1,6 @@
 //! Puts new requests into their shards' queues, including the special cases: blocking commands, cursors, commands over all keys, and
 //! connection commands that wait for nodes.
 
-use std::time::Duration;
-
 use super::RaftShards;
 use super::covering::{COUNT_DEADLINE, Cover};
 use super::nodes::memory::{self, MemoryPoll};
@@ -163,12 +161,6 @@ impl Frontend<RaftShards> {
         };
         self.clients[id].backend.memory_poll = Some(Box::new(next));
         Some(self.clients.postpone(id))
-    }
-
-    /// Postpones a client's request, unless it has already waited for `timeout`.
-    fn postpone_within(&mut self, id: ClientId, timeout: Duration) -> Option<Taken> {
-        let since = self.clients[id].wait_start(self.env.now());
-        (self.env.now().since(since) < timeout).then(|| self.clients.postpone(id))
     }
 
     /// Appends a request to its queue, and dispatches it if possible.

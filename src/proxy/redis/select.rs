@@ -56,9 +56,8 @@ impl Frontend<RedisShards> {
                 self.backend.recheck = true;
             }
             if !self.backend.is_selected(database, &self.env) {
-                let since = self.clients[id].wait_start(self.env.now());
-                if self.env.now().since(since) < self.env.settings().limits.request_deadline {
-                    return Some(self.clients.postpone(id));
+                if let Some(postponed) = self.postpone_within(id, self.env.settings().limits.request_deadline) {
+                    return Some(postponed);
                 }
                 selected = Err(errors::not_sent("no server could be asked for this database"));
             }

@@ -138,12 +138,12 @@ impl Frontend<RedisShards> {
         let refusal = match self.backend.resp3_support(&self.env, &mut self.actions) {
             Some(Ok(())) => None,
             Some(Err(text)) => Some(text),
-            None if self.env.now().since(self.clients[id].wait_start(self.env.now()))
-                < self.env.settings().limits.request_deadline =>
-            {
-                return Some(self.clients.postpone(id));
+            None => {
+                if let Some(postponed) = self.postpone_within(id, self.env.settings().limits.request_deadline) {
+                    return Some(postponed);
+                }
+                Some(errors::not_sent("no server could be asked whether it speaks RESP3"))
             }
-            None => Some(errors::not_sent("no server could be asked whether it speaks RESP3")),
         };
         self.clients[id].stop_waiting();
         refusal.map(|text| {

@@ -19,7 +19,7 @@ use self::births::Arriving;
 use super::registration;
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::net::tls::Stream;
-use crate::node::answers::{Answers, Ticket};
+use crate::node::answers::Ticket;
 use crate::node::server::{Node, SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupRequest};
@@ -73,7 +73,7 @@ pub fn change(node: &mut Node, ticket: Ticket, change: BackupChange) {
     }
     let reply =
         ControlReply::Error(format!("backups are recorded from level {BACKUP_RECORDS_FROM}, and it is at {level}"));
-    node.connections.reply(ticket, LogIndex(0), &serde_json::to_vec(&reply).expect("an answer is plain data"));
+    super::answer(node, ticket, &reply);
 }
 
 impl Conversation {

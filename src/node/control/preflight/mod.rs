@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_local;
 
-use super::registration;
+use super::{answer, registration};
 use crate::admin_client::feasibility::{Feasibility, Transition, reports_in};
 use crate::admin_client::operator::Target;
 use crate::cluster_view::config_file::check_edit;
@@ -27,7 +27,7 @@ use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::config::{AccessConfig, CATALOG_NAME, CONFIRMATIONS_FROM};
-use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId, ShardName, ShardsConfig, ShardsFile};
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, ShardId, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
 
 /// Maximum number of files checked concurrently. Further proposers are told to retry.
@@ -267,11 +267,6 @@ fn refuse(node: &mut Node, tickets: &[Ticket], reason: String) {
     let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
     let reply = ControlReply::Decided(CatalogOutcome::Refused { version, reason });
     tickets.iter().for_each(|ticket| answer(node, *ticket, &reply));
-}
-
-fn answer(node: &mut Node, ticket: Ticket, reply: &ControlReply) {
-    let json = serde_json::to_vec(reply).expect("an answer is plain data");
-    node.connections.reply(ticket, LogIndex(0), &json);
 }
 
 #[cfg(test)]
