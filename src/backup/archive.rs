@@ -86,7 +86,7 @@ impl Archive {
             None if self.level < COMPRESSED_FROM => framing::seal_uncompressed(name, content),
             key => framing::seal(name, content, key.as_ref()),
         };
-        self.store.put(name, &bytes)
+        self.store.put(name, bytes)
     }
 
     /// Runs an operation on a blocking thread.
@@ -95,6 +95,7 @@ impl Archive {
         work: impl FnOnce(&Self) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, BackupError> {
         let archive = self.clone();
-        self.store.run(move |_| work(&archive)).await
+        let done = tokio::task::spawn_blocking(move || work(&archive)).await;
+        done.map_err(|error| BackupError::Unavailable(error.to_string()))?
     }
 }

@@ -382,7 +382,7 @@ fn objects_without_a_manifest_still_demand_their_key() {
     let store = world.archive.store();
     let with = |key: Option<u8>| Archive::new(store.clone(), key.map(|byte| BackupKey::of_file(&[byte; 32]).unwrap()));
     let names = [0, 1].map(|number| objects::segment_name(number, 1));
-    store.put(&names[1], b"damaged").unwrap();
+    store.put(&names[1], b"damaged".to_vec()).unwrap();
     for written in [None, Some(1)] {
         with(written).write(&names[0], b"content").unwrap();
         for given in [None, Some(1), Some(2)] {

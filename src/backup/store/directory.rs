@@ -35,8 +35,8 @@ impl Place for Directory {
         }
     }
 
-    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError> {
-        Ok(self.disk.replace(&self.path.join(name), bytes)?)
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
+        Ok(self.disk.replace(&self.path.join(name), &bytes)?)
     }
 
     fn remove(&self, name: &str) -> Result<(), BackupError> {

@@ -18,7 +18,7 @@ trait Place: Send + Sync {
     /// Reads an object, or returns `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError>;
     /// Creates or replaces an object. It is durable when this returns.
-    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError>;
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError>;
     fn remove(&self, name: &str) -> Result<(), BackupError>;
     /// The names of all segments and parts, and perhaps others.
     fn list(&self) -> Result<Vec<String>, BackupError>;
@@ -53,7 +53,7 @@ impl Store {
         self.0.get(name)
     }
 
-    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError> {
+    pub(super) fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
         self.0.put(name, bytes)
     }
 
@@ -67,15 +67,5 @@ impl Store {
 
     pub(super) fn claim(&self) -> Result<(), BackupError> {
         self.0.claim()
-    }
-
-    /// Runs a store operation on a blocking thread.
-    pub(super) async fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Self) -> Result<T, BackupError> + Send + 'static,
-    ) -> Result<T, BackupError> {
-        let store = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&store)).await;
-        done.map_err(|error| BackupError::Unavailable(error.to_string()))?
     }
 }

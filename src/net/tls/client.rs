@@ -25,13 +25,9 @@ pub struct TlsClient {
     pub report: Option<CertificateReport>,
 }
 
-/// The configuration of a client that trusts `authorities`, or the system's CAs without them. `identity` is its own chain and key. All are
-/// in PEM format.
-pub fn client_config(
-    authorities: Option<&[u8]>,
-    identity: Option<(&[u8], &[u8])>,
-) -> Result<ClientConfig, CertificateError> {
-    configure(trust_in(authorities)?, identity)
+/// The configuration of a client that trusts the PEM certificates in `authorities`, or the system's CAs without them.
+pub fn client_config(authorities: Option<&[u8]>) -> Result<ClientConfig, CertificateError> {
+    configure(trust_in(authorities)?, None)
 }
 
 fn trust_in(authorities: Option<&[u8]>) -> Result<Arc<Trust>, CertificateError> {
@@ -55,7 +51,8 @@ fn configure(trust: Arc<Trust>, identity: Option<(&[u8], &[u8])>) -> Result<Clie
 }
 
 impl TlsClient {
-    /// The settings for the server at `address`, which is `host:port`. The other arguments are as for [`client_config`].
+    /// The settings for the server at `address`, which is `host:port`. `authorities` is as for [`client_config`], and `identity` is the
+    /// client's own chain and key in PEM format.
     pub fn new(address: &str, authorities: Option<&[u8]>, identity: Option<(&[u8], &[u8])>) -> anyhow::Result<Self> {
         let trust = trust_in(authorities)?;
         let report = match identity {

@@ -221,8 +221,8 @@ impl Place for S3Bucket {
         self.request("GET", name, async |client: AmazonS3| client.get(&path).await?.bytes().await.map(Vec::from))
     }
 
-    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError> {
-        let (path, payload) = (self.path(name), PutPayload::from(bytes.to_vec()));
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
+        let (path, payload) = (self.path(name), PutPayload::from(bytes));
         self.request("PUT", name, async |client: AmazonS3| client.put(&path, payload.clone()).await).map(drop)
     }
 

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::failure::{Failure, Remedy, causes, element};
 use super::settings::AwsSettings;
 use super::web_proxy::WebProxies;
+use crate::net::tls::client_config;
 
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// A metadata service is on the same machine or absent.
@@ -144,14 +145,13 @@ fn listing(body: &[u8]) -> Result<HttpResponse, Failure> {
 }
 
 fn tls_config(settings: &AwsSettings) -> Result<rustls::ClientConfig, String> {
-    use crate::net::tls::client_config;
     let Some(path) = settings.find("AWS_CA_BUNDLE", "ca_bundle") else {
-        return client_config(None, None).map_err(|error| error.to_string());
+        return client_config(None).map_err(|error| error.to_string());
     };
     let path = settings.environment.path(path);
     let wrong = |error: &dyn fmt::Display| format!("the CA bundle {path}: {error}");
     let pem = std::fs::read(&path).map_err(|error| wrong(&error))?;
-    client_config(Some(&crate::storage::text_file::decode(&pem)), None).map_err(|_| wrong(&"it has no certificate"))
+    client_config(Some(&crate::storage::text_file::decode(&pem))).map_err(|_| wrong(&"it has no certificate"))
 }
 
 #[async_trait]

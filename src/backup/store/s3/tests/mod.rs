@@ -50,7 +50,7 @@ fn open(store: &FakeS3, variables: &[(&str, &str)]) -> S3Bucket {
 #[track_caller]
 fn round_trip(bucket: &S3Bucket) {
     assert_eq!(bucket.get("log-1"), Ok(None));
-    bucket.put("log-1", b"entries").unwrap();
+    bucket.put("log-1", b"entries".to_vec()).unwrap();
     assert_eq!(bucket.get("log-1"), Ok(Some(b"entries".to_vec())));
     assert_eq!(bucket.list().unwrap(), ["log-1"]);
     bucket.remove("log-1").unwrap();

@@ -14,7 +14,7 @@ fn a_listing_follows_tokens_across_empty_pages() {
             .then(|| page("<IsTruncated>true</IsTruncated><NextContinuationToken>a/+&amp;=</NextContinuationToken>"))
     });
     let (bucket, names) = (open(&store, &[]), ["log-1", "log-2", "log-3", "log-4", "log-5", "state-1"]);
-    names.into_iter().chain(["manifest"]).for_each(|name| bucket.put(name, b"").unwrap());
+    names.into_iter().chain(["manifest"]).for_each(|name| bucket.put(name, b"".to_vec()).unwrap());
     assert_eq!(bucket.list().unwrap(), names);
     assert_eq!(count(&store, |it| it.query.get("continuation-token").is_some_and(|token| token == "a/+&=")), 2);
 }
@@ -79,7 +79,7 @@ fn transient_failures_are_retried() {
             failures -= 1;
             (failures >= 0).then(|| Response::error(status, code, "try again"))
         });
-        open(&store, &[]).put("log-1", b"entries").unwrap();
+        open(&store, &[]).put("log-1", b"entries".to_vec()).unwrap();
         assert_eq!(store.state().objects["shop/log-1"], b"entries");
     }
 }
@@ -87,7 +87,7 @@ fn transient_failures_are_retried() {
 #[test]
 fn an_error_has_the_stores_words_and_no_secret() {
     let store = always(Response::error(403, "AccessDenied", "the policy &quot;a&quot;\n denies session-token"));
-    let error = open(&store, &[("AWS_SESSION_TOKEN", "session-token")]).put("log-1", b"").unwrap_err();
+    let error = open(&store, &[("AWS_SESSION_TOKEN", "session-token")]).put("log-1", b"".to_vec()).unwrap_err();
     let expected = "PUT /log-1: the store answers 403 Forbidden AccessDenied: the policy \"a\" denies (hidden)";
     assert_eq!((error.to_string().as_str(), count(&store, |_| true)), (expected, 1));
 }
@@ -97,7 +97,7 @@ fn only_no_such_key_means_that_an_object_is_absent() {
     for response in [Response::error(404, "NoSuchBucket", ""), Response::new(404, "<title>Not found</title>")] {
         assert!(open(&always(response), &[]).get("manifest").unwrap_err().to_string().contains("404"));
     }
-    assert!(open(&always(Response::error(404, "NoSuchKey", "")), &[]).put("manifest", b"").is_err());
+    assert!(open(&always(Response::error(404, "NoSuchKey", "")), &[]).put("manifest", b"".to_vec()).is_err());
 }
 
 #[test]
