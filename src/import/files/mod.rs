@@ -156,7 +156,7 @@ fn open(job: &ImportJob, path: &Path) -> Result<Vec<StoredFile>> {
     names.iter().map(|name| StoredFile::open(job, &path.with_file_name(name))).collect()
 }
 
-/// If a manifest beside this file lists it together with others that are not empty: a sentence that says so.
+/// Describes the missing parts, if a manifest in the same directory lists this file together with other non-empty ones.
 fn missing_parts(path: &Path) -> Option<String> {
     let path = path.canonicalize().ok().filter(|path| path.is_file())?;
     let manifest = manifest::find(path.parent()?).ok()?;

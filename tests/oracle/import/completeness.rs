@@ -1,4 +1,4 @@
-//! An import that cannot deliver everything says so, and names the cure.
+//! An incomplete import reports what is missing, and how to fix it.
 
 use super::fixture::{Importer, ask, await_answer, command, say};
 use crate::support::{Cluster, RedisServer, free_ports, until, until_true};
