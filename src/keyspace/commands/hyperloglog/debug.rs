@@ -4,13 +4,15 @@ use super::registers::{Observation, REGISTERS};
 use super::sketch::{DENSE_BYTES, Sketch};
 use super::sparse::RankRun;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
+use crate::topology::Level;
 
 pub const COMMANDS: Commands = &[("pfdebug", Write(pfdebug))];
 
 const NO_KEY: &str = "ERR The specified key does not exist";
 const NOT_SPARSE: &str = "ERR HLL encoding is not sparse";
-/// How much of a subcommand an error quotes.
-const QUOTED_BYTES_MAX: usize = 128;
+/// From this feature level on, an error quotes all of an unknown subcommand, as in Redis. Below it, the quote is cut.
+const QUOTED_WHOLE_FROM: Level = Level(2);
+const CUT_QUOTE_BYTES: usize = 128;
 
 fn pfdebug(call: &mut WriteCall<'_>) -> CommandResult {
     let (subcommand, key) = (call.args.get(1), call.args.get(2));
@@ -40,7 +42,8 @@ fn pfdebug(call: &mut WriteCall<'_>) -> CommandResult {
             }
         }
         _ => {
-            let name = subcommand.iter().copied().take_while(|byte| *byte != 0).take(QUOTED_BYTES_MAX);
+            let bytes_max = if call.keyspace.level() >= QUOTED_WHOLE_FROM { usize::MAX } else { CUT_QUOTE_BYTES };
+            let name = subcommand.iter().copied().take_while(|byte| *byte != 0).take(bytes_max);
             return Err(ErrorReply::Quoting("ERR Unknown PFDEBUG subcommand '", name.chain([b'\'']).collect()));
         }
     }

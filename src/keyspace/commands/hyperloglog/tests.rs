@@ -64,6 +64,18 @@ fn a_sparse_sketch_of_a_server_that_allows_longer_ones_becomes_dense() {
 }
 
 #[test]
+fn an_unknown_subcommand_is_quoted_whole_from_level_2() {
+    let name = "x".repeat(300);
+    for (level, quoted) in [(Level(1), &name[..128]), (Level(2), &name[..])] {
+        let mut keyspace = whole();
+        keyspace.rise(level);
+        apply(&mut keyspace, 1, "PFADD k a");
+        let reply = apply(&mut keyspace, 1, &format!("PFDEBUG {name} k"));
+        assert_eq!(reply, format!("-ERR Unknown PFDEBUG subcommand '{quoted}'\r\n"));
+    }
+}
+
+#[test]
 fn the_first_level_has_neither_sketches_nor_places() {
     for line in ["PFADD k a", "GEOADD k 1 2 a"] {
         assert!(apply(&mut whole(), 1, line).starts_with("-ERR unknown command"), "{line}");
