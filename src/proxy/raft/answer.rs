@@ -80,7 +80,8 @@ impl Frontend<RaftShards> {
             queue.confirmed_at = queue.confirmed_at.max(request.backend.handed_at);
             queue.doubts_floor = false;
         }
-        let go_on = queue.handed == 0 && (queue.closed || queue.waiting().is_some());
+        // The last request in flight may be a wait that has to be recalled.
+        let go_on = if queue.closed { queue.handed <= 1 } else { queue.handed == 0 && queue.waiting().is_some() };
         if !queue.closed {
             queue.pace.refusals = 0;
         }

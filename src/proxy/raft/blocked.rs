@@ -12,10 +12,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::client::RaftClient;
 use super::cross_shard_waits::{CrossShardWait, Next};
 use super::dispatch::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
-use super::{RaftShards, Request};
+use super::{RaftShards, Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::capabilities::Supported;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
@@ -68,6 +69,17 @@ pub fn sender_of_abandoned(request: &Request, nobody: u64) -> u64 {
     match (request.backend.kind, request.backend.identity) {
         (PendingKind::Cancel { .. }, Some(identity)) => identity.id.session.0 as u64 | 1 << 63,
         _ => nobody,
+    }
+}
+
+impl RaftClient {
+    /// The blocking request, if it alone keeps the queue `at` closed. Its node may hold it forever, so the refused requests, such as its
+    /// own cancel, can be retried only if it is recalled.
+    #[inline]
+    pub(super) fn stuck_wait(&self, at: usize, requests: &Requests) -> Option<RequestKey> {
+        let queue = Some(&self.queues[at]).filter(|queue| queue.closed && queue.handed == 1)?;
+        let key = self.wait.as_ref()?.request;
+        (requests[key].state == State::Handed && requests[key].shard == queue.shard).then_some(key)
     }
 }
 

@@ -174,7 +174,10 @@ impl Frontend<RaftShards> {
             let Some(client) = self.clients.find(listed) else { continue };
             let at = client.backend.queue_at(shard);
             client.backend.queues[at].listed = false;
-            self.dispatch(listed.id, at);
+            match client.backend.stuck_wait(at, &self.requests) {
+                Some(wait) => self.recall_from(vec![wait], |_| true),
+                None => self.dispatch(listed.id, at),
+            }
         }
     }
 
@@ -326,9 +329,13 @@ impl Frontend<RaftShards> {
     /// Recalls the dispatched requests that match `which`; `taken` tells which may have been executed. Those behind them in their queues
     /// are recalled too, or a later read could return older data than an earlier one (docs/internals/consistency.md: in order, R1).
     pub(super) fn recall_those(&mut self, which: impl Fn(&Request) -> bool, taken: impl Fn(&Request) -> bool) {
+        self.recall_from(self.requests.select(|f| f.state == State::Handed && which(f)), taken);
+    }
+
+    fn recall_from(&mut self, firsts: Vec<RequestKey>, taken: impl Fn(&Request) -> bool) {
         let mut queues: Vec<(ClientId, ShardIndex)> = Vec::new();
         let (mut recalled, mut known) = (Vec::new(), HashSet::new());
-        for first in self.requests.select(|f| f.state == State::Handed && which(f)) {
+        for first in firsts {
             let mut next = Some(first);
             while let Some(key) = next.filter(|key| self.requests[*key].state != State::Waiting) {
                 // Everything behind a visited request has been visited too.
@@ -383,6 +390,11 @@ impl Frontend<RaftShards> {
             }
             let refused = queue.reopen(&mut self.requests, client.backend.generation);
             self.backpressure.add(&mut client.backlog, refused, bytes);
+        } else if client.backend.stuck_wait(at, &self.requests).is_some()
+            && !std::mem::replace(&mut client.backend.queues[at].listed, true)
+        {
+            // It is recalled at the next retry, unless its own refusal arrives first.
+            self.backend.listed.push((client.reference(client_id), shard));
         }
         self.dispatch(client_id, at);
     }
@@ -471,6 +483,10 @@ impl Frontend<RaftShards> {
             // A cancel request is freed together with its wait, and both expire at the same time.
             let Some(key) = self.requests.find(id).filter(|key| !self.is_coming(*key)) else { continue };
             let request = &self.requests[key];
+            // Failing an earlier request reopens its queue, which may answer this one or split it. Its parts then expire on their own.
+            if matches!(request.state, State::Scattered | State::Ready) {
+                continue;
+            }
             let (client_id, shard) = (request.client, request.shard);
             let handed = request.state == State::Handed;
             // A dispatched request that is still in the output buffer will be sent too.

@@ -112,6 +112,43 @@ fn a_wait_that_times_out_while_its_leader_is_in_doubt_is_cancelled_afterwards() 
 }
 
 #[test]
+fn a_refused_cancel_is_retried_while_the_leader_keeps_the_wait() {
+    for reason in [RefusalReason::NotLeader, RefusalReason::Backpressure, RefusalReason::Unknown] {
+        let mut w = World::new();
+        let (c, got) = w.blocked("0.5");
+        w.tick(500);
+        let cancel = w.take(0);
+        w.refuse(0, &cancel, reason, Some(ReplicaId(4)));
+        w.push_status(0);
+        w.tick(50);
+        let (again, cancel) = (w.take(0), w.take(0));
+        assert!(again.identity() == got.identity() && is_cancel(&cancel, CancelHow::Timeout), "{reason:?}");
+        w.refuse(0, &got, RefusalReason::Superseded, None);
+        w.reply(0, &cancel, 30, "");
+        w.reply(0, &again, 30, "*-1\r\n");
+        assert_eq!(w.read(c), "*-1\r\n");
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn a_refused_write_is_retried_while_the_wait_behind_it_is_parked() {
+    let mut w = World::new();
+    let c = w.client();
+    w.send(c, &["APPEND", &key_of(0, 2), "x"]);
+    w.send(c, &["BLPOP", &key_of(0, 1), "0"]);
+    let (write, wait) = (w.take(0), w.take(0));
+    w.refuse(0, &write, RefusalReason::Unknown, Some(ReplicaId(4)));
+    w.tick(50);
+    let (write_again, wait_again) = (w.take(0), w.take(0));
+    assert_eq!((write_again.identity(), wait_again.identity()), (write.identity(), wait.identity()));
+    w.reply(0, &write_again, 30, ":1\r\n");
+    w.reply(0, &wait_again, 31, POPPED);
+    assert_eq!(w.read(c), format!(":1\r\n{POPPED}"));
+    w.nothing_left();
+}
+
+#[test]
 fn a_wait_and_its_end_may_both_be_overdue() {
     let mut w = World::new();
     let (c, _) = w.blocked("1");

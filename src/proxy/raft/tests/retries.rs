@@ -281,3 +281,21 @@ fn a_read_that_two_nodes_fell_silent_over_is_asked_of_no_third() {
     assert_eq!(w.read(c), format!("$-1\r\n-{}\r\n", errors::READ_TIMED_OUT));
     w.nothing_left();
 }
+
+#[test]
+fn an_overdue_request_that_is_split_when_the_one_ahead_fails_is_answered_once() {
+    let mut w = World::new();
+    let (c, stays, moves) = (w.client(), key_of(0, 1), key_of(0, 2));
+    w.send(c, &["APPEND", &stays, "x"]);
+    w.send(c, &["MSET", &stays, "a", &moves, "b"]);
+    let (_unanswered, mset) = (w.take(0), w.take(0));
+    w.redirect(0, &mset, Some(super::moves::at(&moves, 2, 9)));
+    // One scan finds both overdue.
+    w.tick(900);
+    for _ in 0..15 {
+        (0..3).for_each(|node| w.push_status(node));
+        w.tick(1_000);
+    }
+    let text = w.read(c);
+    assert_eq!(text.lines().map(|line| line.starts_with('-')).collect::<Vec<_>>(), [true, true], "{text}");
+}
