@@ -549,6 +549,20 @@ mod fleeting_values {
     }
 
     #[test]
+    fn many_that_overlap_and_may_expire_are_judged() {
+        let mut history = Vec::new();
+        // Twenty writes wait for a partition to end. Reads see them in the opposite order of their replies.
+        for value in 1..=20 {
+            history.push(set((0, 1_000 + value), value, 10, LAST / 2));
+            history.push(get((900 - 10 * value, 905 - 10 * value), Some(value)));
+        }
+        history.push(get((2_000, 2_001), None));
+        passes("the last one expired", judge(history.clone(), None));
+        history.push(get((950, 951), Some(2)));
+        caught("a replaced one is back", "no order", judge(history, None));
+    }
+
+    #[test]
     fn bad_histories_are_caught() {
         let one = || set((0, 5), 7, 50, 60);
         caught("too early", "no order", judge(vec![one(), get((6, 7), None)], None));

@@ -1,12 +1,13 @@
 //! Linearizability check: whether the operations on one value have an order that respects real time and explains every
 //! reply.
 //!
-//! This is Wing and Gong's search with Lowe's memoization of visited states, and two pruning rules. A read that matches
+//! This is Wing and Gong's search with Lowe's memoization of visited states, and three pruning rules. A read that matches
 //! the current value is taken immediately, which is always safe. Among candidates with indistinguishable effects, the
-//! one that ends first goes first, since it could swap places with the others in any valid order. Giving up is a
-//! separate verdict, and never a pass.
+//! one that ends first goes first, since it could swap places with the others in any valid order. Once a value is gone
+//! for good, a required operation that needs it ends the branch, and optional ones are dropped. Giving up is a separate
+//! verdict, and never a pass.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use super::history::NEVER;
 
@@ -66,7 +67,10 @@ pub fn search(steps: &[Step]) -> Found {
         for i in steps.distinct_writes(candidates, value).into_iter().rev() {
             let mut done = done.clone();
             done[i / 64] |= 1 << (i % 64);
-            waiting.push((done, steps.all[i].leaves.unwrap_or(value)));
+            let next = steps.all[i].leaves.unwrap_or(value);
+            if next == value || steps.leave_behind(&mut done, value) {
+                waiting.push((done, next));
+            }
         }
     }
     Found::NoOrder
@@ -75,6 +79,10 @@ pub fn search(steps: &[Step]) -> Found {
 struct Steps {
     /// By start.
     all: Vec<Step>,
+    /// For each value, the steps that need exactly it.
+    needing: HashMap<u64, Vec<usize>>,
+    /// For each value, the steps that write it.
+    leaving: HashMap<u64, Vec<usize>>,
 }
 
 impl Steps {
@@ -88,7 +96,32 @@ impl Steps {
             step.leaves = step.leaves.map(|v| if v == NOTHING || shown.contains(&v) { v } else { UNSEEN });
         }
         all.sort_by_key(|s| (s.start, s.end));
-        Self { all }
+        let (mut needing, mut leaving) = (HashMap::<_, Vec<_>>::new(), HashMap::<_, Vec<_>>::new());
+        for (i, step) in all.iter().enumerate() {
+            if let Needs::Exactly(value) = step.needs {
+                needing.entry(value).or_default().push(i);
+            }
+            if let Some(value) = step.leaves {
+                leaving.entry(value).or_default().push(i);
+            }
+        }
+        Self { all, needing, leaving }
+    }
+
+    /// Called when `value` is replaced. If nothing can write it again, marks the optional steps that need it as done,
+    /// so that states which differ only in those are equal. Returns `false` if a required step needs it.
+    fn leave_behind(&self, done: &mut [u64], value: u64) -> bool {
+        let Some(needing) = self.needing.get(&value) else { return true };
+        if self.leaving.get(&value).is_some_and(|writes| writes.iter().any(|i| !is_done(done, *i))) {
+            return true;
+        }
+        for &i in needing {
+            if self.all[i].end != NEVER && !is_done(done, i) {
+                return false;
+            }
+            done[i / 64] |= 1 << (i % 64);
+        }
+        true
     }
 
     /// Takes every candidate read that matches the current value. Returns the remaining candidates.
