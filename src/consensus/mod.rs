@@ -29,7 +29,7 @@ mod spool;
 pub use codec::{CodecError, decode_message, encode_in_parts, encode_message};
 pub use group::{
     Committed, FollowerLag, Group, GroupActions, GroupOptions, LagStage, PendingMessages, ProposeError, ReadAnswer,
-    Reign, RestoreError, Restored,
+    Reign, RestoreError, Restored, VoterTime,
 };
 pub use log_window::LogEntry;
 pub use membership::{LeaderView, MemberProgress, MembershipStep, Standstill, left_to_do, next_step};

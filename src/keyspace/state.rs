@@ -36,6 +36,8 @@ pub struct Keyspace {
     pub(super) recorder: Recorder,
     pub(super) queue_news: QueueNews,
     pub(super) garbage: Garbage,
+    /// See [`take_time_jump_ms`](Self::take_time_jump_ms).
+    pub(super) time_jump_ms: u64,
     /// Allocations that the next entry reuses.
     pub(super) buffers: Option<Box<ApplyBuffers>>,
 }
@@ -63,6 +65,7 @@ impl Keyspace {
             recorder: Recorder::default(),
             queue_news: QueueNews::default(),
             garbage: Garbage::default(),
+            time_jump_ms: 0,
             buffers: None,
         }
     }

@@ -8,6 +8,7 @@ mod member_changes;
 mod read_index;
 mod ready;
 mod succession;
+mod voter_time;
 
 use std::collections::VecDeque;
 
@@ -23,10 +24,12 @@ use durable_term::DurableTerm;
 use elections::Elections;
 use read_index::ReadIndexRequests;
 use succession::Succession;
+use voter_time::VoterTimes;
 
 pub use catch_up::{FollowerLag, LagStage};
 pub use read_index::ReadAnswer;
 pub use ready::{Committed, GroupActions, PendingMessages};
+pub use voter_time::VoterTime;
 
 /// Configuration of a group. All times are in ticks.
 #[derive(Clone, Copy, Debug)]
@@ -106,6 +109,7 @@ pub struct Group {
     /// Whether it declines leadership transfers.
     declines: bool,
     elections: Elections,
+    voter_times: VoterTimes,
     read_requests: ReadIndexRequests,
     succession: Succession,
     acknowledged: LastAcknowledgment,
@@ -173,6 +177,7 @@ impl Group {
             stands_back: false,
             declines: false,
             elections: Elections::default(),
+            voter_times: VoterTimes::default(),
             read_requests: ReadIndexRequests::default(),
             succession: Succession::default(),
             acknowledged: LastAcknowledgment::default(),
@@ -207,6 +212,7 @@ impl Group {
         match message.get_msg_type() {
             MessageType::MsgReadIndex if self.is_confirmed_by_sender(&message) => return self.answer_at_once(message),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
+            MessageType::MsgRequestVoteResponse => self.voter_times.receive(&message),
             MessageType::MsgTimeoutNow => self.invited_to = Some(Term(message.term + 1)),
             _ => {}
         }

@@ -236,11 +236,15 @@ impl Group {
         Some(Committed { index, term: Term(entry.term), data })
     }
 
-    /// Puts the last index that no member needs into a heartbeat, so that followers need not keep those entries in case they become leader.
-    /// raft-rs leaves a heartbeat's `index` unused. Safety does not depend on this: a member that needs a compacted entry gets a snapshot.
-    pub fn tell_matched(&self, message: &mut Message) {
-        if message.get_msg_type() == MessageType::MsgHeartbeat {
-            message.index = self.unneeded_by_members().map_or(0, |index| index.0);
+    /// Fills in fields that raft-rs leaves unused, just before a message is sent. A vote gets the voter's estimate of log time.
+    ///
+    /// A heartbeat gets the last index that no member needs, so that followers need not keep those entries in case they become leader.
+    /// Safety does not depend on this: a member that needs a compacted entry gets a snapshot.
+    pub fn annotate(&self, message: &mut Message) {
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeat => message.index = self.unneeded_by_members().map_or(0, |index| index.0),
+            MessageType::MsgRequestVoteResponse => self.voter_times.attach(message),
+            _ => {}
         }
     }
 }

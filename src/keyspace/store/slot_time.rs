@@ -123,7 +123,13 @@ impl Keyspace {
             self.ledger.shift(shift_ms);
             self.moves.shift_frozen(shift_ms);
             self.reply_cache.hear_all(self.store.log_time());
+            self.time_jump_ms = by_ms;
         }
+    }
+
+    /// Takes the amount by which the last import raised log time and shifted the local slots. No time has elapsed in such a jump.
+    pub fn take_time_jump_ms(&mut self) -> u64 {
+        std::mem::take(&mut self.time_jump_ms)
     }
 }
 

@@ -579,7 +579,7 @@ impl Engine {
             return;
         }
         if self.level > Level::FIRST {
-            replica.group().tell_matched(&mut message);
+            replica.group().annotate(&mut message);
         }
         if outbox.level > Level::FIRST && outbox.long.want(replica.shard(), &message) {
             return outbox.long.put(replica.shard(), &message);

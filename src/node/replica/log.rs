@@ -158,6 +158,7 @@ impl AppliedLog {
 
     /// Starts or stops acting as leader. Returns whether it did either.
     pub(super) fn follow_leadership(&mut self, turn: &Turn<'_>) -> bool {
+        self.clock.follow_election(&mut self.group, &self.machine, self.level, turn.now);
         let leads = self.group.leads_surely() && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
         if leads == self.is_leading() {
             return false;
@@ -251,6 +252,10 @@ impl AppliedLog {
     ) -> EntryOutcome {
         match self.machine.apply(data, turn.scratch) {
             Ok(EntryOutcome::Nothing) => self.compare_sums(data, part, counts, turn.now),
+            Ok(EntryOutcome::Moved) => {
+                self.clock.follow_jump(&mut self.machine, part.term, turn);
+                return EntryOutcome::Moved;
+            }
             Ok(outcome) => return outcome,
             Err(error) => self.fail(format!("index {}: {error}", part.index)),
         }
@@ -288,7 +293,7 @@ impl AppliedLog {
         if let (Some(progress), Some(hub)) = (self.progress(), turn.answers.hub()) {
             hub.advance(progress, turn.now);
         }
-        self.clock.observe(&self.machine, is_starting, turn);
+        self.clock.observe(&self.machine, self.group.applied().term, is_starting, turn);
     }
 
     /// The progress that the pub/sub hub follows. `None` if the replica has no keyspace or has stopped.

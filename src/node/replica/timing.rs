@@ -1,12 +1,13 @@
 //! A replica's view of log time, and the tick and clock entries with which a leader advances it.
 
-use super::leader_time::{HeardTime, LeaderTime, counts_elapsed, distance_to_log};
+use super::leader_time::{HeardTime, LeaderTime, TIME_IN_VOTES_FROM, VotedTime, counts_elapsed, distance_to_log};
 use super::{Context, Turn};
+use crate::consensus::{Group, VoterTime};
 use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS, QueueStep};
 use crate::net::Moment;
 use crate::node::machine::Machine;
 use crate::protocol::wire::Wire;
-use crate::topology::{Level, LogTime};
+use crate::topology::{Level, LogTime, Term};
 
 /// A leader logs a tick when its clock is this far ahead of log time, so that it can report the time to proxies.
 const SILENCE_MAX_MS: u64 = 20_000;
@@ -19,6 +20,13 @@ pub struct ShardClock {
     leader: Option<LeaderTime>,
     /// The estimate of log time from the entries applied.
     heard: HeardTime,
+    voted: VotedTime,
+    /// The term of the last entries applied.
+    term: Term,
+    /// Whether the shard had no slot yet in that term. Each leader of such a shard has a provisional clock of its own.
+    is_provisional: bool,
+    /// The clock's reading after the last jump. An entry with no later timestamp may have been proposed before the jump.
+    jumped_to: LogTime,
 }
 
 impl ShardClock {
@@ -31,7 +39,10 @@ impl ShardClock {
     pub fn set_leading(&mut self, leads: bool, machine: &Machine, level: Level, turn: &Turn<'_>) {
         let (now, wall, last) = (turn.now, turn.wall, machine.log_time());
         self.leader = leads.then(|| match counts_elapsed(level) {
-            true if has_time(machine) => LeaderTime::of_elapsed_time(now, self.estimate(machine, now, wall)),
+            true if has_time(machine) => {
+                let (own, is_known) = (self.estimate(machine, now, wall), self.heard.known(now).is_some());
+                LeaderTime::of_elapsed_time(now, self.voted.correct(own, is_known, last, now))
+            }
             true => LeaderTime::until_first_slot(now, last),
             false => LeaderTime::of_wall_clock(now, wall, last),
         });
@@ -53,13 +64,47 @@ impl ShardClock {
 
     /// Notes that the state is up to date with a live leader's. Its log time is then recent, so a wall clock far from it is wrong.
     pub fn note_recent(&mut self, machine: &Machine, now: Moment) {
-        if counts_elapsed(machine.level()) {
+        // A provisional clock starts at zero. In any other shard, zero means that no time has been logged.
+        if counts_elapsed(machine.level()) && (machine.log_time() > LogTime(0) || self.is_provisional) {
             self.heard.begin(machine.log_time(), now);
         }
     }
 
-    /// Updates the estimate of log time after entries were applied.
-    pub fn observe(&mut self, machine: &Machine, is_starting: bool, turn: &Turn<'_>) {
+    /// Called in every turn. Takes the estimates from the votes received, and provides this replica's own for the votes that it casts.
+    #[inline]
+    pub fn follow_election(&mut self, group: &mut Group, machine: &Machine, level: Level, now: Moment) {
+        let may_vote = group.leader().is_none() && level.max(machine.level()) >= TIME_IN_VOTES_FROM;
+        let estimate = if may_vote { self.heard.known(now) } else { None };
+        let vote = group.exchange_times(estimate.map(|estimate| VoterTime { estimate, applied: machine.log_time() }));
+        self.voted.observe(group.term(), vote, now);
+    }
+
+    /// Called after a migration step of `term`. If an import made log time jump, the clocks jump by as much. Otherwise they would continue
+    /// from the import's log time, and lose the time that has passed since it was proposed.
+    #[cold]
+    pub fn follow_jump(&mut self, machine: &mut Machine, term: Term, turn: &Turn<'_>) {
+        let Machine::Data(keyspace) = machine else { return };
+        let (by_ms, time) = (keyspace.take_time_jump_ms(), keyspace.log_time());
+        if by_ms == 0 || self.jumped_to > LogTime(0) && time.0 - by_ms <= self.jumped_to.0 {
+            return;
+        }
+        if std::mem::take(&mut self.is_provisional) && term != self.term {
+            self.heard = HeardTime::default();
+        }
+        self.heard.shift(by_ms);
+        self.leader.iter_mut().for_each(|leader| leader.shift(by_ms));
+        let leaders = self.leader.map(|leader| leader.at(turn.now, turn.wall, time));
+        self.jumped_to = leaders.or_else(|| self.heard.known(turn.now)).unwrap_or(time).max(time);
+    }
+
+    /// Updates the estimate of log time after entries were applied, the last of them of `term`.
+    pub fn observe(&mut self, machine: &Machine, term: Term, is_starting: bool, turn: &Turn<'_>) {
+        if term != self.term {
+            (self.term, self.is_provisional) = (term, !has_time(machine));
+            if self.is_provisional {
+                self.heard = HeardTime::default();
+            }
+        }
         if counts_elapsed(machine.level()) && !is_starting {
             self.heard.hear(machine.log_time(), turn.now);
         }

@@ -98,7 +98,7 @@ impl Trio {
             let mut group_actions = GroupActions::default();
             for (group, number) in self.groups.iter_mut().zip(1..) {
                 while group.collect(&mut group_actions) {
-                    group_actions.messages.iter_mut().for_each(|message| group.tell_matched(message));
+                    group_actions.messages.iter_mut().for_each(|message| group.annotate(message));
                     said.append(&mut group_actions.messages);
                     for held in group_actions.held.drain(..) {
                         if self.slow_disk == Some(number) {

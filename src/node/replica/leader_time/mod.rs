@@ -1,17 +1,20 @@
 //! Log time: the shard's clock, with which a leader stamps its entries (docs/internals/consistency.md: log time, R8). It never goes back.
 //!
 //! Log time counts elapsed time. A leader advances it by its monotonic clock, whatever its wall clock does. The next leader continues from
-//! the last timestamp that it saw in the log, plus the time since ([`HeardTime`]). The wall clock is used only when no replica knows how
-//! much time has passed, because all have restarted. So log time can be offset from the wall clock, after a wrong wall clock is corrected.
-//! The leader then logs the offset ([`distance_to_log`]), so that dates can be told from durations, and slews log time by 1% until the two
-//! agree again.
+//! the last timestamp that it saw in the log, plus the time since ([`HeardTime`]), or from its voters' estimates ([`VotedTime`]). The wall
+//! clock is used only when none of them knows how much time has passed, because all have restarted. So log time can be offset from the wall
+//! clock, after a wrong wall clock is corrected. The leader then logs the offset ([`distance_to_log`]), so that dates can be told from
+//! durations, and slews log time by 1% until the two agree again.
 //!
 //! Below the feature [level](Level) that introduced this, log time is the leader's wall clock, capped at elapsed time plus one second.
+
+mod votes;
 
 use std::time::Duration;
 
 use crate::net::Moment;
 use crate::topology::{Level, LogTime};
+pub use votes::{TIME_IN_VOTES_FROM, VotedTime};
 
 /// The first feature level at which log time counts elapsed time.
 const ELAPSED_FROM: Level = Level(1);
@@ -72,6 +75,13 @@ impl LeaderTime {
         *self = Self::of_elapsed_time(now, self.at(now, wall, if agrees { wall } else { last }));
     }
 
+    /// Follows a jump of log time.
+    pub fn shift(&mut self, by_ms: u64) {
+        if self.is_elapsed {
+            self.anchor += Duration::from_millis(by_ms);
+        }
+    }
+
     /// Whether it counts elapsed time.
     pub const fn is_elapsed(&self) -> bool {
         self.is_elapsed
@@ -129,7 +139,7 @@ impl Heard {
 impl HeardTime {
     /// Seeds an empty estimate with the log time of a state that was up to date a moment ago.
     pub fn begin(&mut self, time: LogTime, now: Moment) {
-        if self.best.is_none() && time > LogTime(0) {
+        if self.best.is_none() {
             (self.best, self.begun, self.is_of_state) = (Some(Heard { at: now, time }), now, true);
         }
     }
@@ -148,14 +158,27 @@ impl HeardTime {
         }
     }
 
+    /// Follows a jump of log time.
+    pub fn shift(&mut self, by_ms: u64) {
+        self.best.iter_mut().chain(&mut self.before).for_each(|heard| heard.time.0 += by_ms);
+    }
+
+    /// The current log time, if an entry has arrived since the replica started.
+    pub fn known(&self, now: Moment) -> Option<LogTime> {
+        self.highest(now).filter(|_| !self.is_of_state)
+    }
+
+    fn highest(&self, now: Moment) -> Option<LogTime> {
+        self.best.into_iter().chain(self.before).map(|heard| heard.at(now)).max()
+    }
+
     /// The current log time. If no entry has arrived since the replica started, this is the wall clock minus the last logged offset
     /// `distance_ms`, provided that the result is plausible for the state. Otherwise the wall clock is ignored: those of two nodes may be
     /// seconds apart, and every leader change would advance log time by that much.
     pub fn at(&self, now: Moment, wall: LogTime, distance_ms: i64) -> LogTime {
         let by_wall = LogTime(wall.0.saturating_add_signed(distance_ms.saturating_neg()));
         let fits = |state: &LogTime| by_wall.0 + AGREEING_MS > state.0 && by_wall.0 < state.0 + STATE_AGE_MAX_MS;
-        let heard = self.best.into_iter().chain(self.before).map(|heard| heard.at(now)).max();
-        heard.filter(|heard| !self.is_of_state || !fits(heard)).unwrap_or(by_wall)
+        self.highest(now).filter(|heard| !self.is_of_state || !fits(heard)).unwrap_or(by_wall)
     }
 }
 

@@ -4,6 +4,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::consensus::VoterTime;
+use crate::topology::Term;
 
 fn at(ms: u64) -> Moment {
     Moment::at(Duration::from_millis(ms))
@@ -49,6 +51,25 @@ fn what_the_log_said_goes_on_by_the_own_clock() {
         heard.hear(LogTime(second * 990), at(second * 1000));
     }
     assert_eq!(heard.at(at(90_000), LogTime(0), 0).0 / 1000, 89, "what is old counts no more");
+}
+
+#[test]
+fn r8_a_vote_corrects_a_late_estimate_and_a_wrong_wall_clock() {
+    let mut voted = VotedTime::default();
+    voted.observe(Term(7), None, at(0));
+    voted.observe(Term(7), Some(VoterTime { estimate: LogTime(100_000), applied: LogTime(99_000) }), at(300));
+    voted.observe(Term(7), Some(VoterTime { estimate: LogTime(99_500), applied: LogTime(99_000) }), at(300));
+    for (own, is_known, last, expected, why) in [
+        (99_100, true, 99_000, 100_100, "its entries came late"),
+        (103_000, true, 99_000, 103_000, "the voter's came late"),
+        (100_400, false, 99_000, 100_400, "the vote was in transit"),
+        (103_000, false, 99_000, 100_100, "the wall clock was set"),
+        (110_000, false, 109_000, 110_000, "the voter missed a jump"),
+    ] {
+        assert_eq!(voted.correct(LogTime(own), is_known, LogTime(last), at(400)), LogTime(expected), "{why}");
+    }
+    voted.observe(Term(8), None, at(500));
+    assert_eq!(voted.correct(LogTime(99_100), true, LogTime(99_000), at(500)), LogTime(99_100));
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Log time from feature level 1 on, across leader changes.
 
 use super::*;
-use crate::topology::Level;
+use crate::keyspace::Step;
+use crate::protocol::internal::migration::SlotSeal;
+use crate::topology::{Level, MoveId, SlotEpoch};
 
 impl Trio {
     fn hand_over(&mut self, from: usize, to: usize) {
@@ -9,6 +11,22 @@ impl Trio {
         self.engines[from].replica_mut(SHARD).unwrap().group_mut().transfer(id);
         self.ticks(40);
         assert_eq!(self.leaders(), [to]);
+    }
+
+    /// Makes the first node propose the import of an empty slot, from a shard whose log time is `log_time`.
+    fn propose_import(&mut self, number: u16, log_time: LogTime) {
+        let time = self.replica(0).log().clock_at(self.now(), self.wall());
+        let id = MoveId { source: ShardId(9), number: number.into() };
+        let slots = vec![SlotEpoch { slot: Slot::new(number).unwrap(), epoch: Epoch(50) }];
+        let seals = vec![SlotSeal { version: 0, last_removal_version: 0, digest: 0 }];
+        for step in [
+            Step::ImportStart { id, slots },
+            Step::ImportFinish { id, sequence: 0, log_time, seals, body: vec![0; 8].into() },
+        ] {
+            let mut entry = Vec::new();
+            Entry::Move { time, step }.encode(Level::NEWEST, &mut entry);
+            self.engines[0].replica_mut(SHARD).unwrap().group_mut().propose([entry.into()]).unwrap();
+        }
     }
 
     /// How far log time has advanced since then, and how much time has really passed.
@@ -67,6 +85,61 @@ fn r8_a_transfer_to_a_starting_replica_keeps_log_time_though_all_clocks_were_set
     trio.hand_over(0, 1);
     let (counted_ms, took_ms) = trio.counted_ms(1, since_ms, before);
     assert!(counted_ms <= took_ms + 200, "{took_ms} ms, of which {counted_ms} were counted");
+}
+
+#[test]
+fn r8_a_starting_replica_takes_log_time_from_its_voters() {
+    for (set_ms, is_transfer) in [(10_000, true), (10_000, false), (300_000, false), (-300_000, false)] {
+        let mut trio = Trio::led(second(), true);
+        trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+        trio.ticks(40);
+        let (since_ms, before) = (trio.now_ms, trio.told_time(0));
+        trio.restart(1);
+        trio.engines[1].take_on(Level::NEWEST);
+        trio.exchange();
+        assert!(trio.replica(1).reads().is_starting());
+        trio.off_ms = [set_ms; 3];
+        if is_transfer {
+            trio.hand_over(0, 1);
+        } else {
+            (1..3).for_each(|other| trio.separate(0, other));
+            trio.ticks(80);
+            assert_eq!(trio.leaders(), [1]);
+        }
+        let (counted_ms, took_ms) = trio.counted_ms(1, since_ms, before);
+        assert!(counted_ms.abs_diff(took_ms) <= 100, "{set_ms}: {took_ms} ms, of which {counted_ms} were counted");
+    }
+}
+
+#[test]
+fn r8_an_import_that_is_applied_late_loses_no_time() {
+    const AHEAD_MS: u64 = 3_600_000;
+    // A second import is proposed before the first has made log time jump, and must not make the clocks jump again.
+    for (is_new, imports) in [(true, 1), (true, 2), (false, 1), (false, 2)] {
+        let mut trio = Trio::new(second(), true);
+        for engine in &mut trio.engines {
+            let mut keyspace = Keyspace::new(1);
+            if !is_new {
+                keyspace.own(Slot::of_key(b"k"), Epoch(1));
+            }
+            *engine.replica_mut(SHARD).unwrap().log_mut().machine_mut() = Machine::Data(keyspace.into());
+            engine.take_on(Level::NEWEST);
+        }
+        trio.ticks(100);
+        (1..3).for_each(|other| trio.separate(0, other));
+        for number in 1..=imports {
+            trio.propose_import(number, LogTime(trio.wall().0 + AHEAD_MS));
+            trio.ticks(6);
+        }
+        trio.cut.clear();
+        trio.ticks(8);
+        for node in 0..3 {
+            let time = trio.replica(node).log().clock_at(trio.now(), trio.wall());
+            let off_ms = time.0.abs_diff(trio.wall().0 + AHEAD_MS);
+            // The first estimate of a follower may be 100 ms late, and the leader has slewed since.
+            assert!(off_ms <= 130, "node {node} is off by {off_ms} ms after {imports} imports; a new shard: {is_new}");
+        }
+    }
 }
 
 #[test]
