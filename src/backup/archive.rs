@@ -1,6 +1,7 @@
 //! A backup's objects by their content: the [`Store`] below it sees only [framed](super::framing) bytes. All calls block.
 
 use super::objects::{self, MANIFESTS};
+use super::store::Place;
 use super::{BackupError, BackupKey, Store, framing};
 use crate::topology::Level;
 
@@ -16,7 +17,7 @@ const KEY_TRIALS_MAX: usize = 100;
 /// A handle to a backup.
 #[derive(Clone)]
 pub struct Archive {
-    store: Store,
+    pub(super) store: Store,
     key: Option<BackupKey>,
     level: Level,
 }
@@ -31,13 +32,13 @@ impl Archive {
         Self { level, ..self.clone() }
     }
 
-    pub(super) const fn store(&self) -> &Store {
-        &self.store
+    pub(super) fn store(&self) -> &dyn Place {
+        &*self.store.0
     }
 
     /// Reads and verifies an object. Returns `None` if it does not exist.
     pub(super) fn find(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
-        self.store.get(name)?.map(|bytes| framing::unseal(name, bytes, self.key.as_ref())).transpose()
+        self.store().get(name)?.map(|bytes| framing::unseal(name, bytes, self.key.as_ref())).transpose()
     }
 
     /// Like `find`, but a missing object counts as damage.
@@ -63,7 +64,7 @@ impl Archive {
 
     /// Succeeds if the store serves either manifest, and so is neither down nor unmounted.
     pub(super) fn probe(&self) -> Result<(), BackupError> {
-        let get = |name: &str| self.store.get(name)?.map(drop).ok_or_else(|| BackupError::damaged(name, MISSING));
+        let get = |name: &str| self.store().get(name)?.map(drop).ok_or_else(|| BackupError::damaged(name, MISSING));
         get(MANIFESTS[0]).or_else(|error| get(MANIFESTS[1]).map_err(|_| error))
     }
 
@@ -86,7 +87,7 @@ impl Archive {
             None if self.level < COMPRESSED_FROM => framing::seal_uncompressed(name, content),
             key => framing::seal(name, content, key.as_ref()),
         };
-        self.store.put(name, bytes)
+        self.store().put(name, bytes)
     }
 
     /// Runs an operation on a blocking thread.

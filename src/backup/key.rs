@@ -27,15 +27,12 @@ impl BackupKey {
     /// # Errors
     /// The file cannot be read, or is too short or too long to be a key.
     pub fn read(path: &Path) -> Result<Self, BackupError> {
-        let key = match read_small_blocking(path) {
-            FileRead::Bytes(bytes) => Self::of_file(&bytes),
-            FileRead::Missing if looks_like_a_key(path) => {
-                let reason = "--key-file: there is no such file; it takes the name of a file, not the key itself";
-                return Err(BackupError::Refused(reason.to_owned()));
-            }
-            FileRead::Missing => Err("there is no such file".to_owned()),
-            FileRead::Unreadable(reason) => Err(reason),
-        };
+        let found = read_small_blocking(path);
+        if found == FileRead::Missing && looks_like_a_key(path) {
+            let reason = "--key-file: there is no such file; it takes the name of a file, not the key itself";
+            return Err(BackupError::Refused(reason.to_owned()));
+        }
+        let key = found.bytes().map_err(str::to_owned).and_then(Self::of_file);
         key.map_err(|reason| BackupError::Refused(format!("--key-file {}: {reason}", path.display())))
     }
 

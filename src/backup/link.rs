@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::admin_client::feasibility::reports_in;
 use crate::admin_client::operator::{Operator, OperatorConnection, Target};
 use crate::net::Clock;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest};
@@ -64,8 +65,7 @@ impl ReadCluster {
     /// The local clock's distance from the median of the nodes' clocks, if any node responds.
     pub async fn clock_distance(&self) -> Option<Duration> {
         let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::Status, PATIENCE).await;
-        let date_ms = |answer| if let Ok(ControlReply::Status(report)) = answer { report.clock.date_ms } else { None };
-        let mut dates: Vec<u64> = answers.into_iter().filter_map(date_ms).collect();
+        let mut dates: Vec<u64> = reports_in(answers).iter().filter_map(|report| report.clock.date_ms).collect();
         dates.sort_unstable();
         dates.get(dates.len() / 2).map(|median| Duration::from_millis(median.abs_diff(self.clock.wall().get())))
     }

@@ -71,7 +71,7 @@ impl World {
         }
         let machine = SimulatedDisk::new(1);
         let store = Store::directory(machine.disk(), Path::new("/backup"));
-        store.claim().unwrap();
+        store.0.claim().unwrap();
         let manifest = Manifest { writers: vec![(0, 1)], ..Manifest::new(1, ClusterId(1), SEED, Spread::DEFAULT) };
         Self { now_ms: BEGIN_MS, shards, machine, archive: Archive::new(store, None), manifest }
     }
@@ -380,7 +380,8 @@ fn an_unreadable_object_is_damage_and_an_unreadable_store_is_not() {
 fn objects_without_a_manifest_still_demand_their_key() {
     let world = World::new([0; 3]);
     let store = world.archive.store();
-    let with = |key: Option<u8>| Archive::new(store.clone(), key.map(|byte| BackupKey::of_file(&[byte; 32]).unwrap()));
+    let key_of = |byte: u8| BackupKey::of_file(&[byte; 32]).unwrap();
+    let with = |key: Option<u8>| Archive::new(world.archive.store.clone(), key.map(key_of));
     let names = [0, 1].map(|number| objects::segment_name(number, 1));
     store.put(&names[1], b"damaged".to_vec()).unwrap();
     for written in [None, Some(1)] {

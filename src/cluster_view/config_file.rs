@@ -92,11 +92,8 @@ pub fn load_cluster(path: &Path) -> Result<ShardsConfig, ConfigError> {
 
 fn judge<T>(path: &Path, found: FileRead, parse: fn(&str, &str) -> Result<T, ConfigError>) -> Result<T, ConfigError> {
     let file = path.display().to_string();
-    match found {
-        FileRead::Bytes(bytes) => parse(text_of(&bytes, &file)?, &file),
-        FileRead::Missing => Err(ConfigError::unreadable(&file, "there is no such file")),
-        FileRead::Unreadable(reason) => Err(ConfigError::unreadable(&file, &reason)),
-    }
+    let bytes = found.bytes().map_err(|reason| ConfigError::unreadable(&file, reason))?;
+    parse(text_of(bytes, &file)?, &file)
 }
 
 /// Creates a new file that only its owner can access; never overwrites. In a setgid directory that is closed to others, like the package's,

@@ -1,7 +1,5 @@
 //! Tells the operator which flag helps.
 
-use std::fmt;
-
 use super::job::ImportJob;
 use super::redis::server::RedisMaster;
 use crate::net::resp_client::{Endpoint, ErrorReply, RespValue};
@@ -14,14 +12,9 @@ pub enum Side {
 }
 
 /// The context of an error that already names its flag.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct LoginAdvice(String);
-
-impl fmt::Display for LoginAdvice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// If an error is about authentication or permissions, adds the flags of this side, unless it already has those of the other.
 pub fn with_login_advice(error: anyhow::Error, side: Side) -> anyhow::Error {

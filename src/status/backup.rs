@@ -18,12 +18,12 @@ pub struct BackupStatus {
 
 impl BackupStatus {
     /// Returns `None` if nothing can be restored.
-    pub fn of(gathered: &Gathered) -> Option<Self> {
+    pub fn of(gathered: &Gathered, backups: &[BackupSummary]) -> Option<Self> {
         // Nodes of release 0.2.0 report only this time.
         let may_be_older = gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < BACKUP_RECORDS_FROM);
         let replicas = gathered.reports().flat_map(|report| &report.replicas).filter(|_| may_be_older);
         let of_replicas = replicas.filter_map(|replica| replica.activity.backup_until_ms).max();
-        BackupSummary::latest_ms(&all(gathered)).max(of_replicas).map(Self::until)
+        BackupSummary::latest_ms(backups).max(of_replicas).map(Self::until)
     }
 
     fn until(until_ms: u64) -> Self {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::plan::SlotUsages;
 use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
 use crate::cluster_view::security::TlsSurvey;
-use crate::net::Clock;
+use crate::net::{Clock, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::measures::MeasuresReport;
@@ -186,31 +186,24 @@ impl ClusterQuery<'_> {
     }
 
     async fn ask(self, targets: Vec<Target>, insights: &mut Insights) -> (Vec<NodeAnswer>, Option<Catalog>) {
-        let (mut tasks, known) = (JoinSet::new(), self.known.map(|catalog| (catalog.cluster, catalog.revision)));
-        for (i, target) in targets.iter().enumerate() {
-            let (operator, target) = (self.operator.clone(), target.clone());
-            tasks.spawn(async move { (i, ask_node(&operator, &target, known).await) });
-        }
-        let silent = |target| NodeAnswer { target, report: Err("no answer within 1 s".to_owned()) };
-        let mut answers: Vec<NodeAnswer> = targets.into_iter().map(silent).collect();
-        let (mut catalog, mut connections) = (None, Vec::new());
-        while let Some(joined) = tasks.join_next().await {
-            match joined {
-                Ok((i, Ok((connection, report, its_catalog)))) => {
-                    connections.extend(self.events.map(|events| (answers[i].target.node.clone(), connection, events)));
-                    answers[i].report = Ok(report);
-                    catalog = newest(catalog, its_catalog);
-                }
-                Ok((i, Err(error))) => answers[i].report = Err(error.reason().to_owned()),
-                Err(_) => {}
-            }
-        }
+        let known = self.known.map(|catalog| (catalog.cluster, catalog.revision));
+        let ask = |target: Target| {
+            let operator = self.operator.clone();
+            async move { (ask_node(&operator, &target, known).await, target) }
+        };
+        let (mut answers, mut catalog, mut tasks) = (Vec::new(), None, JoinSet::new());
         // Fetch insights last, so that nodes can report whether they have meanwhile heard from the nodes that did not respond here.
-        let mut tasks = JoinSet::new();
-        for (node, mut connection, events) in connections {
-            tasks.spawn(async move {
-                Some((node, timeout(NODE_TIMEOUT, ask_insight(&mut connection, events)).await.ok()??))
+        for (asked, target) in concurrently(targets.into_iter().map(ask).collect()).await {
+            let report = asked.map(|(mut connection, report, its_catalog)| {
+                catalog = newest(catalog.take(), its_catalog);
+                if let Some(events) = self.events {
+                    let insight = async move { timeout(NODE_TIMEOUT, ask_insight(&mut connection, events)).await };
+                    let node = target.node.clone();
+                    tasks.spawn(async move { Some((node, insight.await.ok()??)) });
+                }
+                report
             });
+            answers.push(NodeAnswer { target, report: report.map_err(|error| error.reason().to_owned()) });
         }
         insights.extend(tasks.join_all().await.into_iter().flatten());
         (answers, catalog)

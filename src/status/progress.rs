@@ -3,13 +3,12 @@
 //!
 //! The catalog determines the remaining work. The leaders of the source shards report the rate, and the reason for a stall.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::gather::Gathered;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
-use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::{duration, joined, size};
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
@@ -186,8 +185,7 @@ fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
         let out = |report: &&MovesReport| report.direction == MoveDirection::Out;
         let reports: BTreeMap<ShardId, &MovesReport> =
             reports.iter().filter(out).map(|report| (report.peer, report)).collect();
-        let untold = left.keys().filter(|target| !reports.contains_key(*target)).copied();
-        for target in reports.keys().copied().chain(untold).collect::<std::collections::BTreeSet<ShardId>>() {
+        for target in reports.keys().chain(left.keys()).copied().collect::<BTreeSet<_>>() {
             let report = reports.get(&target);
             let slots_left = left.get(&target).copied().unwrap_or(0);
             // The catalog learns of a moved slot shortly after the leader does. Until then, count the slot as not moved.
@@ -246,9 +244,7 @@ fn leaving(catalog: &Catalog) -> Vec<LeavingNode> {
 
 fn evicted(catalog: &Catalog, gathered: &Gathered) -> Vec<EvictedNode> {
     let leads = |node: &NodeName| {
-        let led = catalog.shards.iter().filter(|shard| {
-            gathered.leader(shard.id).is_some_and(|(name, replica)| name == node && replica.role == Role::Leader)
-        });
+        let led = catalog.shards.iter().filter(|shard| gathered.leader(shard.id).is_some_and(|(name, _)| name == node));
         led.map(|shard| shard.name.clone()).collect()
     };
     let evicted = catalog.nodes.iter().filter(|(_, record)| record.evicted);

@@ -18,7 +18,7 @@ use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::write_array;
 use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
 use crate::proxy::redis::refusal::refuses_connection;
-use crate::topology::config::{Login, listed};
+use crate::topology::config::{Login, Remapped, listed};
 use crate::topology::{HostPort, RedisConfig, RedisShard, ShardName};
 
 /// The timeout for querying a server.
@@ -106,18 +106,11 @@ pub struct RedisPlan {
     kind: &'static str,
     version: u64,
     pub refused: Option<String>,
-    remapped: Vec<Move>,
+    remapped: Vec<Remapped>,
     #[serde(skip_serializing_if = "UsersPlan::is_empty")]
     users: UsersPlan,
     #[serde(skip_serializing_if = "Option::is_none")]
     access: Option<AccessPlan>,
-}
-
-#[derive(Serialize)]
-struct Move {
-    from: ShardName,
-    to: ShardName,
-    slots: u32,
 }
 
 /// Describes a valid file, for `pontoon check`.
@@ -157,7 +150,6 @@ impl RedisPlan {
         };
         let mut lines = vec![format!("version {}: slots {}", file.version, slot_ranges(file)), effect];
         lines.extend(access.iter().flat_map(AccessPlan::lines).chain(users.lines()));
-        let remapped = remapped.into_iter().map(|it| Move { from: it.from, to: it.to, slots: it.slots }).collect();
         Self { text: lines.join("\n"), kind: "redis", version: file.version, refused, remapped, users, access }
     }
 }

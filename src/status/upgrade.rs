@@ -53,28 +53,16 @@ pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
 }
 
 /// Why a node should not be stopped.
-pub enum Needed {
-    /// Temporary: a shard has no leader, or too few other replicas are caught up.
-    Lagging(String),
-    /// Permanent: a shard has too few replicas to stay available without it.
-    Alone(String),
-}
-
-impl Needed {
-    pub fn into_text(self) -> String {
-        match self {
-            Self::Lagging(text) | Self::Alone(text) => text,
-        }
-    }
+pub struct Needed {
+    pub reason: String,
+    /// Whether a shard has too few replicas to stay available without the node. Otherwise a shard has no leader, or too few other
+    /// replicas are caught up, which is temporary.
+    is_permanent: bool,
 }
 
 pub fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option<Needed> {
-    let mut reasons = catalog.shards.iter().filter_map(|shard| needed_by(gathered, shard, node));
     // Prefer a temporary reason to a permanent one.
-    reasons.next().map(|first| match first {
-        Needed::Alone(_) => reasons.find(|reason| matches!(reason, Needed::Lagging(_))).unwrap_or(first),
-        lagging @ Needed::Lagging(_) => lagging,
-    })
+    catalog.shards.iter().filter_map(|shard| needed_by(gathered, shard, node)).min_by_key(|it| it.is_permanent)
 }
 
 /// Why a shard cannot do without its replica on a node.
@@ -83,7 +71,7 @@ fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Optio
     let what =
         if shard.name.as_str() == CATALOG_NAME { "the catalog".to_owned() } else { format!("shard {}", shard.name) };
     let Some((_, leader)) = gathered.leader(shard.id) else {
-        return Some(Needed::Lagging(format!("{what} has no leader")));
+        return Some(Needed { reason: format!("{what} has no leader"), is_permanent: false });
     };
     if !leader.voters.contains(&here.id) {
         return None;
@@ -94,13 +82,15 @@ fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Optio
     let reports = reports.flat_map(|report| &report.replicas).filter(|replica| replica.shard == shard.id);
     let others = reports.filter(|r| r.replica != here.id && leader.voters.contains(&r.replica) && r.failed.is_none());
     let in_step = others.filter(|replica| is_in_step(replica.applied.0)).count();
-    match leader.voters.len() {
-        voters if in_step * 2 > voters => None,
-        1 | 2 => Some(Needed::Alone(format!("{what} has too few replicas to be served without it"))),
-        voters => Some(Needed::Lagging(format!(
-            "of the {voters} replicas of {what} only {in_step} others are caught up and have free space"
-        ))),
-    }
+    let (reason, is_permanent) = match leader.voters.len() {
+        voters if in_step * 2 > voters => return None,
+        1 | 2 => (format!("{what} has too few replicas to be served without it"), true),
+        voters => (
+            format!("of the {voters} replicas of {what} only {in_step} others are caught up and have free space"),
+            false,
+        ),
+    };
+    Some(Needed { reason, is_permanent })
 }
 
 /// The next step, or `None` if the upgrade is complete.
@@ -113,18 +103,16 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     if let Some(node) = silent.map(|answer| &answer.target.node) {
         return Some(format!("start node {node} with release {own}, or take it out of shards.toml"));
     }
-    let older: Vec<_> = gathered.reports().filter(|report| report.release.level < newest).collect();
-    let (free, needed): (Vec<_>, Vec<_>) =
-        older.iter().map(|report| (*report, needed(gathered, catalog, &report.node))).partition(|(_, n)| n.is_none());
-    if let Some((report, _)) = free.first() {
-        return Some(format!("{}: all shards are caught up without it", replace(&report.node, &report.release, &own)));
-    }
-    if let Some((_, Some(Needed::Lagging(reason)))) = needed.iter().find(|(_, n)| matches!(n, Some(Needed::Lagging(_))))
-    {
-        return Some(format!("wait: {reason}"));
-    }
-    if let Some((report, Some(reason))) = needed.into_iter().next() {
-        return Some(format!("{}; {}", replace(&report.node, &report.release, &own), reason.into_text()));
+    let older = gathered.reports().filter(|report| report.release.level < newest);
+    // Prefer a node that is not needed, then one that is needed only temporarily.
+    let older = older.map(|report| (report, needed(gathered, catalog, &report.node)));
+    if let Some((report, needed)) = older.min_by_key(|(_, needed)| needed.as_ref().map(|it| it.is_permanent)) {
+        let replace = replace(&report.node, &report.release, &own);
+        return Some(match needed {
+            None => format!("{replace}: all shards are caught up without it"),
+            Some(Needed { reason, is_permanent: false }) => format!("wait: {reason}"),
+            Some(Needed { reason, is_permanent: true }) => format!("{replace}; {reason}"),
+        });
     }
     Some(match (lagging(gathered, newest), lagging_backups(gathered)) {
         (Some(proxies), _) => format!("start the proxies with release {own}: {proxies}"),

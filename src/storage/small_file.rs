@@ -17,6 +17,17 @@ pub enum FileRead {
     Unreadable(String),
 }
 
+impl FileRead {
+    /// The contents, or why there are none.
+    pub fn bytes(&self) -> Result<&[u8], &str> {
+        match self {
+            Self::Bytes(bytes) => Ok(bytes),
+            Self::Missing => Err("there is no such file"),
+            Self::Unreadable(reason) => Err(reason),
+        }
+    }
+}
+
 /// Reads a regular file once. Never waits for a writer.
 pub fn read_small(path: &Path) -> FileRead {
     read_bounded(path, false)

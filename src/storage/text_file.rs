@@ -26,19 +26,17 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, [u8]> {
 /// # Errors
 /// The file cannot be read or has no password. The message includes its name.
 pub fn read_password(path: &Path) -> Result<Vec<u8>, String> {
-    let file = path.display();
-    let bytes = match read_small_blocking(path) {
-        FileRead::Bytes(bytes) if bytes.len() > FILE_BYTES_MAX => Err("it is too large for a password".to_owned()),
-        FileRead::Bytes(bytes) => Ok(bytes),
-        // A bare word may be the password itself.
-        FileRead::Missing if !path.to_string_lossy().contains(['/', '.']) => {
-            return Err("the password file does not exist: give the name of a file, not the password".to_owned());
-        }
-        FileRead::Missing => Err("there is no such file".to_owned()),
-        FileRead::Unreadable(reason) => Err(reason),
+    let (file, found) = (path.display(), read_small_blocking(path));
+    // A bare word may be the password itself.
+    if found == FileRead::Missing && !path.to_string_lossy().contains(['/', '.']) {
+        return Err("the password file does not exist: give the name of a file, not the password".to_owned());
+    }
+    let bytes = match found.bytes() {
+        Ok(bytes) if bytes.len() > FILE_BYTES_MAX => Err("it is too large for a password"),
+        other => other,
     };
     let bytes = bytes.map_err(|reason| format!("{file} cannot be read: {reason}"))?;
-    let line: Vec<u8> = decode(&bytes).iter().copied().take_while(|byte| !matches!(byte, b'\r' | b'\n')).collect();
+    let line: Vec<u8> = decode(bytes).iter().copied().take_while(|byte| !matches!(byte, b'\r' | b'\n')).collect();
     if line.is_empty() { Err(format!("{file}: the first line is empty: put the password there")) } else { Ok(line) }
 }
 

@@ -43,13 +43,14 @@ impl HostPort {
     }
 }
 
+/// Writes `host:port`, with an IPv6 address in brackets.
+pub fn join_host_port(host: &str, port: impl fmt::Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 impl fmt::Display for HostPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.host {
-            Host::V4(ip) => write!(f, "{ip}:{}", self.port),
-            Host::V6(ip) => write!(f, "[{ip}]:{}", self.port),
-            Host::Name(name) => write!(f, "{name}:{}", self.port),
-        }
+        f.write_str(&join_host_port(&self.host(), self.port))
     }
 }
 

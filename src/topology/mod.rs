@@ -14,7 +14,6 @@ pub mod password;
 pub mod plan;
 pub mod rules;
 pub mod slot;
-pub mod slot_table;
 
 pub use address::HostPort;
 pub use assignment::{TargetRange, assign};
@@ -33,4 +32,3 @@ pub use ids::{
 pub use level::{Level, Release};
 pub use moving::{MoveId, SlotEpoch, SlotLocation};
 pub use slot::{SLOT_COUNT, Slot, hash_tag};
-pub use slot_table::SlotTable;

@@ -169,7 +169,7 @@ fn count((first, last): (u16, u16)) -> u32 {
 }
 
 fn name(catalog: &Catalog, shard: ShardId) -> ShardName {
-    catalog.shard(shard).map_or_else(|| ShardName::new(&shard.to_string()), |record| record.name.clone())
+    ShardName::new(&catalog.label_of(shard))
 }
 
 fn moves(after: &Catalog) -> Vec<PlannedMove> {
@@ -273,7 +273,6 @@ fn place(record: &NodeRecord) -> (&str, Option<&String>, Option<&String>, u32) {
 
 fn nodes(before: &Catalog, after: &Catalog, shards: &[PlannedShard]) -> Vec<PlannedNode> {
     let names: BTreeSet<&NodeName> = before.nodes.keys().chain(after.nodes.keys()).collect();
-    let holds = |list: &[NodeName], name: &NodeName| list.contains(name);
     let planned = |name: &NodeName| {
         let (was, is) = (before.nodes.get(name), after.nodes.get(name));
         let stays = is.filter(|record| !record.leaving);
@@ -287,8 +286,8 @@ fn nodes(before: &Catalog, after: &Catalog, shards: &[PlannedShard]) -> Vec<Plan
             name: name.clone(),
             fate,
             addr: is.or(was).map_or_else(String::new, |record| record.addr.clone()),
-            replicas_added: shards.iter().filter(|shard| holds(&shard.replicas_added, name)).count(),
-            replicas_removed: shards.iter().filter(|shard| holds(&shard.replicas_removed, name)).count(),
+            replicas_added: shards.iter().filter(|shard| shard.replicas_added.contains(name)).count(),
+            replicas_removed: shards.iter().filter(|shard| shard.replicas_removed.contains(name)).count(),
         })
     };
     names.into_iter().filter_map(planned).collect()

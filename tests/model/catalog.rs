@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pontoon::topology::{
     Catalog, CatalogCommand, CatalogOutcome, ClusterId, Epoch, Incarnation, Level, LogIndex, NodeName, ReplicaId,
-    ReplicaRecord, Revision, ShardId, ShardName, ShardsConfig, Slot, SlotRange, SlotTable,
+    ReplicaRecord, Revision, ShardId, ShardName, ShardsConfig, Slot, SlotRange,
 };
 
 /// Four nodes, two shards of weight 1 on three of them each.
@@ -99,11 +99,11 @@ fn a_new_cluster_has_all_slots_all_ids_and_a_catalog_of_one_voter() {
 #[test]
 fn slots_and_replicas_are_found() {
     let catalog = founded();
-    let table = SlotTable::of(&catalog);
     for slot in Slot::all() {
         let owner = if slot.number() < 8192 { "a" } else { "b" };
         assert_eq!(catalog.owner(slot).name.as_str(), owner);
-        assert_eq!(table.range(slot), catalog.range_of(slot));
+        let range = catalog.range_of(slot);
+        assert!((range.first..=range.last).contains(&slot.number()));
     }
     assert_eq!(catalog.slot_count(ShardId(1)), 8192);
     assert_eq!(catalog.addr(&NodeName::new("n3")), Some("h3:7000"));

@@ -405,7 +405,7 @@ fn large_deep_and_binary_files_cost_nothing_much() {
     assert_eq!(error(&large), "f:1:1: the file has more than 1048576 bytes");
     let huge = vec![b'\n'; 10 << 20];
     assert_eq!(
-        ShardsConfig::parse_bytes(&huge, "f").unwrap_err().to_string(),
+        ShardsFile::parse_bytes(&huge, "f").unwrap_err().to_string(),
         "f:1:1: the file has more than 1048576 bytes"
     );
     let deep = format!("{VERSION}x = {}", "[".repeat(500_000));
@@ -413,9 +413,9 @@ fn large_deep_and_binary_files_cost_nothing_much() {
     let deep = format!("{VERSION}x{} = 1", ".x".repeat(400_000));
     assert!(error(&deep).starts_with("f:"), "a long dotted key");
     let bytes = [VERSION.as_bytes(), b"# caf\xc3\xa9 \xff\n"].concat();
-    assert_eq!(ShardsConfig::parse_bytes(&bytes, "f").unwrap_err().to_string(), "f:2:8: the file is not UTF-8 text");
+    assert_eq!(ShardsFile::parse_bytes(&bytes, "f").unwrap_err().to_string(), "f:2:8: the file is not UTF-8 text");
     let utf16: Vec<u8> = VERSION.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert!(ShardsConfig::parse_bytes(&utf16, "f").is_err());
+    assert!(ShardsFile::parse_bytes(&utf16, "f").is_err());
 }
 
 #[test]
@@ -431,7 +431,7 @@ fn a_valid_file_may_have_a_byte_order_mark_crlf_and_tables_in_any_order() {
     ] {
         let config = valid(&text);
         assert_eq!((config.version, config.nodes.len(), config.shards.len()), (1, 1, 1), "{text}");
-        assert!(config.same_meaning(&valid(&plain)), "{text}");
+        assert_eq!(config.difference(&valid(&plain)), None, "{text}");
     }
 }
 
@@ -470,8 +470,11 @@ fn order_comments_and_spelling_have_no_meaning_and_all_else_has() {
     };
     let shard = "[[shard]]\nname = \"a\"\nnodes = [\"n1\", \"n2\"]\n";
     let base = two("n1", "n2", shard);
-    assert!(base.same_meaning(&two("n2", "n1", "# hello\n[[shard]]\nnodes = ['n2', 'n1']\nname = 'a'\nweight = 1\n")));
-    assert!(base.same_meaning(&two("n1", "n2", &format!("{shard}[catalog]\nnodes = ['n1']\n"))));
+    assert_eq!(
+        base.difference(&two("n2", "n1", "# hello\n[[shard]]\nnodes = ['n2', 'n1']\nname = 'a'\nweight = 1\n")),
+        None
+    );
+    assert_eq!(base.difference(&two("n1", "n2", &format!("{shard}[catalog]\nnodes = ['n1']\n"))), None);
     for (other, difference) in [
         (two("n1", "n2", &format!("{shard}weight = 2\n")), "shard `a` differs"),
         (two("n1", "n2", SHARD), "shard `a` differs"),
@@ -480,7 +483,7 @@ fn order_comments_and_spelling_have_no_meaning_and_all_else_has() {
         (valid(&format!("{VERSION}{NODE}{SHARD}")), "node `n1` differs"),
     ] {
         assert_eq!(base.difference(&other).as_deref(), Some(difference));
-        assert!(!other.same_meaning(&base), "{difference}");
+        assert!(other.difference(&base).is_some(), "{difference}");
     }
 }
 

@@ -36,7 +36,7 @@ impl fmt::Display for Excess {
 
 pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage: &SlotUsages) -> Vec<Excess> {
     let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
-    let [old_sizes, new_sizes] = [before, after].map(|catalog| final_sizes(catalog, reports, usage));
+    let [old_sizes, new_sizes] = [before, after].map(|catalog| final_sizes(catalog, present, usage));
     let policy = after.memory.config.policy;
     let excess = |node: &NodeName| {
         let own = own_limits(reports.iter().find(|report| report.node == *node), before);
@@ -68,8 +68,7 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
 
 /// The size of each shard once all slots are at their targets. Reports of different times can make one slightly negative, which must be
 /// kept so that slots which stay on a node cancel out.
-fn final_sizes(catalog: &Catalog, reports: &[NodeReport], usage: &SlotUsages) -> BTreeMap<ShardId, i64> {
-    let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
+fn final_sizes(catalog: &Catalog, present: impl Fn(ShardId) -> u64, usage: &SlotUsages) -> BTreeMap<ShardId, i64> {
     let present: BTreeMap<ShardId, u64> = catalog.data_shards().iter().map(|it| (it.id, present(it.id))).collect();
     let mut sizes: BTreeMap<ShardId, i64> = present.iter().map(|(id, bytes)| (*id, *bytes as i64)).collect();
     runs(catalog, |from, to, (first, last)| {

@@ -14,7 +14,7 @@ use super::BackupError;
 use crate::storage::Disk;
 
 /// A directory or a prefix in a bucket.
-trait Place: Send + Sync {
+pub(super) trait Place: Send + Sync {
     /// Reads an object, or returns `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError>;
     /// Creates or replaces an object. It is durable when this returns.
@@ -28,7 +28,7 @@ trait Place: Send + Sync {
 
 /// A handle to a backup destination.
 #[derive(Clone)]
-pub struct Store(Arc<dyn Place>);
+pub struct Store(pub(super) Arc<dyn Place>);
 
 impl Store {
     /// Opens the destination at a path or URL. Only `cloud_credentials` lets a bucket use a role, such as the machine's.
@@ -47,25 +47,5 @@ impl Store {
 
     pub fn directory(disk: Disk, path: &Path) -> Self {
         Self(Arc::new(Directory::new(disk, path)))
-    }
-
-    pub(super) fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
-        self.0.get(name)
-    }
-
-    pub(super) fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
-        self.0.put(name, bytes)
-    }
-
-    pub(super) fn remove(&self, name: &str) -> Result<(), BackupError> {
-        self.0.remove(name)
-    }
-
-    pub(super) fn list(&self) -> Result<Vec<String>, BackupError> {
-        self.0.list()
-    }
-
-    pub(super) fn claim(&self) -> Result<(), BackupError> {
-        self.0.claim()
     }
 }

@@ -14,9 +14,7 @@ use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::reports::backups::OUTDATED_SILENT_MS;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::status::report::StatusReport;
-use crate::status::upgrade::{
-    Needed, lagging, lagging_backups, needed, next_step, outdated_backup_release, outdated_backups,
-};
+use crate::status::upgrade::{lagging, lagging_backups, needed, next_step, outdated_backup_release, outdated_backups};
 use crate::topology::{Catalog, Level, NodeName, Release, ShardsConfig};
 
 /// The timeout and polling interval with which `--finish` waits for all processes to use the new feature level.
@@ -126,7 +124,7 @@ fn may_stop(gathered: &Gathered, catalog: &Catalog, node: &NodeName, json: bool)
     if !catalog.nodes.contains_key(node) {
         bail!("the cluster has no node `{node}`");
     }
-    let needed = needed(gathered, catalog, node).map(Needed::into_text);
+    let needed = needed(gathered, catalog, node).map(|it| it.reason);
     if json {
         print_json(&serde_json::json!({ "node": node, "may_stop": needed.is_none(), "reason": needed }))?;
     }
@@ -145,7 +143,7 @@ impl Upgrade {
                 name: answer.target.node.to_string(),
                 release: report.ok().map(|report| report.release.clone()),
                 problem: report.err().cloned(),
-                needed: needed(gathered, catalog, &answer.target.node).map(Needed::into_text),
+                needed: needed(gathered, catalog, &answer.target.node).map(|it| it.reason),
             }
         });
         let proxies = StatusReport::of(gathered).proxies.into_iter().map(|proxy| Process {

@@ -162,9 +162,5 @@ fn certificate_of(dir: &Path, found: &[FileRead; 3], now: u64) -> Result<Certifi
 }
 
 pub(super) fn text_of<'a>(path: &Path, found: &'a FileRead) -> Result<Cow<'a, [u8]>, String> {
-    match found {
-        FileRead::Bytes(bytes) => Ok(decode(bytes)),
-        FileRead::Missing => Err(format!("{}: there is no such file", path.display())),
-        FileRead::Unreadable(reason) => Err(format!("{}: {reason}", path.display())),
-    }
+    found.bytes().map(decode).map_err(|reason| format!("{}: {reason}", path.display()))
 }

@@ -116,14 +116,10 @@ impl TextSheet {
             Some(letter) if names_are_letters => letter,
             _ => char::from(LETTERS[span.shard.number % LETTERS.len()]),
         };
-        let sign = |span: &SlotSpan| {
-            if span.waits {
-                '!'
-            } else if span.to.is_some() {
-                '>'
-            } else {
-                letter(span)
-            }
+        let sign = |span: &SlotSpan| match span {
+            SlotSpan { waits: true, .. } => '!',
+            SlotSpan { to: Some(_), .. } => '>',
+            _ => letter(span),
         };
         let cells: String = overview.slots.cells(self.width - LABEL_CHARS).into_iter().map(sign).collect();
         self.pieces("SLOTS", Some(cells).filter(|cells| !cells.is_empty()).into_iter());
@@ -139,14 +135,10 @@ impl TextSheet {
     }
 
     fn line(&mut self, emphasis: Emphasis, text: &str) {
-        let shown = |c: char| {
-            if c == '\u{a0}' {
-                ' '
-            } else if c.is_control() {
-                '?'
-            } else {
-                c
-            }
+        let shown = |c: char| match c {
+            '\u{a0}' => ' ',
+            _ if c.is_control() => '?',
+            _ => c,
         };
         self.lines.push((emphasis, text.trim_end().chars().map(shown).collect()));
     }

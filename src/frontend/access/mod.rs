@@ -18,12 +18,13 @@ mod tests;
 mod users;
 pub mod visitors;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 pub use users::{Seat, User, Users, UsersSource};
 
 use self::audit::AclLog;
 use self::visitors::Visitors;
+use crate::frontend::locked;
 use crate::net::{Entropy, Moment};
 use crate::protocol::reports::users::UsersReport;
 use crate::topology::config::UserList;
@@ -104,8 +105,4 @@ impl AccessControl {
         }
         lines
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -69,7 +69,7 @@ impl Call<'_, '_> {
         }
     }
 
-    fn texts(&mut self, texts: impl ExactSizeIterator<Item = impl AsRef<str>>) {
+    pub(super) fn texts(&mut self, texts: impl ExactSizeIterator<Item = impl AsRef<str>>) {
         self.reply.array(texts.len());
         texts.for_each(|text| self.reply.bulk(text.as_ref().as_bytes()));
     }

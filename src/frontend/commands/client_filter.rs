@@ -68,8 +68,7 @@ impl ClientFilter {
 
     fn set_option(&mut self, args: Args<'_>, at: usize, value: &[u8], users: &Users) -> Result<(), Refusal> {
         if args.is(at, "id") {
-            let number = parse_i64(value).ok_or_else(|| error("ERR client-id should be greater than 0"))?;
-            let id = u64::try_from(number).ok().filter(|id| *id > 0);
+            let id = parse_i64(value).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0);
             self.ids = Some(vec![id.ok_or_else(|| error("ERR client-id should be greater than 0"))?]);
         } else if args.is(at, "type") {
             self.set_type(value)?;

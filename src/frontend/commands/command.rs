@@ -69,8 +69,7 @@ impl Call<'_, '_> {
         if let Err(error) = matcher.finish() {
             return self.reply.error(error);
         }
-        self.reply.array(names.len());
-        names.iter().for_each(|name| self.reply.bulk(name.as_bytes()));
+        self.texts(names.into_iter());
     }
 
     fn command_get_keys(&mut self, with_flags: bool) {

@@ -20,7 +20,7 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::{Args, write_array};
+use crate::protocol::resp::request::{Args, request_of};
 use crate::topology::DATABASE_NUMBERS;
 
 /// The process information that the commands can query.
@@ -212,9 +212,7 @@ impl<B: Backend> Frontend<B> {
         request.keep_reply(bytes, None);
         (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(scatter)));
         self.await_answer(whole);
-        let mut command = Vec::new();
-        write_array(&mut command, [&b"INFO"[..], b"keyspace"].into_iter());
-        fan_out.ask_all(self, whole, info, &command);
+        fan_out.ask_all(self, whole, info, &request_of(&[b"INFO", b"keyspace"]));
     }
 
     /// Writes the reply, with the key counts that the shards could provide.

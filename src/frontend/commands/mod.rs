@@ -135,15 +135,6 @@ pub struct Context<'a> {
     pub wall: LogTime,
 }
 
-impl std::fmt::Debug for Context<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Context")
-            .field("connection_info", self.connection_info)
-            .field("now", &self.now)
-            .finish_non_exhaustive()
-    }
-}
-
 /// What the caller must do after the reply is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]

@@ -1,5 +1,7 @@
 //! The other workers' connection lists, which `CLIENT LIST` and similar commands need.
 
+use std::collections::BTreeMap;
+
 use crate::frontend::connection::client::Client;
 use crate::frontend::connection::table::ClientTable;
 use crate::frontend::{Action, Actions, Backend, ClientId, ClientRef, ClientView, ConnectionInfo, Env};
@@ -8,21 +10,16 @@ use crate::protocol::resp::request::Args;
 
 /// The lists that have arrived, by the serial number of the client that requested them.
 #[derive(Debug, Default)]
-pub struct PeerViews(Vec<(u64, Vec<ClientView>)>);
+pub struct PeerViews(BTreeMap<u64, Vec<ClientView>>);
 
 impl PeerViews {
     pub fn insert(&mut self, serial: u64, views: Vec<ClientView>) {
-        self.forget(serial);
-        self.0.push((serial, views));
-    }
-
-    fn get(&self, serial: u64) -> Option<&[ClientView]> {
-        self.0.iter().find(|(client, _)| *client == serial).map(|(_, views)| &views[..])
+        self.0.insert(serial, views);
     }
 
     /// If the other workers' lists are missing for a client, requests them and returns `true`.
     pub fn must_collect(&self, client: ClientRef, env: &Env, actions: &mut Actions) -> bool {
-        let is_missing = env.settings.workers > 1 && self.get(client.serial).is_none();
+        let is_missing = env.settings.workers > 1 && !self.0.contains_key(&client.serial);
         if is_missing {
             actions.push(Action::CollectViews(client));
         }
@@ -40,14 +37,14 @@ impl PeerViews {
         let (caller, mut views) = (&clients[id], clients.views(now));
         views.retain(|view| view.id != caller.serial);
         views.push(caller.session.view(&caller_info(caller, args), now));
-        views.extend_from_slice(self.get(caller.serial).unwrap_or_default());
+        views.extend(self.0.get(&caller.serial).into_iter().flatten().cloned());
         views.sort_unstable_by_key(|view| view.id);
         views
     }
 
     /// Discards a client's list, which is stale after one use.
     pub fn forget(&mut self, serial: u64) {
-        self.0.retain(|(client, _)| *client != serial);
+        self.0.remove(&serial);
     }
 }
 

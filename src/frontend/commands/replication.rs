@@ -75,7 +75,7 @@ impl Call<'_, '_> {
                 return self.error_quoting("ERR Unsupported rdb-filter-only option: ", args.get(at + 1), "");
             }
         }
-        *self.session.sync_wish_mut() = wish;
+        self.session.labels_mut().sync_wish = wish;
         self.reply.ok();
     }
 

@@ -95,10 +95,6 @@ impl Session {
         self.labels.as_ref().map(|labels| labels.sync_wish).unwrap_or_default()
     }
 
-    pub(in crate::frontend) fn sync_wish_mut(&mut self) -> &mut SyncWish {
-        &mut self.labels.get_or_insert_default().sync_wish
-    }
-
     pub const fn resp3(&self) -> bool {
         self.resp3
     }
@@ -245,11 +241,6 @@ impl Session {
                 false
             }
         }
-    }
-
-    /// Whether `CLIENT NO-TOUCH` is on, so that its commands do not update a key's last access time.
-    pub const fn no_touch(&self) -> bool {
-        self.no_touch
     }
 
     pub(super) const fn is_monitor(&self) -> bool {

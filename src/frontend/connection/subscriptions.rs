@@ -95,9 +95,6 @@ impl Tracking {
 pub fn write_change(writer: &mut ReplyWriter<'_>, word: &str, name: Option<&[u8]>, count: usize) {
     writer.push(3);
     writer.bulk(word.as_bytes());
-    match name {
-        Some(name) => writer.bulk(name),
-        None => writer.null(),
-    }
+    writer.bulk_or_null(name);
     writer.integer(count as i64);
 }

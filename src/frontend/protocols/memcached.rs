@@ -23,7 +23,7 @@ use crate::protocol::memcached::{
     DURATION_SECONDS_MAX, Demand, MemcachedParser, MemcachedRequest, Permissions, around_marks, lines, stats,
     translate, translate_error,
 };
-use crate::protocol::resp::request::{Args, Span, write_array};
+use crate::protocol::resp::request::{Args, Span, request_of, write_array};
 
 /// The most keys in one `gat`. This is more than fit in its request line.
 const TOUCHED_KEYS_MAX: usize = 8192;
@@ -147,8 +147,7 @@ impl<B: Backend> Frontend<B> {
         if due_ms == 0 || due_ms > self.env.wall().get() || exchange(self, due_ms, 0).is_err() {
             return;
         }
-        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        write_array(&mut bytes, std::iter::once(&b"FLUSHDB"[..]));
+        let (bytes, mut spans) = (request_of(&[b"FLUSHDB"]), Vec::new());
         let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
         self.clients[NOBODY].session.skip_next_reply(true);
         if self.pause.holds_request(self.env.now, spec, || &self.clients[NOBODY].session)

@@ -21,7 +21,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, is_error};
-use crate::protocol::resp::request::{Args, write_array};
+use crate::protocol::resp::request::{Args, request_of};
 use crate::topology::Slot;
 
 const COUNT_DEFAULT: usize = 10;
@@ -110,9 +110,7 @@ impl Scan {
         if self.pages > 0 {
             words.extend([b"COUNT", left.as_bytes()]);
         }
-        let mut request = Vec::new();
-        write_array(&mut request, words.into_iter());
-        request
+        request_of(&words)
     }
 
     /// Takes the replies of a round, in the order of their cursors.

@@ -14,7 +14,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::split::put_ordinal;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::reply_scan::{array_elements, integer, is_error, is_null, reply_end};
+use crate::protocol::resp::reply_scan::{array, integer, is_error, is_null, reply_end};
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, ShardName, Slot};
 
@@ -262,13 +262,9 @@ fn counts<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Failed<'
 fn least<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Failed<'a>> {
     let mut least: Vec<i64> = Vec::new();
     for (at, part) in parts.iter().enumerate() {
-        let mut spans = Vec::new();
-        array_elements(part.bytes, &mut spans).ok().flatten().ok_or(Failed::unexpected(*part))?;
-        let numbers = spans.iter().map_while(|span| integer(&part.bytes[span.start as usize..span.end as usize]));
-        let numbers: Vec<i64> = numbers.collect();
-        if numbers.len() != spans.len() || at > 0 && numbers.len() != least.len() {
-            return Err(Failed::unexpected(*part));
-        }
+        let numbers = array(part.bytes).and_then(|all| all.into_iter().map(integer).collect::<Option<Vec<_>>>());
+        let numbers = numbers.filter(|numbers| at == 0 || numbers.len() == least.len());
+        let numbers = numbers.ok_or(Failed::unexpected(*part))?;
         least = if at == 0 { numbers } else { least.iter().zip(numbers).map(|(one, other)| other.min(*one)).collect() };
     }
     let mut reply = ReplyWriter::new(out, false);

@@ -6,9 +6,10 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use super::proof::KeyScope;
+use crate::frontend::locked;
 use crate::keyspace::SourceKind;
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, ShareOutcome};
 
@@ -208,7 +209,7 @@ impl ScriptCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Scripts> {
-        self.scripts.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.scripts)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
 use crate::protocol::internal::txn::GUARDS_FROM;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::resp::request::{Args, parse_array, write_array};
+use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::protocol::script::{
     BY_HASH_FROM, CallHead, KEYS_READ_FROM, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha,
 };
@@ -253,7 +253,5 @@ pub fn as_named(command: CommandId, callee: &Callee, call: &[u8]) -> Option<Vec<
     let (word, name) = (format!("{command:?}").to_ascii_uppercase(), CallHead::of(call)?.name());
     let name = if matches!(command, CommandId::Eval | CommandId::Eval_Ro) { &callee.source[..] } else { &name };
     let words: Vec<&[u8]> = [word.as_bytes(), name].into_iter().chain(call.from(2)).collect();
-    let mut request = Vec::new();
-    write_array(&mut request, words.into_iter());
-    Some(request)
+    Some(request_of(&words))
 }

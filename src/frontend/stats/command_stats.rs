@@ -2,11 +2,12 @@
 //! One thread writes them, and any thread can read them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::metrics::{BUCKETS_US, BucketCounts, Counter};
 use super::server_stats::CommandCount;
+use crate::frontend::locked;
 use crate::protocol::command::{self, CommandError, CommandId, CommandRow, CommandSpec, Route};
 use crate::protocol::errors::{FAILURE_CODES, failure_in};
 use crate::protocol::resp::reply_scan::{is_error, reply_end};
@@ -162,7 +163,7 @@ impl CommandStats {
         let text_at = if reply.starts_with(b"!") { memchr::memchr(b'\n', reply) } else { None };
         let code =
             reply[text_at.unwrap_or(0) + 1..].split(|byte| matches!(byte, b' ' | b'\r')).next().unwrap_or_default();
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = locked(&self.errors);
         let is_word = (1..=CODE_BYTES_MAX).contains(&code.len())
             && code.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(byte));
         let has_room =
@@ -215,7 +216,7 @@ impl CommandTotals {
                 }
             }
             sum.failures.iter_mut().zip(&command_stats.failures).for_each(|(sum, count)| *sum += count.get());
-            for (code, count) in &*command_stats.errors.lock().unwrap_or_else(PoisonError::into_inner) {
+            for (code, count) in &*locked(&command_stats.errors) {
                 *sum.errors.entry(code.clone()).or_default() += count;
             }
         }

@@ -13,6 +13,7 @@ use crate::cluster_view::admin::LostLines;
 use crate::cluster_view::follow::Followed;
 use crate::frontend::access::AccessControl;
 use crate::frontend::access::visitors::Visitors;
+use crate::frontend::locked;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
 use crate::frontend::protocols::memcached::MemcachedPort;
 use crate::net::tls::Keyring;
@@ -95,7 +96,7 @@ impl Process {
     }
 
     pub fn set_followed(&self, followed: Followed) {
-        *self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(followed);
+        *locked(&self.followed) = Some(followed);
     }
 
     pub fn set_file_trouble(&self, trouble: FileTrouble) {
@@ -113,7 +114,7 @@ impl Process {
         if self.file_trouble().is_some() {
             return true;
         }
-        let followed = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let followed = locked(&self.followed);
         followed.as_ref().is_some_and(|followed| followed.trouble.is_some())
     }
 
@@ -124,13 +125,13 @@ impl Process {
 
     /// Whether access is possible without credentials, either as a client here or by impersonating a proxy to the nodes.
     pub fn is_open(&self) -> bool {
-        let has_nodes = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner).is_none();
+        let has_nodes = locked(&self.followed).is_none();
         !self.access.users().needs_login || has_nodes && self.keyring.load().admits_link(None)
     }
 
     pub fn server_stats(&self) -> ServerStats {
         // Read the baseline before the totals, so that a concurrent reset cannot make the baseline exceed them.
-        let base = self.baseline.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let base = locked(&self.baseline).clone();
         let totals = self.totals();
         let commands = totals.commands.since(&base.commands);
         let (keyspace_hits, keyspace_misses) = commands.reads();
@@ -140,7 +141,6 @@ impl Process {
             uptime: self.clock.now().since(self.started),
             clients: self.clients(),
             listeners: std::array::from_fn(|at| self.workers.iter().map(|w| w.listeners[at].get()).sum()),
-            requests_waiting: self.sum(|w| &w.waiting),
             clients_held: self.sum(|w| &w.stalled),
             clients_blocked: self.sum(|w| &w.clients_blocked),
             connections_received: totals.connections - base.connections,
@@ -164,7 +164,7 @@ impl Process {
 
     /// Resets the counters that `INFO` reports.
     pub fn reset_statistics(&self) {
-        *self.baseline.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = self.totals();
+        *locked(&self.baseline) = self.totals();
     }
 
     /// Whether every worker knows a leader that it can reach for every shard.
@@ -201,7 +201,7 @@ impl Process {
     }
 
     fn rate(&self, requests: u64) -> u64 {
-        let mut rate = self.rate.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut rate = locked(&self.rate);
         let now = self.clock.now();
         let span = now.since(rate.at);
         if span >= Duration::from_secs(1) {
@@ -219,7 +219,7 @@ impl Process {
             let key = (stats.shard.to_string(), stats.node.to_string());
             *reads.entry(key).or_default() += stats.reads.get();
         }
-        let followed = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let followed = locked(&self.followed).clone();
         let mut lines = match &followed {
             Some(followed) => lines_of(followed),
             None => vec![("catalog_revision".to_owned(), revision.to_string())],

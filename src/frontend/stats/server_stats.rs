@@ -60,8 +60,6 @@ pub struct ServerStats {
     pub clients_max: u64,
     /// The values of [`LISTENER_FIELDS`].
     pub listeners: [u64; LISTENER_FIELDS.len()],
-    /// Requests that wait for a leader or for capacity.
-    pub requests_waiting: u64,
     /// Connections that are not being read, because of a pause or backpressure.
     pub clients_held: u64,
     /// Connections that wait for an answer to a blocking command.

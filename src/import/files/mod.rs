@@ -208,22 +208,15 @@ fn walk_one(
     let mut next = Vec::new();
     let failed = |error| anyhow!("{error}, after byte {at}");
     content.by_ref().take(END_MARK_BYTES as u64).read_to_end(&mut next).map_err(failed)?;
+    let mut commands =
+        |rest| read_commands(next.as_slice().chain(rest), at, |database, args| each(Found::Command(database, args)));
     let is_mark = at > 0 && next.len() == END_MARK_BYTES && next.iter().all(u8::is_ascii_hexdigit);
     match next.first() {
         _ if is_mark && content.fill_buf().map_err(failed)?.is_empty() => Ok(None),
-        Some(b'*' | b'#') | None => commands(&next, content, at, each),
+        Some(b'*' | b'#') | None => commands(content),
         // Zeros are a torn end, but a first file that starts with them is useless.
-        Some(0) if at > 0 || !is_first => commands(&next, content, at, each),
+        Some(0) if at > 0 || !is_first => commands(content),
         Some(_) if at > 0 => bail!("what follows the RDB, at byte {at}, is not a command: \"{}\"", next.escape_ascii()),
         Some(_) => bail!("it is neither an RDB nor an AOF: it begins with \"{}\"", next.escape_ascii()),
     }
-}
-
-fn commands(
-    first: &[u8],
-    rest: impl BufRead,
-    at: u64,
-    each: &mut dyn FnMut(Found<'_>) -> Result<()>,
-) -> Result<Option<TornEnd>> {
-    read_commands(first.chain(rest), at, |database, args| each(Found::Command(database, args)))
 }

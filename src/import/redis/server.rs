@@ -11,6 +11,7 @@ use super::super::job::ImportJob;
 use super::super::lock;
 use super::scan::DumpReader;
 use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
+use crate::topology::address::join_host_port;
 use crate::topology::slot::redis_cluster_slot;
 
 const CLUSTER_SLOTS: u16 = 16384;
@@ -181,8 +182,8 @@ impl ServerInfo {
 
     /// The addresses of its replicas that announce a port.
     pub fn replicas(&self) -> Vec<String> {
-        let address =
-            |value: &str| Some(join(part(value, "ip")?, part(value, "port")?.parse().ok().filter(|port| *port != 0)?));
+        let port = |value: &str| part(value, "port")?.parse::<i64>().ok().filter(|port| *port != 0);
+        let address = |value: &str| Some(join_host_port(part(value, "ip")?, port(value)?));
         self.numbered("slave").filter_map(address).collect()
     }
 
@@ -236,10 +237,6 @@ fn part<'a>(value: &'a str, name: &str) -> Option<&'a str> {
     value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
-fn join(host: &str, port: i64) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
 fn layout(connection: &mut RespConnection, asked: &str) -> Result<Layout> {
     let (mut owners, mut peers) = Layout::default();
     for range in connection.ask(&["CLUSTER", "SLOTS"])?.into_list()? {
@@ -250,7 +247,7 @@ fn layout(connection: &mut RespConnection, asked: &str) -> Result<Layout> {
         for (rank, instance) in instances.iter().enumerate() {
             let address = match &instance.clone().into_list()?[..] {
                 [RespValue::Text(host), RespValue::Integer(port), ..] if !host.is_empty() => {
-                    join(&String::from_utf8_lossy(host), *port)
+                    join_host_port(&String::from_utf8_lossy(host), port)
                 }
                 // The instance does not know its own host.
                 [_, RespValue::Integer(port), ..] => format!("{}:{port}", asked.rsplit_once(':').unwrap_or_default().0),

@@ -10,7 +10,6 @@ mod scopes;
 mod statements;
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 
 use super::NESTING_MAX;
@@ -22,18 +21,11 @@ use scopes::{OpenFunction, SymbolMeaning};
 pub const SOURCE_BYTES_MAX: usize = 2 << 20;
 
 /// The message that C Lua would give, with the chunk name and line. It quotes the source, which need not be UTF-8.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", String::from_utf8_lossy(.0))]
 pub struct SyntaxError(pub Vec<u8>);
 
 type SyntaxResult<T> = Result<T, SyntaxError>;
-
-impl fmt::Display for SyntaxError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        String::from_utf8_lossy(&self.0).fmt(f)
-    }
-}
-
-impl std::error::Error for SyntaxError {}
 
 /// Compiles a chunk. `name` follows Lua's convention: `@user_script` appears as `user_script` in errors.
 pub fn compile(source: &[u8], name: &str) -> Result<Arc<Bytecode>, SyntaxError> {

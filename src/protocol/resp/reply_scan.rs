@@ -167,11 +167,16 @@ fn length(line: &[u8], at: usize) -> Result<Option<u64>, BadReply> {
     }
 }
 
+/// The replies in an array, or `None` for a null and for anything else.
+pub fn array(reply: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut spans = Vec::new();
+    array_elements(reply, &mut spans).ok()??;
+    Some(spans.iter().map(|span| &reply[span.start as usize..span.end as usize]).collect())
+}
+
 /// The replies in an array; none in anything else.
 pub fn elements(reply: &[u8]) -> Vec<&[u8]> {
-    let mut spans = Vec::new();
-    let spans = array_elements(reply, &mut spans).map_or(&[][..], |_| &spans);
-    spans.iter().map(|span| &reply[span.start as usize..span.end as usize]).collect()
+    array(reply).unwrap_or_default()
 }
 
 /// The bytes of a reply that is a byte string.

@@ -222,8 +222,7 @@ impl Frontend<RedisShards> {
         if self.requests[key].is_for_any() {
             self.backend.mark_unfit(server, &self.env);
             let shard = self.requests[key].shard.at();
-            self.backend.shards[shard].replicas =
-                self.backend.shards[shard].replicas.iter().copied().filter(|it| *it != server).collect();
+            self.backend.shards[shard].replicas.retain(|it| *it != server);
             return self.dispatch(key);
         }
         self.park(key);

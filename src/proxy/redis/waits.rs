@@ -8,7 +8,7 @@ use super::own::unblocked_reply;
 use crate::frontend::Env;
 use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, timeout_position};
 use crate::protocol::internal::identity::CancelHow;
-use crate::protocol::resp::request::{Args, parse_array, write_array};
+use crate::protocol::resp::request::{Args, parse_array, request_of};
 
 /// How an interrupted wait continues.
 #[derive(Debug, PartialEq, Eq)]
@@ -62,9 +62,7 @@ fn rest(request: &[u8], waited: Duration) -> Rest {
     let left = left.as_secs_f64();
     let left = if is_whole { format!("{}", left.ceil()) } else { format!("{left:.3}") };
     let words = (0..args.len()).map(|position| if position == at { left.as_bytes() } else { args.get(position) });
-    let mut shorter = Vec::new();
-    write_array(&mut shorter, words.collect::<Vec<_>>().into_iter());
-    Rest::Shorter(shorter)
+    Rest::Shorter(request_of(&words.collect::<Vec<_>>()))
 }
 
 #[cfg(test)]
@@ -72,9 +70,7 @@ mod tests {
     use super::*;
 
     fn request(line: &str) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
-        bytes
+        request_of(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     }
 
     #[test]

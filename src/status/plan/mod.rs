@@ -86,18 +86,18 @@ impl PlanEstimate {
     pub fn of(plan: Plan, gathered: &Gathered, usage: &SlotUsages, foreseen: Result<Vec<Hindrance>, String>) -> Self {
         let load: Vec<Load> = plan.moves.iter().map(|planned| load(planned, gathered, usage)).collect();
         let total = load.iter().fold(Load::default(), |sum, load| sum.plus(*load));
-        let copies = |shard: &&PlannedShard| shard.fate == Fate::Changes;
+        let changed = || plan.shards.iter().filter(|shard| shard.fate == Fate::Changes);
         let copied = |shard: &PlannedShard| {
             let bytes = gathered.leader(shard.id).map_or(0, |(_, replica)| replica.bytes);
             bytes * shard.replicas_added.len() as u64
         };
-        let leaving = plan.shards.iter().filter(|shard| shard.fate == Fate::Changes).filter_map(|shard| {
+        let leaving = changed().filter_map(|shard| {
             let (node, _) = gathered.leader(shard.id)?;
             let leaves = shard.replicas_removed.contains(node);
             leaves.then(|| MovingLeader { shard: shard.name.clone(), node: node.clone() })
         });
         Self {
-            replica_bytes: plan.shards.iter().filter(copies).map(copied).sum(),
+            replica_bytes: changed().map(copied).sum(),
             seconds_min: seconds(&plan, &load, gathered),
             leaders: leaving.collect(),
             estimated: total.keys > 0 && plan.moves.iter().any(|planned| !usage.contains_key(&planned.from_id)),

@@ -43,8 +43,14 @@ pub struct StatusReport {
     pub shards: Vec<ShardStatus>,
     /// The catalog's own group.
     pub catalog: Option<ShardStatus>,
-    #[serde(flatten)]
-    contents: Contents,
+    /// The databases that have keys.
+    databases: Vec<DatabaseStatus>,
+    /// The task queues.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    queues: Vec<crate::protocol::reports::queues::QueueReport>,
+    /// The step limit of a script, unless it is the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    script_steps: Option<u32>,
     /// Pending membership changes.
     pub changes: Vec<MemberInTransit>,
     /// Replicas that have stopped permanently.
@@ -73,19 +79,6 @@ pub struct StatusReport {
     balance: HostLeaders,
     /// A note about an unfinished upgrade.
     upgrade: Option<String>,
-}
-
-/// What clients store and run in the cluster.
-#[derive(Debug, Serialize)]
-struct Contents {
-    /// The databases that have keys.
-    databases: Vec<DatabaseStatus>,
-    /// The task queues.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    queues: Vec<crate::protocol::reports::queues::QueueReport>,
-    /// The step limit of a script, unless it is the default.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    script_steps: Option<u32>,
 }
 
 /// A file that differs from the accepted one.
@@ -186,7 +179,7 @@ pub struct KeyLocation {
 
 impl StatusReport {
     pub fn of(gathered: &Gathered) -> Self {
-        let catalog = gathered.catalog.as_ref();
+        let (catalog, backups) = (gathered.catalog.as_ref(), super::backup::all(gathered));
         Self {
             cluster: catalog.map(|c| c.cluster),
             version: catalog.map_or(0, |c| c.version),
@@ -195,11 +188,9 @@ impl StatusReport {
             nodes: nodes(gathered),
             shards: catalog.map_or(Vec::new(), |c| c.data_shards().iter().map(|s| shard(gathered, c, s)).collect()),
             catalog: catalog.map(|c| shard(gathered, c, c.catalog_shard())),
-            contents: Contents {
-                databases: DatabaseStatus::all(gathered),
-                queues: super::queues::all(gathered),
-                script_steps: catalog.and_then(|c| c.script_steps),
-            },
+            databases: DatabaseStatus::all(gathered),
+            queues: super::queues::all(gathered),
+            script_steps: catalog.and_then(|c| c.script_steps),
             changes: catalog.map_or_else(Vec::new, |c| {
                 c.shards.iter().flat_map(|s| MemberInTransit::of(s, &reports(gathered, s))).collect()
             }),
@@ -213,8 +204,8 @@ impl StatusReport {
             files: files(gathered),
             logins: UsersOverview::accepted(gathered),
             memory: MemoryStatus::of(gathered),
-            backup: BackupStatus::of(gathered),
-            backups: super::backup::all(gathered),
+            backup: BackupStatus::of(gathered, &backups),
+            backups,
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             upgrade: catalog.and_then(|c| super::upgrade::remark(gathered, c)),
         }
@@ -258,7 +249,7 @@ impl StatusReport {
             .chain(detached)
             .chain(self.progress.lines())
             .chain(changes)
-            .chain(self.contents.databases.iter().filter_map(|database| database.warning.clone()))
+            .chain(self.databases.iter().filter_map(|database| database.warning.clone()))
             .chain(files)
             .chain(self.unheard.iter().map(ToString::to_string))
             .chain(self.upgrade.clone())
@@ -284,7 +275,7 @@ impl StatusReport {
         let shards = self.catalog.iter().chain(&self.shards).map(ShardStatus::row);
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
-        let steps = self.contents.script_steps;
+        let steps = self.script_steps;
         let steps = steps.map(|steps| format!("script step limit: {steps} (the default is {SCRIPT_STEPS_DEFAULT})"));
         let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
         let sections = [
@@ -292,8 +283,8 @@ impl StatusReport {
             nodes,
             if self.catalog.is_some() { table(&head, shards) } else { Vec::new() },
             self.shards.iter().filter_map(spool).collect(),
-            DatabaseStatus::lines(&self.contents.databases),
-            super::queues::lines(&self.contents.queues),
+            DatabaseStatus::lines(&self.databases),
+            super::queues::lines(&self.queues),
             self.shards.iter().filter_map(ShardStatus::contention).collect(),
             scripts.chain(steps).chain(super::subscribers::line(&self.proxies)).collect(),
             other_ports(&self.proxies),

@@ -109,11 +109,7 @@ impl Catalog {
     pub(super) fn drop_empty_nodes(&mut self) {
         let in_use: BTreeSet<&NodeName> =
             self.shards.iter().flat_map(|shard| shard.all_replicas()).map(|replica| &replica.node).collect();
-        let gone = |name: &NodeName, record: &NodeRecord| record.leaving && !in_use.contains(name);
-        let gone: Vec<NodeName> =
-            self.nodes.iter().filter(|(name, record)| gone(name, record)).map(|(name, _)| name.clone()).collect();
-        for name in gone {
-            self.retired.extend(self.nodes.remove(&name).and_then(|record| record.incarnation));
-        }
+        let gone = self.nodes.extract_if(.., |name, record| record.leaving && !in_use.contains(name));
+        self.retired.extend(gone.filter_map(|(_, record)| record.incarnation));
     }
 }

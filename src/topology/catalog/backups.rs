@@ -38,13 +38,12 @@ pub enum BackupChange {
 
 impl Catalog {
     pub(super) fn apply_backup(&mut self, change: &BackupChange) -> CatalogOutcome {
-        let version = self.version;
         match self.backups_after(change) {
-            Err(reason) => CatalogOutcome::Refused { version, reason },
-            Ok(backups) if backups == self.backups => CatalogOutcome::Same { version },
+            Err(reason) => self.refused(reason),
+            Ok(backups) if backups == self.backups => CatalogOutcome::Same { version: self.version },
             Ok(backups) => {
-                (self.backups, self.revision) = (backups, self.revision.next());
-                CatalogOutcome::Accepted { version }
+                self.backups = backups;
+                self.changed()
             }
         }
     }

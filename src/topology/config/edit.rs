@@ -88,8 +88,8 @@ pub(super) fn rewritten(
     change: impl FnOnce(&mut Document) -> Result<(), EditError>,
 ) -> Result<String, EditError> {
     let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
-    let parsed = text.parse::<DocumentMut>();
-    let mut document = Document(parsed.map_err(|error| EditError::Invalid(reason(error.message())))?);
+    let parsed = text.parse::<DocumentMut>().map_err(|error| ConfigError::unreadable("the file", error.message()));
+    let mut document = Document(parsed.map_err(EditError::Invalid)?);
     change(&mut document)?;
     document.set_number("version", version);
     if document.0.contains_key("base") || version > FREE_MAX {
@@ -104,10 +104,6 @@ pub(super) fn rewritten(
     }
     ShardsFile::parse(&out, "the edited file").map_err(EditError::Invalid)?;
     Ok(out)
-}
-
-fn reason(message: &str) -> ConfigError {
-    ConfigError::unreadable("the file", message)
 }
 
 pub(super) struct Document(pub(super) DocumentMut);

@@ -66,7 +66,10 @@ pub enum ShardsFile {
 impl ShardsFile {
     /// Parses a file's text. Fails with the first validation error in file order.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
-        parse::parse(text, file)
+        match Self::parse_known(text, file)? {
+            Self::Cluster(ShardsConfig { beyond: Some(error), .. }) => Err(error),
+            parsed => Ok(parsed),
+        }
     }
 
     /// Parses a cluster's file that may be written for a later release, tolerating unknown keys.
@@ -204,11 +207,6 @@ impl ShardsConfig {
         ShardsFile::parse(text, file)?.cluster(file)
     }
 
-    /// Like [`parse`](Self::parse), but also fails if the file is too large or not UTF-8.
-    pub fn parse_bytes(bytes: &[u8], file: &str) -> Result<Self, ConfigError> {
-        ShardsFile::parse_bytes(bytes, file)?.cluster(file)
-    }
-
     pub fn node(&self, name: &NodeName) -> Option<&NodeConfig> {
         self.nodes.iter().find(|n| n.name == *name)
     }
@@ -224,11 +222,6 @@ impl ShardsConfig {
         }
         let count = if self.nodes.len() < CATALOG_NODES_DEFAULT { 1 } else { CATALOG_NODES_DEFAULT };
         self.nodes.iter().take(count).map(|n| n.name.clone()).collect()
-    }
-
-    /// Whether both files describe the same cluster, ignoring versions, order and comments.
-    pub fn same_meaning(&self, other: &Self) -> bool {
-        self.difference(other).is_none()
     }
 
     /// Describes the first semantic difference.

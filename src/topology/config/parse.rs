@@ -16,7 +16,7 @@ use super::scripts::SCRIPT_LIMIT_FROM;
 use super::shard::SHARD_KEYS;
 use super::{
     CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, REPLICAS_MAX, SHARDS_MAX,
-    ShardConfig, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
+    ShardConfig, ShardSettings, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
 };
 use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
 
@@ -37,14 +37,7 @@ const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
 /// The largest TOML integer.
 const VERSION_MAX: u64 = i64::MAX as u64;
 
-pub fn parse(text: &str, file: &str) -> Result<ShardsFile, ConfigError> {
-    match parse_known(text, file)? {
-        ShardsFile::Cluster(ShardsConfig { beyond: Some(error), .. }) => Err(error),
-        file => Ok(file),
-    }
-}
-
-/// Like `parse`, but tolerates unknown keys in a cluster's file unless they look like misspelled required keys.
+/// Parses a file, and tolerates unknown keys in a cluster's file unless they look like misspelled required keys.
 pub fn parse_known(text: &str, file: &str) -> Result<ShardsFile, ConfigError> {
     if text.len() > FILE_BYTES_MAX {
         return Err(ConfigError::too_large(file));
@@ -252,7 +245,7 @@ impl Reader<'_> {
             self.check_keys(section);
             let name = self.name(section, "shard", &mut names);
             let nodes = self.members(section, known);
-            let settings = self.settings(section);
+            let settings = self.weight(section).map(|weight| ShardSettings { weight });
             if let (Some(name), Some(settings)) = (name, settings) {
                 shards.push(ShardConfig { name: ShardName::new(name), nodes, settings });
             }

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::parse::{Keys, Reader, Section};
+use super::parse::Keys;
 
 pub(super) const SHARD_KEYS: Keys = Keys::of_first_release(&["name", "nodes", "weight", "kind"]);
 
@@ -19,10 +19,4 @@ pub struct ShardSettings {
 impl ShardSettings {
     /// Those of the catalog's own group, which owns no slots.
     pub const CATALOG: Self = Self { weight: 0 };
-}
-
-impl Reader<'_> {
-    pub(super) fn settings(&mut self, section: &Section<'_>) -> Option<ShardSettings> {
-        Some(ShardSettings { weight: self.weight(section)? })
-    }
 }

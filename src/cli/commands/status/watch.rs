@@ -2,11 +2,12 @@
 //! change. With `--json`, it prints the whole status as one line per poll.
 
 use std::fmt::Write as _;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use crate::admin_client::operator::Operator;
 use crate::cli::args::StatusArgs;
+use crate::cli::process::terminal;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::status::gather::{Gathered, gather};
@@ -58,14 +59,12 @@ async fn watch(
 
 /// The lines to show for one poll.
 fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<String> {
-    let mut lines = Vec::new();
     if gathered.is_silent() {
-        lines.push(format!("no node answered: {}", gathered.first_problem().unwrap_or("there is none")));
-        return lines;
+        return vec![format!("no node answered: {}", gathered.first_problem().unwrap_or("there is none"))];
     } else if gathered.catalog.is_none() {
         return vec!["the nodes that answer belong to no cluster".to_owned()];
     }
-    let progress = &report.progress;
+    let (progress, mut lines) = (&report.progress, Vec::new());
     if let Some(summary) = progress.summary() {
         if with_bar {
             lines.push(bar(progress));
@@ -107,7 +106,7 @@ impl Screen {
             }
             return Ok(());
         }
-        let columns = crate::cli::process::terminal::size().map_or(COLUMNS_DEFAULT, |(_, columns)| columns).max(20);
+        let columns = terminal::size().map_or(COLUMNS_DEFAULT, |(_, columns)| columns).max(20);
         let mut out = String::new();
         if self.drawn_lines > 0 {
             // Move the cursor to the start of the previous frame, and clear everything below.
@@ -119,8 +118,6 @@ impl Screen {
             writeln!(out, "{shown}")?;
         }
         self.drawn_lines = lines.len();
-        let mut stdout = std::io::stdout();
-        stdout.write_all(out.as_bytes())?;
-        Ok(stdout.flush()?)
+        Ok(terminal::write(&out)?)
     }
 }

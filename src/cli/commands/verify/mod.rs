@@ -12,14 +12,15 @@ mod compare;
 mod report;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use crate::cli::args::VerifyArgs;
 use crate::cluster_view::config_file;
-use crate::net::{Clock, Entropy, Moment};
+use crate::net::{Clock, Entropy, Moment, concurrently};
 use crate::protocol::reports::verification::Verdict;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::ShardRecord;
@@ -68,19 +69,13 @@ fn subject(gathered: &Gathered, record: &ShardRecord) -> Subject {
 }
 
 async fn verify_all(asker: &Verifier, subjects: Vec<Subject>) -> Vec<ShardOutcome> {
-    let mut waiting = subjects.into_iter().enumerate();
-    let (mut tasks, mut outcomes) = (JoinSet::new(), Vec::new());
-    let mut start = |tasks: &mut JoinSet<(usize, ShardOutcome)>| {
-        if let Some((i, subject)) = waiting.next() {
-            let asker = asker.clone();
-            tasks.spawn(async move { (i, asker.verify(&subject).await) });
+    let permits = Arc::new(Semaphore::new(SHARDS_AT_ONCE));
+    let verify = |subject: Subject| {
+        let (asker, permits) = (asker.clone(), Arc::clone(&permits));
+        async move {
+            let _permit = permits.acquire().await;
+            asker.verify(&subject).await
         }
     };
-    (0..SHARDS_AT_ONCE).for_each(|_| start(&mut tasks));
-    while let Some(joined) = tasks.join_next().await {
-        outcomes.push(joined.expect("a comparison does not panic"));
-        start(&mut tasks);
-    }
-    outcomes.sort_by_key(|(i, _)| *i);
-    outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+    concurrently(subjects.into_iter().map(verify).collect()).await
 }

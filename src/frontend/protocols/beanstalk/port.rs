@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::frontend::locked;
 use crate::frontend::stats::server_stats::ServerStats;
 use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
 use crate::protocol::beanstalk::{DEFAULT_TUBE, JobVerb};
@@ -112,7 +113,7 @@ impl BeanstalkPort {
     }
 
     fn tubes(&self) -> MutexGuard<'_, BTreeMap<String, Arc<OpenTube>>> {
-        self.tubes.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.tubes)
     }
 
     pub(super) fn open(&self, name: &str, role: TubeRole) -> Arc<OpenTube> {

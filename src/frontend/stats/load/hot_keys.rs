@@ -10,10 +10,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::frontend::locked;
 use crate::protocol::reports::measures::{HotKey, KEY_CHARS_MAX, key_text};
 use crate::topology::{Database, Slot};
 
@@ -73,7 +74,8 @@ struct Followed {
 impl KeySamples {
     /// Counts the keys of a sample, each with whether it is written.
     pub fn count<'a>(&self, database: Database, keys: impl Iterator<Item = (&'a [u8], bool)>) {
-        let mut places = self.places();
+        // Other threads hold the lock only to swap the table.
+        let mut places = locked(&self.0);
         places.resize_with(SETS * WAYS, Place::default);
         for (key, is_written) in keys {
             let hash = xxh3_64_with_seed(key, database.byte().into());
@@ -90,11 +92,6 @@ impl KeySamples {
             *(if is_written { &mut place.writes } else { &mut place.reads }) += 1;
         }
     }
-
-    /// Other threads hold the lock only to swap the table.
-    fn places(&self) -> MutexGuard<'_, Vec<Place>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn least(set: &[Place]) -> usize {
@@ -108,7 +105,7 @@ impl HotKeys {
         self.spans_ms[0] = span_ms;
         self.followed.values_mut().for_each(Followed::begin_second);
         for samples in workers {
-            std::mem::swap(&mut *samples.places(), &mut self.spare);
+            std::mem::swap(&mut *locked(&samples.0), &mut self.spare);
             for place in self.spare.iter_mut().filter(|place| place.count > 0) {
                 take(&mut self.followed, place);
             }

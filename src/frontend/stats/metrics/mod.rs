@@ -4,9 +4,10 @@
 mod rows;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::frontend::locked;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::{NodeName, ShardName};
 
@@ -189,8 +190,7 @@ impl WorkerStats {
 
     /// A user's counters, which are created on first use.
     pub fn user(&self, name: &str) -> Arc<UserStats> {
-        let known =
-            self.users.lock().unwrap_or_else(PoisonError::into_inner).iter().find(|it| it.name == name).cloned();
+        let known = locked(&self.users).iter().find(|it| it.name == name).cloned();
         known.unwrap_or_else(|| add(&self.users, UserStats { name: name.to_owned(), requests: Counter::default() }))
     }
 
@@ -213,10 +213,10 @@ impl WorkerStats {
 
 fn add<T>(list: &Mutex<Vec<Arc<T>>>, item: T) -> Arc<T> {
     let item = Arc::new(item);
-    list.lock().unwrap_or_else(PoisonError::into_inner).push(item.clone());
+    locked(list).push(item.clone());
     item
 }
 
 fn read<T>(list: &Mutex<Vec<Arc<T>>>) -> Vec<Arc<T>> {
-    list.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    locked(list).clone()
 }

@@ -4,8 +4,8 @@
 //! reports another role, becomes unreachable, or is silent while another server claims leadership. So a restarted old leader with an
 //! outdated view cannot displace the new one.
 
-use crate::protocol::resp::reply_scan::{array_elements, bulk, integer};
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::reply_scan::{array, bulk, integer};
+use crate::topology::address::join_host_port;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerRole {
@@ -21,17 +21,13 @@ pub enum ServerRole {
 
 impl ServerRole {
     pub fn parse(reply: &[u8]) -> Option<Self> {
-        let mut spans = Vec::new();
-        array_elements(reply, &mut spans).ok()??;
-        let element = |at: usize| spans.get(at).map(|span: &Span| &reply[span.start as usize..span.end as usize]);
-        match bulk(element(0)?)? {
+        let fields = array(reply)?;
+        match bulk(fields.first()?)? {
             b"master" => {
-                let mut replicas = Vec::new();
-                integer(element(1)?)?;
-                array_elements(element(2)?, &mut replicas).ok()??;
-                Some(Self::Leader { replicas: replicas.len() })
+                integer(fields.get(1)?)?;
+                Some(Self::Leader { replicas: array(fields.get(2)?)?.len() })
             }
-            b"slave" | b"replica" => Some(Self::Replica { connected: bulk(element(3)?)? == b"connected" }),
+            b"slave" | b"replica" => Some(Self::Replica { connected: bulk(fields.get(3)?)? == b"connected" }),
             _ => None,
         }
     }
@@ -55,8 +51,7 @@ impl NamedServer {
         // During a failover, one reply may describe the new leader and the other the old one.
         let is_same = value("ip") == Some(host) && value("port") == Some(port);
         let run = value("runid").filter(|run| is_same && !run.is_empty());
-        let addr = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Some(Self { addr, run: run.map(str::to_owned) })
+        Some(Self { addr: join_host_port(host, port), run: run.map(str::to_owned) })
     }
 
     /// Whether this is the given server. The run ID identifies a server that is known under different addresses.
@@ -74,10 +69,7 @@ pub fn run_of_info(reply: &[u8]) -> Option<String> {
 
 /// The strings of an array, or `None` if it contains anything else.
 fn texts(reply: &[u8]) -> Option<Vec<&str>> {
-    let mut spans = Vec::new();
-    array_elements(reply, &mut spans).ok()??;
-    let text = |span: &Span| std::str::from_utf8(bulk(&reply[span.start as usize..span.end as usize])?).ok();
-    spans.iter().map(text).collect()
+    array(reply)?.into_iter().map(|text| std::str::from_utf8(bulk(text)?).ok()).collect()
 }
 
 /// What leader discovery knows about one server.

@@ -4,8 +4,7 @@
 //! An older instance has neither these commands nor such migrations. An instance that denies permission to list them is assumed to have
 //! some.
 
-use crate::protocol::resp::reply_scan::array_elements;
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::reply_scan::{array, elements};
 
 /// The terminal states of a migration. Any other state means that it is in progress.
 const ENDS: [&str; 5] = ["success", "completed", "failed", "cancelled", "canceled"];
@@ -26,17 +25,10 @@ pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
 
 /// Whether any migration in the list is in progress.
 fn is_any_in_progress(list: &[u8]) -> bool {
-    let moves = elements(list).unwrap_or_default();
-    moves.into_iter().filter_map(elements).any(|fields| {
+    elements(list).into_iter().filter_map(array).any(|fields| {
         let state = fields.chunks_exact(2).find(|pair| text(pair[0]) == Some("state"));
         state.is_none_or(|state| !text(state[1]).is_some_and(|state| ENDS.contains(&state)))
     })
-}
-
-fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
-    let mut spans = Vec::new();
-    array_elements(reply, &mut spans).ok()??;
-    Some(spans.iter().map(|span: &Span| &reply[span.start as usize..span.end as usize]).collect())
 }
 
 /// Decodes a RESP string that contains no line break.

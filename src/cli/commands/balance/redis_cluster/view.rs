@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::topology::address::join_host_port;
 use crate::topology::balance::{Candidate, LedShard, Situation, Unfit};
 
 /// A replica that lags by more than this is not caught up.
@@ -31,11 +32,7 @@ pub struct Instance {
 impl Instance {
     /// The `host:port` to connect to.
     pub fn addr(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        join_host_port(&self.host, self.port)
     }
 
     fn is(&self, flag: &str) -> bool {
