@@ -73,6 +73,8 @@ pub struct Client<B: Backend> {
     pub(super) dirty: bool,
     /// Whether backpressure has stopped reading from it.
     pub(super) stalled: bool,
+    /// Whether `CLIENT PAUSE` is the reason.
+    pub(super) is_paused: bool,
     pub(super) blocked: Option<RequestKey>,
     /// Whether it is to be closed when all is answered and sent.
     pub(super) closing: bool,
@@ -104,6 +106,7 @@ impl<B: Backend> Client<B> {
             transaction_bytes: 0,
             dirty: false,
             stalled: false,
+            is_paused: false,
             blocked: None,
             closing: false,
             progress: now,

@@ -169,6 +169,7 @@ impl<B: Backend> ClientTable<B> {
             let woken = self.resumable.pop()?;
             if self.find(woken).is_some_and(|client| std::mem::take(&mut client.stalled)) {
                 decrement(&stats.stalled);
+                self.end_pause(woken.id, stats);
                 return Some(woken.id);
             }
         }
@@ -182,6 +183,13 @@ impl<B: Backend> ClientTable<B> {
         if !client.backlog.is_empty() {
             self.postponed.push(client.reference(id));
         }
+    }
+
+    /// Postpones a client's request because of `CLIENT PAUSE`. Unlike other stalled clients, it counts as blocked, as in Redis.
+    #[cold]
+    pub(in crate::frontend) fn hold_for_pause(&mut self, id: ClientId, stats: &WorkerStats) -> Taken {
+        stats.paused.add(u64::from(!std::mem::replace(&mut self[id].is_paused, true)));
+        self.postpone(id)
     }
 
     /// Resumes a blocked client that has its answer, as after a stall: buffered input is parsed first, then its socket is read again.
@@ -200,6 +208,13 @@ impl<B: Backend> ClientTable<B> {
         }
         if std::mem::take(&mut client.stalled) {
             decrement(&stats.stalled);
+        }
+        self.end_pause(id, stats);
+    }
+
+    fn end_pause(&mut self, id: ClientId, stats: &WorkerStats) {
+        if std::mem::take(&mut self[id].is_paused) {
+            decrement(&stats.paused);
         }
     }
 }

@@ -61,7 +61,7 @@ impl<B: Backend> Frontend<B> {
             return taken;
         }
         if self.pause.holds_request(self.env.now, spec, || &self.clients[id].session) {
-            return self.clients.postpone(id);
+            return self.clients.hold_for_pause(id, &self.env.stats);
         }
         if B::ExternalServers::SUPPORT.is_some_and(|it| it.could_overtake(self, id, spec))
             && self.clients.must_drain(id)

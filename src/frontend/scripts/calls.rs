@@ -178,7 +178,7 @@ impl<B: Backend> Frontend<B> {
         callee: &Arc<Callee>,
     ) -> Taken {
         if self.pause.holds(self.env.now, || !head.read_only) {
-            return self.clients.postpone(id);
+            return self.clients.hold_for_pause(id, &self.env.stats);
         }
         if head.may_move && self.clients.must_drain(id) {
             return Taken::Later;

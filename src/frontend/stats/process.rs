@@ -141,7 +141,7 @@ impl Process {
             uptime: self.clock.now().since(self.started),
             clients: self.clients(),
             listeners: std::array::from_fn(|at| self.workers.iter().map(|w| w.listeners[at].get()).sum()),
-            clients_held: self.sum(|w| &w.stalled),
+            clients_held: self.sum(|w| &w.paused),
             clients_blocked: self.sum(|w| &w.clients_blocked),
             connections_received: totals.connections - base.connections,
             connections_rejected: totals.rejected - base.rejected,

@@ -60,7 +60,7 @@ pub struct ServerStats {
     pub clients_max: u64,
     /// The values of [`LISTENER_FIELDS`].
     pub listeners: [u64; LISTENER_FIELDS.len()],
-    /// Connections that are not being read, because of a pause or backpressure.
+    /// Connections that wait for the end of `CLIENT PAUSE`.
     pub clients_held: u64,
     /// Connections that wait for an answer to a blocking command.
     pub clients_blocked: u64,

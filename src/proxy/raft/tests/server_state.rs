@@ -95,6 +95,10 @@ fn clients_that_a_pause_holds_are_told() {
     w.engine.pause(w.now + Duration::from_secs(60), true);
     w.send(held, &["SET", "k", "v"]);
     w.tick(1000);
+    // This one only waits for its own read.
+    let reader = w.client();
+    w.send(reader, &["GET", "k"]);
+    w.send(reader, &["INFO", "clients"]);
     w.send(c, &["INFO", "clients"]);
     assert!(w.read(c).contains("\r\nblocked_clients:1\r\n"));
     w.engine.pause(w.now, false);
