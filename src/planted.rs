@@ -21,6 +21,30 @@ pub enum Bug {
     AcknowledgedBeforeSync,
     /// A snapshot is taken of a state whose backlog is not applied.
     SnapshotBesideBacklog,
+    /// An engine handles requests before the events that were posted earlier (C1).
+    RequestsBeforeEvents,
+    /// A catalog is announced a tick before the engines get it (C2).
+    CatalogAnnouncedFirst,
+    /// Ticks accumulate for an engine that is busy (C3).
+    TicksPileUp,
+    /// A sync also completes the batches that arrived while it ran (C4).
+    LateBatchCompleted,
+    /// A feed advances as if its replica had recorded what is wanted now (C5).
+    FeedAdvancedAsRecorded,
+    /// A link's frames are passed on before all engines have checked `Acknowledged` (C6).
+    AcknowledgedUnchecked,
+    /// An engine adds its memory to the node's total only after its turn (C7).
+    MemoryCountedLate,
+    /// An order to remove a replica removes whichever replica the shard has by then (C8).
+    LateOrderObeyed,
+    /// A client's later requests do not wait for its read on a fork.
+    ForkedReadOvertaken,
+    /// The refusal of a read on a fork leaves the requests that are parked behind it unanswered.
+    ParkedOutliveRefusal,
+    /// The keyspace can be changed while a write is on a fork.
+    ChangedBesideFork,
+    /// A fork replaces the state although a snapshot was installed meanwhile.
+    StaleForkAdopted,
     /// Term and vote are written only with the next entries.
     VoteNotSynced,
     /// A `SET` is acknowledged when it is proposed.
@@ -190,8 +214,20 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::LaneIgnored, "lane-ignored"),
     (Bug::SharesMoveAtOnce, "shares-move-at-once"),
     (Bug::OrphanCoversUpdate, "orphan-covers-update"),
+    (Bug::RequestsBeforeEvents, "requests-before-events"),
+    (Bug::CatalogAnnouncedFirst, "catalog-announced-first"),
+    (Bug::TicksPileUp, "ticks-pile-up"),
+    (Bug::LateBatchCompleted, "late-batch-completed"),
+    (Bug::FeedAdvancedAsRecorded, "feed-advanced-as-recorded"),
+    (Bug::AcknowledgedUnchecked, "acknowledged-unchecked"),
+    (Bug::MemoryCountedLate, "memory-counted-late"),
+    (Bug::LateOrderObeyed, "late-order-obeyed"),
     (Bug::AcknowledgedBeforeSync, "acknowledged-before-sync"),
     (Bug::SnapshotBesideBacklog, "snapshot-beside-backlog"),
+    (Bug::ForkedReadOvertaken, "forked-read-overtaken"),
+    (Bug::ParkedOutliveRefusal, "parked-outlive-refusal"),
+    (Bug::ChangedBesideFork, "changed-beside-fork"),
+    (Bug::StaleForkAdopted, "stale-fork-adopted"),
     (Bug::VoteNotSynced, "vote-not-synced"),
     (Bug::AnsweredBeforeMajority, "answered-before-majority"),
     (Bug::StrongReadUnasked, "strong-read-unasked"),

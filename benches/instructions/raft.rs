@@ -138,6 +138,7 @@ fn status(catalog: &Catalog, node: NodeIndex) -> NodeStatus {
         fresh: true,
         orphan: false,
         leases: false,
+        delayed: false,
         term: Term(1),
         leader: Some(shard.replicas[at].id),
         applied: APPLIED,

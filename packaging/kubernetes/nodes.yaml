@@ -84,6 +84,7 @@ spec:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2
             successThreshold: 16
+          # The node starts a thread for each CPU of its machine. A CPU limit or PONTOON_THREADS lowers that.
           resources:
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}

@@ -122,6 +122,22 @@ groups:
           summary: "1% of requests take {{ $value | humanizeDuration }} or longer"
           page: docs/alerts/slow-answers.md
 
+      - alert: cpu-limit
+        expr: pontoon_node_cpu_limited == 1
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Shard {{ $labels.shard }} is limited by one CPU on {{ $labels.instance }}, while others are idle"
+          page: docs/alerts/cpu-limit.md
+
+      - alert: shard-stalls
+        expr: pontoon_node_stalled_milliseconds > 1000
+        for: 1m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Shard {{ $labels.shard }} is not responding on {{ $labels.instance }}"
+          page: docs/alerts/shard-stalls.md
+
       # A sync that hangs is not counted until it ends.
       - alert: slow-disk
         expr: |

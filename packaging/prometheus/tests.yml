@@ -210,6 +210,21 @@ tests:
         exp_samples:
           - { labels: '{alertname="slow-answers", cluster="x"}', value: 1 }
 
+  - name: a shard is limited by one CPU or stalls, but not briefly
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_cpu_limited{cluster="x", instance="n1", shard="a"}', values: 0 1x12 0x6 }
+      - { series: 'pontoon_node_cpu_limited{cluster="x", instance="n1", shard="b"}', values: 0 1x4 0x14 }
+      - { series: 'pontoon_node_stalled_milliseconds{cluster="x", instance="n1", shard="a"}', values: 0 3000 0x18 }
+      - { series: 'pontoon_node_stalled_milliseconds{cluster="x", instance="n1", shard="b"}', values: 0 3000+30000x4 0x14 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 8m }
+      - expr: *ever
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="cpu-limit", cluster="x", instance="n1", shard="a"}', value: 1 }
+          - { labels: '{alertname="shard-stalls", cluster="x", instance="n1", shard="b"}', value: 1 }
+
   - name: a disk is slow or hangs, but not for one sync
     interval: 30s
     input_series:

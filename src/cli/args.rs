@@ -18,6 +18,7 @@ use super::flags::clients::ClientFlags;
 use super::flags::keys::KeyFlags;
 use super::flags::node_admin::AdminAddress;
 use super::flags::output::OutputFlag;
+use super::flags::threads::ThreadsFlag;
 use crate::import::args::ImportArgs;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::ReadLevel;
@@ -193,6 +194,11 @@ pub struct DevArgs {
     #[arg(long, env = "PONTOON_MAX_MEMORY_POLICY", value_name = "POLICY")]
     pub max_memory_policy: Option<EvictionPolicy>,
     #[command(flatten)]
+    pub threads: ThreadsFlag,
+    /// Number of proxy threads that serve clients [default: the number of CPUs, divided by one more than the number of nodes]
+    #[arg(long, env = "PONTOON_WORKERS", value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub workers: Option<u16>,
+    #[command(flatten)]
     pub moves: MoveArgs,
 }
 
@@ -213,6 +219,8 @@ pub struct NodeArgs {
     /// Address to serve metrics and health checks on; a port like +2000 is an offset from the node's own port
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = AdminAddress::parse)]
     pub admin_listen: Option<AdminAddress>,
+    #[command(flatten)]
+    pub threads: ThreadsFlag,
     #[command(flatten)]
     pub keys: KeyFlags,
     /// Replace this node's permanently lost disk with an empty data directory, even if a shard has no leader without it. Data that only

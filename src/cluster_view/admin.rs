@@ -1,5 +1,6 @@
 //! The monitoring endpoints: `/metrics`, `/healthz` and `/readyz`.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,12 +28,22 @@ impl LostLines {
 /// The name and help text of the metric for dropped log lines.
 pub const LOST_LINES: (&str, &str) = ("log_lines_lost", "Log lines that could not be written");
 
+pub type Refreshing<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+
 /// The data behind a process's monitoring endpoints.
 pub trait MetricsSource: Send + Sync + 'static {
     /// All metrics, as Prometheus text.
     fn metrics(&self) -> String;
     /// Why the process cannot serve now, or `None` if it is ready.
     fn not_ready(&self) -> Option<String>;
+    /// Runs before [`Self::metrics`], for a process that collects them on demand.
+    fn refresh_metrics(&self) -> Refreshing<'_> {
+        Box::pin(async {})
+    }
+    /// Likewise before [`Self::not_ready`].
+    fn refresh_readiness(&self) -> Refreshing<'_> {
+        Box::pin(async {})
+    }
 }
 
 const LIMITS: HttpLimits = HttpLimits { connections_max: 32, exchange_max: Duration::from_secs(5) };
@@ -40,12 +51,14 @@ const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-
 
 /// Serves the endpoints until the future is dropped.
 pub async fn serve(listener: TcpListener, process: Arc<dyn MetricsSource>) {
-    let answer =
-        move |request: hyper::Request<_>| std::future::ready(answer(request.method(), request.uri().path(), &*process));
+    let answer = move |request: hyper::Request<_>| {
+        let (head, process) = (request.into_parts().0, Arc::clone(&process));
+        async move { answer(&head.method, head.uri.path(), &*process).await }
+    };
     http::serve(listener, LIMITS, answer).await;
 }
 
-fn answer(method: &Method, path: &str, process: &dyn MetricsSource) -> HttpAnswer {
+async fn answer(method: &Method, path: &str, process: &dyn MetricsSource) -> HttpAnswer {
     let plain = |status, text: &str| http::answer(status, "text/plain", format!("{text}\n"));
     // HAProxy checks with OPTIONS by default, so that method gets the same status as GET.
     match path.trim_end_matches('/') {
@@ -54,12 +67,18 @@ fn answer(method: &Method, path: &str, process: &dyn MetricsSource) -> HttpAnswe
             refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
             refusal
         }
-        "/metrics" => http::answer(StatusCode::OK, METRICS, process.metrics()),
+        "/metrics" => {
+            process.refresh_metrics().await;
+            http::answer(StatusCode::OK, METRICS, process.metrics())
+        }
         "/healthz" => plain(StatusCode::OK, "alive"),
-        "/readyz" => match process.not_ready() {
-            None => plain(StatusCode::OK, "ready"),
-            Some(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, &reason),
-        },
+        "/readyz" => {
+            process.refresh_readiness().await;
+            match process.not_ready() {
+                None => plain(StatusCode::OK, "ready"),
+                Some(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, &reason),
+            }
+        }
         _ => plain(StatusCode::NOT_FOUND, "try /metrics, /healthz or /readyz"),
     }
 }

@@ -236,6 +236,10 @@ impl Storage for LogWindow {
         if index < self.start.index.0 {
             return self.spool.term(LogIndex(index)).map(|term| term.0).ok_or(Error::Store(StorageError::Compacted));
         }
+        // The usual question, answered without a cache miss.
+        if index == self.applied.index.0 {
+            return Ok(self.applied.term.0);
+        }
         let entry = self.entries.get((index - self.start.index.0 - 1) as usize);
         entry.map(|e| e.term).ok_or(Error::Store(StorageError::Unavailable))
     }

@@ -43,6 +43,12 @@ use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 /// A message between replicas of a group. Opaque except for [`snapshot_point`], and encoded by [`encode_message`].
 pub type Message = raft::eraftpb::Message;
 
+/// Whether a message only serves to confirm the leadership, so that [`Group::take_heartbeats`] usually has the whole reaction to it.
+pub fn confirms_leadership(message: &Message) -> bool {
+    use raft::eraftpb::MessageType::{MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndex};
+    matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse | MsgReadIndex)
+}
+
 /// The index of the snapshot that every group starts from.
 pub const BIRTH_INDEX: LogIndex = LogIndex(5);
 /// The term of that snapshot.

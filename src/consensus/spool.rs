@@ -101,6 +101,11 @@ impl LogSpool {
         self.blocks.is_empty()
     }
 
+    /// Whether it has neither blocks nor file operations to hand out.
+    pub(super) fn is_idle(&self) -> bool {
+        self.blocks.is_empty() && self.tasks.is_empty()
+    }
+
     pub(super) const fn usage(&self) -> SpoolUsage {
         self.usage
     }

@@ -4,7 +4,8 @@
 //! [`Keyspace::apply`] is deterministic: it takes one log entry at a time and reads only that entry and the state
 //! (docs/internals/consistency.md: pure apply, R6). So all replicas, including one that started from a snapshot, are byte-for-byte equal,
 //! which [`Keyspace::digest`] verifies. [`Keyspace::read`] serves read-only commands. [`Keyspace::freeze`] takes a cheap copy-on-write
-//! copy, which another thread serializes into a snapshot while apply continues.
+//! copy, which another thread serializes into a snapshot while apply continues. [`Keyspace::fork`] takes one that executes
+//! a slow command there.
 //!
 //! The clock is log time, plus an offset for a slot that came from a shard with a different log time (`slot_time`). A key is logically
 //! absent once that clock reaches its expiry. It is physically removed by the next write to it or by [`Entry::Sweep`]. If a reader's clock
@@ -26,6 +27,7 @@ mod commands;
 mod error;
 mod eviction;
 mod fields;
+mod fork;
 mod migration;
 mod random;
 pub mod rdb;
@@ -52,6 +54,7 @@ pub use commands::hyperloglog::test_hyperloglog;
 pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueAttention, QueueStep};
 pub use error::{EntryError, SnapshotError};
 pub use eviction::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
+pub use fork::{SLOW_STEPS, SlowLimit};
 pub use migration::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
 };
@@ -68,7 +71,10 @@ pub use store::limits::ValueLimits;
 pub use store::slot_set::SlotSet;
 pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
-pub use txn::{AttemptPart, AwaitedKeys, Execution, ExecutionStart, LockLedger, Prepared, ScratchKeyspace, SlotLock};
+pub use txn::{
+    AttemptPart, AwaitedKeys, Execution, ExecutionStart, ForkedPrepare, ForkedRun, LockLedger, Prepared,
+    ScratchKeyspace, SlotLock,
+};
 pub use value::ValueType;
 
 use apply::context::Apply;

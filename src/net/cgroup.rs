@@ -1,4 +1,4 @@
-//! The memory limits that Linux control groups (v1 and v2) impose on this process. Other systems lack these files, so no limit is found.
+//! The memory and CPU limits that Linux control groups (v1 and v2) impose on this process. Other systems lack these files, so no limit is found.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,6 +18,22 @@ pub struct LimitedGroup {
     pub limit_bytes: u64,
 }
 
+/// The CPU quota of a cgroup that contains this process.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuQuota {
+    pub cpus: f64,
+    /// The CPU time of all its processes so far, if it is reported.
+    pub used_seconds: Option<f64>,
+}
+
+/// The time of the CPUs that the process may run on, in the kernel's ticks since boot.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CpuTicks {
+    pub cpus: usize,
+    pub idle: u64,
+    pub all: u64,
+}
+
 /// Access to `/proc` and the cgroup file systems.
 #[derive(Clone, Debug)]
 pub struct Cgroups {
@@ -31,7 +47,7 @@ impl Cgroups {
 
     /// The process's cgroup and its visible ancestors, as far as they have a limit.
     pub fn limited(&self) -> Vec<LimitedGroup> {
-        let Some((mount, own)) = self.own_group() else { return Vec::new() };
+        let Some((mount, own)) = self.own_group("memory") else { return Vec::new() };
         let limited = |dir: &Path| {
             let of_files = LIMIT_FILES.iter().filter_map(|name| read(&dir.join(name)).trim().parse::<u64>().ok());
             // Version 1 also reports the limits of ancestors that a container cannot see.
@@ -43,18 +59,58 @@ impl Cgroups {
         own.ancestors().take_while(|dir| dir.starts_with(&mount)).filter_map(limited).collect()
     }
 
-    /// The mount point of the hierarchy that has the memory controller, and the process's directory in it.
-    fn own_group(&self) -> Option<(PathBuf, PathBuf)> {
-        let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+    /// The quotas of the process's cgroup and of its visible ancestors.
+    pub fn cpu_quotas(&self) -> Vec<CpuQuota> {
+        let Some((mount, own)) = self.own_group("cpu") else { return Vec::new() };
+        let quota = |dir: &Path| {
+            // Each version has only its own files. "No limit" is `max` or `-1`.
+            let limit = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|name| read(&dir.join(name))).concat();
+            let mut numbers = limit.split_whitespace().map(|word| word.parse::<u64>().ok());
+            let cpus = numbers.next()?? as f64 / numbers.next()??.max(1) as f64;
+            let stat = read(&dir.join("cpu.stat"));
+            let micros = stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse::<f64>().ok());
+            let nanos = || read(&dir.join("cpuacct.usage")).trim().parse::<f64>().ok();
+            Some(CpuQuota { cpus, used_seconds: micros.map(|it| it / 1e6).or_else(|| Some(nanos()? / 1e9)) })
+        };
+        own.ancestors().take_while(|dir| dir.starts_with(&mount)).filter_map(quota).collect()
+    }
+
+    /// Counts only the CPUs that the process's affinity and cpuset allow.
+    pub fn cpu_ticks(&self) -> Option<CpuTicks> {
+        let status = read(&self.root.join("proc/self/status"));
+        let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?.trim();
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            Some(first.parse::<usize>().ok()?..=last.parse().ok()?)
+        };
+        let allowed: Vec<_> = allowed.split(',').filter_map(range).collect();
+        let mut ticks = CpuTicks::default();
+        for line in read(&self.root.join("proc/stat")).lines() {
+            let Some((cpu, times)) = line.strip_prefix("cpu").and_then(|rest| rest.split_once(' ')) else { continue };
+            if cpu.parse::<usize>().is_ok_and(|cpu| allowed.iter().any(|range| range.contains(&cpu))) {
+                // The fourth and fifth are `idle` and `iowait`. Those after the eighth are parts of others.
+                let times = times.split_whitespace().take(8).filter_map(|time| time.parse::<u64>().ok());
+                ticks.cpus += 1;
+                ticks.idle += times.clone().skip(3).take(2).sum::<u64>();
+                ticks.all += times.sum::<u64>();
+            }
+        }
+        (ticks.cpus > 0).then_some(ticks)
+    }
+
+    /// The mount point of the hierarchy that has a controller, and the process's directory in it.
+    fn own_group(&self, controller: &str) -> Option<(PathBuf, PathBuf)> {
+        let has_controller = |list: &str| list.split(',').any(|name| name == controller);
         let groups = read(&self.root.join("proc/self/cgroup"));
         let groups = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-        let v1 = groups().find(|(controllers, _)| has_memory(controllers));
+        let v1 = groups().find(|(controllers, _)| has_controller(controllers));
         let (_, path) = v1.or_else(|| groups().find(|(controllers, _)| controllers.is_empty()))?;
         read(&self.root.join("proc/self/mountinfo")).lines().rev().find_map(|line| {
             let (mount, system) = line.split_once(" - ")?;
             let (mut mount, mut system) = (mount.split(' ').skip(3).map(unescaped), system.split(' '));
             let (top, point, kind) = (mount.next()?, mount.next()?, system.next()?);
-            let fits = if v1.is_some() { kind == "cgroup" && has_memory(system.nth(1)?) } else { kind == "cgroup2" };
+            let fits =
+                if v1.is_some() { kind == "cgroup" && has_controller(system.nth(1)?) } else { kind == "cgroup2" };
             // A container may have only its own part of the hierarchy mounted.
             let below = Path::new(path).strip_prefix(top).ok().filter(|below| fits && !below.starts_with(".."))?;
             let point = self.root.join(point.trim_start_matches('/'));

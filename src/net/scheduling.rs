@@ -7,6 +7,24 @@ use std::time::Duration;
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
 
+/// The number of CPUs.
+#[derive(Clone, Copy, Debug)]
+pub struct Cpus {
+    /// What the process's affinity and cgroup quota allow.
+    pub available: usize,
+    /// All that are online.
+    pub machine: usize,
+}
+
+impl Cpus {
+    pub fn detect() -> Self {
+        let available = std::thread::available_parallelism().map_or(1, usize::from);
+        // SAFETY: the call takes only an integer.
+        let online = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
+        Self { available, machine: usize::try_from(online).unwrap_or(0).max(available) }
+    }
+}
+
 /// Lowers the calling thread's priority. On systems other than Linux that would affect the whole process, so background work there gets
 /// the same CPU share as requests.
 pub fn yield_to_others() {

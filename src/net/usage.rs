@@ -26,6 +26,14 @@ pub fn processor_seconds() -> (f64, f64) {
     (seconds(usage().ru_utime), seconds(usage().ru_stime))
 }
 
+/// The CPU time of the calling thread, or zero if the kernel does not report it.
+pub fn thread_time() -> std::time::Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call writes one `timespec` to the given memory.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 fn usage() -> libc::rusage {
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
     // SAFETY: `getrusage` writes one `rusage` to the given memory, and all zeroes is a valid value.

@@ -1,6 +1,7 @@
-//! Routing of replies: the engine addresses a request by its ticket, and the I/O shell maps tickets to sockets.
+//! Routing of replies: the engine addresses a request by its ticket, and its worker maps tickets to connections.
 
-use super::pubsub::Hub;
+use super::pubsub::LogProgress;
+use crate::keyspace::Recording;
 use crate::net::Moment;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::pubsub::FeedPosition;
@@ -9,9 +10,9 @@ use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 /// The return address of one request on one connection. Opaque to the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
-    /// The connection's index in the shell's table.
+    /// The connection's index in the worker's table.
     pub connection: u32,
-    /// Distinguishes the connections that have used this index. Replies to an earlier one are dropped.
+    /// The connection's ID, which is unique on the node. Replies to an earlier connection with this index are dropped.
     pub connection_generation: u32,
     /// The id of the request on its connection.
     pub id: u64,
@@ -59,10 +60,12 @@ pub trait Answers {
     fn takes_read(&mut self, _ticket: Ticket) -> bool {
         true
     }
-    /// The pub/sub hub, if there is one.
-    fn hub(&mut self) -> Option<&mut Hub> {
+    /// Called with a replica's position before it applies entries. Returns which notifications it must record, if there is a pub/sub hub.
+    fn resume_feed(&mut self, _progress: LogProgress) -> Option<Recording> {
         None
     }
+    /// Called after it has applied them and published their notifications, with what it recorded.
+    fn advance_feed(&mut self, _progress: LogProgress, _recorded: Recording) {}
     /// Publishes the pub/sub notifications that a log entry produced.
     fn tell(&mut self, _shard: ShardId, _position: FeedPosition, _batch: &[u8], _now: Moment) {}
     /// Marks the next reply as that of a script that read no key.

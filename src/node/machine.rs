@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cluster_view::AUDIT;
-use crate::keyspace::{Applied, Entry, Frozen, Keyspace, Loader, Read, ReadAt, Usage, level_of};
+use crate::keyspace::{Applied, Entry, Frozen, Keyspace, Loader, Read, ReadAt, SlowLimit, Usage, level_of};
 use crate::protocol::internal::control::{ControlReply, DatabaseReport};
 use crate::protocol::internal::coverage::SlotRuns;
 use crate::protocol::internal::frame::RefusalReason;
@@ -42,6 +42,8 @@ pub enum EntryOutcome {
     Nothing,
     /// The current state is to be compared with that of the other replicas.
     Mark(MarkId),
+    /// Nothing was changed: the entry is to be applied on a fork.
+    Slow,
 }
 
 /// An unreadable snapshot or entry. The replica must stop.
@@ -61,11 +63,37 @@ impl Machine {
     /// # Errors
     /// The entry cannot be decoded. Nothing was changed.
     pub fn apply(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<EntryOutcome, MachineError> {
+        self.apply_unless(data, |_, _| false, out)
+    }
+
+    /// Like [`Self::apply`], but returns [`EntryOutcome::Slow`] for an entry that reaches the limit.
+    ///
+    /// # Errors
+    /// The entry cannot be decoded. Nothing was changed.
+    pub fn apply_unless_slow(
+        &mut self,
+        data: &[u8],
+        limit: &SlowLimit,
+        out: &mut Vec<u8>,
+    ) -> Result<EntryOutcome, MachineError> {
+        self.apply_unless(data, |keyspace, entry| keyspace.is_slow(entry, limit), out)
+    }
+
+    #[inline]
+    fn apply_unless(
+        &mut self,
+        data: &[u8],
+        is_slow: impl FnOnce(&Keyspace, &Entry<'_>) -> bool,
+        out: &mut Vec<u8>,
+    ) -> Result<EntryOutcome, MachineError> {
         let unreadable = |e: &dyn std::fmt::Display| MachineError::Entry(e.to_string());
         match self {
             Self::Empty => Err(MachineError::Entry("there is no state to apply it to".to_owned())),
             Self::Data(keyspace) => {
                 let entry = Entry::decode(data).map_err(|e| unreadable(&e))?;
+                if is_slow(keyspace, &entry) {
+                    return Ok(EntryOutcome::Slow);
+                }
                 keyspace.rise(level_of(data[0]).map_err(|e| unreadable(&e))?);
                 let is_step = matches!(entry, Entry::Move { .. });
                 match keyspace.apply(&entry, out).map_err(|e| unreadable(&e))? {

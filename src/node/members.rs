@@ -3,7 +3,7 @@
 //!
 //! `consensus::next_step` chooses the step. This module decides whether the local copy of the catalog is recent enough to act on.
 
-use crate::consensus::{Group, LagStage, MemberChange, MembershipStep, Standstill};
+use crate::consensus::{Group, LagStage, MemberChange, Members, MembershipStep, Standstill};
 use crate::topology::{Catalog, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
 
 /// Takes the next step towards the catalog's membership, if this replica leads and no change is in progress.
@@ -13,6 +13,9 @@ pub fn reconcile((shard, id): (ShardId, ReplicaId), group: &mut Group, catalog: 
     }
     let Some(record) = catalog.shard(shard) else { return };
     group.settle_members();
+    if record.leaving.is_empty() && record.replica(id).is_some() && has_exactly(group.members(), &record.replicas) {
+        return;
+    }
     let wanted: Vec<_> = record.replicas.iter().map(|replica| replica.id).collect();
     let step = group.next_step(&wanted);
     // Regardless of the catalog, leave joint consensus, and transfer leadership away from a leader that is not a voter.
@@ -41,6 +44,11 @@ pub fn reconcile((shard, id): (ShardId, ReplicaId), group: &mut Group, catalog: 
             Err(error) => tracing::debug!(shard = %record.name, "members: {change}: {error}"),
         },
     }
+}
+
+/// Whether these replicas are the voters, and there are no other members.
+fn has_exactly(members: &Members, replicas: &[ReplicaRecord]) -> bool {
+    members.all().count() == replicas.len() && replicas.iter().all(|replica| members.voters.contains(&replica.id))
 }
 
 /// Compares revisions. Earlier releases recorded none with a change, so a member that `catalog` does not know counts too.

@@ -1,4 +1,4 @@
-//! File I/O for spools (`consensus/spool.rs`), which runs off the node's thread.
+//! File I/O for spools (`consensus/spool.rs`), which runs on blocking threads.
 //!
 //! A block is a sequence of entries, each `u64 term | u32 kind | u32 length | data`. Its file name has the shard, the replica and the
 //! first index. Only the process that wrote a block reads it, so the format may change in any release.

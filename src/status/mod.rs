@@ -5,6 +5,7 @@
 pub mod backup;
 pub mod balance;
 pub mod cluster_files;
+mod cpu;
 pub mod databases;
 pub mod gather;
 pub mod locks;

@@ -19,6 +19,7 @@ use std::time::Duration;
 use std::{fmt, io, thread};
 
 use super::error::StorageError;
+use super::parallel;
 #[cfg(not(target_os = "linux"))]
 use elsewhere as calls;
 #[cfg(target_os = "linux")]
@@ -77,6 +78,9 @@ pub trait VolumeFile: Send + Sync {
 pub const FREED_BYTES: u64 = 1 << 20;
 /// The pause between two such pieces, in which others can use the disk.
 const FREEING_PAUSE: Duration = Duration::from_millis(2);
+
+/// The part of a whole file that one thread reads at a time.
+const READ_PART_BYTES: usize = 4 << 20;
 
 /// The block size for direct I/O. No disk in use has larger sectors.
 pub const BLOCK_BYTES: usize = 4096;
@@ -299,16 +303,19 @@ impl DiskFile {
     }
 
     pub fn read_all(&self) -> Result<Vec<u8>, StorageError> {
-        self.read_all_over(Vec::new())
+        self.read_all_over(Vec::new(), 1)
     }
 
     /// Reads the whole content into a reused buffer, because allocating memory takes longer than filling it.
-    pub fn read_all_over(&self, mut content: Vec<u8>) -> Result<Vec<u8>, StorageError> {
+    pub fn read_all_over(&self, mut content: Vec<u8>, threads: usize) -> Result<Vec<u8>, StorageError> {
         let len = usize::try_from(self.len()?).unwrap_or(usize::MAX);
         if content.len() != len {
             content = vec![0; len];
         }
-        self.read_at(0, &mut content)?;
+        let read = |(number, part): (usize, &mut [u8])| self.read_at((number * READ_PART_BYTES) as u64, part);
+        parallel::map(threads, content.chunks_mut(READ_PART_BYTES).enumerate(), read)
+            .into_iter()
+            .collect::<Result<(), _>>()?;
         Ok(content)
     }
 

@@ -7,18 +7,20 @@
 //! - [`spool`]: log entries for followers that are far behind, never synced;
 //! - [`identity`]: the data directory, its owner, and the facts that must be known first;
 //! - [`document`]: small JSON documents, replaced atomically;
+//! - [`parallel`]: spreads the reading at startup over threads;
 //! - [`reserve`]: space for writes that must succeed on a full disk;
 //! - [`whole_file`]: an operator's file, written atomically; [`replacement`] edits one, [`small_file`] reads one, and
 //!   [`text_file`] decodes passwords and keys.
 //!
 //! Invariants: nothing is reported as durable before its sync has returned. A failed write or sync of the log is fatal.
-//! Corruption is reported, never repaired by guessing. Out of scope: caches, threads, compression, encryption.
+//! Corruption is reported, never repaired by guessing. Out of scope: caches, background threads, compression, encryption.
 
 pub mod disk;
 pub mod document;
 pub mod error;
 pub mod identity;
 pub mod log;
+pub mod parallel;
 pub mod replacement;
 pub mod reserve;
 pub mod simulated;

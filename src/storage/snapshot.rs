@@ -9,7 +9,7 @@
 //!
 //! Out of scope: the meaning of pieces, compression, partial reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -304,6 +304,18 @@ fn parse_name(name: &str) -> Option<(u64, u64)> {
 pub fn groups(disk: &Disk, dir: &Path) -> Result<BTreeSet<u64>, StorageError> {
     let names = disk.list_dir(dir)?.unwrap_or_default();
     Ok(names.iter().filter_map(|name| parse_name(name)).map(|(group, _)| group).collect())
+}
+
+/// The length of each group's newest snapshot.
+pub fn sizes(disk: &Disk, dir: &Path) -> Result<BTreeMap<u64, u64>, StorageError> {
+    let names = disk.list_dir(dir)?.unwrap_or_default();
+    let mut sizes = BTreeMap::new();
+    for (group, index) in names.iter().filter_map(|name| parse_name(name)).collect::<BTreeSet<_>>() {
+        if let Some(file) = disk.open(&dir.join(name_of(group, index)))? {
+            sizes.insert(group, file.len()?);
+        }
+    }
+    Ok(sizes)
 }
 
 /// The indexes of a group's snapshots, in ascending order.

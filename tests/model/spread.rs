@@ -20,20 +20,22 @@ use pontoon::frontend::stats::process::Process;
 use pontoon::frontend::{Action, ServerState, ServerStats, Settings, Shared};
 use pontoon::keyspace::Keyspace;
 use pontoon::net::{Clock, Moment};
-use pontoon::node::engine::{Engine, EngineOptions};
+use pontoon::node::engine::EngineOptions;
 use pontoon::node::machine::Machine;
 use pontoon::node::replica::Replica;
-use pontoon::node::server::connections::{Connections, Dialect};
+use pontoon::node::server::connections::Connections;
 use pontoon::node::server::proxy_link;
-use pontoon::protocol::internal::control::{Hello, PeerRole, Welcome};
+use pontoon::node::supervisor::Supervisor;
+use pontoon::node::workers::{Dialect, GroupCommit, LinkState, Outlet, Router, Worker};
+use pontoon::protocol::internal::control::Welcome;
 use pontoon::protocol::internal::frame::{
     Assembler, Heartbeat, Kind, PREAMBLE, put_message, split_frame, split_numbered,
 };
 use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::raft::RaftFrontend as Proxy;
 use pontoon::topology::{
-    Catalog, ClusterId, Incarnation, LogTime, NodeName, Release, ReplicaId, Revision, SessionId, ShardId, ShardsConfig,
-    SlotRange,
+    Catalog, ClusterId, Incarnation, Level, LogTime, NodeName, Release, ReplicaId, Revision, SessionId, ShardId,
+    ShardsConfig, SlotRange,
 };
 
 const NODES: usize = 30;
@@ -87,10 +89,46 @@ impl Traffic {
 }
 
 struct Node {
-    engine: Engine,
-    connections: Connections<usize>,
+    supervisor: Supervisor,
+    worker: Worker,
+    commit: GroupCommit,
+    /// The links to other nodes. One router takes what all of them send, since their frames arrive whole.
+    links: Vec<(usize, Arc<Outlet>)>,
+    router: Router,
+    connections: Connections,
     /// Of the proxies, and of the nodes that ask for catalogs.
-    keys: Vec<usize>,
+    outlets: Vec<Arc<Outlet>>,
+}
+
+impl Node {
+    /// Runs the engines and the log until they have nothing to do.
+    fn run(&mut self, now: Moment, wall: LogTime) {
+        self.supervisor.run_catalog(|| (now, wall)).for_each(drop);
+        while self.supervisor.engines().inbox(self.worker.index()).has_mail() {
+            self.worker.turn(|| (now, wall));
+            self.worker.take_jobs().for_each(drop);
+            if let Some(merged) = self.commit.next_batch() {
+                self.commit.written(merged.batch, Vec::new());
+            }
+        }
+        self.supervisor.receive();
+        while self.supervisor.next_duty(now, wall).is_some() {}
+    }
+
+    /// Answers a heartbeat on one of its connections.
+    fn take_heartbeat(&mut self, outlet: usize, heartbeat: Heartbeat, now: Moment) {
+        proxy_link::take_heartbeat(&self.supervisor, &mut self.connections, self.outlets[outlet].id, heartbeat, now);
+    }
+}
+
+fn take_output(outlet: &Outlet) -> Vec<u8> {
+    let (mut all, mut buffer, mut has_more) = (Vec::new(), Vec::new(), true);
+    while has_more {
+        has_more = outlet.take(&mut buffer);
+        all.append(&mut buffer);
+    }
+    outlet.sent(all.len());
+    all
 }
 
 struct World {
@@ -122,7 +160,7 @@ impl World {
         self.now_ms += STEP_MS;
         let (now, wall) = self.now();
         self.nodes_act(now, wall);
-        self.nodes_ask(now, wall);
+        self.nodes_ask(now);
         self.proxies_act(now, wall);
     }
 
@@ -130,55 +168,41 @@ impl World {
         let mut carried = Vec::new();
         for (from, node) in self.nodes.iter_mut().enumerate() {
             if (self.now_ms + from as u64 * STEP_MS).is_multiple_of(25) {
-                node.engine.tick(now, wall, &mut node.connections);
+                node.supervisor.tick(1, false, now, wall);
             }
-            node.engine.turn(now, wall, &mut node.connections);
-            while let Some(batch) = node.engine.take_batch() {
-                node.engine.batch_written(batch);
-                node.engine.turn(now, wall, &mut node.connections);
-            }
-            node.engine.take_actions();
-            for (to, outbox) in node.engine.peers_mut() {
-                let to: usize = to.as_str()[1..].parse().unwrap();
-                carried.push((to, std::mem::take(&mut outbox.frames)));
-            }
+            node.run(now, wall);
+            carried.extend(node.links.iter().map(|(to, link)| (*to, take_output(link))));
         }
         for (to, frames) in carried {
-            let (mut assembler, mut rest) = (Assembler::new(64 << 20), frames.as_slice());
+            let mut rest = frames.as_slice();
             while let Some(frame) = split_frame(rest).unwrap() {
                 self.traffic.note("nodes to nodes", frame.kind, frame.consumed);
                 rest = &rest[frame.consumed..];
-                let Some(message) = assembler.push(frame).unwrap() else { continue };
-                match message.kind {
-                    Kind::Raft => self.nodes[to].engine.peer_message(message.payload),
-                    Kind::Clock => self.nodes[to].engine.peer_clock(message.payload, now, wall),
-                    _ => {}
-                }
             }
+            assert_eq!(self.nodes[to].router.route(&frames, now, wall).unwrap().consumed, frames.len());
         }
     }
 
     /// Nodes that are no members of the catalog ask one that is.
-    fn nodes_ask(&mut self, now: Moment, wall: LogTime) {
+    fn nodes_ask(&mut self, now: Moment) {
         for node in 3..NODES {
             if !(self.now_ms + node as u64 * 35).is_multiple_of(250) {
                 continue;
             }
             let mut asked = Vec::new();
-            let heartbeat = Heartbeat { sequence: 1, revision: self.nodes[node].engine.revision(), known: 0 };
+            let heartbeat = Heartbeat { sequence: 1, revision: self.nodes[node].supervisor.revision(), known: 0 };
             heartbeat.put(&mut asked);
             self.traffic.note("nodes to nodes", Kind::Heartbeat, asked.len());
             let member = &mut self.nodes[node % 3];
-            let key = member.keys[PROXIES + node];
-            proxy_link::take_heartbeat(&member.engine, &mut member.connections, key, heartbeat, now, wall);
-            let answer = std::mem::take(&mut member.connections.get(key).unwrap().outlet.out);
+            member.take_heartbeat(PROXIES + node, heartbeat, now);
+            let answer = take_output(&member.outlets[PROXIES + node]);
             let (mut assembler, mut rest) = (Assembler::new(64 << 20), answer.as_slice());
             while let Some(frame) = split_frame(rest).unwrap() {
                 self.traffic.note("nodes to nodes", frame.kind, frame.consumed);
                 rest = &rest[frame.consumed..];
                 if let Some(message) = assembler.push(frame).unwrap().filter(|m| m.kind == Kind::Catalog) {
                     let (_, json) = split_numbered(message.payload).unwrap();
-                    self.nodes[node].engine.adopt_catalog(Catalog::decode(json).unwrap().into());
+                    self.nodes[node].supervisor.adopt_catalog(Catalog::decode(json).unwrap().into());
                 }
             }
         }
@@ -190,7 +214,7 @@ impl World {
             self.proxies[proxy].node_data(NodeIndex(node as u32), &bytes);
         }
         for (proxy, node, bytes) in std::mem::take(&mut self.to_nodes) {
-            self.node_hears(proxy, node, &bytes, now, wall);
+            self.node_hears(proxy, node, &bytes, now);
         }
         for proxy in 0..PROXIES {
             let engine = &mut self.proxies[proxy];
@@ -224,7 +248,7 @@ impl World {
         }
     }
 
-    fn node_hears(&mut self, proxy: usize, at: usize, bytes: &[u8], now: Moment, wall: LogTime) {
+    fn node_hears(&mut self, proxy: usize, at: usize, bytes: &[u8], now: Moment) {
         let node = &mut self.nodes[at];
         let mut rest = bytes.strip_prefix(PREAMBLE.as_slice()).unwrap_or(bytes);
         let mut assembler = Assembler::new(64 << 20);
@@ -232,7 +256,6 @@ impl World {
             self.traffic.note("proxies to nodes", frame.kind, frame.consumed);
             rest = &rest[frame.consumed..];
             let Some(message) = assembler.push(frame).unwrap() else { continue };
-            let key = node.keys[proxy];
             match message.kind {
                 Kind::Hello => {
                     let welcome = Welcome {
@@ -242,21 +265,18 @@ impl World {
                         keeps_leases: false,
                         release: Release::own(),
                     };
-                    let out = &mut node.connections.get(key).unwrap().outlet.out;
-                    put_message(out, Kind::Welcome, |out| out.extend(serde_json::to_vec(&welcome).unwrap()));
+                    let json = serde_json::to_vec(&welcome).unwrap();
+                    node.outlets[proxy].send(|out| put_message(out, Kind::Welcome, |out| out.extend(json)));
                 }
-                Kind::Heartbeat => {
-                    let heartbeat = Heartbeat::decode(message.payload).unwrap();
-                    proxy_link::take_heartbeat(&node.engine, &mut node.connections, key, heartbeat, now, wall);
-                }
+                Kind::Heartbeat => node.take_heartbeat(proxy, Heartbeat::decode(message.payload).unwrap(), now),
                 Kind::Catalog => {
                     let (_, json) = split_numbered(message.payload).unwrap();
-                    node.engine.adopt_catalog(Catalog::decode(json).unwrap().into());
+                    node.supervisor.adopt_catalog(Catalog::decode(json).unwrap().into());
                 }
                 _ => {}
             }
         }
-        let out = std::mem::take(&mut node.connections.get(node.keys[proxy]).unwrap().outlet.out);
+        let out = take_output(&node.outlets[proxy]);
         let mut rest = out.as_slice();
         while let Some(frame) = split_frame(rest).unwrap() {
             self.traffic.note("nodes to proxies", frame.kind, frame.consumed);
@@ -273,8 +293,8 @@ impl World {
 }
 
 fn new_node(node: usize, catalog: &Arc<Catalog>) -> Node {
-    let mut engine = Engine::new(name(node), EngineOptions::default(), 7 + node as u64);
-    engine.adopt_catalog(Arc::clone(catalog));
+    let (mut supervisor, mut workers) = Supervisor::new(name(node), EngineOptions::default(), 1, 7 + node as u64);
+    supervisor.adopt_catalog(Arc::clone(catalog));
     for (shard, record) in catalog.replicas_on(&name(node)).filter(|(shard, _)| shard.id != ShardId::CATALOG) {
         let place = shard.place(record.id);
         let options = GroupOptions {
@@ -301,23 +321,28 @@ fn new_node(node: usize, catalog: &Arc<Catalog>) -> Node {
             .iter()
             .flat_map(SlotRange::slots)
             .for_each(|slot| keyspace.own(slot, shard.birth_slots[0].epoch));
-        engine.add_replica(Replica::new(shard.id, record.id, group, Machine::Data(keyspace.into()), 0));
+        supervisor.add_replica(Replica::new(shard.id, record.id, group, Machine::Data(keyspace.into()), 0));
     }
-    let peers: Vec<NodeName> = engine.peer_names().cloned().collect();
-    peers.iter().for_each(|peer| engine.peer_connected(peer));
+    let (engines, mut links) = (supervisor.engines().clone(), Vec::new());
+    for peer in supervisor.peer_names().cloned().collect::<Vec<_>>() {
+        let outlet = engines.open(Dialect::Control, Level::NEWEST);
+        links.push((peer.as_str()[1..].parse().unwrap(), Arc::clone(&outlet)));
+        supervisor.link_changed(&peer, &LinkState::Up { outlet, keeps_leases: false });
+    }
+    let router = Router::new(engines.clone(), engines.open(Dialect::Control, Level::NEWEST), Moment::default());
+    let dialects = [vec![Dialect::Proxy; PROXIES], vec![Dialect::Control; NODES]].concat();
+    let outlets: Vec<_> = dialects.into_iter().map(|dialect| engines.open(dialect, Level::NEWEST)).collect();
     let mut connections = Connections::default();
-    let hello = Hello {
-        role: PeerRole::Proxy,
-        cluster: None,
-        name: "p".to_owned(),
-        incarnation: None,
-        to: None,
-        release: Release::own(),
-    };
-    let mut keys: Vec<usize> =
-        (0..PROXIES).map(|proxy| connections.insert(proxy, proxy_link::dialect(&hello))).collect();
-    keys.extend((0..NODES).map(|other| connections.insert(PROXIES + other, Dialect::Control)));
-    Node { engine, connections, keys }
+    outlets.iter().for_each(|outlet| connections.insert(Arc::clone(outlet), None, None));
+    Node {
+        supervisor,
+        worker: workers.remove(0),
+        commit: GroupCommit::new(engines),
+        links,
+        router,
+        connections,
+        outlets,
+    }
 }
 
 fn new_proxy(proxy: usize, catalog: &Catalog) -> Proxy {
@@ -348,7 +373,12 @@ fn spread() {
     println!("the catalog: {} bytes", catalog.encode().len());
     let mut world = World::new(&Arc::new(catalog.clone()));
     world.pass(WARM_MS);
-    let led = world.nodes.iter().flat_map(|node| node.engine.replicas()).filter(|r| r.group().leads_surely()).count();
+    let led = world
+        .nodes
+        .iter()
+        .flat_map(|node| node.worker.engine().replicas())
+        .filter(|r| r.group().leads_surely())
+        .count();
     assert_eq!(led, SHARDS);
     assert!(world.known.iter().all(|known| *known == catalog.revision), "not all proxies know the catalog");
     world.traffic = Traffic::default();
@@ -358,13 +388,13 @@ fn spread() {
     world.traffic = Traffic::default();
     catalog.revision = catalog.revision.next();
     let (edit, began) = (Arc::new(catalog), world.now_ms);
-    (0..3).for_each(|member| world.nodes[member].engine.adopt_catalog(Arc::clone(&edit)));
+    (0..3).for_each(|member| world.nodes[member].supervisor.adopt_catalog(Arc::clone(&edit)));
     let (mut nodes_ms, mut proxies_ms) = (None, None);
     while (nodes_ms.is_none() || proxies_ms.is_none()) && world.now_ms < began + 20_000 {
         world.step();
         let knows = |revision: Revision| revision == edit.revision;
         let passed = Some(world.now_ms - began);
-        if nodes_ms.is_none() && world.nodes.iter().all(|node| knows(node.engine.revision())) {
+        if nodes_ms.is_none() && world.nodes.iter().all(|node| knows(node.supervisor.revision())) {
             nodes_ms = passed;
         }
         if proxies_ms.is_none() && world.known.iter().all(|known| knows(*known)) {

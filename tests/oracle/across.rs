@@ -7,8 +7,9 @@ use pontoon::protocol::wire::Wire;
 use pontoon::topology::{LogTime, ShardId, Slot, Term};
 
 use crate::generate::{self, Mix};
-use crate::replay::{Replay, wall_ms};
+use crate::replay::Replay;
 use crate::support::RedisServer;
+use crate::twins::apply_on_fork;
 use crate::{run_beside, setting, transactions};
 
 const MIXES: [&Mix; 9] = {
@@ -34,16 +35,33 @@ pub fn owner(slot: Slot) -> ShardId {
 }
 
 /// Does what the leaders do, and returns the reply.
-pub fn carry_out(keyspace: &mut Keyspace, bench: &mut ScratchKeyspace, start: ExecutionStart) -> Vec<u8> {
+pub fn carry_out(
+    keyspace: &mut Keyspace,
+    bench: &mut ScratchKeyspace,
+    start: ExecutionStart,
+    time: LogTime,
+    forks: bool,
+) -> Vec<u8> {
     let mut execution = Execution::new(vec![start], keyspace.level(), &owner);
-    let (time, mut trials) = (LogTime(wall_ms()), Vec::new());
+    let (slow_steps, mut trials) = (if forks { 0 } else { u64::MAX }, Vec::new());
     let log = |keyspace: &mut Keyspace, step: TxnStep<'_>| {
-        keyspace
-            .apply(&Entry::CrossShard { time, step: &step.encoded() }, &mut Vec::new())
-            .expect("a step of our own making");
+        let step = step.encoded();
+        let entry = Entry::CrossShard { time, step: &step };
+        if forks {
+            apply_on_fork(keyspace, &entry, &mut Vec::new());
+        } else {
+            keyspace.apply(&entry, &mut Vec::new()).expect("a step of our own making");
+        }
     };
     loop {
-        let reply = execution.run(keyspace, &owner).and_then(|mut replies| replies.pop());
+        let replies = if forks {
+            let mut run = execution.fork(keyspace, &owner);
+            run.run();
+            run.finish(&mut execution)
+        } else {
+            execution.run(keyspace, &owner)
+        };
+        let reply = replies.and_then(|mut replies| replies.pop());
         let mut tried = (execution.parts().len() - trials.len()) as u32;
         for of in &execution.parts()[trials.len()..] {
             let lock = keyspace.ledger().last_lock() + 1;
@@ -60,7 +78,11 @@ pub fn carry_out(keyspace: &mut Keyspace, bench: &mut ScratchKeyspace, start: Ex
         for (part, (_, trial)) in trials.iter_mut().enumerate() {
             loop {
                 let mut answers = Vec::new();
-                tried += bench.try_all(keyspace, trial, execution.parts()[part].untried(), &mut answers);
+                let work = (execution.parts()[part].untried(), slow_steps);
+                tried += bench.try_unless_slow(keyspace, trial, work, &mut answers).unwrap_or_else(|mut fork| {
+                    fork.run();
+                    fork.finish(keyspace, trial, &mut answers)
+                });
                 execution.take_answers(part, None, &answers);
                 if execution.parts()[part].untried().is_empty() {
                     break;

@@ -31,6 +31,7 @@ mod replay;
 mod scripts;
 mod streams;
 mod transactions;
+mod twins;
 
 use std::collections::BTreeMap;
 
@@ -149,6 +150,7 @@ fn run_beside(server: &RedisServer, mut replay: Replay, mix: &'static Mix, comma
                 break;
             }
         }
+        replay.compare_with_twin();
         if apart {
             let flush = vec![b"FLUSHALL".to_vec()];
             connections[0].exchange(std::slice::from_ref(&flush));

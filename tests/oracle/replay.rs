@@ -12,12 +12,15 @@ use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot, Spread};
 
 use crate::across::{carry_out, owner};
+use crate::twins;
 
 pub struct Replay {
     keyspace: Keyspace,
     selection: Selection,
     /// Where requests over several shards are tried; none: there is one shard.
     bench: Option<ScratchKeyspace>,
+    /// A keyspace that executes the same requests on forks.
+    twin: Option<Keyspace>,
 }
 
 /// The wall clock that Redis has too.
@@ -32,11 +35,23 @@ impl Replay {
         Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
         keyspace.rise(Level::NEWEST);
         // Numbers 0 and 2 are spread.
-        Self { keyspace, selection: Spread(0b101).selection(0), bench: None }
+        Self { keyspace, selection: Spread(0b101).selection(0), bench: None, twin: None }
     }
 
     pub fn over_shards() -> Self {
         Self { bench: Some(ScratchKeyspace::default()), ..Self::new() }
+    }
+
+    pub fn with_twin(mut self) -> Self {
+        let mut twin = Self::new().keyspace;
+        [&mut self.keyspace, &mut twin]
+            .into_iter()
+            .for_each(|it| it.set_recording(Recording { events: true, changes: true }));
+        Self { twin: Some(twin), ..self }
+    }
+
+    pub fn compare_with_twin(&self) {
+        self.twin.iter().for_each(|twin| twins::compare_states(&self.keyspace, twin));
     }
 
     /// The reply to a request whose keys are in several shards; none: they are not, or it needs all keys.
@@ -53,7 +68,13 @@ impl Replay {
             _ => unreachable!("a command or a transaction"),
         };
         let start = ExecutionStart { body, is_transaction, selection, resp3, slots, seed: 1, date_us: 0 };
-        Some(carry_out(&mut self.keyspace, bench, start))
+        let time = LogTime(wall_ms());
+        let reply = carry_out(&mut self.keyspace, bench, start.clone(), time, false);
+        if let Some(twin) = &mut self.twin {
+            assert_eq!(carry_out(twin, bench, start, time, true), reply);
+            twins::compare_notices(&mut self.keyspace, twin);
+        }
+        Some(reply)
     }
 
     /// What brings a connection of the other side to the database that is selected here.
@@ -86,7 +107,10 @@ impl Replay {
         let at = ReadAt { clock: time, resp3, selection };
         loop {
             match self.keyspace.read(Args::new(&request, &spans), at, &mut out) {
-                Read::Answered => return out,
+                Read::Answered => {
+                    self.twin.iter().for_each(|twin| twins::compare_read(twin, Args::new(&request, &spans), at, &out));
+                    return out;
+                }
                 Read::Unsettled => drop(self.apply(Entry::Tick { time }, &mut out)),
                 Read::NoSource => unreachable!("calls carry their sources"),
                 Read::NotOwner(slot) => panic!("slot {slot} is owned"),
@@ -145,6 +169,12 @@ impl Replay {
         let mut bytes = Vec::new();
         entry.encode(Level::FIRST, &mut bytes);
         let entry = Entry::decode(&bytes).expect("an entry of our own making");
-        self.keyspace.apply(&entry, out).expect("the entry is well formed")
+        let applied = self.keyspace.apply(&entry, out).expect("the entry is well formed");
+        if let Some(twin) = &mut self.twin {
+            let mut reply = Vec::new();
+            assert_eq!((twins::apply_on_fork(twin, &entry, &mut reply), &reply), (applied, &*out), "{entry:?}");
+            twins::compare_notices(&mut self.keyspace, twin);
+        }
+        applied
     }
 }

@@ -59,6 +59,7 @@ pub fn run(mut replay: Replay, mix: &'static Mix, seed: u64, transactions: usize
         other.exchange(std::slice::from_ref(&flush));
         replay.run(&flush, false, false);
     }
+    replay.compare_with_twin();
     println!("{done} transactions done, {aborted} aborted by both, {aborted_by_us_alone} by us alone");
     assert!(done > transactions / 4 && aborted > transactions / 200, "the commands do not meet");
     assert!(aborted_by_us_alone < transactions / 20, "an absent key aborts too often");

@@ -340,6 +340,17 @@ impl Clients {
             return world
                 .schedule(start_us + world.deadline_us + GRACE_US - world.now_us, Due::Patience { operation: id });
         }
+        // A proxy waits for a read that may be slow as long as the node answers its heartbeats.
+        let resumed_us = world.stalled_until_us + GRACE_US;
+        if !operation.action.is_write() && world.now_us < resumed_us {
+            return world.schedule(resumed_us - world.now_us, Due::Patience { operation: id });
+        }
+        // A deadline restarts when slow commands no longer delay the shard. The report of that may be held up by a stall.
+        let delayed_us = world.delayed_us.filter(|at| at + GRACE_US >= operation.start_us);
+        let restarted_us = delayed_us.map(|at| at.max(world.stalled_until_us) + world.deadline_us + GRACE_US);
+        if let Some(due_us) = restarted_us.filter(|due_us| world.now_us < *due_us) {
+            return world.schedule(due_us - world.now_us, Due::Patience { operation: id });
+        }
         let excused = proxy.paused || proxy.hindered_us > operation.start_us;
         assert!(excused, "at {} us: operation {id} was never answered: {operation:?}", world.now_us);
         let again = if proxy.paused { GRACE_US } else { world.deadline_us + GRACE_US };

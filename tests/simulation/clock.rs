@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use pontoon::net::clock::TimeSource;
 use pontoon::net::{Clock, Moment};
+use pontoon::node::engine::Engine;
 use pontoon::topology::LogTime;
-
-use super::member::Running;
 
 /// Where the wall clocks start.
 const EPOCH_MS: i64 = 1_700_000_000_000;
@@ -30,9 +29,9 @@ pub struct Clocks {
 impl Clocks {
     /// A node that leads soon after a restart treats the last log entries as new. Log time then lags by their age,
     /// until the next leader corrects it.
-    pub fn note_leaders(&mut self, running: &Running, now_us: u64) {
-        let is_fresh = running.since_us > 0 && now_us < running.since_us + FRESH_US;
-        if is_fresh && running.engine.replicas().any(|replica| replica.group().leads()) {
+    pub fn note_leaders(&mut self, engine: &Engine, started_us: u64, now_us: u64) {
+        let is_fresh = started_us > 0 && now_us < started_us + FRESH_US;
+        if is_fresh && engine.replicas().any(|replica| replica.group().leads()) {
             self.inexact_us = self.inexact_us.max(FRESH_US);
         }
     }

@@ -13,7 +13,7 @@ use pontoon::topology::{
     Catalog, CatalogCommand, CatalogOutcome, Epoch, Level, LogIndex, ReplicaId, ShardId, Slot, SlotRange,
 };
 
-use super::node::{Happening, LOSS_HEARD_MAX_US};
+use super::node::scheduler::Task;
 use super::random::Random;
 use super::streams::Host;
 use super::workload;
@@ -202,11 +202,14 @@ impl World {
 
     /// Gives a node an edit as soon as it is accepted.
     pub fn hear_at_once(&mut self, node: usize) {
-        if self.reaches_catalog(node)
-            && let Err(error) = self.hear_catalog(node)
-        {
-            self.died(node, &error);
+        if !self.reaches_catalog(node) {
+            return;
         }
+        match self.hear_catalog(node) {
+            Ok(()) => self.running(node).scheduler.wake(Task::Main),
+            Err(error) => self.died(node, &error),
+        }
+        self.run_tasks(node);
     }
 
     /// Gives a node the newest revision, if it can reach the catalog, and sends its reports.
@@ -214,8 +217,8 @@ impl World {
         let world = Arc::clone(&self.catalog);
         let is_deaf = self.deaf.contains(&node);
         let running = self.members[node].running.as_mut().expect("it follows");
-        if world.revision > running.engine.revision() && !is_deaf {
-            running.engine.adopt_catalog(world);
+        if world.revision > running.supervisor.revision() && !is_deaf {
+            running.supervisor.adopt_catalog(world);
         }
         self.act(node)?;
         self.link_up(node);
@@ -243,39 +246,26 @@ impl World {
         all(before).into_iter().filter(|id| !kept.contains(id)).for_each(|id| self.invariants.dropped(shard, id, at));
     }
 
-    /// Connects a node to the peers that it now needs.
-    fn link_up(&mut self, node: usize) {
-        for other in self.neighbours(node) {
-            let name = self.members[other].name.clone();
-            let engine = &mut self.members[node].running.as_mut().expect("it follows").engine;
-            if engine.peer(&name).is_some_and(|peer| !peer.connected) && self.members[other].running.is_some() {
-                let delay = LOSS_HEARD_MAX_US + self.delay();
-                self.send_to(node, delay, Happening::Connected { to: other });
-            }
-        }
-    }
-
     /// Does what the node's copy of the catalog asks for.
     pub fn act(&mut self, node: usize) -> Result<(), String> {
-        let (now, wall) = self.node_now(node);
         let member = &mut self.members[node];
         let running = member.running.as_mut().expect("it acts");
-        let Some(catalog) = running.engine.catalog().cloned() else { return Ok(()) };
+        let Some(catalog) = running.supervisor.catalog().cloned() else { return Ok(()) };
         let is_kept = running.home.keep_catalog(&catalog).map_err(|e| e.to_string())?;
-        running.engine.take_on(running.home.level());
+        if running.home.level() != running.supervisor.level() {
+            running.supervisor.take_on(running.home.level());
+        }
         if !is_kept {
             return Ok(());
         }
         let listed = |shard, id| catalog.shard(shard).is_some_and(|record| record.all_replicas().any(|r| r.id == id));
-        let gone = running.engine.replicas().filter(|replica| !listed(replica.shard(), replica.id()));
-        let gone: Vec<ShardId> = gone.map(|replica| replica.shard()).collect();
-        for shard in gone {
-            if running.engine.remove_replica(shard, now, wall, &mut running.connections) {
-                running.removals.insert(shard);
+        for (shard, id) in running.supervisor.replica_ids().filter(|(shard, id)| !listed(*shard, *id)) {
+            if running.removals.insert(shard) {
+                running.supervisor.remove_replica(shard, id);
             }
         }
         for (shard, record) in catalog.replicas_on(&member.name).filter(|(shard, _)| shard.id != ShardId::CATALOG) {
-            if running.engine.replica(shard.id).is_some() || running.removals.contains(&shard.id) {
+            if running.supervisor.replica_id(shard.id).is_some() || running.removals.contains(&shard.id) {
                 continue;
             }
             let born_here = shard.birth.iter().any(|birth| birth.id == record.id);
@@ -287,8 +277,7 @@ impl World {
             let mut replica = match made {
                 Ok(replica) => replica,
                 Err(NodeDataError::OtherReplica { .. }) => {
-                    running.removals.insert(shard.id);
-                    running.engine.forget_log(shard.id);
+                    running.destroy_leftover(shard.id);
                     continue;
                 }
                 Err(NodeDataError::Storage(error)) if error.is_out_of_space() => continue,
@@ -297,16 +286,16 @@ impl World {
             if shard.birth[0].id == record.id {
                 replica.group_mut().campaign();
             }
-            running.engine.add_replica(replica);
+            running.supervisor.add_replica(replica);
         }
         Ok(())
     }
 
     /// A node's reports to the catalog about the shards that it leads.
     fn reports(&self, node: usize) -> Vec<CatalogCommand> {
-        let engine = &self.members[node].running.as_ref().expect("it follows").engine;
-        let Some(catalog) = engine.catalog() else { return Vec::new() };
-        engine.replicas().flat_map(|replica| reports::due(replica, catalog)).collect()
+        let engines = self.members[node].running.as_ref().expect("it follows").data_engines();
+        let engines = engines.filter_map(|engine| Some((engine, engine.catalog()?)));
+        engines.flat_map(|(engine, catalog)| engine.replicas().flat_map(|it| reports::due(it, catalog))).collect()
     }
 
     /// The differences between the newest file and the cluster's state.
@@ -321,9 +310,8 @@ impl World {
         for slot in used_slots() {
             let (owner, target) = (self.catalog.owner(slot).id, self.catalog.target(slot));
             // The shard may have advanced without the catalog knowing.
-            let keyspace = self
-                .leader(owner)
-                .and_then(|node| self.members[node].running.as_ref()?.engine.replica(owner)?.keyspace());
+            let keyspace =
+                self.leader(owner).and_then(|node| self.members[node].running.as_ref()?.replica(owner)?.keyspace());
             if owner != target || keyspace.and_then(|keyspace| keyspace.owns(slot)).is_none() {
                 left.push(format!("slot {slot} is at {owner} and not at {target}"));
             }

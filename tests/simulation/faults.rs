@@ -7,6 +7,7 @@ use pontoon::topology::balance::{Placement, Weigh};
 
 use super::clients::Clients;
 use super::edits::Edit;
+use super::node::scheduler::Task;
 use super::random::Random;
 use super::setting::Setting;
 use super::streams::Host;
@@ -20,6 +21,10 @@ pub enum Fault {
     },
     Paused {
         node: usize,
+    },
+    Stalled {
+        node: usize,
+        task: Task,
     },
     SlowDisk {
         node: usize,
@@ -64,6 +69,9 @@ enum Kind {
     PowerCutOfAll,
     VoterBetween,
     Pause,
+    EngineStall,
+    MainStall,
+    ForkStall,
     Partition,
     Minority,
     SlowDisk,
@@ -101,12 +109,15 @@ const SET_CLOCKS_INEXACT_US: u64 = 1_500_000;
 const GIVING_WAY_MAX: usize = 2;
 
 /// Each kind of fault, with its name and its weight in a mixed run.
-const KINDS: [(Kind, &str, usize); 33] = [
+const KINDS: [(Kind, &str, usize); 36] = [
     (Kind::PowerCut, "power cut", 3),
     (Kind::Kill, "kill", 2),
     (Kind::PowerCutOfAll, "power cut of all", 1),
     (Kind::VoterBetween, "voter between candidates", 2),
     (Kind::Pause, "pause", 3),
+    (Kind::EngineStall, "engine stall", 3),
+    (Kind::MainStall, "main thread stall", 2),
+    (Kind::ForkStall, "fork stall", 1),
     (Kind::Partition, "partition", 3),
     (Kind::Minority, "minority with clients", 9),
     (Kind::SlowDisk, "slow disk", 2),
@@ -214,6 +225,9 @@ pub fn strike(world: &mut World, clients: &mut Clients, plan: &Plan) {
         Kind::PowerCutOfAll => (0..world.members.len()).for_each(|node| down(world, node, true)),
         Kind::VoterBetween => world.stand_between(),
         Kind::Pause => pause(world, node),
+        Kind::EngineStall => stall_engine(world, node),
+        Kind::MainStall => stall(world, node, Task::Main),
+        Kind::ForkStall => stall(world, node, Task::Forks),
         Kind::Partition => part(world, node),
         Kind::Minority => cut_off(world),
         Kind::SlowDisk => slow_disk(world, node),
@@ -269,11 +283,12 @@ pub fn undo(world: &mut World, fault: Fault) {
         Fault::Down { .. } => {}
         Fault::Falls { node } => world.lose_power_shortly(node),
         Fault::Paused { node } => world.resume(node),
+        Fault::Stalled { node, task } => world.end_stall(node, task),
         Fault::SlowDisk { node } => world.members[node].sync_extra_us = 0,
         Fault::FullDisk { node } => world.members[node].disk.limit_bytes(None),
         Fault::TightMemory { node } => {
             if let Some(running) = &world.members[node].running {
-                running.engine.memory().limit(0);
+                running.supervisor.memory().limit(0);
             }
         }
         Fault::ProxyDown { proxy } if world.proxies[proxy].running.is_none() => world.start_proxy(proxy),
@@ -303,6 +318,9 @@ pub fn heal(world: &mut World) {
         undo(world, Fault::FullDisk { node });
         undo(world, Fault::Deaf { node });
         undo(world, Fault::Paused { node });
+        for task in world.members[node].running.as_ref().map_or_else(Vec::new, |it| it.scheduler.stalled()) {
+            undo(world, Fault::Stalled { node, task });
+        }
         undo(world, Fault::TightMemory { node });
         undo(world, Fault::Down { node });
     }
@@ -337,6 +355,28 @@ fn pause(world: &mut World, node: usize) {
     world.members[node].paused = world.members[node].running.is_some();
     let most = if world.random.per_mille(200) { 5_000_000 } else { 2_000_000 };
     until(world, 100_000, most, Fault::Paused { node });
+}
+
+/// Stalls the engine that one of the shards belongs to, whether or not that has a replica on this node.
+fn stall_engine(world: &mut World, node: usize) {
+    let shards = world.shards();
+    let shard = shards[world.random.below(shards.len())];
+    if let Some(running) = &world.members[node].running {
+        stall(world, node, Task::Engine(running.engines().index_of(shard)));
+    }
+}
+
+/// One task does not run for a while, and all others continue.
+fn stall(world: &mut World, node: usize, task: Task) {
+    let Some(running) = world.members[node].running.as_mut() else { return };
+    running.scheduler.stall(task);
+    world.tell(|| format!("node {node}: {task:?} stalls"));
+    let most = [30_000, 500_000, 3_000_000][world.random.below(3)];
+    let long = world.random.within(1_000, most);
+    world.schedule(long, Due::Undo(Fault::Stalled { node, task }));
+    if task != Task::Main {
+        world.stalled_until_us = world.stalled_until_us.max(world.now_us + long);
+    }
 }
 
 /// Partitions the nodes and proxies into two sides.
@@ -419,7 +459,7 @@ fn set_clocks(world: &mut World) {
     let step_ms = world.random.within(0, 7_200_000) as i64 - 3_600_000;
     world.members.iter_mut().for_each(|member| member.clock.wall_offset_ms += step_ms);
     world.clocks.inexact_us = SET_CLOCKS_INEXACT_US;
-    let mut replicas = world.members.iter().flat_map(|member| &member.running).flat_map(|it| it.engine.replicas());
+    let mut replicas = world.members.iter().flat_map(|member| &member.running).flat_map(|it| it.replicas());
     world.clocks.set_during_start |= replicas.any(|replica| replica.reads().is_starting());
 }
 
@@ -454,7 +494,7 @@ fn spoil_disk(world: &mut World, node: usize, kind: Kind) {
 
 fn tighten_memory(world: &mut World, node: usize) {
     if let Some(running) = &world.members[node].running {
-        let memory = running.engine.memory();
+        let memory = running.supervisor.memory();
         memory.limit(memory.used_bytes() + 200);
         until(world, 100_000, 3_000_000, Fault::TightMemory { node });
     }
@@ -478,8 +518,7 @@ fn pause_proxy(world: &mut World, then: fn(usize) -> Fault) {
 fn regret(world: &mut World) {
     world.edit(Edit::Regretted);
     for node in 0..world.members.len() {
-        let listens = world.members[node].running.is_some() && !world.members[node].paused;
-        if listens && world.random.per_mille(600) {
+        if world.members[node].is_responsive() && world.random.per_mille(600) {
             world.hear_at_once(node);
         }
         if world.random.per_mille(600) {
@@ -507,8 +546,8 @@ pub fn transfer(world: &mut World) {
 /// (`node::control::balance`) but with shorter waits. The plan is stale on arrival: leaders may have changed, and
 /// targets may have fallen behind.
 fn spread(world: &mut World) {
-    let told = world.members.iter().filter(|member| !member.paused);
-    let told = told.filter_map(|member| Some((member.name.clone(), member.running.as_ref()?.engine.leaders_report())));
+    let told = world.members.iter().filter(|member| member.is_responsive());
+    let told = told.filter_map(|member| Some((member.name.clone(), member.running.as_ref()?.leaders_report())));
     let told: BTreeMap<_, _> = told.collect();
     let catalog = std::sync::Arc::clone(&world.catalog);
     let leaders = Leaders::of(&catalog, &told);

@@ -7,8 +7,8 @@
 //! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
 //! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards,
 //! `PONTOON_WORKERS=1` tasks and groups with their workers, `PONTOON_ROUND_TRIP_MS=200` long links between hosts.
-//! Deliberately absent: sockets and threads around the engines, the catalog's own
-//! group, wiped disks.
+//! `PONTOON_ENGINES=61` and `PONTOON_SLOW_STEPS=0` fix every node's number of engines and its threshold for forks.
+//! Deliberately absent: real sockets and threads, the catalog's own group, wiped disks.
 
 #[path = "../model/checkers/mod.rs"]
 mod checkers;
@@ -46,6 +46,7 @@ use pontoon::protocol::resp::request::{Args, parse_array};
 use self::checkers::history::{Outcome, Reply};
 use self::clients::Clients;
 use self::faults::Plan;
+use self::node::tasks::TaskCounts;
 use self::random::Random;
 use self::replies::Answer;
 use self::setting::Setting;
@@ -90,6 +91,7 @@ struct Report {
     worked: usize,
     /// Jobs that blocked clients have got.
     awaited: usize,
+    tasks: TaskCounts,
     faults: BTreeMap<&'static str, u64>,
 }
 
@@ -206,8 +208,9 @@ fn step(world: &mut World, clients: &mut Clients, wrong: Option<(&Plan, &Setting
 fn agreed(world: &World) -> bool {
     world.shards().into_iter().all(|shard| {
         let mut ends = world.homes(shard).into_iter().map(|node| {
-            let replica = world.members[node].running.as_ref()?.engine.replica(shard)?;
-            (replica.applied() == replica.group().last_index()).then(|| replica.applied())
+            let replica = world.members[node].running.as_ref()?.replica(shard)?;
+            let is_done = replica.applied() == replica.group().last_index() && replica.log().backlog().is_empty();
+            is_done.then(|| replica.applied())
         });
         let first = ends.next().flatten();
         first.is_some() && ends.all(|end| end == first)
@@ -219,7 +222,7 @@ fn compare_states(world: &World) {
     for shard in world.shards() {
         let states = world.homes(shard).into_iter().map(|node| {
             let running = world.members[node].running.as_ref().expect("all are up");
-            (node, invariants::whole(running.engine.replica(shard).expect("its home").machine()))
+            (node, invariants::whole(running.replica(shard).expect("its home").machine()))
         });
         let states: Vec<_> = states.collect();
         for (node, state) in &states {
@@ -237,7 +240,7 @@ fn standing(world: &World) -> Vec<String> {
             lines.push(format!("node {node} is down"));
             continue;
         };
-        for replica in running.engine.replicas() {
+        for replica in running.replicas() {
             let group = replica.group();
             let (applied, committed, last) = (replica.applied(), group.committed(), group.last_index());
             let (term, leader, matched, waiting) = (group.term(), group.leader(), group.matched(), replica.waiting());
@@ -276,7 +279,7 @@ fn ask_in(world: &World, database: u8, words: &[&str]) -> Reply {
     let selection = world.catalog.spread.selection(database);
     let shard = world.catalog.owner(selection.database.slot(words[1].as_bytes())).id;
     let node = world.leader(shard).unwrap_or_else(|| world.homes(shard)[0]);
-    let replica = world.members[node].running.as_ref().and_then(|running| running.engine.replica(shard));
+    let replica = world.members[node].running.as_ref().and_then(|running| running.replica(shard));
     let replica = replica.expect("all are up");
     let (machine, (now, wall)) = (replica.machine(), world.node_now(node));
     let (body, mut spans, mut out) = (command(words), Vec::new(), Vec::new());
@@ -319,6 +322,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         consumed: clients.consumers.received(),
         worked: clients.staff.done(),
         awaited: clients.takers.taken(),
+        tasks: world.task_counts,
         faults: world.faults.clone(),
     }
 }
@@ -342,6 +346,7 @@ impl Report {
         self.consumed += other.consumed;
         self.worked += other.worked;
         self.awaited += other.awaited;
+        self.tasks.add(other.tasks);
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
     }
 }
@@ -403,6 +408,9 @@ fn a_cluster_keeps_its_promises_under_faults() {
         assert!(total.awaited as u64 > 5 * count && total.grouped > count, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");
+        let TaskCounts { forked_reads, forked_writes, engine_stalls, merged_batches } = total.tasks;
+        assert!(forked_reads > 10 * count && forked_writes > 10 * count, "{total:?}");
+        assert!(engine_stalls > count / 4 && merged_batches > 10 * count, "{total:?}");
     }
 }
 

@@ -1,5 +1,4 @@
-//! One simulated node: the real engine, data directory, log, snapshots and proxies' connections, on a disk of its own that
-//! outlives it.
+//! One simulated node: the real supervisor, workers, data directory, log and snapshots, on a disk of its own that outlives it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -7,19 +6,22 @@ use std::sync::Arc;
 
 use pontoon::net::Entropy;
 use pontoon::node::data_dir::{NodeData, NodeDataError};
-use pontoon::node::engine::{Engine, EngineOptions};
-use pontoon::node::machine::MachineLoader;
-use pontoon::node::replica::ReadOptions;
+use pontoon::node::engine::{Engine, EngineOptions, Room};
+use pontoon::node::replica::{ReadOptions, Replica};
 use pontoon::node::server::connections::Connections;
-use pontoon::protocol::internal::frame::Assembler;
-use pontoon::storage::{LogOptions, SegmentLog, SimulatedDisk, SnapshotWriter, WriteBatch};
+use pontoon::node::supervisor::Supervisor;
+use pontoon::node::workers::{Engines, GroupCommit, Mailbox, Worker};
+use pontoon::protocol::internal::control::LeadersReport;
+use pontoon::storage::{LogOptions, SegmentLog, SimulatedDisk, WriteBatch};
 use pontoon::topology::{Catalog, NodeName, ShardId};
 
 use super::clock::MachineClock;
 use super::node::Happening;
+use super::node::scheduler::{Scheduler, Task};
+use super::node::snapshots::Transfer;
+use super::node::sockets::Sockets;
 use super::random::Random;
-use super::setting::Limits;
-use super::streams::StreamId;
+use super::setting::{Concurrency, Limits};
 
 const DATA: &str = "/data";
 
@@ -44,39 +46,68 @@ pub struct Member {
 
 /// What a process has in memory.
 pub struct Running {
-    pub engine: Engine,
+    pub supervisor: Supervisor,
+    /// Those of the data engines.
+    workers: Vec<Worker>,
+    pub scheduler: Scheduler,
+    /// Events that wait for a stalled task.
+    pub held: BTreeMap<Task, Vec<Happening>>,
     pub home: NodeData,
     pub log: SegmentLog,
+    pub commit: GroupCommit,
     /// The batch that the disk is working on.
     pub batch: Option<WriteBatch>,
-    /// Incoming snapshots, by transfer.
-    pub incoming: BTreeMap<u64, Incoming>,
-    /// One for each node that sends to this one.
-    pub assemblers: Vec<Assembler>,
-    /// The connections of proxies.
-    pub connections: Connections<StreamId>,
-    pub readers: BTreeMap<StreamId, Reader>,
+    /// Incoming snapshots by number, and whether their engines accept them.
+    pub incoming: BTreeMap<u64, Transfer>,
+    pub verdicts: Arc<Mailbox<Vec<(u64, bool)>>>,
+    pub sockets: Sockets,
+    /// The main thread's table of the proxies' connections.
+    pub connections: Connections,
     /// Shards of which something is being destroyed.
     pub removals: BTreeSet<ShardId>,
     /// When it started.
     pub since_us: u64,
 }
 
-/// Bytes that were received on a connection but not processed yet.
-#[derive(Default)]
-pub struct Reader {
-    /// Its key, once it has been admitted.
-    pub key: Option<usize>,
-    pub unread: Vec<u8>,
-    pub assembler: Option<Assembler>,
-}
+impl Running {
+    pub const fn engines(&self) -> &Engines {
+        self.supervisor.engines()
+    }
 
-/// An incoming snapshot.
-pub struct Incoming {
-    pub shard: ShardId,
-    pub writer: SnapshotWriter,
-    pub loader: MachineLoader,
-    pub rest: Vec<Vec<u8>>,
+    /// The worker of a data engine, by its index among all engines.
+    pub fn worker(&self, index: usize) -> &Worker {
+        &self.workers[index - 1]
+    }
+
+    pub fn worker_mut(&mut self, index: usize) -> &mut Worker {
+        &mut self.workers[index - 1]
+    }
+
+    pub fn data_engines(&self) -> impl Iterator<Item = &Engine> {
+        self.workers.iter().map(Worker::engine)
+    }
+
+    pub fn replica(&self, shard: ShardId) -> Option<&Replica> {
+        self.worker(self.engines().index_of(shard)).engine().replica(shard)
+    }
+
+    pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.data_engines().flat_map(Engine::replicas)
+    }
+
+    pub fn leaders_report(&self) -> LeadersReport {
+        LeadersReport {
+            clock_is_far: self.supervisor.clocks().is_far(),
+            disk_is_full: self.supervisor.disks().room() < Room::Enough,
+            leading: self.data_engines().flat_map(Engine::leader_reports).collect(),
+        }
+    }
+
+    /// Destroys what is left of a shard that has no replica here.
+    pub fn destroy_leftover(&mut self, shard: ShardId) {
+        self.removals.insert(shard);
+        self.engines().post(shard, move |it| it.engine.forget_log(shard));
+    }
 }
 
 impl Member {
@@ -99,8 +130,12 @@ impl Member {
     /// stored one.
     pub fn start(&mut self, first: &Arc<Catalog>, limits: Limits, random: &mut Random) -> Result<(), NodeDataError> {
         let entropy = Entropy::seeded(random.next());
-        let log_options =
-            LogOptions { segment_bytes: 32 << 10, zero_ahead_bytes: 4 << 10, freed_bytes: 1 << 10, salt: 0 };
+        let log_options = LogOptions {
+            segment_bytes: 32 << 10,
+            zero_ahead_bytes: 4 << 10,
+            freed_bytes: 1 << 10,
+            ..LogOptions::default()
+        };
         let (mut home, log) =
             NodeData::open_with(&self.disk.disk(), Path::new(DATA), &self.name, &entropy, log_options)?;
         let lease = random.per_mille(limits.leases_per_mille);
@@ -114,9 +149,12 @@ impl Member {
                 Arc::clone(first)
             }
         };
-        let replicas = home.restore_all(Some(&catalog))?;
+        let replicas = home.restore_all(Some(&catalog), 1)?;
         let leftovers = home.leftovers(&catalog)?;
+        let concurrency = Concurrency::of(random, limits);
         let options = EngineOptions {
+            threads: concurrency.threads,
+            slow_steps: concurrency.slow_steps,
             window_bytes_max: limits.window_bytes,
             spool_bytes: limits.spool_bytes,
             snapshot_bytes: 1 << 20,
@@ -124,36 +162,55 @@ impl Member {
             reads: ReadOptions { lease, ..ReadOptions::default() },
             ..EngineOptions::default()
         };
-        let mut engine = Engine::new(self.name.clone(), options, entropy.next());
-        engine.adopt_catalog(Arc::clone(&catalog));
-        engine.take_on(home.level());
-        // Half of all process starts simulate a shortage of CPUs.
-        engine.spare_messages(self.life.is_multiple_of(2));
-        replicas.into_iter().for_each(|replica| engine.add_replica(replica));
-        for shard in &leftovers {
-            engine.forget_log(*shard);
-        }
-        self.running = Some(Running {
-            engine,
+        let (mut supervisor, workers) =
+            Supervisor::new(self.name.clone(), options, concurrency.data_engines, entropy.next());
+        supervisor.resources().snapshots.set_count(concurrency.snapshots_at_once);
+        supervisor.take_on(home.level());
+        supervisor.adopt_catalog(catalog);
+        replicas.into_iter().for_each(|replica| supervisor.add_replica(replica));
+        let mut scheduler = Scheduler::new(concurrency.delays_per_mille);
+        let engines = workers.iter().map(|worker| Task::Engine(worker.index()));
+        engines.chain([Task::Main, Task::Log, Task::Probe]).for_each(|task| scheduler.spawn(task));
+        let running = self.running.insert(Running {
+            commit: GroupCommit::new(supervisor.engines().clone()),
+            supervisor,
+            workers,
+            scheduler,
+            held: BTreeMap::new(),
             home,
             log,
             batch: None,
             incoming: BTreeMap::new(),
-            assemblers: (0..catalog.nodes.len()).map(|_| Assembler::new(64 << 20)).collect(),
+            verdicts: Arc::default(),
+            sockets: Sockets::default(),
             connections: Connections::default(),
-            readers: BTreeMap::new(),
-            removals: leftovers.into_iter().collect(),
+            removals: BTreeSet::new(),
             since_us: 0,
         });
+        leftovers.into_iter().for_each(|shard| running.destroy_leftover(shard));
         self.off = false;
         Ok(())
     }
 
-    /// Ends the process. What its disk keeps is decided by the caller.
-    pub fn end(&mut self) {
-        self.evicted_before += self.running.take().map_or(0, |running| running.engine.memory().report().evicted_keys);
+    /// Ends the process. What its disk keeps is decided by the caller. Returns the snapshots that it was being sent.
+    pub fn end(&mut self) -> Vec<Transfer> {
+        let (mut unhandled, mut incoming) = (Vec::from(std::mem::take(&mut self.backlog)), Vec::new());
+        if let Some(running) = self.running.take() {
+            self.evicted_before += running.supervisor.memory().report().evicted_keys;
+            unhandled.extend(running.held.into_values().flatten());
+            incoming.extend(running.incoming.into_values());
+        }
         self.life += 1;
         self.paused = false;
-        self.backlog.clear();
+        incoming.extend(unhandled.into_iter().filter_map(|happening| match happening {
+            Happening::StateComes(transfer) => Some(*transfer),
+            _ => None,
+        }));
+        incoming
+    }
+
+    /// Whether its main thread can do anything now.
+    pub fn is_responsive(&self) -> bool {
+        !self.paused && self.running.as_ref().is_some_and(|running| !running.scheduler.is_stalled(Task::Main))
     }
 }

@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 
+use pontoon::node::engine::EngineOptions;
+use pontoon::node::workers::Engines;
 use pontoon::topology::{Catalog, ClusterId, Incarnation, Level, ShardsConfig, SlotRange};
 
 use super::edits::{Draft, used_slots};
+use super::number_from;
 use super::random::Random;
 use super::workloads::cross_shard;
 
 /// The incarnation of every data directory. The simulation never replaces a directory.
 pub const INCARNATION: Incarnation = Incarnation(1);
+/// With a threshold of up to this many steps, some of the workload's commands are forked and others are not.
+const FEW_STEPS_MAX: u64 = 500;
 
 /// How the nodes of a run behave: small limits, so that what is rare happens often.
 #[derive(Clone, Copy)]
@@ -23,6 +28,34 @@ pub struct Limits {
     pub spool_damage_per_mille: u64,
     /// How much longer than usual a snapshot takes to arrive.
     pub transfer_us: u64,
+    /// Whether tasks and forks may have to wait for a thread.
+    pub delays_tasks: bool,
+}
+
+/// How one process divides its work. Every start picks again.
+pub struct Concurrency {
+    pub data_engines: usize,
+    pub threads: usize,
+    pub snapshots_at_once: usize,
+    pub slow_steps: u64,
+    /// The probability, in thousandths, that a woken task is delayed.
+    pub delays_per_mille: u64,
+}
+
+impl Concurrency {
+    pub fn of(random: &mut Random, limits: Limits) -> Self {
+        let data_engines = [1, 2, 3, Engines::count_for(2)][random.below(4)];
+        let data_engines = number_from("PONTOON_ENGINES").map_or(data_engines, |count| count as usize);
+        let usual_steps = EngineOptions::default().slow_steps;
+        let slow_steps = [0, random.within(1, FEW_STEPS_MAX), usual_steps, usual_steps, usual_steps][random.below(5)];
+        Self {
+            data_engines,
+            threads: if data_engines == 1 { 1 } else { [2, 8][random.below(2)] },
+            snapshots_at_once: random.within(1, 2) as usize,
+            slow_steps: number_from("PONTOON_SLOW_STEPS").unwrap_or(slow_steps),
+            delays_per_mille: if limits.delays_tasks { [30, 150, 400][random.below(3)] } else { 0 },
+        }
+    }
 }
 
 pub struct Setting {
@@ -72,6 +105,7 @@ impl Setting {
                 spool_bytes: [0, 4_000, 20_000, 200_000][random.below(4)],
                 spool_damage_per_mille: [0, 0, 30][random.below(3)],
                 transfer_us: [0, 0, 400_000][random.below(3)],
+                delays_tasks: true,
             },
             deadline_us: [1_500_000, 3_000_000, 10_000_000][random.below(3)],
             think_max_us: random.within(10_000, 80_000),
@@ -104,6 +138,7 @@ impl Setting {
                 spool_bytes: 8_000,
                 spool_damage_per_mille: 0,
                 transfer_us: 0,
+                delays_tasks: true,
             },
             deadline_us: 3_000_000,
             think_max_us: 15_000,

@@ -11,6 +11,7 @@ use super::faults::Fault;
 use super::invariants::Invariants;
 use super::member::Member;
 use super::node::Happening;
+use super::node::tasks::TaskCounts;
 use super::proxy::{Proxy, ProxyHappening};
 use super::random::{Random, mixed};
 use super::scenarios::distance::Distance;
@@ -62,7 +63,7 @@ pub enum Block {
 /// One direction between two nodes: frames in order, each of which arrives or not.
 #[derive(Default)]
 pub struct Link {
-    /// Incremented when the connection breaks, which drops the frames in flight.
+    /// Incremented when the connection breaks or is replaced, which drops the frames in flight.
     pub epoch: u64,
     pub last_arrival_us: u64,
     pub held: Vec<(u64, Vec<u8>)>,
@@ -103,6 +104,10 @@ pub struct World {
     pub voter: Option<Voter>,
     /// How many partitions there were.
     pub partitions: u64,
+    /// When the last stall of an engine or of forks ends.
+    pub stalled_until_us: u64,
+    /// When a replica last had its deadlines suspended because of forks.
+    pub delayed_us: Option<u64>,
     pub weather: Weather,
     pub distance: Distance,
     pub invariants: Invariants,
@@ -112,7 +117,7 @@ pub struct World {
     pub faults: BTreeMap<&'static str, u64>,
     /// A running hash of all that happened.
     pub trace: u64,
-    pub transfers: u64,
+    pub task_counts: TaskCounts,
     /// Whether to print every event, for debugging one seed.
     pub tells: bool,
     /// The last status printed for each replica.
@@ -148,13 +153,15 @@ impl World {
             deaf: BTreeSet::new(),
             voter: None,
             partitions: 0,
+            stalled_until_us: 0,
+            delayed_us: None,
             weather: FAIR,
             distance: Distance::default(),
             invariants: Invariants::default(),
             clocks: Clocks { true_until_us: u64::MAX, inexact_us: 0, set_during_start: false },
             faults: BTreeMap::new(),
             trace: 0,
-            transfers: 0,
+            task_counts: TaskCounts::default(),
             tells: std::env::var_os("PONTOON_TELL").is_some(),
             told: BTreeMap::new(),
             trap: None,
@@ -228,7 +235,7 @@ impl World {
     /// The shard's leader with the highest term.
     pub fn leader(&self, shard: ShardId) -> Option<usize> {
         let replicas =
-            self.members.iter().enumerate().filter_map(|(n, m)| Some((n, m.running.as_ref()?.engine.replica(shard)?)));
+            self.members.iter().enumerate().filter_map(|(n, m)| Some((n, m.running.as_ref()?.replica(shard)?)));
         let leaders = replicas.filter(|(_, replica)| replica.group().leads_surely());
         leaders.max_by_key(|(_, replica)| replica.group().term()).map(|(node, _)| node)
     }

@@ -176,6 +176,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         memory_limit_bytes: 0,
         own_limits: None,
         evicted_keys: 0,
+        cpu: None,
         disk: Default::default(),
         clock: Default::default(),
         move_bytes_per_second: 0,

@@ -20,6 +20,7 @@ mod process;
 mod redis_server;
 pub mod resp;
 pub mod s3;
+mod threads;
 mod wait;
 
 pub use admin::{await_unready, metric, metrics, probe};
@@ -29,6 +30,7 @@ pub use load::{check_all, under_load, while_counting, write_during};
 pub use machine::Alone;
 pub use process::{Process, pontoon, printed, program};
 pub use redis_server::RedisServer;
+pub use threads::thread_count;
 pub use wait::{PATIENCE, Stop, await_text, until, until_true, until_within};
 
 /// A setting from the environment, such as `PONTOON_SEED`.

@@ -57,6 +57,7 @@ impl Process {
 
     /// The same for a prepared command.
     pub fn start_command(command: &mut Command, log: &Path) -> Result<Self, String> {
+        super::threads::vary(command, log);
         let file = std::fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
         let logged_before = file.metadata().unwrap().len() as usize;
         let mut process = Self::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(file));

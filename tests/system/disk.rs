@@ -303,7 +303,8 @@ fn a_disk_that_fails_stops_its_node_alone() {
 /// its sync failed.
 #[test]
 fn a_disk_that_fails_under_a_small_batch_stops_its_node_too() {
-    let mut cluster = Cluster::start(3, &[ALL], &[]);
+    // With one thread, small batches are written by the main thread, which the fault can single out.
+    let mut cluster = Cluster::start(3, &[ALL], &["--threads", "1"]);
     let mut connection = cluster.connect();
     let mut written = 0;
     for leads in [false, true] {

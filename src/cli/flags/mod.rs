@@ -8,3 +8,4 @@ mod memcached;
 pub mod node_admin;
 pub mod output;
 pub mod store;
+pub mod threads;

@@ -84,6 +84,8 @@ pub struct ReplicaRoute {
     pub orphan: bool,
     /// Whether it holds a lease, and so serves `strong` reads without contacting other replicas.
     pub leases: bool,
+    /// Whether slow commands delay its requests.
+    pub delayed: bool,
     /// The leader that it follows.
     pub follows: Option<ReplicaId>,
     /// The highest index that it is known to have applied.
@@ -337,6 +339,7 @@ impl RoutingTable {
                         fresh: false,
                         orphan: false,
                         leases: false,
+                        delayed: false,
                         follows: None,
                         applied: LogIndex(0),
                     });
@@ -540,6 +543,7 @@ impl ShardRoute {
         replica.fresh = heard.fresh;
         replica.orphan = heard.orphan;
         replica.leases = heard.leases;
+        replica.delayed = heard.delayed;
         replica.follows = heard.leader;
         // A replica whose disk was replaced returns under a new ID, so an applied index never decreases.
         replica.applied = replica.applied.max(heard.applied);

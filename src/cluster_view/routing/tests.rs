@@ -49,6 +49,7 @@ fn says(node: u32, role: Role, term: u64, leader: u64, applied: u64) -> [Replica
         fresh: true,
         orphan: false,
         leases: false,
+        delayed: false,
         term: Term(term),
         leader: Some(ReplicaId(leader)).filter(|l| l.0 > 0),
         applied: LogIndex(applied),

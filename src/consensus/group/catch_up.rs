@@ -94,8 +94,9 @@ impl Group {
     pub fn lags(&self) -> impl Iterator<Item = FollowerLag> + '_ {
         let (raft, store, committed) = (&self.raw.raft, self.raw.store(), self.committed());
         // Iterate in membership order, because raft-rs uses a hash map.
-        let followers = self.members().all_voters().chain(self.members().learners.iter().copied());
-        followers.filter(|id| raft.state == StateRole::Leader && id.0 != raft.id).filter_map(move |id| {
+        let members = (raft.state == StateRole::Leader).then(|| self.members()).into_iter();
+        let followers = members.flat_map(|members| members.all_voters().chain(members.learners.iter().copied()));
+        followers.filter(|id| id.0 != raft.id).filter_map(move |id| {
             let progress = raft.prs().get(id.0)?;
             let (sent, is_active) = (LogIndex(resumes_after(progress)), progress.recent_active);
             let position = if progress.state == ProgressState::Replicate { LogIndex(progress.matched) } else { sent };

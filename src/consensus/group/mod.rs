@@ -382,7 +382,7 @@ impl Group {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
         }
-        self.progress().into_iter().map(|p| (p.id, p.matched, p.active)).collect()
+        self.raw.raft.prs().iter().map(|(id, p)| (ReplicaId(*id), LogIndex(p.matched), p.recent_active)).collect()
     }
 
     fn progress(&self) -> Vec<MemberProgress> {

@@ -120,6 +120,32 @@ impl Group {
         true
     }
 
+    /// Whether there may be anything to collect, to spool, or to [compact](Self::compact) with this limit.
+    pub fn has_work(&self, window_bytes_max: usize) -> bool {
+        let store = self.raw.store();
+        self.raw.has_ready() || !store.spool.is_idle() || store.bytes() > SPARE_WINDOW_BYTES.min(window_bytes_max)
+    }
+
+    /// A shortcut for [`Self::collect`]: takes the queued messages, if they are the group's only [work](Self::has_work), and all are
+    /// heartbeats, ReadIndex messages or responses to them that may be sent at once. Otherwise it changes nothing and returns `None`.
+    pub fn take_heartbeats(&mut self, window_bytes_max: usize) -> Option<Vec<Message>> {
+        let may_go = |message: &Message| match self.raw.raft.state {
+            StateRole::Leader => {
+                matches!(message.get_msg_type(), MessageType::MsgHeartbeat | MessageType::MsgReadIndexResp)
+            }
+            _ => self.terms.may_go(message),
+        };
+        if !self.raw.raft.msgs.iter().all(may_go) {
+            return None;
+        }
+        let messages = std::mem::take(&mut self.raw.raft.msgs);
+        if self.has_work(window_bytes_max) {
+            self.raw.raft.msgs = messages;
+            return None;
+        }
+        Some(messages)
+    }
+
     fn apply(&mut self, committed: Vec<Entry>, group_actions: &mut GroupActions) {
         let Some(last) = committed.last().map(|e| (e.index, e.term)) else { return };
         for entry in committed {

@@ -24,6 +24,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::protocol::prose::{count_of, joined, named, size};
+use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::protocol::reports::vitals::ProxyState;
 use crate::status::gather::{Gathered, Insights};
 use crate::status::progress::MoveStatus;
@@ -31,7 +32,7 @@ use crate::status::report::{ReplicaView, StatusReport};
 use crate::topology::ShardName;
 use connectivity::Connectivity;
 use events::ClusterEvent;
-use figures::{age, grouped, grouped_if_known};
+use figures::{age, grouped, grouped_if_known, latency};
 use health::ShardHealth;
 use load::{ClusterLoad, Rates};
 use onsets::Onsets;
@@ -116,6 +117,7 @@ pub struct ShardLine {
     rates: Option<Rates>,
     /// Keys and bytes.
     holds: Option<(u64, u64)>,
+    cpu: ReplicaCpu,
 }
 
 /// A row of the process table: a node, a proxy or a Redis server.
@@ -129,6 +131,8 @@ pub struct ProcessLine {
     work: String,
     memory: String,
     disk_free: String,
+    threads: String,
+    longest_turn: String,
     release: String,
 }
 
@@ -263,6 +267,7 @@ fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
             replicas: joined(status.replicas.iter().map(replica_text)),
             lag: status.replicas.iter().filter_map(|replica| replica.lag).max().unwrap_or(0),
             rates,
+            cpu: status.cpu.unwrap_or_default(),
             holds: (!is_catalog && status.replicas.iter().any(|replica| replica.alive))
                 .then_some((status.keys, status.bytes)),
         }
@@ -306,6 +311,8 @@ fn process_lines(facts: &ClusterFacts<'_>) -> Vec<ProcessLine> {
             work: format!("leads {} of {}", report.leaders.leading.len(), count_of(shards, "shard")),
             memory: size(report.memory_bytes) + &limit.map_or_else(String::new, |limit| format!(" of {}", size(limit))),
             disk_free: report.disk.free_bytes.map(size).unwrap_or_default(),
+            threads: report.cpu.as_ref().map(|cpu| cpu.threads.to_string()).unwrap_or_default(),
+            longest_turn: report.cpu.as_ref().map(|cpu| latency(cpu.longest_turn_us)).unwrap_or_default(),
             release: report.release.version.clone(),
             ..line
         }

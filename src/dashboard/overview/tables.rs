@@ -157,7 +157,8 @@ fn shards(lines: &[ShardLine], find: &str) -> TextTable {
         let [requests, p50, p99, errors] = rate_cells(line.rates);
         let (keys, bytes) = line.holds.map(|(keys, bytes)| (grouped(keys), size(bytes))).unwrap_or_default();
         let leader = line.leader.clone().unwrap_or_else(|| "none".to_owned());
-        let ShardLine { name, slots, moves, replicas, .. } = line;
+        let ShardLine { name, slots, moves, replicas, cpu, .. } = line;
+        let positive = |figure: u64| Some(figure).filter(|figure| *figure > 0);
         (
             line.severity,
             [
@@ -172,6 +173,8 @@ fn shards(lines: &[ShardLine], find: &str) -> TextTable {
                 errors,
                 keys,
                 bytes,
+                or_empty(positive(cpu.cpu_percent).map(|percent| format!("{percent}%"))),
+                or_empty(positive(cpu.slow_reads + cpu.slow_writes).map(grouped)),
             ],
         )
     };
@@ -187,6 +190,8 @@ fn shards(lines: &[ShardLine], find: &str) -> TextTable {
         "#errors/s",
         "#keys",
         "#memory",
+        "#CPU",
+        "#slow commands",
     ];
     TextTable::new(("shards", "Shards"), columns, found.iter().take(SHARDS_SHOWN).map(row)).of_all(found.len(), find)
 }
@@ -194,10 +199,36 @@ fn shards(lines: &[ShardLine], find: &str) -> TextTable {
 fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
     let found: Vec<&ProcessLine> = lines.iter().filter(|line| line.name.contains(find)).collect();
     let row = |line: &&ProcessLine| {
-        let ProcessLine { name, part, severity, address, state, work, memory, disk_free, release } = line;
-        (*severity, [name, *part, address, state, work, memory, disk_free, release].map(str::to_owned))
+        let ProcessLine {
+            name,
+            part,
+            severity,
+            address,
+            state,
+            work,
+            memory,
+            disk_free,
+            threads,
+            longest_turn,
+            release,
+        } = line;
+        (
+            *severity,
+            [name, *part, address, state, work, memory, disk_free, release, threads, longest_turn].map(str::to_owned),
+        )
     };
-    let columns = ["process", "role", "address", "state", "work", "#memory", "#disk free", "release"];
+    let columns = [
+        "process",
+        "role",
+        "address",
+        "state",
+        "work",
+        "#memory",
+        "#disk free",
+        "release",
+        "#threads",
+        "#longest turn",
+    ];
     TextTable::new(("processes", "Processes"), columns, found.iter().take(SHARDS_SHOWN).map(row))
         .of_all(found.len(), find)
 }

@@ -3,11 +3,12 @@
 use super::text::TextSheet;
 use super::*;
 use crate::protocol::internal::frame::Role;
+use crate::protocol::reports::cpu::{CpuLimit, CpuReport, EngineStall};
 use crate::protocol::reports::measures::{HotKey, LoadReport, Tally};
 use crate::protocol::reports::vitals::{ConditionReport, EventReport, TroubleKind};
 use crate::status::gather::{Insight, NodeAnswer};
 use crate::status::report::tests::{answered, catalog, dead};
-use crate::topology::{Catalog, ClusterId, Level, NodeName, ShardsConfig, Slot};
+use crate::topology::{Catalog, ClusterId, Level, NodeName, ShardId, ShardsConfig, Slot};
 
 const NOW_MS: u64 = 11_564_000;
 
@@ -200,6 +201,52 @@ fn lines(gathered: &Gathered, insights: &Insights) -> String {
 #[track_caller]
 fn assert_has(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "{part} is not in\n{text}"));
+}
+
+/// A cluster of two shards, all of whose nodes report this.
+fn with_cpu(cpu: &CpuReport) -> Gathered {
+    let mut gathered = cluster(2, &["n1", "n2", "n3"]);
+    gathered.answers.reverse();
+    gathered.answers.iter_mut().for_each(|answer| answer.report.as_mut().unwrap().cpu = Some(cpu.clone()));
+    gathered
+}
+
+#[test]
+fn a_cpu_limit_gets_the_advice_that_fits_its_cause() {
+    let limited = |threads, shards: &[u64]| {
+        let limit = CpuLimit { shards: shards.iter().copied().map(ShardId).collect(), lacks_threads: threads < 8 };
+        with_cpu(&CpuReport { threads, limits: vec![limit], ..CpuReport::default() })
+    };
+    let with_key = |reads_per_second| {
+        insights(&["n1"], |_, insight| {
+            let catalog = cluster(2, &[]).catalog.unwrap();
+            let slot = Slot::all().find(|slot| catalog.owner(*slot).id == ShardId(1)).unwrap();
+            let key = HotKey { key: "k".to_owned(), database: 0, slot, reads_per_second, writes_per_second: 0 };
+            let all = Tally { requests: 100, ..Tally::default() };
+            let shards = BTreeMap::from([(ShardName::new("a"), all.clone())]);
+            insight.measures.loads = vec![LoadReport { hot_keys: vec![key], shards, ..load("p", 1, 1000, all) }];
+        })
+    };
+    let (spread, hot) = (with_key(10), with_key(90));
+    assert_eq!(kinds(&limited(8, &[1]), &spread), ["cpu-limit n1"], "only on the leader");
+    let add_shards = "shard a is limited by one CPU on n1: add shards";
+    assert_has(&lines(&limited(8, &[1]), &spread), &[add_shards, "to another CPU > alerts/cpu-limit"]);
+    assert_has(&lines(&limited(1, &[1]), &spread), &[add_shards, "also raise `--threads` of n1"]);
+    assert_has(&lines(&limited(8, &[1]), &hot), &["key k gets 90% of its requests", "more shards do not help"]);
+    let shared = ["shards s1, a are limited by one CPU on n2: raise `--threads`", "merge the per-core nodes"];
+    assert_has(&lines(&limited(1, &[2, 1]), &hot), &shared);
+    assert_has(&lines(&limited(2, &[2, 1]), &hot), &["limited by the 2 threads of n1"]);
+    assert_eq!(kinds(&with_cpu(&CpuReport { lacks_cpus: true, ..CpuReport::default() }), &spread), [""; 0]);
+}
+
+#[test]
+fn a_stalled_engine_is_a_trouble_and_the_tables_show_the_use_of_cpus() {
+    let stalls = vec![EngineStall { shards: vec![ShardId(2)], for_ms: 7000 }];
+    let mut gathered = with_cpu(&CpuReport { threads: 16, longest_turn_us: 340_000, stalls, ..CpuReport::default() });
+    replica_of_a(&mut gathered, 0).activity.cpu =
+        Some(ReplicaCpu { cpu_percent: 93, slow_reads: 1200, slow_writes: 34 });
+    let parts = ["shard s1 is not responding on n2 (for 7 s)", "alerts/shard-stalls", "93%", "1,234", " 16 ", "340 ms"];
+    assert_has(&lines(&gathered, &insights(&["n1"], |_, _| ())), &parts);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::keyspace::store::full_key::FullKey;
 
 use crate::keyspace::value::Value;
 pub use crate::protocol::internal::pubsub::EventClass;
-use crate::protocol::internal::pubsub::Notice;
+use crate::protocol::internal::pubsub::{Notice, NoticeKind, notices};
 use crate::topology::{Database, WriteId};
 
 /// A buffer that grew past this is not kept for the next entry.
@@ -39,6 +39,15 @@ pub struct Recorder {
 }
 
 impl Recorder {
+    pub fn of_everything() -> Self {
+        Self { recording: Recording { events: true, changes: true }, ..Self::default() }
+    }
+
+    /// Takes over the notices of a fork.
+    pub fn adopt(&mut self, fork: &mut Self) {
+        self.batch.append(&mut fork.batch);
+    }
+
     #[inline]
     pub const fn recording(&self) -> Recording {
         self.recording
@@ -114,6 +123,21 @@ impl Recorder {
 impl Keyspace {
     pub const fn set_recording(&mut self, recording: Recording) {
         self.recorder.recording = recording;
+    }
+
+    pub const fn recording(&self) -> Recording {
+        self.recorder.recording
+    }
+
+    /// Drops the notices of the kinds that are not being recorded. A fork records all kinds.
+    pub fn drop_unrecorded(&mut self) {
+        let (Recording { events, changes }, all) = (self.recorder.recording, std::mem::take(&mut self.recorder.batch));
+        let is_recorded = |notice: &Notice<'_>| match notice.kind() {
+            NoticeKind::Messages => true,
+            NoticeKind::Events => events,
+            NoticeKind::Changes => changes,
+        };
+        notices(&all).filter(is_recorded).for_each(|notice| notice.append(&mut self.recorder.batch));
     }
 
     /// Gives `take` the [notices](crate::protocol::internal::pubsub::notices) since the last call, if there are any.

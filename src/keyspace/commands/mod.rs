@@ -1,6 +1,6 @@
 //! The implementation of every command, in one folder for each data type.
 
-mod arguments;
+pub(super) mod arguments;
 pub(super) mod bits;
 pub(super) mod element_scan;
 pub(super) mod geo;

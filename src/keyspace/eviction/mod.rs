@@ -92,6 +92,11 @@ impl Victim {
 }
 
 impl Eviction {
+    /// The state for a fork, which stamps accesses alike and evicts nothing.
+    pub fn fork(&self) -> Self {
+        Self { policy: self.policy, loaded: self.loaded, ..Self::default() }
+    }
+
     /// The policy of this replica's node. No reply of apply may depend on it.
     pub const fn policy(&self) -> EvictionPolicy {
         self.policy

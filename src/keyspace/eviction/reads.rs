@@ -64,10 +64,9 @@ impl Keyspace {
         (self.eviction.is_scratch, self.eviction.loaded) = (true, state.eviction.loaded);
     }
 
-    /// Counts the reads of a scratch keyspace as this replica's own, including those of records that the scratch keyspace has copied.
-    pub(in crate::keyspace) fn adopt_reads(&self, scratch: &mut Self) {
-        let Some(reads) = scratch.take_reads() else { return };
-        self.merge_reads(&reads, self.log_time());
+    /// Counts the reads of a scratch keyspace or a fork as this replica's own, including those of records that either has copied.
+    pub fn adopt_reads(&self, reads: &[u8]) {
+        self.merge_reads(reads, self.log_time());
         let mut unreported = self.eviction.reads.borrow_mut();
         let room = UNREPORTED_BYTES_MAX.saturating_sub(unreported.len());
         unreported.extend_from_slice(&reads[..room.min(reads.len())]);

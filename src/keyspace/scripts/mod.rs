@@ -19,7 +19,7 @@ mod interpreter;
 mod library;
 mod loaded;
 mod pins;
-mod prices;
+pub(super) mod prices;
 mod registry;
 mod shared;
 mod sources;
@@ -148,6 +148,24 @@ pub struct Scripts {
 }
 
 impl Scripts {
+    /// A copy of the replicated state, with empty caches.
+    pub(super) fn fork(&self) -> Self {
+        Self { state: self.state.clone(), ..Self::default() }
+    }
+
+    /// Takes over the state of a fork, and counts its calls. Caches and pins stay.
+    pub(super) fn adopt(&mut self, fork: &mut Self) {
+        std::mem::swap(&mut self.state, &mut fork.state);
+        self.read_nothing.set(fork.read_nothing.get());
+        let ScriptCounts { runs, steps, over_budget, foreign_keys } = fork.counts.get();
+        self.count(|counts| {
+            counts.runs += runs;
+            counts.steps += steps;
+            counts.over_budget += over_budget;
+            counts.foreign_keys += foreign_keys;
+        });
+    }
+
     /// Applies [`Entry::Source`](super::Entry::Source).
     pub fn add_source(&mut self, replaces_all: bool, source: &[u8]) {
         if replaces_all {

@@ -151,6 +151,13 @@ pub fn metered<R>(level: Level, steps_max: u64, command: impl FnOnce() -> R) -> 
     (result, reported.saturating_add(matched / MATCHED_BYTES))
 }
 
+impl Store {
+    /// The part of a command's cost that is known before it runs.
+    pub(in crate::keyspace) fn price_in_advance(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
+        CommandPrices::default().before(self, PricedCommand { database, spec, args })
+    }
+}
+
 impl Apply<'_> {
     /// Runs one command of a cross-shard script through `run`, and returns its cost. If that exceeds `steps_max`, the reply is an error and
     /// the command may have run in part, so the script must be stopped.
@@ -176,11 +183,6 @@ impl Apply<'_> {
             ReplyWriter::new(out, false).error(meter::CUT_SHORT);
         }
         steps
-    }
-
-    /// The part of a command's cost that is known before it runs.
-    pub(in crate::keyspace) fn price_in_advance(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
-        CommandPrices::default().before(self, PricedCommand { database, spec, args })
     }
 
     /// Calls `run`, and returns the work that it reports. Without a limit, it is never cut short.

@@ -1,5 +1,6 @@
 //! Removed data that is slow to free. The node drops it on another thread.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use super::slot_data::SlotData;
@@ -15,11 +16,21 @@ pub struct Garbage {
     slots: Vec<Arc<SlotData>>,
     values: Vec<Value>,
     changes: Vec<Changes>,
+    /// Forks, and other things that may hold the last reference to much data.
+    others: Vec<Box<dyn Any + Send>>,
 }
 
 impl Garbage {
+    pub fn of(value: impl Send + 'static) -> Self {
+        Self { others: vec![Box::new(value)], ..Self::default() }
+    }
+
     pub const fn is_empty(&self) -> bool {
-        self.slots.is_empty() && self.values.is_empty() && self.changes.is_empty()
+        self.slots.is_empty() && self.values.is_empty() && self.changes.is_empty() && self.others.is_empty()
+    }
+
+    pub fn add(&mut self, value: impl Send + 'static) {
+        self.others.push(Box::new(value));
     }
 
     #[inline]

@@ -59,6 +59,23 @@ impl Store {
         Self { header, slots: vec![None; SLOT_COUNT].into(), totals: Totals::default(), draws: AtomicU64::new(0) }
     }
 
+    /// A copy that shares all slots.
+    pub(super) fn fork(&self) -> Self {
+        let (slots, totals) = (self.slots.clone(), self.totals.clone());
+        Self { header: self.header, slots, totals, draws: AtomicU64::new(self.draw()) }
+    }
+
+    /// Makes a store without slots a copy of these slots of another.
+    pub(super) fn share(&mut self, other: &Self, slots: impl Iterator<Item = Slot>) {
+        self.set_header(other.header);
+        self.draws = AtomicU64::new(other.draw());
+        for slot in slots {
+            if let Some(data) = other.slots[slot.index()].as_ref().filter(|_| !self.has(slot)) {
+                self.install(slot, Arc::clone(data));
+            }
+        }
+    }
+
     pub(super) const fn header(&self) -> StoreHeader {
         self.header
     }

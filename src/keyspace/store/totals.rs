@@ -25,7 +25,7 @@ pub struct Usage {
 }
 
 /// Aggregates over all owned slots.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Totals {
     /// Usage across all databases.
     pub usage: Usage,

@@ -31,6 +31,9 @@ const OPERATION_TIME: Duration = Duration::from_micros(20);
 /// The time to allow for each byte of large values that a participant copies or combines.
 const BYTE_TIME: Duration = Duration::from_nanos(60);
 const PATIENCE_MAX: Duration = Duration::from_secs(2);
+/// What a run spends on each byte of answers if it sorts, and how many bytes it copies in a step if not.
+const SORTED_BYTE_STEPS: u64 = 16;
+const COPIED_BYTES_PER_STEP: u64 = 8;
 
 /// One request to execute.
 #[derive(Clone, Debug)]
@@ -89,7 +92,7 @@ impl Execution {
         self.rounds
     }
 
-    /// The extra time to allow for a participant's response. The last run may have occupied the node's thread for this long.
+    /// The extra time to allow for a participant's response. The last run may have occupied its engine for this long.
     pub const fn patience(&self) -> Duration {
         self.patience
     }
@@ -136,6 +139,25 @@ impl Execution {
         is_done.then(|| std::mem::take(&mut self.replies))
     }
 
+    /// An estimate of the steps of the next run, apart from its scripts.
+    pub fn next_steps(&self) -> u64 {
+        let requests: usize = self.members[self.replies.len()..].iter().map(Member::request_bytes).sum();
+        let answers = self.parts.all.iter().map(AttemptPart::answer_bytes).sum::<usize>() as u64;
+        requests as u64 + if self.parts.sorts { answers * SORTED_BYTE_STEPS } else { answers / COPIED_BYTES_PER_STEP }
+    }
+
+    /// Moves the next run, which must have no scripts, to a fork. Until that is [finished](ForkedRun::finish), only the shards and slots
+    /// of the parts are known here.
+    pub fn fork(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> ForkedRun {
+        let outline = Self { members: Vec::new(), parts: self.parts.outline(), replies: Vec::new(), ..*self };
+        ForkedRun {
+            execution: std::mem::replace(self, outline),
+            keyspace: keyspace.fork_of(std::iter::empty()),
+            owners: Slot::all().map(owner).collect(),
+            replies: None,
+        }
+    }
+
     const fn is_full(&self) -> bool {
         let is_large = self.reply_bytes + self.parts.bytes() > GROUP_BYTES_MAX;
         is_large || self.steps > GROUP_STEPS_MAX || self.rounds >= GROUP_ROUNDS_MAX
@@ -158,5 +180,27 @@ impl Execution {
         self.steps += member.steps();
         self.reply_bytes += reply.len();
         self.replies.push(reply);
+    }
+}
+
+/// One run of an execution, with all that it needs on another thread.
+#[derive(Debug)]
+pub struct ForkedRun {
+    execution: Execution,
+    keyspace: Keyspace,
+    /// The shard of each slot.
+    owners: Vec<ShardId>,
+    replies: Option<Vec<Vec<u8>>>,
+}
+
+impl ForkedRun {
+    pub fn run(&mut self) {
+        self.replies = self.execution.run(&self.keyspace, &|slot| self.owners[slot.index()]);
+    }
+
+    /// Gives back the execution, and returns the result of its [run](Execution::run).
+    pub fn finish(self, execution: &mut Execution) -> Option<Vec<Vec<u8>>> {
+        *execution = self.execution;
+        self.replies
     }
 }

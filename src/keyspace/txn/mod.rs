@@ -34,10 +34,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use codec::{LedgerItems, LedgerLoader};
-pub use execution::{Execution, ExecutionStart};
+pub use execution::{Execution, ExecutionStart, ForkedRun};
 pub use group::AwaitedKeys;
 pub use part::AttemptPart;
-pub use scratch::{Prepared, ScratchKeyspace};
+pub use scratch::{ForkedPrepare, Prepared, ScratchKeyspace};
 
 use super::apply::Applied;
 use super::apply::context::Scope;

@@ -109,6 +109,15 @@ impl AttemptPart {
         }
     }
 
+    /// A copy without operations.
+    pub(super) fn outline(&self) -> Self {
+        Self { slots: self.slots.clone(), is_guessed: self.is_guessed, ..Self::new(self.shard) }
+    }
+
+    pub(super) const fn answer_bytes(&self) -> usize {
+        self.answers.len()
+    }
+
     /// How many operations and directives the participant has answered in all.
     pub const fn answered(&self) -> u32 {
         self.answered

@@ -28,7 +28,7 @@ const OPERATION_BYTES_MAX: usize = 4 * TRAVEL_BYTES_MAX;
 /// The most operations of an attempt: about one per key of each command. More would miss the deadline, and committing them would stall
 /// the nodes long enough to cause elections.
 pub(super) const OPERATIONS_MAX: usize = 250_000;
-/// The most operations that one run issues speculatively. It bounds how long the run occupies the node's thread.
+/// The most operations that one run issues speculatively. It bounds how long the run occupies its engine.
 const SPECULATIVE_MAX: usize = 60_000;
 
 /// One operation of one part.
@@ -69,6 +69,8 @@ pub(super) struct Parts {
     pub key_bytes_max: usize,
     /// The most bytes of large values that one command has worked on.
     pub large_bytes: u64,
+    /// Whether the coordinator sorts for a command.
+    pub sorts: bool,
     /// Shards that no guess may lock until the attempt certainly needs them.
     pub avoided: Vec<ShardId>,
     of_slot: BTreeMap<Slot, usize>,
@@ -102,6 +104,7 @@ impl Parts {
             steps_max: None,
             key_bytes_max: usize::MAX,
             large_bytes: 0,
+            sorts: false,
             avoided: Vec::new(),
             of_slot: BTreeMap::new(),
             declared_slots: SLOT_COUNT,
@@ -120,6 +123,12 @@ impl Parts {
         parts.cover(slots, owner);
         parts.declared_slots = parts.of_slot.len();
         parts
+    }
+
+    /// A copy that knows only the shards and slots of the parts.
+    pub fn outline(&self) -> Self {
+        let all = self.all.iter().map(AttemptPart::outline).collect();
+        Self { all, ..Self::new(self.seed, Level::FIRST, std::iter::empty(), &|_| ShardId::CATALOG) }
     }
 
     pub const fn predicts(&self) -> bool {

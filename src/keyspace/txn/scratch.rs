@@ -118,35 +118,118 @@ impl Apply<'_> {
 impl ScratchKeyspace {
     /// Prepares operations on copied slots of `state`, appends an answer for each, and returns their number. It may stop after the first.
     pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
+        let mut progress = Progress::default();
+        self.go_on(&mut progress, state, trial, (operations, None), answers);
+        progress.count
+    }
+
+    /// Like [`Self::try_all`], up to the first operation that takes at least `slow_steps`.
+    ///
+    /// # Errors
+    /// The rest of the work, which has taken `trial` and `answers` with it until it is [finished](ForkedPrepare::finish).
+    pub fn try_unless_slow(
+        &mut self,
+        state: &Keyspace,
+        trial: &mut Prepared,
+        (operations, slow_steps): (&[u8], u64),
+        answers: &mut Vec<u8>,
+    ) -> Result<u32, Box<ForkedPrepare>> {
+        let mut progress = Progress::default();
+        let Some(rest) = self.go_on(&mut progress, state, trial, (operations, Some(slow_steps)), answers) else {
+            return Ok(progress.count);
+        };
+        let mut fork = state.fork_of(trial.slots.iter().map(|(slot, _)| *slot));
+        fork.ledger.locks.extend(state.ledger.locks.get(&trial.lock).map(|lock| (trial.lock, lock.clone())));
+        let slots = std::mem::take(&mut trial.slots);
+        Err(Box::new(ForkedPrepare {
+            state: Some(fork),
+            trial: Prepared { slots, ..trial.clone() },
+            operations: rest.to_vec(),
+            progress,
+            answers: std::mem::take(answers),
+            reads: None,
+        }))
+    }
+
+    /// Returns the remaining operations if it has stopped before a slow one.
+    fn go_on<'a>(
+        &mut self,
+        Progress { count, steps, is_paced }: &mut Progress,
+        state: &Keyspace,
+        trial: &mut Prepared,
+        (mut rest, slow_steps): (&'a [u8], Option<u64>),
+        answers: &mut Vec<u8>,
+    ) -> Option<&'a [u8]> {
         let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
         scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
         scratch.track_reads_for(state);
         trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
-        let mut is_paced = state.level() >= PREDICTION_FROM;
-        let (mut rest, mut count, mut steps, mut answer) = (operations, 0, 0, Vec::new());
-        while !is_paced || steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
+        *is_paced |= state.level() >= PREDICTION_FROM;
+        let (mut answer, mut spans, mut slow) = (Vec::new(), Vec::new(), None);
+        while !*is_paced || *steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
+            let from = rest;
             let directive = take_if_present::<Directive<'_>>(&mut rest);
             // The coordinator may have reached the feature level before this shard.
-            is_paced |= directive.is_some();
+            *is_paced |= directive.is_some();
             let steps_max = if let Some(Directive::Meter { steps_max }) = directive { Some(steps_max) } else { None };
             if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
-                steps += trial.follow(directive, state, scratch, answers);
+                *steps += trial.follow(directive, state, scratch, answers);
             } else if let Some(operation) = Operation::take(&mut rest) {
+                if slow_steps.is_some_and(|most| scratch.is_slow_operation(operation, most, &mut spans)) {
+                    slow = Some(from);
+                    break;
+                }
                 // A buffer of its own, so that the size limit does not depend on the other answers of the piece.
                 answer.clear();
-                let out = if is_paced { &mut answer } else { &mut *answers };
+                let out = if *is_paced { &mut answer } else { &mut *answers };
                 let cost = trial.prepare(operation, steps_max, scratch, out);
                 steps_max.iter().for_each(|_| PrepareReport::Cost { steps: cost }.put(answers));
                 answers.extend_from_slice(&answer);
-                steps += u64::from(cost);
+                *steps += u64::from(cost);
             } else {
                 break;
             }
-            (count, steps) = (count + 1, steps + HANDLING_STEPS);
+            (*count, *steps) = (*count + 1, *steps + HANDLING_STEPS);
         }
-        state.adopt_reads(scratch);
+        scratch.take_reads().into_iter().for_each(|reads| state.adopt_reads(&reads));
         trial.slots = scratch.vacate();
-        count
+        slow
+    }
+}
+
+/// How far a participant has got with the operations of one message.
+#[derive(Debug, Default)]
+struct Progress {
+    count: u32,
+    steps: u64,
+    is_paced: bool,
+}
+
+/// The rest of a message's operations, from a slow one on, with all that is needed to prepare them on another thread.
+#[derive(Debug)]
+pub struct ForkedPrepare {
+    /// The locked slots as they were before any operation. It is freed once the operations have run.
+    state: Option<Keyspace>,
+    trial: Prepared,
+    operations: Vec<u8>,
+    progress: Progress,
+    answers: Vec<u8>,
+    reads: Option<Vec<u8>>,
+}
+
+impl ForkedPrepare {
+    pub fn run(&mut self) {
+        let (Some(mut state), operations) = (self.state.take(), std::mem::take(&mut self.operations)) else { return };
+        let Self { progress, trial, answers, .. } = self;
+        ScratchKeyspace::default().go_on(progress, &state, trial, (&operations, None), answers);
+        self.reads = state.take_reads();
+    }
+
+    /// Gives back the trial and the answers, and returns the number of operations that the whole message has got answered.
+    pub fn finish(self, state: &Keyspace, trial: &mut Prepared, answers: &mut Vec<u8>) -> u32 {
+        self.reads.iter().for_each(|reads| state.adopt_reads(reads));
+        (*trial, *answers) = (self.trial, self.answers);
+        self.progress.count
     }
 }
 

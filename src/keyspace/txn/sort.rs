@@ -19,7 +19,7 @@ use crate::protocol::resp::reply_scan::{bulk, elements, is_error};
 use crate::protocol::resp::request::request_of;
 use crate::topology::{ShardId, Slot};
 
-/// The most lookups of one `SORT`, where every `GET` counts. More would occupy the coordinator's thread for long enough to cause an election.
+/// The most lookups of one `SORT`, where every `GET` counts. More would miss the request's deadline.
 const LOOKUPS_MAX: usize = 200_000;
 const TOO_MANY_LOOKUPS: &str =
     "ERR SORT would look up more than 200000 keys across shards; give the keys one {hash tag}";
@@ -49,6 +49,7 @@ impl<'a> TxnCall<'a> {
             Ok(options) => options,
             Err(error) => return Ok(PendingReply::error(&error)),
         };
+        self.parts.sorts = true;
         let by = options.by.as_ref().filter(|_| !options.unsorted);
         let source = self.ask_elements(&options, by.is_some())?;
         let source_reply = self.parts.reply(source)?.to_vec();

@@ -1,12 +1,12 @@
 //! A tokio socket with the same read and write interface for plaintext and TLS.
 //!
-//! Unlike `tokio-rustls`, it works through a shared reference and outside a task: one task reads a node's socket, and the node's turn
-//! writes it.
+//! Unlike `tokio-rustls`, it works through a shared reference and outside a task: a node's main thread writes to its clients' sockets
+//! while tasks read them, and closes links that run on other threads.
 
-use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll};
 
 use rustls::ServerConfig;
 use rustls::server::{Accepted, AcceptedAlert, Acceptor};
@@ -24,7 +24,7 @@ const APPENDED_BYTES_MAX: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,
-    tls: Option<RefCell<Box<TlsSession>>>,
+    tls: Option<Mutex<Box<TlsSession>>>,
 }
 
 impl From<TcpStream> for Stream {
@@ -47,7 +47,7 @@ impl Stream {
     pub async fn handshake(socket: TcpStream, mut session: Box<TlsSession>) -> io::Result<Self> {
         loop {
             match session.handshake(Lent(&socket)) {
-                Ok(()) => return Ok(Self { socket, tls: Some(RefCell::new(session)) }),
+                Ok(()) => return Ok(Self { socket, tls: Some(Mutex::new(session)) }),
                 Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
                 Err(_) if session.has_output() => socket.writable().await?,
                 Err(_) => socket.readable().await?,
@@ -62,13 +62,29 @@ impl Stream {
 
     /// The fingerprint of the secret that the peer authenticated with.
     pub fn key(&self) -> Option<Fingerprint> {
-        self.tls.as_ref()?.borrow().key()
+        lock(self.tls.as_ref()?).key()
     }
 
-    /// Waits until a read may succeed. The future borrows only the socket, so it can be sent to another thread.
-    pub fn readable(&self) -> impl Future<Output = io::Result<()>> + Send {
-        let (has_input, socket) = (self.tls.as_ref().is_some_and(|tls| tls.borrow().has_input()), &self.socket);
-        async move { if has_input { Ok(()) } else { socket.readable().await } }
+    /// Replaces the socket by the result of `change`, which must be the same connection.
+    pub fn map_socket(self, change: impl FnOnce(TcpStream) -> io::Result<TcpStream>) -> io::Result<Self> {
+        Ok(Self { socket: change(self.socket)?, tls: self.tls })
+    }
+
+    fn has_input(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| lock(tls).has_input())
+    }
+
+    /// Waits until a read may succeed.
+    pub async fn readable(&self) -> io::Result<()> {
+        if self.has_input() { Ok(()) } else { self.socket.readable().await }
+    }
+
+    pub fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.has_input() { Poll::Ready(Ok(())) } else { self.socket.poll_read_ready(cx) }
+    }
+
+    pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.poll_write_ready(cx)
     }
 
     /// Waits until a write may succeed.
@@ -83,17 +99,19 @@ impl Stream {
     pub fn try_read(&self, out: &mut [u8]) -> io::Result<usize> {
         match &self.tls {
             None => self.receive(out),
-            Some(tls) => tls.borrow_mut().read(|records| self.receive(records), out),
+            Some(tls) => lock(tls).read(|records| self.receive(records), out),
         }
     }
 
     fn receive(&self, out: &mut [u8]) -> io::Result<usize> {
-        let count = self.socket.try_read(out)?;
-        if count < out.len() {
-            // A short read drained the socket. Clear its readiness now, which saves a system call that would return `WouldBlock`.
-            let _ = self.socket.try_io(Interest::READABLE, || io::Result::<()>::Err(ErrorKind::WouldBlock.into()));
-        }
-        Ok(count)
+        let mut count = None;
+        // A short read drained the socket. Clearing its readiness now saves a system call that would return `WouldBlock`. It must happen
+        // in the same `try_io`, or it could erase an event that another thread has received since the read.
+        let result = self.socket.try_io(Interest::READABLE, || {
+            let read = *count.insert((&*SockRef::from(&self.socket)).read(out)?);
+            if read < out.len() { Err(ErrorKind::WouldBlock.into()) } else { Ok(read) }
+        });
+        count.map_or(result, Ok)
     }
 
     /// Appends the available bytes to a buffer, which grows only if it is full.
@@ -121,18 +139,22 @@ impl Stream {
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match &self.tls {
             None => self.socket.try_write_vectored(slices),
-            Some(tls) => tls.borrow_mut().write(Lent(&self.socket), slices),
+            Some(tls) => lock(tls).write(Lent(&self.socket), slices),
         }
     }
 
     /// Shuts down the write direction, or both. The peer receives what was sent, followed by end of file.
     pub fn shut_down(&self, how: Shutdown) {
         if let Some(tls) = &self.tls {
-            tls.borrow_mut().close(Lent(&self.socket));
+            lock(tls).close(Lent(&self.socket));
         }
         // The connection may already be closed.
         let _ = SockRef::from(&self.socket).shutdown(how);
     }
+}
+
+fn lock(tls: &Mutex<Box<TlsSession>>) -> MutexGuard<'_, Box<TlsSession>> {
+    tls.lock().expect("no thread has panicked while it used the session")
 }
 
 /// The `ClientHello` of a TLS connection to a node, which shows whether it is a link or a client.

@@ -54,6 +54,11 @@ impl BlockedLinks {
         lost
     }
 
+    /// Whether nothing can come [due](Self::due) in this term, unless a connection is registered.
+    pub fn is_idle(&self, term: Term) -> bool {
+        self.term == Some(term) && self.links.is_empty()
+    }
+
     /// Called when the entry that detaches a connection, or all connections, is in the log.
     pub fn detached(&mut self, term: Term, link: Option<WaiterLink>) {
         match link {

@@ -61,6 +61,12 @@ impl Blocked {
         self.requests.len()
     }
 
+    /// Whether there is no request and no connection to watch.
+    pub fn is_idle(&self, log: &AppliedLog) -> bool {
+        let detaches = || log.led_keyspace().is_some() && log.entry_level() >= DETACHING_FROM;
+        self.requests.is_empty() && self.returning.is_empty() && (self.links.is_idle(log.group().term()) || !detaches())
+    }
+
     /// Records a blocked request's ticket. Returns its previous ticket if the request is a retry.
     fn hold(&mut self, id: WriteId, ticket: Ticket) -> Option<Ticket> {
         let held = Request { ticket: Some(ticket), gone_at: None, has_returned: false };

@@ -37,14 +37,13 @@ pub async fn follow(shared: SharedNode) {
     let changed = Rc::clone(&shared.borrow().catalog_changed);
     let mut told = None;
     loop {
-        shared.borrow_mut().engine.note_activity();
-        let Some(catalog) = shared.borrow().engine.catalog().cloned() else {
+        shared.borrow().engines().note_activity();
+        let Some(catalog) = shared.borrow().supervisor.catalog().cloned() else {
             changed.notified().await;
             continue;
         };
         let again = match act(&shared, &catalog).await {
             Ok(()) => None,
-            Err(Hindrance::Busy) => Some(RETRY),
             Err(Hindrance::NoRoom) => {
                 tracing::warn!(revision = %catalog.revision, "no replica can be added or removed here until disk space is freed");
                 Some(NO_ROOM_RETRY)
@@ -69,15 +68,11 @@ pub async fn follow(shared: SharedNode) {
 }
 
 /// Destroys the replicas of a removed node, and stops the node once none is left.
-fn end_removed(shared: &SharedNode, catalog: &Catalog, removed: &NodeDataError) -> Result<(), Hindrance> {
-    let node = &mut *shared.borrow_mut();
-    if !removal::destroy_unlisted(node, catalog) {
-        return Err(Hindrance::Busy);
-    }
+fn end_removed(node: &mut Node, catalog: &Catalog, removed: &NodeDataError) {
+    removal::destroy_unlisted(node, catalog);
     if node.removals.is_empty() {
         node.leave(removed.to_string());
     }
-    Ok(())
 }
 
 /// Why a node has not fully applied the catalog yet.
@@ -86,8 +81,6 @@ enum Hindrance {
     Unheard(String),
     /// The catalog's leader refused the registration.
     Refused(String),
-    /// A replica that should be removed is still writing a snapshot.
-    Busy,
     NoRoom,
 }
 
@@ -101,7 +94,10 @@ async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
     match retired {
         Ok(()) => {}
         Err(NodeDataError::Removed { .. }) if !is_kept => return Err(Hindrance::NoRoom),
-        Err(removed @ NodeDataError::Removed { .. }) => return end_removed(shared, catalog, &removed),
+        Err(removed @ NodeDataError::Removed { .. }) => {
+            end_removed(&mut shared.borrow_mut(), catalog, &removed);
+            return Ok(());
+        }
         Err(error) => {
             shared.borrow_mut().fail(error.to_string());
             return Ok(());
@@ -113,19 +109,17 @@ async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
             let node = &mut *shared.borrow_mut();
             node.check_address(catalog);
             // Removing and adding replicas both require the catalog's copy to be on disk.
-            let all_go = !is_kept || removal::destroy_unlisted(node, catalog);
+            if is_kept {
+                removal::destroy_unlisted(node, catalog);
+            }
             let (first_of, all_came) = if is_kept { take_replicas(node, catalog) } else { (Vec::new(), false) };
             for (shard, id) in first_of {
                 tokio::task::spawn_local(stand(Rc::clone(shared), shard, id));
             }
-            let peers = node.engine.peer_names().filter_map(|peer| node.target(peer)).collect();
+            let peers = node.supervisor.peer_names().filter_map(|peer| node.target(peer)).collect();
             node.links.fit(peers, shared);
             node.wake.notify_one();
-            match (all_go, all_came) {
-                (_, false) => Err(Hindrance::NoRoom),
-                (false, true) => Err(Hindrance::Busy),
-                (true, true) => Ok(()),
-            }
+            if all_came { Ok(()) } else { Err(Hindrance::NoRoom) }
         }
         Some(_) if !is_kept => Err(Hindrance::NoRoom),
         Some(Some(known)) => {
@@ -156,7 +150,7 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
     let name = node.name.clone();
     let (mut first_of, mut all_came) = (Vec::new(), true);
     for (shard, record) in catalog.replicas_on(&name) {
-        if node.engine.replica(shard.id).is_some() || node.removals.is_under_way(shard.id) {
+        if node.supervisor.replica_id(shard.id).is_some() || node.removals.is_under_way(shard.id) {
             continue;
         }
         let born_here = shard.birth.iter().any(|b| b.id == record.id);
@@ -182,7 +176,7 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
                 if shard.birth.first().is_some_and(|b| b.id == record.id) {
                     first_of.push((shard.id, record.id));
                 }
-                node.engine.add_replica(replica);
+                node.supervisor.add_replica(replica);
             }
             Err(NodeDataError::OtherReplica { .. }) => removal::destroy_leftovers(node, &[shard.id]),
             Err(NodeDataError::Storage(error)) if error.is_out_of_space() => all_came = false,
@@ -201,13 +195,13 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
 /// Campaigns until there is a leader, because the other members may not exist yet.
 async fn stand(shared: SharedNode, shard: ShardId, id: ReplicaId) {
     for _ in 0..STANDS_MAX {
-        {
-            let node = &mut *shared.borrow_mut();
+        let stood = shared.borrow().call(shard, move |it| {
             // Another replica may have replaced it.
             let is_needed = |replica: &&mut Replica| replica.id() == id && replica.group().leader().is_none();
-            let Some(replica) = node.engine.replica_mut(shard).filter(is_needed) else { return };
-            replica.group_mut().campaign();
-            node.wake.notify_one();
+            it.engine.replica_mut(shard).filter(is_needed).map(|replica| replica.group_mut().campaign()).is_some()
+        });
+        if stood.await != Some(true) {
+            return;
         }
         tokio::time::sleep(STAND_AGAIN).await;
     }
@@ -224,8 +218,8 @@ pub async fn hear(shared: SharedNode) {
             // replica applies nothing.
             let hears = |r: &Replica| r.group().votes() && r.group().leader().is_some();
             let follows = |r: &Replica| r.failure().is_none() && r.machine().is_readable() && hears(r);
-            let is_member = node.engine.replica(ShardId::CATALOG).is_some_and(follows);
-            if is_member { Vec::new() } else { members_first(node.engine.catalog(), node.targets()) }
+            let is_member = node.supervisor.catalog_replica().is_some_and(follows);
+            if is_member { Vec::new() } else { members_first(node.supervisor.catalog(), node.targets()) }
         };
         let others: Vec<_> = targets.into_iter().filter(|t| t.node != shared.borrow().name).collect();
         if !others.is_empty() {
@@ -257,7 +251,7 @@ async fn hear_from(shared: &SharedNode, target: &Target) -> std::io::Result<()> 
     let Reached { stream, rest: mut unread, .. } = dial::connect(shared, target, PeerRole::Operator).await?;
     let mut assembler = Assembler::new(CATALOG_BYTES_MAX);
     let mut out = Vec::new();
-    let revision = || shared.borrow().engine.revision();
+    let revision = || shared.borrow().supervisor.revision();
     let (mut silent, mut nothing_new, mut known) = (0, 0, revision());
     while silent < SILENT_HEARTBEATS_MAX && nothing_new < NOTHING_NEW_HEARTBEATS_MAX {
         out.clear();
@@ -279,7 +273,7 @@ async fn hear_from(shared: &SharedNode, target: &Target) -> std::io::Result<()> 
                 other => other?,
             };
             let is_member = |catalog: &Catalog| catalog.catalog_shard().any_replica_on(&target.node).is_some();
-            if shared.borrow().engine.catalog().is_some_and(|catalog| is_member(catalog)) {
+            if shared.borrow().supervisor.catalog().is_some_and(|catalog| is_member(catalog)) {
                 silent = 0;
             }
             let mut consumed = 0;

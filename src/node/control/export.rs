@@ -1,41 +1,43 @@
 //! The node's side of an export (`protocol::internal::export`): leaders pause briefly, and the snapshots at a mark are read in pieces.
 
 use super::marks::NextPiece;
+use super::{Requester, json};
 use crate::node::server::Node;
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::export::{ExportAnswer, ExportRequest};
+use crate::protocol::internal::frame::Kind;
 use crate::protocol::reports::verification::MarkId;
 
-/// Returns the reply, and the raw bytes that follow it.
-pub fn answer(node: &mut Node, id: MarkId, question: ExportRequest) -> (ControlReply, Vec<u8>) {
+pub fn answer(node: &mut Node, id: MarkId, question: ExportRequest, to: Requester) {
     const NOT_KEPT: &str = "it no longer holds the snapshot that is being exported";
-    let (now, mut piece) = (node.clock.now(), Vec::new());
-    let answer = match question {
-        ExportRequest::StandStill(shard) => {
-            let still = node.engine.stand_still(shard, id, now).ok_or("the shard cannot be paused now");
-            still.map(|term| term.map_or(ExportAnswer::Pending, ExportAnswer::Still))
-        }
-        ExportRequest::GoOn(shard) => node
-            .engine
-            .go_on(shard, id, now)
-            .map(ExportAnswer::Still)
-            .ok_or("the shard did not stay paused for long enough"),
+    let now = node.clock.now();
+    match question {
+        ExportRequest::StandStill(shard) => node.engines().post(shard, move |it| {
+            let still = it.engine.stand_still(shard, id, it.now).ok_or("the shard cannot be paused now");
+            send(to, still.map(|term| term.map_or(ExportAnswer::Pending, ExportAnswer::Still)), &[]);
+        }),
+        ExportRequest::GoOn(shard) => node.engines().post(shard, move |it| {
+            let still = it.engine.go_on(shard, id, it.now).ok_or("the shard did not stay paused for long enough");
+            send(to, still.map(ExportAnswer::Still), &[]);
+        }),
         ExportRequest::Keep(shards) => {
             node.marks.keep_only(id, &shards, now);
-            Ok(ExportAnswer::Kept)
+            send(to, Ok(ExportAnswer::Kept), &[]);
         }
         ExportRequest::Begin(shard, plan) => {
-            node.marks.begin_export(shard, id, plan).map(ExportAnswer::Contents).ok_or(NOT_KEPT)
+            send(to, node.marks.begin_export(shard, id, plan).map(ExportAnswer::Contents).ok_or(NOT_KEPT), &[]);
         }
-        ExportRequest::Next(shard) => node.marks.next_piece(shard, id, now).ok_or(NOT_KEPT).map(|next| match next {
-            NextPiece::Pending => ExportAnswer::Pending,
-            NextPiece::End(counts) => ExportAnswer::End(counts),
-            NextPiece::Bytes(bytes) => {
-                piece = bytes;
-                ExportAnswer::Piece
-            }
-        }),
-    };
-    node.wake.notify_one();
-    (answer.map_or_else(|reason| ControlReply::Error(reason.to_owned()), ControlReply::Export), piece)
+        ExportRequest::Next(shard) => match node.marks.next_piece(shard, id, now) {
+            None => send(to, Err(NOT_KEPT), &[]),
+            Some(NextPiece::Pending) => send(to, Ok(ExportAnswer::Pending), &[]),
+            Some(NextPiece::End(counts)) => send(to, Ok(ExportAnswer::End(counts)), &[]),
+            Some(NextPiece::Bytes(piece)) => send(to, Ok(ExportAnswer::Piece), &piece),
+        },
+    }
+}
+
+/// Sends the reply, and the raw bytes that follow it.
+fn send(to: Requester, answer: Result<ExportAnswer, &str>, piece: &[u8]) {
+    let reply = answer.map_or_else(|reason| ControlReply::Error(reason.to_owned()), ControlReply::Export);
+    to.send(Kind::ControlReply, &[&json(&reply)[..], &[0], piece].concat());
 }

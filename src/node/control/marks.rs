@@ -16,15 +16,16 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 
+use super::{NO_REPLICA, Requester, json};
 use crate::keyspace::Frozen;
 use crate::keyspace::rdb::RdbCursor;
 use crate::net::Moment;
 use crate::net::scheduling::yield_to_others;
-use crate::node::answers::{Answers, Ticket};
 use crate::node::machine::Marked;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportPlan};
+use crate::protocol::internal::frame::Kind;
 use crate::protocol::reports::verification::{MarkDigests, MarkId};
 use crate::topology::{LogIndex, ShardId, Slot};
 
@@ -34,7 +35,7 @@ const KEPT: Duration = Duration::from_secs(60);
 const KEPT_PER_SHARD_MAX: usize = 6;
 /// Maximum keys per reply when listing a slot.
 const LISTED_KEYS_MAX: usize = 10_000;
-/// The bytes of one piece of an export. The node's thread copies them.
+/// The bytes of one piece of an export. The main thread copies them.
 const PIECE_BYTES: usize = 256 * 1024;
 
 #[derive(Debug)]
@@ -71,16 +72,15 @@ pub enum NextPiece {
 
 enum Work {
     Digest { shard: ShardId, id: MarkId, index: LogIndex, state: Arc<Frozen> },
-    List { state: Arc<Frozen>, slot: Slot, from: u64, ticket: Ticket },
+    List { state: Arc<Frozen>, slot: Slot, from: u64, to: Requester },
     Export { shard: ShardId, id: MarkId, state: Arc<Frozen>, cursor: Box<RdbCursor> },
     Free(Box<Kept>),
 }
 
 enum Done {
     Digested { shard: ShardId, id: MarkId, json: Arc<[u8]> },
-    Listed { ticket: Ticket, json: Vec<u8> },
     Exported { shard: ShardId, id: MarkId, cursor: Box<RdbCursor>, piece: Vec<u8> },
-    Freed,
+    Nothing,
 }
 
 /// A node's snapshots at marks, and the queue of jobs on them.
@@ -146,11 +146,12 @@ impl Marks {
         self.kept.iter_mut().filter(|kept| kept.id == id).for_each(|kept| kept.since = now);
     }
 
-    /// Queues a reply to `ticket` with the keys of a slot. Returns `false`, and sends no reply, if the mark is not retained.
-    pub fn list(&mut self, shard: ShardId, id: MarkId, slot: Slot, from: u64, ticket: Ticket) -> bool {
-        let Some(state) = find(&mut self.kept, shard, id).map(|kept| Arc::clone(&kept.state)) else { return false };
-        self.work.push_back(Work::List { state, slot, from, ticket });
-        true
+    /// Queues a reply with the keys of a slot.
+    pub fn list(&mut self, shard: ShardId, id: MarkId, slot: Slot, from: u64, to: Requester) {
+        match find(&mut self.kept, shard, id).map(|kept| Arc::clone(&kept.state)) {
+            Some(state) => self.work.push_back(Work::List { state, slot, from, to }),
+            None => to.reply(&ControlReply::Error("the snapshot for this mark has been discarded".to_owned())),
+        }
     }
 
     /// Releases a mark's snapshot. Returns whether there was one.
@@ -178,7 +179,7 @@ impl Marks {
         work
     }
 
-    fn done(&mut self, done: Done, answers: &mut dyn Answers) {
+    fn done(&mut self, done: Done) {
         match done {
             Done::Digested { shard, id, json } => {
                 if let Some(kept) = find(&mut self.kept, shard, id) {
@@ -190,8 +191,7 @@ impl Marks {
                     kept.reading = Reading::Ready(cursor, piece);
                 }
             }
-            Done::Listed { ticket, json } => answers.reply(ticket, LogIndex(0), &json),
-            Done::Freed => {}
+            Done::Nothing => {}
         }
     }
 }
@@ -203,15 +203,14 @@ fn find(kept: &mut [Kept], shard: ShardId, id: MarkId) -> Option<&mut Kept> {
 impl Work {
     /// Runs the job, on a background thread.
     fn run(self) -> Done {
-        let json = |reply: &ControlReply| serde_json::to_vec(reply).expect("an answer is plain data");
         match self {
             Self::Digest { shard, id, index, state } => {
                 let digests = MarkDigests::Ready(Box::new(state.digest(index)));
                 Done::Digested { shard, id, json: json(&ControlReply::Digests(digests)).into() }
             }
-            Self::List { state, slot, from, ticket } => {
-                let keys = state.slot_keys(slot, from, LISTED_KEYS_MAX);
-                Done::Listed { ticket, json: json(&ControlReply::SlotKeys(keys)) }
+            Self::List { state, slot, from, to } => {
+                to.reply(&ControlReply::SlotKeys(state.slot_keys(slot, from, LISTED_KEYS_MAX)));
+                Done::Nothing
             }
             Self::Export { shard, id, state, mut cursor } => {
                 let piece = cursor.piece(&state, PIECE_BYTES);
@@ -219,9 +218,37 @@ impl Work {
             }
             Self::Free(kept) => {
                 drop(kept);
-                Done::Freed
+                Done::Nothing
             }
         }
+    }
+}
+
+/// Answers a request for the digests of the mark at `index`.
+pub async fn send_digests(shared: SharedNode, (shard, id): (ShardId, MarkId), index: LogIndex, to: Requester) {
+    let applied = shared.borrow().call(shard, move |it| {
+        let replica = it.engine.replica(shard).ok_or(NO_REPLICA)?;
+        replica.failure().map_or_else(|| Ok(replica.applied()), |reason| Err(format!("the replica stopped: {reason}")))
+    });
+    let applied = match applied.await {
+        Some(Ok(applied)) => applied,
+        Some(Err(reason)) => return to.reply(&ControlReply::Error(reason)),
+        None => return,
+    };
+    if applied >= index && find(&mut shared.borrow_mut().marks.kept, shard, id).is_none() {
+        // The snapshot may be on its way. The shard's engine sends it before its next turn, and the main thread takes it in the turn
+        // in which it runs the catalog's engine.
+        for engine_of in [shard, ShardId::CATALOG] {
+            let turn = shared.borrow().call(engine_of, |_| ());
+            turn.await;
+        }
+    }
+    let node = &mut *shared.borrow_mut();
+    node.wake.notify_one();
+    match node.marks.digests(shard, id) {
+        Some(Some(json)) => to.send(Kind::ControlReply, &json),
+        None if applied >= index => to.reply(&ControlReply::Digests(MarkDigests::Passed)),
+        Some(None) | None => to.reply(&ControlReply::Digests(MarkDigests::Pending { applied })),
     }
 }
 
@@ -237,10 +264,9 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
             let done = on_a_thread(work).await;
             let node = &mut *shared.borrow_mut();
             match done {
-                Some(done) => node.marks.done(done, &mut node.connections),
+                Some(done) => node.marks.done(done),
                 None => tracing::error!("cannot read a marked snapshot: its thread failed to start or exited"),
             }
-            node.wake.notify_one();
             match node.marks.next() {
                 Some(next) => work = next,
                 None => return,

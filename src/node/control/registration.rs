@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 
 use crate::admin_client::operator::{Operator, Target};
-use crate::node::answers::{Answers, Ticket};
+use crate::node::answers::Ticket;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::frame::RefusalReason;
@@ -50,14 +50,14 @@ pub struct Claims {
 
 /// Handles a node's registration request.
 pub fn take(node: &mut Node, ticket: Ticket, name: NodeName, incarnation: Incarnation, disk_lost: bool) {
-    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
-    let catalog = node.engine.catalog().filter(|_| leads);
+    let leads = node.supervisor.catalog_replica().is_some_and(|replica| replica.group().leads_surely());
+    let catalog = node.supervisor.catalog().filter(|_| leads);
     let Some((target, old)) = catalog.and_then(|catalog| claimed(catalog, &name, incarnation)) else {
         return propose(node, ticket, &CatalogCommand::RegisterNode { name, incarnation });
     };
     let claims = &mut node.claims;
     if claims.waiting.len() + claims.looked_into >= LOOKED_INTO_MAX {
-        return node.connections.refuse(ticket, RefusalReason::Busy, None);
+        return super::refuse(node, ticket, RefusalReason::Busy, None);
     }
     claims.waiting.push(Claim { ticket, target, old, new: incarnation, disk_lost });
 }
@@ -118,7 +118,7 @@ async fn look_into(shared: &SharedNode, operator: &Operator, claim: &Claim) -> R
 
 /// The catalog, and all its nodes except the claimed one.
 fn others(node: &Node, claim: &Claim) -> Result<(Arc<Catalog>, Vec<Target>), String> {
-    let catalog = node.engine.catalog().cloned().ok_or("the catalog is not known")?;
+    let catalog = node.supervisor.catalog().cloned().ok_or("the catalog is not known")?;
     let is_other = |target: &Target| target.node != claim.target.node && catalog.nodes.contains_key(&target.node);
     let others = node.targets().into_iter().filter(is_other).collect();
     Ok((catalog, others))
@@ -137,7 +137,7 @@ fn decide(node: &mut Node, claim: Claim, judgement: Result<(), String>) {
         }
         Err(reason) => {
             tracing::debug!(node = %name, "replacement data directory refused: {reason}");
-            let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
+            let version = node.supervisor.catalog().map_or(0, |catalog| catalog.version);
             let reply = ControlReply::Decided(CatalogOutcome::Refused { version, reason });
             super::answer(node, claim.ticket, &reply);
         }
@@ -188,19 +188,17 @@ pub fn propose(node: &mut Node, ticket: Ticket, command: &CatalogCommand) {
 
 /// Proposes one or more commands to the catalog's group, on behalf of all these tickets.
 pub fn propose_all(node: &mut Node, tickets: &[Ticket], commands: &[CatalogCommand]) {
-    let (now, wall) = (node.clock.now(), node.clock.wall());
-    match node.engine.replica(ShardId::CATALOG) {
-        Some(_) => node.engine.catalog_commands(commands, tickets, now, wall, &mut node.connections),
-        None => {
-            let member = first_member(node);
-            tickets.iter().for_each(|ticket| node.connections.refuse(*ticket, RefusalReason::NoReplica, member));
-        }
+    if node.supervisor.catalog_replica().is_none() {
+        let member = first_member(node);
+        return tickets.iter().for_each(|ticket| super::refuse(node, *ticket, RefusalReason::NoReplica, member));
     }
+    let it = super::catalog_scope(node);
+    it.engine.catalog_commands(commands, tickets, it.now, it.wall, it.answers);
 }
 
 /// The redirect target if this node is not in the catalog's group: the first member, which knows more about the leader.
 pub fn first_member(node: &Node) -> Option<ReplicaId> {
-    node.engine.catalog().and_then(|catalog| catalog.catalog_shard().replicas.first().map(|replica| replica.id))
+    node.supervisor.catalog().and_then(|catalog| catalog.catalog_shard().replicas.first().map(|replica| replica.id))
 }
 
 #[cfg(test)]

@@ -36,35 +36,24 @@ impl Removals {
     }
 }
 
-/// Starts destroying the replicas that this catalog does not list. Returns `false` if some cannot be removed yet, so retry later.
-pub fn destroy_unlisted(node: &mut Node, catalog: &Catalog) -> bool {
+/// Starts destroying the replicas that this catalog does not list.
+pub fn destroy_unlisted(node: &mut Node, catalog: &Catalog) {
     let listed = |shard, id| catalog.shard(shard).is_some_and(|record| record.all_replicas().any(|r| r.id == id));
-    let gone = node.engine.replicas().filter(|replica| !listed(replica.shard(), replica.id()));
-    let gone: Vec<_> = gone.map(|replica| (replica.shard(), replica.id())).collect();
-    let (now, wall) = (node.clock.now(), node.clock.wall());
-    let mut all_go = true;
-    for (shard, id) in gone {
-        if !node.engine.remove_replica(shard, now, wall, &mut node.connections) {
-            all_go = false;
-            continue;
+    for (shard, id) in node.supervisor.replica_ids().filter(|(shard, id)| !listed(*shard, *id)) {
+        if node.removals.under_way.insert(shard) {
+            tracing::info!(%shard, replica = %id, "the replica is no longer a member of its shard: deleting its data");
+            node.supervisor.remove_replica(shard, id);
         }
-        tracing::info!(%shard, replica = %id, "the replica is no longer a member of its shard: deleting its data");
-        node.removals.under_way.insert(shard);
     }
-    node.wake.notify_one();
-    all_go
 }
 
 /// Destroys the remains of removed replicas that a crash or an older release left behind.
 pub fn destroy_leftovers(node: &mut Node, shards: &[ShardId]) {
-    let here = |shard: &ShardId| node.engine.replica(*shard).is_some();
-    let gone: Vec<ShardId> = shards.iter().copied().filter(|shard| !here(shard)).collect();
-    for shard in gone {
+    for shard in shards.iter().copied().filter(|shard| node.supervisor.replica_id(*shard).is_none()) {
         tracing::info!(%shard, "deleting the leftover data of a removed replica");
         node.removals.under_way.insert(shard);
-        node.engine.forget_log(shard);
+        node.supervisor.engines().post(shard, move |it| it.engine.forget_log(shard));
     }
-    node.wake.notify_one();
 }
 
 /// Deletes a shard's remaining files once the log has forgotten it. Snapshots may be large, so this runs in the background.

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::node::reports::due;
 use crate::node::server::SharedNode;
+use crate::node::supervisor::Supervisor;
+use crate::node::telemetry::survey::Survey;
+use crate::node::workers::Scope;
 use crate::protocol::internal::control::ControlRequest;
 use crate::topology::CatalogCommand;
 
@@ -17,19 +20,30 @@ pub async fn report(shared: SharedNode) {
     loop {
         let idle_sleep = shared.borrow().idle_sleep.clone();
         idle_sleep.pause(PERIOD).await;
-        let (operator, targets, commands) = {
-            let node = shared.borrow();
-            let Some(catalog) = node.engine.catalog().cloned() else { continue };
-            let due = node.engine.replicas().flat_map(|replica| due(replica, &catalog));
-            let commands: Vec<CatalogCommand> = due.take(COMMANDS_MAX).collect();
-            (node.operator(), node.targets(), commands)
-        };
+        if !may_be_due(&shared.borrow().supervisor) {
+            continue;
+        }
+        let survey = Survey::of(&shared, of_engine).await;
+        let commands: Vec<CatalogCommand> = survey.answers.into_iter().flatten().take(COMMANDS_MAX).collect();
         if commands.is_empty() {
             continue;
         }
+        let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
         let request = ControlRequest::Report { commands };
         if let Err(error) = operator.ask_leader(&targets, &request).await {
             tracing::debug!("cannot submit a report to the catalog: {error}");
         }
     }
+}
+
+/// Whether it is worth asking the engines.
+fn may_be_due(supervisor: &Supervisor) -> bool {
+    let mut summaries = supervisor.views().all().iter().map(|view| &view.report.summary);
+    summaries.any(|summary| summary.has_reports || summary.slots_move)
+        || supervisor.catalog().is_some_and(|catalog| catalog.shards.iter().any(|shard| !shard.leaving.is_empty()))
+}
+
+fn of_engine(Scope { engine, .. }: Scope<'_>) -> Vec<CatalogCommand> {
+    let Some(catalog) = engine.catalog() else { return Vec::new() };
+    engine.replicas().flat_map(|replica| due(replica, catalog)).take(COMMANDS_MAX).collect()
 }

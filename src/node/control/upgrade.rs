@@ -11,11 +11,11 @@ use tokio::task::spawn_local;
 use super::registration;
 use crate::admin_client::operator::{OperatorError, Target};
 use crate::cluster_view::upgrade::hindrances;
-use crate::node::answers::{Answers, Ticket};
+use crate::node::answers::Ticket;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::topology::{CatalogCommand, CatalogOutcome, Level, ShardId};
+use crate::topology::{CatalogCommand, CatalogOutcome, Level};
 
 /// How long a node may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ pub struct Upgrade {
 
 /// Handles a request to raise the feature level.
 pub fn take(node: &mut Node, ticket: Ticket, level: Level) {
-    let (reason, leader) = match node.engine.replica(ShardId::CATALOG) {
+    let (reason, leader) = match node.supervisor.catalog_replica() {
         None => (RefusalReason::NoReplica, registration::first_member(node)),
         Some(replica) if !replica.group().leads_surely() => (RefusalReason::NotLeader, replica.group().leader()),
         Some(_) if node.upgrade.wished.is_some() || node.upgrade.is_looked_into => (RefusalReason::Busy, None),
@@ -38,13 +38,13 @@ pub fn take(node: &mut Node, ticket: Ticket, level: Level) {
             return node.wake.notify_one();
         }
     };
-    node.connections.refuse(ticket, reason, leader);
+    super::refuse(node, ticket, reason, leader);
 }
 
 /// Starts checking the pending request.
 pub fn work(node: &mut Node, shared: &SharedNode) {
     let Some((ticket, level)) = node.upgrade.wished.take() else { return };
-    let Some(catalog) = node.engine.catalog().cloned() else { return };
+    let Some(catalog) = node.supervisor.catalog().cloned() else { return };
     node.upgrade.is_looked_into = true;
     let (operator, nodes) = (node.operator(), Target::of_catalog(&catalog, &node.file.borrow()));
     let shared = Rc::clone(shared);
@@ -73,7 +73,7 @@ fn decide(node: &mut Node, ticket: Ticket, (level, version): (Level, u64), found
     if found.is_empty() {
         return registration::propose(node, ticket, &CatalogCommand::Raise { level, version });
     }
-    let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
+    let version = node.supervisor.catalog().map_or(0, |catalog| catalog.version);
     let reply = ControlReply::Decided(CatalogOutcome::Unready { version, reason: found.join("; ") });
     super::answer(node, ticket, &reply);
 }

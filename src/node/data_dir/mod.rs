@@ -7,6 +7,7 @@
 mod births;
 mod removal;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::keyspace::Keyspace;
 use crate::net::Entropy;
 use crate::storage::{
     DataDir, DirectoryIdentity, Disk, LogOptions, RecoveredGroup, Reserve, SegmentLog, SnapshotReader, SnapshotWriter,
-    SpoolDir, StorageError,
+    SpoolDir, StorageError, parallel,
     snapshot::{self, Replaced},
 };
 use crate::topology::{
@@ -147,6 +148,9 @@ struct Description {
     replica: ReplicaId,
     point: SnapshotPoint,
 }
+
+/// A loaded snapshot, and its length on disk.
+type Loaded = (Description, Machine, u64);
 
 impl NodeData {
     /// Opens or creates the directory of the node `name`, and its log.
@@ -322,8 +326,8 @@ impl NodeData {
         Ok(())
     }
 
-    /// Recovers all replicas in the directory. Fails if a snapshot is corrupt or lost.
-    pub fn restore_all(&mut self, catalog: Option<&Catalog>) -> Result<Vec<Replica>, NodeDataError> {
+    /// Recovers all replicas in the directory. Loads their snapshots on `threads` threads. Fails if one is corrupt or lost.
+    pub fn restore_all(&mut self, catalog: Option<&Catalog>, threads: usize) -> Result<Vec<Replica>, NodeDataError> {
         let name = self.dir.identity().node.clone();
         let mut found = Vec::new();
         let known = catalog.into_iter().flat_map(|c| c.replicas_on(&name)).map(|(s, r)| (s.id, r.id, s.place(r.id)));
@@ -333,8 +337,9 @@ impl NodeData {
         if let Some((shard, id)) = own.filter(|_| catalog.is_none()) {
             known.push((*shard, *id, 0));
         }
-        for (shard, replica, place) in known {
-            match self.restore(shard, replica, place) {
+        let shards: Vec<ShardId> = known.iter().map(|(shard, ..)| *shard).collect();
+        for (replica @ (shard, ..), loaded) in known.into_iter().zip(self.snapshots().read_all(&shards, threads)) {
+            match loaded.and_then(|loaded| self.restore_from(replica, loaded)) {
                 Ok(restored) => found.extend(restored),
                 // The snapshot is of a replica that the cluster removed, so resume that removal.
                 Err(NodeDataError::OtherReplica { .. }) => drop(self.of_others.insert(shard)),
@@ -345,8 +350,16 @@ impl NodeData {
     }
 
     fn restore(&mut self, shard: ShardId, id: ReplicaId, place: usize) -> Result<Option<Replica>, NodeDataError> {
-        let snapshots = self.snapshots();
-        let Some((description, machine, bytes)) = snapshots.read(shard)? else {
+        let loaded = self.snapshots().read(shard)?;
+        self.restore_from((shard, id, place), loaded)
+    }
+
+    fn restore_from(
+        &mut self,
+        (shard, id, place): (ShardId, ReplicaId, usize),
+        loaded: Option<Loaded>,
+    ) -> Result<Option<Replica>, NodeDataError> {
+        let Some((description, machine, bytes)) = loaded else {
             // A replica that received its snapshot has no bootstrap mark, but its log begins after that snapshot.
             let had_state = |logged: &RecoveredGroup| logged.compacted.index > 0 || !logged.entries.is_empty();
             if self.dir.is_bootstrapped(shard, id) || self.unclaimed.get(&shard.0).is_some_and(had_state) {
@@ -538,7 +551,22 @@ impl SnapshotDir {
         SnapshotWriter::create(&self.disk, &self.dir, shard.0, point.index.0, point.term.0, &json)
     }
 
-    fn read(&self, shard: ShardId) -> Result<Option<(Description, Machine, u64)>, NodeDataError> {
+    /// Loads snapshots in parallel, and returns them in the order of `shards`. The largest go first, so that no thread starts a long
+    /// load when the others are almost done.
+    fn read_all(&self, shards: &[ShardId], threads: usize) -> Vec<Result<Option<Loaded>, NodeDataError>> {
+        let mut order: Vec<_> = shards.iter().enumerate().collect();
+        // A file that cannot be examined is reported when it is read.
+        if threads > 1
+            && let Ok(sizes) = snapshot::sizes(&self.disk, &self.dir)
+        {
+            order.sort_by_key(|(_, shard)| Reverse(sizes.get(&shard.0).copied()));
+        }
+        let mut loaded = parallel::map(threads, order.into_iter(), |(at, shard)| (at, self.read(*shard)));
+        loaded.sort_unstable_by_key(|(at, _)| *at);
+        loaded.into_iter().map(|(_, loaded)| loaded).collect()
+    }
+
+    fn read(&self, shard: ShardId) -> Result<Option<Loaded>, NodeDataError> {
         let Some(mut reader) = SnapshotReader::open_newest(&self.disk, &self.dir, shard.0)? else { return Ok(None) };
         let path = reader.path().to_path_buf();
         let state = |error| NodeDataError::State { path: path.clone(), shard, error };

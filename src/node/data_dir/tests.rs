@@ -37,7 +37,7 @@ fn sent_a_state(disk: &SimulatedDisk) -> (Catalog, ShardId) {
 
 fn restored(disk: &SimulatedDisk, catalog: &Catalog) -> Result<Vec<LogIndex>, NodeDataError> {
     let (mut data, _log) = open(disk)?;
-    Ok(data.restore_all(Some(catalog))?.iter().map(|replica| replica.group().last_index()).collect())
+    Ok(data.restore_all(Some(catalog), 1)?.iter().map(|replica| replica.group().last_index()).collect())
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_replica_is_no_newcomer_again_because_the_catalog_was_missing_at_the_start()
     let shard = &catalog.data_shards()[0];
     let join = || {
         let (mut data, _log) = open(&disk).unwrap();
-        assert!(data.restore_all(None).unwrap().is_empty());
+        assert!(data.restore_all(None, 1).unwrap().is_empty());
         data.newcomer(shard, shard.replicas[0].id).map(|replica| replica.group().last_index())
     };
     assert_eq!(join().unwrap(), LogIndex(12));
@@ -98,7 +98,7 @@ fn the_state_of_an_earlier_replica_is_not_taken_for_that_of_a_later_one() {
     let (name, [old, new]) = (NodeName::new("n1"), [2, 3].map(Incarnation));
     catalog.apply(&crate::topology::CatalogCommand::ReplaceNode { name, old, new });
     let (mut data, _log) = open(&disk).unwrap();
-    assert!(data.restore_all(Some(&catalog)).unwrap().is_empty());
+    assert!(data.restore_all(Some(&catalog), 1).unwrap().is_empty());
     let shard = &catalog.data_shards()[0];
     assert_eq!(data.leftovers(&catalog).unwrap(), [shard.id]);
     let error = data.newcomer(shard, shard.replicas[0].id).map(drop).unwrap_err();
@@ -107,6 +107,36 @@ fn the_state_of_an_earlier_replica_is_not_taken_for_that_of_a_later_one() {
     assert!(data.leftovers(&catalog).unwrap().is_empty());
     let newcomer = data.newcomer(shard, shard.replicas[0].id).unwrap();
     assert_eq!(newcomer.group().last_index(), LogIndex(0));
+}
+
+#[test]
+fn any_number_of_threads_restores_the_same_replicas_and_reports_the_same_error() {
+    let shards = ["a", "b", "c", "d"].map(|name| format!("[[shard]]\nname = '{name}'\nnodes = ['n1']\n")).concat();
+    let file = format!("version = 1\n[[node]]\nname = 'n1'\naddr = '127.0.0.1:1'\n{shards}");
+    // The last shard has the most slots, and so the largest snapshot.
+    let config = ShardsConfig::parse(&format!("{file}weight = 5\n"), "test").unwrap();
+    let (catalog, disk) = (Catalog::found(ClusterId(7), 1, &config, &BTreeMap::new()), SimulatedDisk::new(1));
+    let (mut data, log) = open(&disk).unwrap();
+    data.keep_catalog(&catalog).unwrap();
+    let describe = |replica: &Replica| (replica.shard(), replica.machine().slots());
+    let born =
+        catalog.data_shards().iter().map(|shard| data.give_birth(&catalog, shard, shard.replicas[0].id).unwrap());
+    let expected: Vec<_> = born.map(|replica| describe(&replica)).collect();
+    let snapshots = data.snapshots();
+    drop((data, log));
+    let restore = |threads| open(&disk).unwrap().0.restore_all(Some(&catalog), threads);
+    for threads in [1, 2, 8] {
+        assert_eq!(restore(threads).unwrap().iter().map(describe).collect::<Vec<_>>(), expected);
+    }
+
+    let (lost, damaged) = (&catalog.data_shards()[1], &catalog.data_shards()[3]);
+    snapshots.remove_all(lost.id).unwrap();
+    let point = SnapshotPoint { index: LogIndex(99), ..SnapshotPoint::default() };
+    drop(snapshots.write(damaged.id, damaged.replicas[0].id, &point, std::iter::once(vec![0; 1 << 20])).unwrap());
+    for threads in [1, 2, 8] {
+        let error = restore(threads).map(drop).unwrap_err();
+        assert!(matches!(error, NodeDataError::Lost { shard, .. } if shard == lost.id), "{error}");
+    }
 }
 
 fn destroy(data: &mut NodeData, shard: ShardId) -> Result<(), NodeDataError> {
@@ -159,7 +189,7 @@ fn r16_a_replica_that_is_given_up_never_comes_back_and_its_remains_go_whenever_t
         let (disk, newest, done) = given_up(nth);
         let (mut data, mut log) = open(&disk).unwrap();
         let kept = data.catalog().unwrap().unwrap();
-        let replicas = data.restore_all(Some(&kept)).unwrap();
+        let replicas = data.restore_all(Some(&kept), 1).unwrap();
         let expected: Vec<_> = kept.data_shards().iter().map(|shard| shard.id).collect();
         let found: Vec<_> = replicas.iter().map(|r| (r.shard(), r.group().last_index())).collect();
         assert_eq!(found, expected.iter().map(|id| (*id, LogIndex(6))).collect::<Vec<_>>(), "stopped at {nth}");
@@ -174,7 +204,7 @@ fn r16_a_replica_that_is_given_up_never_comes_back_and_its_remains_go_whenever_t
         }
         drop((data, log));
         let (mut data, _log) = open(&disk).unwrap();
-        assert_eq!(data.restore_all(Some(&newest)).unwrap().len(), 1);
+        assert_eq!(data.restore_all(Some(&newest), 1).unwrap().len(), 1);
         assert!(data.leftovers(&newest).unwrap().is_empty());
         if done {
             return assert!(nth > 5);
@@ -200,7 +230,7 @@ fn a_crash_while_the_cluster_is_created_leaves_all_of_it_or_nothing() {
         drop((data, log));
         disk.crash();
         let (mut data, _log) = open(&disk);
-        let replicas = data.restore_all(None).unwrap();
+        let replicas = data.restore_all(None, 1).unwrap();
         match replicas.first().and_then(|r| r.catalog()) {
             Some(found) => assert_eq!(found.cluster, ClusterId(7)),
             None => assert!(!created && data.found(catalog(8)).is_ok(), "stopped at operation {nth}"),

@@ -1,14 +1,16 @@
 //! Node-level eviction: which shards evict keys when a node exceeds its memory limit, and the messages that replicas exchange for it.
 //!
-//! The limit is per node, but keys belong to shards. So the node splits its excess into an eviction target for each replica,
-//! according to where the policy's best victims are. A leader meets its target by [evicting](Replica::evict), and a follower sends its
+//! The limit is per node, but keys belong to shards. So the supervisor splits the excess into an eviction target for each replica,
+//! according to where the engines' samples have the best victims. A leader meets its target by [evicting](Replica::evict), and a follower sends its
 //! target to the leader (`Kind::EvictionTarget`). Replicas also report which keys were read (`Kind::Reads`), so that any future leader knows what is
 //! in use.
 //!
 //! Both messages are advisory. A lost or late one leads to worse victims, but never makes replicas diverge.
 
-use super::{Engine, PeerOutbox};
-use crate::keyspace::{Holding, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
+use std::collections::BTreeMap;
+
+use super::{Engine, EngineAction, PeerOutbox};
+use crate::keyspace::{Holding, SAMPLES_MIN, SAMPLES_PER_VICTIM};
 use crate::net::Moment;
 use crate::node::replica::{EvictionTarget, Replica};
 use crate::planted::{self, Bug};
@@ -19,13 +21,97 @@ use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
 const SAMPLES_PER_SHARD_MAX: u64 = 128;
 /// Advisory messages to a peer are dropped while more than this is queued for it.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
+/// For how many ticks leaders look for keys to evict after there was a reason to. Followers resend their targets at every tick.
+const ALERT_TICKS: u64 = 8;
+
+/// The data of one engine, or of all, as eviction sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Weight {
+    pub data_bytes: u64,
+    pub evictable_bytes: u64,
+    pub target_bytes: u64,
+    /// The data of replicas that are still catching up. It may have been deleted long ago, so other shards must not evict for it.
+    pub starting_bytes: u64,
+    /// The targets of stalled shards. They keep them, or an election would cost the other shards their keys.
+    pub stalled_bytes: u64,
+    /// The number of replicas that can take a higher target, and their evictable keys.
+    pub evictors: u64,
+    pub evictor_keys: u64,
+    pub evictor_bytes: u64,
+}
+
+impl Weight {
+    pub(super) const fn replace(&mut self, before: &Self, after: &Self) {
+        self.data_bytes = self.data_bytes - before.data_bytes + after.data_bytes;
+        self.evictable_bytes = self.evictable_bytes - before.evictable_bytes + after.evictable_bytes;
+        self.target_bytes = self.target_bytes - before.target_bytes + after.target_bytes;
+        self.starting_bytes = self.starting_bytes - before.starting_bytes + after.starting_bytes;
+        self.stalled_bytes = self.stalled_bytes - before.stalled_bytes + after.stalled_bytes;
+        self.evictors = self.evictors - before.evictors + after.evictors;
+        self.evictor_keys = self.evictor_keys - before.evictor_keys + after.evictor_keys;
+        self.evictor_bytes = self.evictor_bytes - before.evictor_bytes + after.evictor_bytes;
+    }
+
+    /// What all targets together should be. A large excess is evicted in steps: nodes split it slightly differently, and each shard
+    /// evicts the most that any node asks for.
+    const fn wanted_bytes(&self, limit_bytes: u64) -> u64 {
+        if limit_bytes == 0 {
+            return 0;
+        }
+        let excess = self.data_bytes.saturating_sub(limit_bytes).saturating_sub(self.starting_bytes);
+        excess - excess.saturating_sub(limit_bytes / 4) / 4
+    }
+
+    /// The part of the excess that is in no target yet, if any replica could take it.
+    pub const fn undivided_bytes(&self, limit_bytes: u64) -> u64 {
+        if self.evictors == 0 { 0 } else { self.wanted_bytes(limit_bytes).saturating_sub(self.target_bytes) }
+    }
+
+    /// The fraction of the evictable keys to sample, and how many of the sampled keys would be victims, in order to free `bytes`.
+    pub fn sampling(&self, bytes: u64) -> (f64, usize) {
+        let victims = bytes.div_ceil((self.evictor_bytes / self.evictor_keys.max(1)).max(1));
+        let samples_max = (SAMPLES_PER_SHARD_MAX * self.evictors).max(SAMPLES_MIN);
+        let samples = (victims * SAMPLES_PER_VICTIM).clamp(SAMPLES_MIN, samples_max);
+        let part = (samples as f64 / self.evictor_keys.max(1) as f64).min(1.0);
+        (part, (samples / SAMPLES_PER_VICTIM).max((victims as f64 * part) as u64).min(victims) as usize)
+    }
+}
+
+/// A key that a shard could evict beyond its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EvictionSample {
+    worth: u64,
+    bytes: u64,
+    shard: ShardId,
+}
+
+/// Splits `bytes` among shards, in proportion to their shares of the best `victims` among the samples.
+pub fn divide_excess(bytes: u64, mut samples: Vec<EvictionSample>, victims: usize) -> BTreeMap<ShardId, u64> {
+    samples.sort_by_key(|sample| sample.worth);
+    samples.truncate(victims);
+    let (all_bytes, mut shares) = (samples.iter().map(|sample| u128::from(sample.bytes)).sum(), BTreeMap::new());
+    for sample in samples {
+        *shares.entry(sample.shard).or_default() +=
+            (u128::from(bytes) * u128::from(sample.bytes)).div_ceil(all_bytes) as u64;
+    }
+    shares
+}
+
+/// An engine's part in eviction.
+#[derive(Debug, Default)]
+pub(super) struct Eviction {
+    /// What it last added to the node's total.
+    weight: Weight,
+    /// The tick until which its leaders may have a target.
+    alert_until: u64,
+}
 
 impl Engine {
     /// Applies the catalog's memory limit and eviction policy.
     pub(super) fn configure_memory(&mut self) {
         let catalog = self.catalog.as_ref().filter(|_| !self.level.is_first());
         let record = catalog.map_or_else(MemoryRecord::default, |catalog| catalog.memory);
-        if self.memory.configure(record) {
+        if self.memory.configure(record, (self.revision(), self.level)) {
             tracing::info!("memory: {}", record.config);
         }
         self.replicas.values_mut().for_each(|replica| replica.follow_policy());
@@ -34,14 +120,15 @@ impl Engine {
 
     /// Lets leaders propose eviction rounds. Returns whether any did.
     pub(super) fn evict(&mut self, now: Moment, wall: LogTime) -> bool {
-        if !self.memory.policy().evicts() {
+        if !self.memory.evicts() {
             return false;
         }
-        let undivided = self.weigh_memory();
-        if undivided > 0 {
-            self.divide(undivided, now, wall);
-            self.send_eviction_targets();
-            self.activity.note();
+        let limit = self.memory.limit_bytes();
+        if self.eviction.weight.target_bytes > 0 || limit > 0 && self.memory.used_bytes() > limit - limit / 8 {
+            self.weigh_memory();
+        }
+        if self.ticks >= self.eviction.alert_until {
+            return false;
         }
         for replica in self.replicas.values_mut() {
             if replica.evict(now, wall, &mut self.random) {
@@ -53,8 +140,9 @@ impl Engine {
 
     /// At each tick, sends the keys that were read and resends the eviction targets.
     pub(super) fn tick_eviction(&mut self) {
-        if self.memory.policy().evicts() {
+        if self.memory.evicts() {
             self.replicas.values_mut().for_each(|replica| replica.share_mut().tick());
+            self.weigh_memory();
             self.tell_reads();
             self.send_eviction_targets();
         }
@@ -74,51 +162,58 @@ impl Engine {
     pub fn peer_eviction_target(&mut self, payload: &[u8]) {
         let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
         let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
-        if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.memory.policy().evicts()) {
+        if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.memory.evicts()) {
+            self.eviction.alert_until = self.ticks + ALERT_TICKS;
             replica.adopt_target(EvictionTarget { bytes, held_bytes, index: LogIndex(index) });
         }
     }
 
-    /// Caps the eviction targets at what is needed and evictable. Returns the part of the excess that is not assigned yet.
-    fn weigh_memory(&mut self) -> u64 {
-        // A replica that is still catching up may hold data that was deleted long ago. Other shards must not evict for that.
-        let starting = self.replicas().filter(|replica| replica.reads().is_starting());
-        let mut stuck_bytes: u64 = starting.map(|replica| replica.share().accounted_bytes()).sum();
-        let excess = self.memory.excess_bytes().saturating_sub(stuck_bytes);
-        // Evict a large excess in steps: nodes split it slightly differently, and each shard evicts the most that any node asks for.
-        let (mut undivided, mut evictable_bytes) =
-            (excess - excess.saturating_sub(self.memory.limit_bytes() / 4) / 4, 0);
-        for replica in self.replicas.values_mut() {
-            let (evictable, share) = (evictable(replica), replica.share_mut());
-            undivided -= share.cap_target(undivided.min(evictable.bytes));
-            evictable_bytes += evictable.bytes;
-            // A stalled shard keeps its target, or an election would cost the other shards their keys.
-            stuck_bytes += if share.is_stalled() { share.target_bytes() } else { 0 };
+    /// Updates the node's total, and caps the eviction targets at what is needed and evictable.
+    pub(super) fn weigh_memory(&mut self) {
+        let (mut total, limit) = (self.reweigh(u64::MAX), self.memory.limit_bytes());
+        let surplus = total.target_bytes.saturating_sub(total.wanted_bytes(limit));
+        if surplus > 0 && self.eviction.weight.target_bytes > 0 {
+            total = self.reweigh(self.eviction.weight.target_bytes.saturating_sub(surplus));
         }
-        self.memory.expect(evictable_bytes, stuck_bytes);
-        if evictable_bytes == 0 { 0 } else { undivided }
+        if self.eviction.weight.target_bytes > 0 {
+            self.eviction.alert_until = self.ticks + ALERT_TICKS;
+        }
+        if total.undivided_bytes(limit) > 0 {
+            self.actions.push(EngineAction::MemoryExceeded);
+            self.is_active = true;
+        }
     }
 
-    /// Adds `bytes` to the eviction targets, in proportion to each shard's share of the best victims in a sample across all shards.
-    fn divide(&mut self, bytes: u64, now: Moment, wall: LogTime) {
-        let can_evict = |replica: &&mut Replica| {
-            !replica.reads().is_starting()
-                && !replica.share().is_stalled()
-                && evictable(replica).bytes > replica.share().target_bytes()
-        };
-        let mut evictors: Vec<&mut Replica> = self.replicas.values_mut().map(Box::as_mut).filter(can_evict).collect();
-        if evictors.len() <= 1 {
-            return evictors.into_iter().for_each(|only| only.share_mut().raise_target(bytes));
+    /// Limits the sum of this engine's targets. Returns the node's total.
+    fn reweigh(&mut self, target_bytes_max: u64) -> Weight {
+        let mut weight = Weight::default();
+        for replica in self.replicas.values_mut() {
+            let (evictable, is_starting) = (evictable(replica), replica.reads().is_starting());
+            let share = replica.share_mut();
+            let target_bytes = share.cap_target((target_bytes_max - weight.target_bytes).min(evictable.bytes));
+            weight.data_bytes += share.accounted_bytes();
+            weight.evictable_bytes += evictable.bytes;
+            weight.target_bytes += target_bytes;
+            weight.starting_bytes += if is_starting { share.accounted_bytes() } else { 0 };
+            weight.stalled_bytes += if share.is_stalled() { target_bytes } else { 0 };
+            if can_evict_more(replica) {
+                weight.evictors += 1;
+                weight.evictor_keys += evictable.keys;
+                weight.evictor_bytes += evictable.bytes;
+            }
         }
-        let held = evictors.iter().map(|replica| evictable(replica));
-        let (keys, all_bytes) = held.fold((0, 0), |(keys, bytes), held| (keys + held.keys, bytes + held.bytes));
-        let victims = bytes.div_ceil((all_bytes / keys).max(1));
-        let samples = (victims * SAMPLES_PER_VICTIM).clamp(SAMPLES_MIN, SAMPLES_PER_SHARD_MAX * evictors.len() as u64);
-        let part = (samples as f64 / keys as f64).min(1.0);
-        let mut found: Vec<(SampledKey<'_>, usize)> = Vec::new();
-        for (place, replica) in evictors.iter().enumerate() {
-            let clock = replica.log().clock_at(now, wall);
-            let Some(keyspace) = replica.keyspace() else { continue };
+        self.memory.reweigh(&std::mem::replace(&mut self.eviction.weight, weight), &weight)
+    }
+
+    /// Samples this `part` of the evictable keys of each replica that can take a higher target.
+    pub fn sample_for_eviction(&mut self, part: f64, now: Moment, wall: LogTime) -> Vec<EvictionSample> {
+        let (is_alone, mut samples) = (self.reweigh(u64::MAX).evictors == 1, Vec::new());
+        for replica in self.replicas.values().filter(|replica| can_evict_more(replica)) {
+            let (shard, clock) = (replica.shard(), replica.log().clock_at(now, wall));
+            let Some(keyspace) = replica.keyspace().filter(|_| !is_alone) else {
+                // The only shard that can evict needs no comparison.
+                return vec![EvictionSample { worth: 0, bytes: 1, shard }];
+            };
             let mut sample = keyspace.sample(part, clock, &mut self.random);
             sample.sort_unstable_by_key(|candidate| candidate.worth);
             // Skip the victims that the existing target will already evict.
@@ -127,16 +222,18 @@ impl Engine {
                 owed -= candidate.bytes() as f64;
                 owed >= 0.0
             });
-            found.extend(stays.map(|candidate| (candidate, place)));
+            samples.extend(stays.map(|it| EvictionSample { worth: it.worth, bytes: it.bytes(), shard }));
         }
-        found.sort_unstable_by_key(|(candidate, _)| candidate.worth);
-        let count = (samples / SAMPLES_PER_VICTIM).max((victims as f64 * part) as u64);
-        found.truncate(count.min(victims) as usize);
-        let worst: Vec<_> = found.iter().map(|(candidate, place)| (u128::from(candidate.bytes()), *place)).collect();
-        let worst_bytes = worst.iter().map(|(bytes, _)| bytes).sum();
-        for (key_bytes, place) in worst {
-            evictors[place].share_mut().raise_target((u128::from(bytes) * key_bytes).div_ceil(worst_bytes) as u64);
+        samples
+    }
+
+    /// Raises the eviction targets of shards by their shares of the node's excess.
+    pub fn raise_eviction_targets(&mut self, shares: &[(ShardId, u64)]) {
+        for (shard, bytes) in shares {
+            self.replicas.get_mut(shard).into_iter().for_each(|replica| replica.share_mut().raise_target(*bytes));
         }
+        self.weigh_memory();
+        self.send_eviction_targets();
     }
 
     fn send_eviction_targets(&mut self) {
@@ -166,7 +263,7 @@ impl Engine {
     /// Sends a best-effort message to a replica on another node.
     fn advise(&mut self, to: ReplicaId, kind: Kind, shard: ShardId, body: &[u8]) {
         let takes =
-            |peer: &&mut PeerOutbox| peer.connected && !peer.level.is_first() && peer.frames.len() < BACKLOG_BYTES_MAX;
+            |peer: &&mut PeerOutbox| peer.connected && !peer.level.is_first() && peer.frame_bytes() < BACKLOG_BYTES_MAX;
         if let Some(peer) = self.homes.get(&to).and_then(|node| self.peers.get_mut(node)).filter(takes) {
             put_numbered(&mut peer.frames, kind, shard.0, body);
         }
@@ -175,4 +272,10 @@ impl Engine {
 
 fn evictable(replica: &Replica) -> Holding {
     replica.keyspace().filter(|_| replica.failure().is_none()).map_or_else(Holding::default, |it| it.evictable())
+}
+
+fn can_evict_more(replica: &Replica) -> bool {
+    !replica.reads().is_starting()
+        && !replica.share().is_stalled()
+        && evictable(replica).bytes > replica.share().target_bytes()
 }

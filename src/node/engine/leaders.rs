@@ -1,4 +1,4 @@
-//! Leader placement and leadership transfer. A node avoids leading when its clock is off (`clocks`), its disk hangs or is fuller than
+//! Leader placement and leadership transfer. A node avoids leading when its clock is off (`supervisor::clocks`), its disk hangs or is fuller than
 //! others (`disk_space`), it is shutting down, or an operator has drained it (`pontoon evict-leaders`). The balancer also requests
 //! transfers, to spread leaders evenly (`node::control::balance`).
 //!
@@ -9,24 +9,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Engine, Room};
+use super::{Engine, EngineAction};
 use crate::net::Moment;
 use crate::node::members;
 use crate::node::replica::Replica;
-use crate::protocol::internal::control::{LeaderReport, LeadersReport};
+use crate::protocol::internal::control::LeaderReport;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
 /// After this long without a leader, a shard accepts one on an unsuitable node.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
-/// The disk counts as hung when a batch takes this many ticks to write. A leader with a hung disk looks healthy to its followers, but
-/// answers no write.
-const HANGS_TICKS: u64 = 40;
-
-/// The hang threshold in ticks for a batch of this size. A disk that writes 40 MiB per second does not count as hung.
-pub(super) const fn hangs_after(batch_bytes: usize) -> u64 {
-    HANGS_TICKS + (batch_bytes >> 20) as u64
-}
+/// Ticks between two attempts to transfer leadership to a node with a better clock.
+pub(super) const CLOCK_TICKS: u64 = 40;
 
 /// The reason for a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,17 +57,28 @@ impl HandOver {
 pub type HandOvers = BTreeMap<HandOver, u64>;
 
 impl Engine {
-    /// Whether the batch that is being written should have been on disk long ago.
-    pub fn disk_hangs(&self) -> bool {
-        self.in_flight.as_ref().is_some_and(|(_, hangs_at)| self.ticks >= *hangs_at)
+    /// Transfers the leaderships of data shards if this node's clock is far off.
+    pub(super) fn yield_to_better_clocks(&mut self) {
+        let Some(better) = &self.conditions.better_clocks else { return };
+        for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {
+            let shard = replica.shard();
+            let is_able = |id: &ReplicaId| {
+                stays(self.catalog.as_deref(), shard, *id) && self.homes.get(id).is_some_and(|it| better.contains(it))
+            };
+            let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(is_able).collect();
+            if let Some(to) = replica.group_mut().hand_over(&able) {
+                replica.count_hand_over(HandOver::Clock);
+                tracing::warn!(%shard, replica = %to, "transferring leadership because this node's clock is far off");
+            }
+        }
     }
 
     /// Makes the replicas that should not lead on this node stop campaigning and transfer their leadership.
     pub(super) fn place_leaders(&mut self, now: Moment) {
         let catalog = self.catalog.as_deref();
         let is_evicted = |node: &NodeName| catalog.and_then(|c| c.nodes.get(node)).is_some_and(|record| record.evicted);
-        let (is_far, evicted) = (self.clocks.is_far(), is_evicted(&self.node));
-        let hangs = self.disk_hangs();
+        let (is_far, evicted) = (self.conditions.better_clocks.is_some(), is_evicted(&self.node));
+        let hangs = self.conditions.disk_hangs;
         for replica in self.replicas.values_mut() {
             replica.sample_pulse(now);
             // The catalog has no log time, so it is exempt from the clock check below.
@@ -90,8 +95,7 @@ impl Engine {
             }
             let homes = &self.homes;
             let stays = |id: &ReplicaId| stays(catalog, replica.shard(), *id);
-            let disks = &self.disks;
-            let has_room = |node: &NodeName| !lacks_room || disks.has_more_room(node);
+            let has_room = |node: &NodeName| !lacks_room || self.conditions.room_of(node) > self.disk.room();
             let welcome =
                 |id: &ReplicaId| stays(id) && homes.get(id).is_some_and(|node| !is_evicted(node) && has_room(node));
             let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(welcome).collect();
@@ -118,23 +122,11 @@ impl Engine {
         self.stops = true;
         self.place_leaders(now);
         self.mark_all();
+        self.actions.push(EngineAction::StatusChanged);
     }
 
-    pub const fn node(&self) -> &NodeName {
-        &self.node
-    }
-
-    pub const fn stops(&self) -> bool {
-        self.stops
-    }
-
-    /// Whether the node still leads a group that has a possible successor.
-    pub fn has_successors(&self) -> bool {
-        self.replicas().any(|replica| replica.group().leads_surely() && replica.successors().next().is_some())
-    }
-
-    /// Reports this node's leaders and their possible successors.
-    pub fn leaders_report(&self) -> LeadersReport {
+    /// Reports the engine's leaders of data shards, and their possible successors.
+    pub fn leader_reports(&self) -> Vec<LeaderReport> {
         let replicas = self.replicas().filter(|replica| replica.shard() != ShardId::CATALOG);
         let leading = replicas.filter(|replica| replica.group().leads_surely() && replica.failure().is_none());
         let report = |replica: &Replica| LeaderReport {
@@ -145,11 +137,7 @@ impl Engine {
             held: replica.holds_leader(self.catalog.as_deref()),
             writes_per_second: replica.pulse().writes_per_second(),
         };
-        LeadersReport {
-            clock_is_far: self.clocks.is_far(),
-            disk_is_full: self.disks.room() < Room::Enough,
-            leading: leading.map(report).collect(),
-        }
+        leading.map(report).collect()
     }
 
     /// Starts a leadership transfer to another voter, if this node leads the shard in `term`. Heartbeats show whether it succeeded.
@@ -183,14 +171,14 @@ impl Engine {
 }
 
 /// Whether a replica is staying in its group. A departing one would transfer the leadership back, endlessly.
-pub(super) fn stays(catalog: Option<&Catalog>, shard: ShardId, id: ReplicaId) -> bool {
+fn stays(catalog: Option<&Catalog>, shard: ShardId, id: ReplicaId) -> bool {
     let record = catalog.and_then(|catalog| catalog.shard(shard));
     record.is_none_or(|record| record.replicas.iter().any(|replica| replica.id == id))
 }
 
 impl Replica {
     /// Counts the start of a leadership transfer.
-    pub(super) fn count_hand_over(&mut self, why: HandOver) {
+    fn count_hand_over(&mut self, why: HandOver) {
         *self.counts_mut().transfers.entry(why).or_default() += 1;
     }
 

@@ -17,11 +17,14 @@ const LONG_BYTES: usize = 1 << 20;
 /// A chunk and its flag byte fit in one frame.
 const LONG_PIECE_BYTES: usize = PIECE_BYTES_MAX / 2;
 
-/// The queue of chunked messages for one node.
+/// The queue of chunked messages for one node. A link has one, and so has each engine, which passes its messages on after every turn.
 #[derive(Debug, Default)]
 pub struct LongMessages {
     waiting: VecDeque<Waiting>,
     bytes: usize,
+    /// In an engine's queue: the shards that have messages in the link's queue, and the size of that.
+    ahead: Vec<ShardId>,
+    ahead_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -38,24 +41,35 @@ impl LongMessages {
     }
 
     pub const fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.ahead_bytes
     }
 
     /// Whether a message must go through this queue: it is a large append, or an append that follows one of its group.
     pub(super) fn want(&self, shard: ShardId, message: &Message) -> bool {
         let is_long = || message.entries.iter().map(|entry| entry.data.len()).sum::<usize>() > LONG_BYTES;
-        appends(message) && (self.waiting.iter().any(|waiting| waiting.shard == shard) || is_long())
+        let follows = || self.ahead.contains(&shard) || self.waiting.iter().any(|waiting| waiting.shard == shard);
+        appends(message) && (follows() || is_long())
     }
 
     pub(super) fn put(&mut self, shard: ShardId, message: &Message) {
         let after = (!message.entries.is_empty()).then_some(message.index);
+        self.push(Waiting { shard, after, parts: encode_in_parts(&shard.0.to_le_bytes(), message) });
+    }
+
+    /// Moves the messages to the link's queue, and records what that holds now.
+    pub fn pass_to(&mut self, link: &mut Self) {
+        self.waiting.drain(..).for_each(|waiting| link.push(waiting));
+        self.ahead = link.waiting.iter().map(|waiting| waiting.shard).collect();
+        self.ahead.dedup();
+        (self.bytes, self.ahead_bytes) = (0, link.bytes);
+    }
+
+    fn push(&mut self, new: Waiting) {
         // Skip duplicates: until the append is acknowledged, the leader resends it with each heartbeat.
-        if after.is_some() && self.waiting.iter().any(|waiting| (waiting.shard, waiting.after) == (shard, after)) {
-            return;
+        if new.after.is_none() || !self.waiting.iter().any(|it| (it.shard, it.after) == (new.shard, new.after)) {
+            self.bytes += new.parts.iter().map(Bytes::len).sum::<usize>();
+            self.waiting.push_back(new);
         }
-        let parts = encode_in_parts(&shard.0.to_le_bytes(), message);
-        self.bytes += parts.iter().map(Bytes::len).sum::<usize>();
-        self.waiting.push_back(Waiting { shard, after, parts });
     }
 
     /// Appends the next chunk as a frame of its own. Returns `false` if there is none.

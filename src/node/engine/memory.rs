@@ -1,5 +1,8 @@
 //! Memory accounting against the node's limit ([`OwnLimits::limit_bytes`]), which all its replicas share.
 //!
+//! An engine sees its own changes at once. It adds them to the node's totals after each turn and each [`STEP_BYTES`], so that engines
+//! cannot each admit the last free megabyte (C7).
+//!
 //! Only what the node knows exactly and immediately is counted: the bytes that its keyspaces account for, and the entries that its leaders
 //! have proposed but not applied. The process uses more than that (the log window, buffers, copies held by a snapshot), but that figure is
 //! too noisy to base decisions on.
@@ -14,18 +17,23 @@
 //! Under an eviction policy, memory is full only when nothing is left to evict. Eviction is driven by applied writes, not by those in
 //! flight, which may only replace data. So a node can briefly exceed its limit, and writers wait if the overshoot gets too large.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 
+use super::eviction::Weight;
 use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
+use crate::node::counter::Counter;
+use crate::node::lock;
+use crate::planted::{self, Bug};
 use crate::protocol::command::{Flag, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
 use crate::protocol::reports::memory::{CgroupShare, MemoryReport, OwnLimits};
 use crate::protocol::resp::request::{Args, Span};
-use crate::topology::{EvictionPolicy, MemoryRecord, Selection, Slot};
+use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
 
 /// The command name's header starts within this many bytes, after the argument count.
 const NAME_AT_MAX: usize = 16;
@@ -34,29 +42,57 @@ const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
 /// Under a volatile policy, 1/N of the limit may be in flight however little is evictable. Otherwise pipelines would crawl.
 const IN_FLIGHT_ONE_IN: u64 = 64;
 
-/// A node's memory accounting. Clones share the same state.
+/// The largest change that an engine keeps to itself.
+const STEP_BYTES: u64 = 64 << 10;
+
+/// A node's memory accounting, as one engine sees it. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Memory(Rc<Shared>);
+pub struct Memory(Arc<OfEngine>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    own_limit_bytes: Cell<u64>,
-    cgroup: Cell<Option<CgroupShare>>,
-    cluster: Cell<MemoryRecord>,
-    /// The effective limit.
-    limit_bytes: Cell<u64>,
+struct OfEngine {
+    node: Arc<OfNode>,
+    /// Changes that are not in the node's totals yet, in two's complement.
+    data_change: Counter,
+    in_flight_change: Counter,
+    /// Keys that unapplied entries will make large.
+    growing: Mutex<BTreeMap<Box<[u8]>, Growing>>,
+}
+
+#[derive(Debug, Default)]
+struct OfNode {
+    settings: Mutex<Settings>,
+    /// The effective limit and the policy, for reading without the lock.
+    limit_bytes: AtomicU64,
+    evicts: AtomicBool,
+    is_volatile: AtomicBool,
+    /// The sum over all engines.
+    weight: Mutex<Weight>,
     /// What eviction could free, roughly.
-    evictable_bytes: Cell<u64>,
+    evictable_bytes: AtomicU64,
     /// The size of the keyspaces when nothing was evictable. Zero while something is.
-    pinned_bytes: Cell<u64>,
+    pinned_bytes: AtomicU64,
     /// The base for measuring overshoot: the limit, or the lowest usage reached since the limit was lowered, so that writes continue
     /// meanwhile.
-    baseline_bytes: Cell<u64>,
-    evicted_keys: Cell<u64>,
-    data_bytes: Cell<u64>,
-    in_flight_bytes: Cell<u64>,
-    /// Keys that unapplied entries will make large.
-    growing: RefCell<BTreeMap<Box<[u8]>, Growing>>,
+    baseline_bytes: AtomicU64,
+    evicted_keys: AtomicU64,
+    data_bytes: AtomicU64,
+    in_flight_bytes: AtomicU64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Settings {
+    own_limit_bytes: u64,
+    cgroup: Option<CgroupShare>,
+    cluster: MemoryRecord,
+    /// Where `cluster` is from. Engines adopt a catalog at different times, and a late one must not undo a newer setting.
+    version: (Revision, Level),
+}
+
+impl Settings {
+    fn own_limits(&self) -> OwnLimits {
+        OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup.filter(|_| self.own_limit_bytes == 0) }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -79,95 +115,113 @@ impl Memory {
         memory
     }
 
+    /// The same node's memory, for another engine.
+    pub fn for_engine(&self) -> Self {
+        Self(Arc::new(OfEngine { node: Arc::clone(&self.0.node), ..OfEngine::default() }))
+    }
+
     /// Sets the node's own limit. Zero means no limit.
     pub fn limit(&self, limit_bytes: u64) {
-        if self.0.own_limit_bytes.replace(limit_bytes) != limit_bytes {
-            self.renew_limit();
-        }
+        self.change(|settings| std::mem::replace(&mut settings.own_limit_bytes, limit_bytes) != limit_bytes);
     }
 
     /// Sets the node's share of its cgroup. Returns whether it changed.
     pub fn share_cgroup(&self, share: Option<CgroupShare>) -> bool {
-        let changes = self.0.cgroup.replace(share) != share;
+        self.change(|settings| std::mem::replace(&mut settings.cgroup, share) != share)
+    }
+
+    /// Sets the cluster's limit and policy, unless a newer version is set. Returns whether they changed.
+    pub fn configure(&self, record: MemoryRecord, version: (Revision, Level)) -> bool {
+        self.change(|settings| {
+            settings.version = settings.version.max(version);
+            settings.version == version && std::mem::replace(&mut settings.cluster, record).config != record.config
+        })
+    }
+
+    /// `edit` returns whether it changed anything.
+    fn change(&self, edit: impl FnOnce(&mut Settings) -> bool) -> bool {
+        let (node, mut settings) = (&self.0.node, lock(&self.0.node.settings));
+        let changes = edit(&mut settings);
         if changes {
-            self.renew_limit();
+            let config = settings.cluster.config;
+            let limit = settings.own_limits().limit_bytes(config.limit_bytes);
+            node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
+            node.limit_bytes.store(limit, Relaxed);
+            node.evicts.store(config.policy.evicts(), Relaxed);
+            node.is_volatile.store(config.policy.is_volatile(), Relaxed);
         }
         changes
     }
 
     pub fn own_limits(&self) -> OwnLimits {
-        let set_bytes = self.0.own_limit_bytes.get();
-        OwnLimits { set_bytes, cgroup: self.0.cgroup.get().filter(|_| set_bytes == 0) }
-    }
-
-    /// Sets the cluster's limit and policy. Returns whether they changed.
-    pub fn configure(&self, record: MemoryRecord) -> bool {
-        let changes = self.0.cluster.replace(record).config != record.config;
-        if changes {
-            self.renew_limit();
-        }
-        changes
-    }
-
-    fn renew_limit(&self) {
-        let limit = self.own_limits().limit_bytes(self.0.cluster.get().config.limit_bytes);
-        self.0.limit_bytes.set(limit);
-        self.0.baseline_bytes.set(limit.max(self.0.data_bytes.get()));
+        lock(&self.0.node.settings).own_limits()
     }
 
     pub fn policy(&self) -> EvictionPolicy {
-        self.0.cluster.get().config.policy
+        lock(&self.0.node.settings).cluster.config.policy
+    }
+
+    /// Whether the policy evicts keys.
+    pub fn evicts(&self) -> bool {
+        self.0.node.evicts.load(Relaxed)
     }
 
     /// The memory status that the node reports.
     pub fn report(&self) -> MemoryReport {
-        let MemoryRecord { config, changed, .. } = self.0.cluster.get();
-        let (OwnLimits { set_bytes: own_limit_bytes, cgroup }, evicted_keys) =
-            (self.own_limits(), self.0.evicted_keys.get());
+        let settings = *lock(&self.0.node.settings);
+        let MemoryRecord { config, changed, .. } = settings.cluster;
+        let OwnLimits { set_bytes: own_limit_bytes, cgroup } = settings.own_limits();
+        let evicted_keys = self.0.node.evicted_keys.load(Relaxed);
         MemoryReport { used_bytes: self.used_bytes(), own_limit_bytes, cgroup, config, changed, evicted_keys }
     }
 
     /// Counts keys evicted by a leader on this node.
     pub fn count_evicted(&self, keys: u64) {
-        self.0.evicted_keys.set(self.0.evicted_keys.get() + keys);
+        self.0.node.evicted_keys.fetch_add(keys, Relaxed);
     }
 
-    /// How far the keyspaces exceed the limit.
-    pub fn excess_bytes(&self) -> u64 {
-        match self.limit_bytes() {
-            0 => 0,
-            limit => self.0.data_bytes.get().saturating_sub(limit),
-        }
+    /// The sum of the engines' weights.
+    pub fn weight(&self) -> Weight {
+        *lock(&self.0.node.weight)
     }
 
-    /// Records how much eviction could free, and how much excess cannot be freed for now, which writers must not wait for.
-    pub fn expect(&self, evictable_bytes: u64, stuck_bytes: u64) {
-        self.0.evictable_bytes.set(evictable_bytes);
-        self.0.pinned_bytes.set(if evictable_bytes == 0 { self.0.data_bytes.get() } else { 0 });
-        let reached = self.0.baseline_bytes.get().min(self.0.data_bytes.get());
-        self.0.baseline_bytes.set(reached.max(self.limit_bytes().saturating_add(stuck_bytes)));
+    /// Replaces an engine's weight, and returns the new sum. Writers do not wait for excess that cannot be freed for now.
+    pub(super) fn reweigh(&self, before: &Weight, after: &Weight) -> Weight {
+        let (node, mut total) = (&self.0.node, lock(&self.0.node.weight));
+        total.replace(before, after);
+        node.evictable_bytes.store(total.evictable_bytes, Relaxed);
+        node.pinned_bytes.store(if total.evictable_bytes == 0 { total.data_bytes } else { 0 }, Relaxed);
+        let reached = node.baseline_bytes.load(Relaxed).min(self.data_bytes());
+        let stuck_bytes = total.starting_bytes + total.stalled_bytes;
+        node.baseline_bytes.store(reached.max(self.limit_bytes().saturating_add(stuck_bytes)), Relaxed);
+        *total
     }
 
     /// Whether a write that adds data must wait for eviction, or for in-flight writes to show what remains evictable.
     pub fn is_eviction_behind(&self) -> bool {
-        if self.limit_bytes() == 0 || !self.policy().evicts() || self.is_full() {
+        if self.limit_bytes() == 0 || !self.evicts() || self.is_full() {
             return false;
         }
-        let above = |bytes: u64| bytes.saturating_sub(self.0.baseline_bytes.get());
+        let node = &self.0.node;
+        let above = |bytes: u64| bytes.saturating_sub(node.baseline_bytes.load(Relaxed));
         // Keys written without an expiry cannot be evicted later.
-        let risked = self.0.evictable_bytes.get().max(self.limit_bytes() / IN_FLIGHT_ONE_IN);
-        above(self.0.data_bytes.get()) > OVERSHOOT_BYTES_MAX
-            || (self.policy().is_volatile() && above(self.used_bytes()) > risked)
+        let risked = node.evictable_bytes.load(Relaxed).max(self.limit_bytes() / IN_FLIGHT_ONE_IN);
+        above(self.data_bytes()) > OVERSHOOT_BYTES_MAX
+            || (node.is_volatile.load(Relaxed) && above(self.used_bytes()) > risked)
     }
 
     /// The effective limit, or zero if there is none.
     pub fn limit_bytes(&self) -> u64 {
-        self.0.limit_bytes.get()
+        self.0.node.limit_bytes.load(Relaxed)
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.0.node.data_bytes.load(Relaxed).wrapping_add(self.0.data_change.get())
     }
 
     /// The usage that counts against the limit: data and in-flight entries.
     pub fn used_bytes(&self) -> u64 {
-        self.0.data_bytes.get() + self.0.in_flight_bytes.get()
+        self.data_bytes() + self.0.node.in_flight_bytes.load(Relaxed).wrapping_add(self.0.in_flight_change.get())
     }
 
     /// Whether usage exceeds the limit and eviction cannot help.
@@ -192,12 +246,12 @@ impl Memory {
 
     /// What cannot be evicted.
     fn kept_bytes(&self) -> u64 {
-        if self.policy().evicts() { self.0.pinned_bytes.get() } else { self.used_bytes() }
+        if self.evicts() { self.0.node.pinned_bytes.load(Relaxed) } else { self.used_bytes() }
     }
 
     /// Adds a command's growth to `growth`, less what in-flight entries and earlier commands already charge for its key.
     fn add_reach(&self, reach: Reach<'_>, growth: &mut Growth) {
-        let in_flight = self.0.growing.borrow().get(reach.key).map_or(0, |growing| growing.bytes);
+        let in_flight = lock(&self.0.growing).get(reach.key).map_or(0, |growing| growing.bytes);
         let before = growth.0.iter().filter(|(key, ..)| **key == *reach.key).map(|(_, bytes, _)| *bytes).max();
         let known = reach.present_bytes.max(in_flight).max(before.unwrap_or(0));
         growth.0.push((reach.key.into(), reach.bytes, reach.bytes.saturating_sub(known)));
@@ -205,15 +259,33 @@ impl Memory {
 
     /// Records that a keyspace's size changed from `before` to `after`.
     pub fn account(&self, before: u64, after: u64) {
-        self.0.data_bytes.set(self.0.data_bytes.get() - before + after);
+        self.count(&self.0.data_change, after.wrapping_sub(before));
+    }
+
+    #[inline]
+    fn count(&self, change: &Counter, bytes: u64) {
+        if change.add(bytes).cast_signed() >= STEP_BYTES.cast_signed() && !planted::is(Bug::MemoryCountedLate) {
+            self.publish();
+        }
+    }
+
+    /// Adds this engine's changes to the node's totals.
+    pub(super) fn publish(&self) {
+        let OfEngine { node, data_change, in_flight_change, .. } = &*self.0;
+        for (change, total) in [(data_change, &node.data_bytes), (in_flight_change, &node.in_flight_bytes)] {
+            if change.get() != 0 {
+                total.fetch_add(change.get(), Relaxed);
+                change.set(0);
+            }
+        }
     }
 
     /// Counts an entry and its growth as used until the returned guard is dropped.
     pub fn carry(&self, bytes: usize, growth: Growth) -> InFlight {
         let bytes = bytes as u64 + growth.0.iter().map(|(.., new)| new).sum::<u64>();
-        self.0.in_flight_bytes.set(self.0.in_flight_bytes.get() + bytes);
+        self.count(&self.0.in_flight_change, bytes);
         let note = |(key, bytes, _): (Box<[u8]>, u64, u64)| {
-            let mut all = self.0.growing.borrow_mut();
+            let mut all = lock(&self.0.growing);
             let growing = all.entry(key.clone()).or_default();
             (growing.bytes, growing.entries) = (growing.bytes.max(bytes), growing.entries + 1);
             key
@@ -232,10 +304,9 @@ pub struct InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let total = &self.memory.0.in_flight_bytes;
-        total.set(total.get() - self.bytes);
+        self.memory.0.in_flight_change.add(self.bytes.wrapping_neg());
         for key in &self.growing {
-            let mut all = self.memory.0.growing.borrow_mut();
+            let mut all = lock(&self.memory.0.growing);
             if let Some(growing) = all.get_mut(key) {
                 growing.entries -= 1;
                 if growing.entries == 0 {
@@ -341,14 +412,36 @@ mod tests {
         let mut record = MemoryRecord::default();
         (record.config.limit_bytes, record.config.policy) = (100, EvictionPolicy::AllkeysLru);
         memory.account(0, far);
-        memory.configure(record);
+        memory.configure(record, (Revision(1), Level::NEWEST));
         for (held, stuck, waits) in
             [(far, 0, false), (2 * far, 0, true), (50, 0, false), (far, 0, true), (far, far, false)]
         {
             memory.account(memory.used_bytes(), held);
-            memory.expect(held, stuck);
+            let weight = Weight { data_bytes: held, evictable_bytes: held, stalled_bytes: stuck, ..Weight::default() };
+            memory.reweigh(&memory.weight(), &weight);
             assert_eq!((memory.is_eviction_behind(), memory.is_full()), (waits, false), "{held} {stuck}");
         }
+    }
+
+    #[test]
+    fn c7_engines_cannot_each_admit_the_last_free_megabyte() {
+        let node = Memory::new(1 << 20);
+        let mut admitted = Vec::new();
+        for engine in (0..16).map(|_| node.for_engine()) {
+            while !engine.is_full() {
+                admitted.push(engine.carry(1024, Growth::default()));
+            }
+        }
+        assert!(admitted.len() as u64 * 1024 <= (1 << 20) + 16 * STEP_BYTES, "{} KiB", admitted.len());
+    }
+
+    #[test]
+    fn an_engine_with_an_older_catalog_does_not_undo_a_setting() {
+        let (memory, mut newer) = (Memory::new(0), MemoryRecord::default());
+        newer.config.limit_bytes = 100;
+        assert!(memory.configure(newer, (Revision(2), Level::NEWEST)));
+        assert!(!memory.for_engine().configure(MemoryRecord::default(), (Revision(1), Level::NEWEST)));
+        assert_eq!(memory.limit_bytes(), 100);
     }
 
     #[test]

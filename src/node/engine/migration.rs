@@ -1,15 +1,13 @@
 //! Node-level slot migration: routes migration messages between shards, and opens the links that they need.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Engine, PEER_BYTES_MAX, Replica, Room, Turn};
 use crate::net::Moment;
 use crate::node::answers::Answers;
-use crate::node::engine::NodeAction;
-use crate::node::migration::MoveOptions;
+use crate::node::engine::{EngineAction, NodeAction};
 use crate::node::replica::MoveEnvelope;
-use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::internal::frame::{Kind, put_message, split_numbered};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
 use crate::topology::{LogTime, NodeName, ShardId};
 
@@ -21,24 +19,18 @@ const LOCAL_MESSAGES_MAX: usize = 64;
 pub(super) const LOOK_TICKS: u64 = 10;
 
 impl Engine {
-    pub const fn move_options(&self) -> MoveOptions {
-        self.options.moves
-    }
-
-    /// The current migration rate limit of this node, in bytes per second.
-    pub fn moves_rate(&self) -> u64 {
-        self.bucket.rate()
-    }
-
-    /// Adapts the migration rate at each tick. It drops when the tick is `late` or clients see high latency.
+    /// Lowers the node's migration rate if this engine's tick is `late`, or its clients see high latency.
     pub(super) fn pace_moves(&mut self, late: Duration, now: Moment) {
-        let clients_wait = self.waits.tick(self.slots_move || self.bucket.is_used(now));
-        self.bucket.tick(late, clients_wait, now);
+        let is_used = self.bucket.is_used(now);
+        let clients_wait = self.waits.tick(self.conditions.slots_move || self.slots_move || is_used);
+        if is_used {
+            self.bucket.report(late, clients_wait);
+        }
     }
 
     /// Handles a migration message from another node.
     pub fn peer_move(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
-        self.activity.note();
+        self.is_active = true;
         let message = match MoveMessage::decode(payload) {
             Ok(message) => message,
             Err(error) => return tracing::warn!("message dropped: {error}"),
@@ -59,10 +51,13 @@ impl Engine {
     pub(super) fn deliver_local_messages(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
         let count = self.local_messages.len().min(LOCAL_MESSAGES_MAX);
         for _ in 0..count {
-            match self.local_messages.pop_front() {
-                Some((Kind::Move, message)) => self.peer_move(&message, now, wall, answers),
-                Some((_, message)) => self.peer_cross_shard(&message, now, wall, answers),
-                None => break,
+            let Some((kind, message)) = self.local_messages.pop_front() else { break };
+            match split_numbered(&message).map(|(to, _)| ShardId(to)) {
+                Ok(to) if !self.replicas.contains_key(&to) => {
+                    self.actions.push(EngineAction::Forward(to, kind, message))
+                }
+                _ if kind == Kind::Move => self.peer_move(&message, now, wall, answers),
+                _ => self.peer_cross_shard(&message, now, wall, answers),
             }
         }
         count > 0
@@ -81,37 +76,32 @@ impl Engine {
     /// Called periodically: updates statistics, and ensures that there are links to all migration peers.
     pub(super) fn look_at_moves(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let Some(catalog) = self.catalog.clone() else { return };
-        let shards: Vec<ShardId> = self.replicas.keys().copied().filter(|shard| *shard != ShardId::CATALOG).collect();
-        for shard in shards {
-            let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { continue };
-            let mut turn = self.buffers.turn(now, wall, answers);
-            let messages = replica.review_moves(&catalog, &self.bucket, &mut turn);
-            self.post(Kind::Move, messages);
-        }
-        self.meet_movers();
-    }
-
-    /// Adds as peers the nodes of all shards that this node's shards exchange slots with, in planned or running migrations.
-    pub(super) fn meet_movers(&mut self) {
-        let Some(catalog) = &self.catalog else { return };
-        let is_here =
-            |shard: ShardId| catalog.shard(shard).is_some_and(|record| record.replica_on(&self.node).is_some());
-        let mut others: BTreeSet<ShardId> = self.replicas().flat_map(Replica::moves_with).collect();
-        self.slots_move = !others.is_empty();
-        for shard in catalog.data_shards() {
-            for wanted in catalog.moves_wanted(shard.id) {
-                if is_here(shard.id) || is_here(wanted.shard) {
-                    others.extend([shard.id, wanted.shard]);
+        let (mut messages, mut partners) = (Vec::new(), Vec::new());
+        for replica in self.replicas.values_mut() {
+            partners.extend(replica.moves_with());
+            if replica.log().is_leading() && replica.failure().is_none() {
+                let mut turn = self.buffers.turn(now, wall, answers);
+                messages.extend(replica.review_moves(&catalog, &self.bucket, &mut turn));
+                if replica.has_unproposed() {
+                    replica.schedule(&mut self.dirty);
                 }
             }
         }
-        let records = others.iter().filter_map(|shard| catalog.shard(*shard));
-        let nodes = records.flat_map(|record| record.all_replicas()).map(|replica| &replica.node);
-        let strangers: Vec<NodeName> =
-            nodes.filter(|node| **node != self.node && !self.peers.contains_key(*node)).cloned().collect();
-        if !strangers.is_empty() {
-            self.peers.extend(strangers.into_iter().map(|node| (node, super::PeerOutbox::default())));
-            self.actions.push(NodeAction::PeersChanged);
+        self.post(Kind::Move, messages);
+        self.slots_move = !partners.is_empty();
+        let replicas = partners.iter().filter_map(|shard| catalog.shard(*shard)).flat_map(|it| it.all_replicas());
+        replicas.for_each(|replica| self.meet(&replica.node));
+    }
+
+    pub(super) fn is_stranger(&self, node: &NodeName) -> bool {
+        *node != self.node && !self.peers.contains_key(node)
+    }
+
+    /// Asks for a link to a node, unless it has been asked for. Messages are dropped until the link is up, and resent.
+    pub(super) fn meet(&mut self, node: &NodeName) {
+        if self.is_stranger(node) {
+            self.peers.insert(node.clone(), super::PeerOutbox::default());
+            self.actions.push(NodeAction::Meet(node.clone()).into());
         }
     }
 
@@ -123,7 +113,7 @@ impl Engine {
                 continue;
             }
             let Some(outbox) = self.peers.get_mut(node) else { continue };
-            if outbox.connected && outbox.frames.len() <= MOVE_BYTES_MAX {
+            if outbox.connected && outbox.frame_bytes() <= MOVE_BYTES_MAX {
                 put_message(&mut outbox.frames, kind, |out| out.extend_from_slice(&message));
             }
         }

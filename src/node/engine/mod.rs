@@ -1,18 +1,21 @@
-//! The multi-Raft engine: all replicas of a node in one loop, without sockets, files or clocks. It takes requests, messages and ticks, and
-//! produces messages, log records, replies and [`NodeAction`]s. The I/O shell drives it, and so does the simulation.
+//! The multi-Raft engine: some of a node's replicas in one loop, without sockets, files or clocks. It takes requests, messages and ticks,
+//! and produces messages, log records, replies and [`EngineAction`]s. A [worker](super::workers) drives it.
 //!
 //! In one turn, every replica with work proposes its new writes as one batch and sends one ReadIndex request for all its `strong` reads.
 //! The log records of all groups go into one write batch, so that one fsync serves them all (group commit). Committed entries are applied
 //! and answered. Acknowledgements and votes are sent only after their batch is on disk.
 //!
-//! Invariant: at most one batch is being written. The next one accumulates meanwhile.
+//! An idle replica gets no turns: its heartbeats, and the responses to them, are sent where they arise. It still has a turn with each
+//! staleness probe, so at least once a second.
+//!
+//! Invariant: at most one of its batches is being written. The next one accumulates meanwhile.
 
+mod actions;
 mod activity;
 mod admission;
-mod backups;
-mod clocks;
 mod disk_space;
 mod eviction;
+mod forks;
 mod leaders;
 pub mod long;
 pub mod memory;
@@ -21,11 +24,12 @@ mod old_copy;
 mod options;
 mod peers;
 pub(super) mod pulse;
-pub mod readiness;
 mod removal;
+mod resources;
 pub(super) mod script_pace;
 mod snapshots;
 mod spools;
+mod summary;
 mod txn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,16 +38,14 @@ use std::time::Duration;
 
 use self::snapshots::Snapshots;
 use super::answers::{Answers, Ticket};
-use super::machine::{FrozenMachine, Machine, Marked};
 use super::members;
 use super::migration::{Bucket, Waits};
 use super::replica::{REMOVALS_MAX, Replica, Shared, Tick, Turn, TurnBuffers};
-use super::spool::SpoolJob;
-use crate::consensus::{GroupActions, Message, PendingMessages, SnapshotPoint, encode_message, snapshot_point};
-use crate::keyspace::{Garbage, Keyspace, Random};
+use crate::consensus::{GroupActions, Message, PendingMessages, snapshot_point};
+use crate::keyspace::{Keyspace, Random};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::frame::{Kind, RefusalReason, ReplicaStatus, RequestHead, put_message};
+use crate::protocol::internal::frame::{Kind, RefusalReason, RequestHead};
 use crate::protocol::reports::verification::MarkId;
 use crate::storage::WriteBatch;
 use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
@@ -51,13 +53,17 @@ use admission::can_be_logged;
 use memory::Memory;
 use script_pace::ScriptPace;
 
-pub use clocks::Clocks;
-pub use disk_space::{Disks, LEAST_BYTES, LOOK_TICKS as DISK_LOOK_TICKS, Room, ShardRoom};
+pub use actions::{EngineAction, Job, NodeAction};
+pub use disk_space::{DiskSpace, LEAST_BYTES, LogLoad, Room, ShardRoom};
+pub use eviction::{EvictionSample, Weight, divide_excess};
 pub use leaders::{HandOver, HandOvers};
 pub use old_copy::{Extent, OldCopy};
 pub use options::{CLOCK_OFF_MAX, EngineOptions};
-use peers::Hurry;
-pub use peers::PeerOutbox;
+pub use peers::{Homes, PeerOutbox};
+use peers::{Hurry, RaftSender};
+pub use resources::{Conditions, Resources};
+pub use snapshots::SnapshotPermits;
+pub use summary::{ReplicaSummary, Summary};
 
 /// The timer interval.
 pub const TICK: Duration = Duration::from_millis(25);
@@ -70,40 +76,7 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes queued for a peer. A peer that lets this much accumulate is effectively unreachable.
 const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Work that the engine delegates to the I/O shell.
-pub enum NodeAction {
-    /// Send a snapshot, and then its Raft message, to a replica that is too far behind.
-    SendSnapshot {
-        shard: ShardId,
-        to: ReplicaId,
-        /// The node of the receiver.
-        node: NodeName,
-        message: Message,
-        state: FrozenMachine,
-    },
-    /// Write a snapshot to disk, then call [`Engine::snapshot_written`].
-    WriteSnapshot { shard: ShardId, point: SnapshotPoint, state: FrozenMachine },
-    /// Process the snapshot that a replica took at a mark.
-    Marked { shard: ShardId, marked: Marked },
-    /// Free this on another thread.
-    Garbage(Garbage),
-    /// Free a discarded state machine on another thread.
-    Discard(Machine),
-    /// Run this on another thread, then call [`Engine::spool_job_done`].
-    Spool(SpoolJob),
-    /// The catalog has a new revision.
-    CatalogChanged(Arc<Catalog>),
-    /// Tell the proxies: a replica's role changed.
-    StatusChanged,
-    /// There is a new peer to connect to.
-    PeersChanged,
-    /// The log has durably dropped the entries of a shard whose replica was removed.
-    LogForgotten(ShardId),
-    /// The node's data directory was rolled back, and the node must exit.
-    OldCopy(OldCopy),
-}
-
-/// The replicas of one node.
+/// The replicas that run on one CPU at a time.
 pub struct Engine {
     options: EngineOptions,
     node: NodeName,
@@ -112,20 +85,18 @@ pub struct Engine {
     dirty: Vec<ShardId>,
     /// Shards whose leaders here can execute reads speculatively.
     asking: Vec<ShardId>,
-    spares_messages: bool,
+    conditions: Arc<Conditions>,
     stops: bool,
+    is_rolled_back: bool,
     /// The cluster's feature level, as adopted by this node.
     level: Level,
     catalog: Option<Arc<Catalog>>,
-    homes: BTreeMap<ReplicaId, NodeName>,
+    homes: Arc<Homes>,
     peers: BTreeMap<NodeName, PeerOutbox>,
     lost_peers: BTreeMap<NodeName, Hurry>,
     /// The connected nodes that have leader leases enabled.
     lease_keepers: BTreeSet<NodeName>,
-    clocks: Clocks,
-    disks: Disks,
-    backups: backups::BackupReports,
-    acknowledged: old_copy::Acknowledged,
+    disk: disk_space::DiskUse,
     /// The rate limiter for outgoing slot migrations.
     bucket: Bucket,
     /// The write latency that clients see.
@@ -137,19 +108,22 @@ pub struct Engine {
     /// Messages between shards whose leaders are both here.
     local_messages: VecDeque<(Kind, Vec<u8>)>,
     memory: Memory,
+    eviction: eviction::Eviction,
     batch: WriteBatch,
     /// Requests received since the last batch was taken.
     requests: usize,
     parts: Vec<(ShardId, PendingMessages)>,
-    /// The messages that wait for the batch being written, and the tick at which the disk counts as hung.
-    in_flight: Option<(Vec<(ShardId, PendingMessages)>, u64)>,
+    /// The messages that wait for the batch being written.
+    in_flight: Option<Vec<(ShardId, PendingMessages)>>,
     script_pace: ScriptPace,
-    forgetting: removal::Forgetting,
-    actions: Vec<NodeAction>,
+    removals: removal::Removals,
+    /// Replicas whose state is new, so that their pub/sub feeds must be restarted.
+    new_states: Vec<ShardId>,
+    actions: Vec<EngineAction>,
     group_actions: GroupActions,
     buffers: TurnBuffers,
     ticks: u64,
-    activity: activity::Activity,
+    is_active: bool,
     /// The snapshot scheduler.
     snapshots: Snapshots,
     random: Random,
@@ -157,43 +131,43 @@ pub struct Engine {
 
 impl Engine {
     /// Creates an engine without replicas. `seed` seeds the random bits of entries.
-    pub fn new(node: NodeName, options: EngineOptions, seed: u64) -> Self {
+    pub fn new(node: NodeName, options: EngineOptions, resources: &Resources, seed: u64) -> Self {
         Self {
             options,
             node,
             replicas: BTreeMap::new(),
             dirty: Vec::new(),
             asking: Vec::new(),
-            spares_messages: false,
+            conditions: Arc::default(),
             stops: false,
+            is_rolled_back: false,
             level: Level::FIRST,
             catalog: None,
-            homes: BTreeMap::new(),
+            homes: Arc::default(),
             peers: BTreeMap::new(),
             lost_peers: BTreeMap::new(),
             lease_keepers: BTreeSet::new(),
-            clocks: Clocks::default(),
-            disks: Disks::default(),
-            backups: backups::BackupReports::default(),
-            acknowledged: old_copy::Acknowledged::default(),
-            bucket: Bucket::new(options.moves.bytes_per_second),
+            disk: disk_space::DiskUse::new(resources.log.clone()),
+            bucket: resources.moves.clone(),
             waits: Waits::default(),
             slots_move: false,
             ticked: None,
             local_messages: VecDeque::new(),
-            memory: Memory::new(options.memory_bytes_max),
+            memory: resources.memory.for_engine(),
+            eviction: eviction::Eviction::default(),
             batch: WriteBatch::default(),
             requests: 0,
             parts: Vec::new(),
             in_flight: None,
-            script_pace: ScriptPace::default(),
-            forgetting: removal::Forgetting::default(),
+            script_pace: ScriptPace::new(resources.scripts.clone()),
+            removals: removal::Removals::default(),
+            new_states: Vec::new(),
             actions: Vec::new(),
             group_actions: GroupActions::default(),
             buffers: TurnBuffers::default(),
             ticks: 0,
-            activity: activity::Activity::default(),
-            snapshots: Snapshots::default(),
+            is_active: false,
+            snapshots: Snapshots::new(resources.snapshots.clone()),
             random: Random::new(seed),
         }
     }
@@ -205,16 +179,17 @@ impl Engine {
             Shared { memory: self.memory.clone(), waits: self.waits.clone(), script_pace: self.script_pace.clone() };
         replica.log_mut().adopt_level(self.level);
         replica.attach(shared, &self.options, self.random.next());
-        spools::limit_spool(&mut replica, &self.options, &self.disks);
+        replica.set_round_trip(self.conditions.round_trip);
+        spools::limit_spool(&mut replica, &self.options, &self.conditions.disk);
         if replica.log().needs_reset() {
             let start = replica.group().applied();
             self.batch.reset(shard.0, start.index.0, start.term.0);
         }
         replica.schedule(&mut self.dirty);
+        self.catalog_applied(&replica);
         self.replicas.insert(shard, Box::new(replica));
-        if shard == ShardId::CATALOG {
-            self.follow_catalog_machine();
-        }
+        self.new_states.push(shard);
+        self.actions.push(EngineAction::StatusChanged);
     }
 
     pub fn replica(&self, shard: ShardId) -> Option<&Replica> {
@@ -232,7 +207,7 @@ impl Engine {
         self.replicas.values().map(Box::as_ref)
     }
 
-    /// The memory that the replicas share.
+    /// The node's memory.
     pub const fn memory(&self) -> &Memory {
         &self.memory
     }
@@ -275,14 +250,15 @@ impl Engine {
     ) {
         let seed = self.random.next();
         self.requests += 1;
-        if head.kind.is_write() {
+        let is_busy = head.kind.is_write() && {
             self.take_room(body.len());
-        }
-        self.activity.note();
+            self.is_log_behind()
+        };
+        self.is_active = true;
         let Some(replica) = self.replicas.get_mut(&head.shard) else {
             return answers.refuse(ticket, RefusalReason::NoReplica, None);
         };
-        if head.kind.is_write() && self.batch.len() > self.options.gathered_bytes_max {
+        if is_busy {
             return answers.refuse(ticket, RefusalReason::Busy, None);
         }
         replica.request(head, body, ticket, &mut Turn { seed, ..self.buffers.turn(now, wall, answers) });
@@ -301,7 +277,7 @@ impl Engine {
         let Some(replica) = self.replicas.get_mut(&ShardId::CATALOG) else {
             return tickets.iter().for_each(|ticket| answers.refuse(*ticket, RefusalReason::NoReplica, None));
         };
-        self.activity.note();
+        self.is_active = true;
         let mut turn = self.buffers.turn(now, wall, answers);
         replica.catalog_commands(commands, tickets, now + CONTROL_TIMEOUT, &mut turn);
         self.mark(ShardId::CATALOG);
@@ -323,9 +299,22 @@ impl Engine {
         self.mark(shard);
     }
 
-    /// Advances all timers by one tick.
-    pub fn tick(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
-        let (before, passed) = (self.ticks, 1 + self.activity.take_slept());
+    /// Adopts the supervisor's latest view of the node.
+    pub fn set_conditions(&mut self, conditions: Arc<Conditions>) {
+        let before = std::mem::replace(&mut self.conditions, conditions);
+        let round_trip = self.conditions.round_trip;
+        if round_trip != before.round_trip {
+            self.replicas.values_mut().for_each(|replica| replica.set_round_trip(round_trip));
+        }
+        if before.better_clocks.is_none() {
+            self.yield_to_better_clocks();
+        }
+        self.follow_disks(&before);
+    }
+
+    /// Advances all timers. `passed` is more than one tick if the node has slept.
+    pub fn tick(&mut self, passed: u64, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        let before = self.ticks;
         self.ticks += passed;
         let scripts_wait = !self.script_pace.has_room();
         if let Some(before) = self.ticked.replace(now) {
@@ -334,44 +323,53 @@ impl Engine {
             self.script_pace.tick(late);
         }
         self.hurry_elections();
+        self.retry_removals(now, wall, answers);
         self.tick_eviction();
         let ticks = self.ticks;
         let due = |every: u64| ticks / every != before / every;
-        if due(clocks::TELL_TICKS) {
-            self.follow_clocks(now, wall);
+        if due(leaders::CLOCK_TICKS) {
+            self.yield_to_better_clocks();
         }
         if due(MEMBERS_TICKS) {
             self.place_leaders(now);
-            self.note_acknowledged();
         }
         let probe_ticks = self.options.probe_ticks();
-        let sweepers = self.replicas.values().filter(|replica| due(CHECK_TICKS) && replica.log().has_expired()).count();
-        if sweepers > 0 {
-            self.activity.note();
-        }
+        let sweepers = self.replicas.values().filter(|replica| replica.log().has_expired());
+        let sweepers = if due(CHECK_TICKS) { sweepers.count() } else { 0 };
+        self.is_active |= sweepers > 0 || self.slots_move;
         let removals_max = REMOVALS_MAX / sweepers.clamp(1, REMOVALS_MAX);
+        let (checks, probes, reconciles) = (due(CHECK_TICKS), due(probe_ticks), due(MEMBERS_TICKS));
+        let (catalog, per_thread) = (self.catalog.as_deref(), self.per_thread(self.replicas.len()));
+        let mut sender = RaftSender { peers: &mut self.peers, homes: &self.homes, level: self.level };
         for replica in self.replicas.values_mut() {
             let mut turn = self.buffers.turn(now, wall, answers);
+            self.is_active = self.is_active || activity::is_unsettled(replica);
             if replica.failure().is_some() {
                 replica.abandon(RefusalReason::Loading, &mut turn);
                 continue;
             }
             (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group_mut().tick());
-            let spool_bytes = spools::limit_spool(replica, &self.options, &self.disks);
+            let spool_bytes = spools::limit_spool(replica, &self.options, &self.conditions.disk);
             let keeps = |id| {
                 let home = self.homes.get(id);
                 home.is_some_and(|home| *home == self.node || self.lease_keepers.contains(home))
             };
             let leases = self.options.reads.lease && replica.group().members().voters.iter().all(keeps);
-            let (catalog, checks, probes) = (self.catalog.as_deref(), due(CHECK_TICKS), due(probe_ticks));
             replica.tick(&Tick { catalog, spool_bytes, leases, checks, removals_max, probes }, &mut turn);
-            if let Some(catalog) = catalog.filter(|_| due(MEMBERS_TICKS)) {
+            if let Some(catalog) = catalog.filter(|_| reconciles) {
                 members::reconcile((replica.shard(), replica.id()), replica.group_mut(), catalog);
             }
-            replica.schedule(&mut self.dirty);
+            let is_idle = !probes
+                && replica.is_idle(catalog)
+                && !replica.snapshots().is_due(&self.options, replica.share().accounted_bytes(), per_thread);
+            if !(is_idle && sender.send_heartbeats(replica, self.options.window_bytes_max)) {
+                replica.schedule(&mut self.dirty);
+            }
         }
+        // The node may have more permits now.
+        self.write_next_snapshot();
         if scripts_wait {
-            self.activity.note();
+            self.is_active = true;
             // The list is popped from the end, so the replica whose scripts have waited longest runs first.
             self.dirty
                 .sort_by_key(|shard| std::cmp::Reverse(self.replicas.get(shard).map(|it| it.log().backlog().ran_at())));
@@ -379,11 +377,6 @@ impl Engine {
         if due(migration::LOOK_TICKS) {
             self.look_at_moves(now, wall, answers);
         }
-    }
-
-    /// Sends fewer messages while CPU is scarce, at the cost of slower replies when another node fails.
-    pub const fn spare_messages(&mut self, spares: bool) {
-        self.spares_messages = spares;
     }
 
     /// Runs all replicas that have work, until none has.
@@ -399,12 +392,22 @@ impl Engine {
                 continue;
             }
             if self.in_flight.is_some() || !self.batch.is_empty() || self.parts.is_empty() {
-                return;
+                break;
             }
             // There is nothing to write, so the pending messages need not wait for a sync.
             let parts = std::mem::take(&mut self.parts);
             self.complete(parts);
         }
+        while let Some(shard) = self.new_states.pop() {
+            let progress = self.replicas.get(&shard).and_then(|replica| replica.log().progress());
+            progress.into_iter().for_each(|progress| _ = answers.resume_feed(progress));
+        }
+        self.memory.publish();
+    }
+
+    /// Whether any replica has a use for [`Self::read_ahead`].
+    pub const fn may_read_ahead(&self) -> bool {
+        !self.asking.is_empty()
     }
 
     /// Speculatively executes the reads that wait for a ReadIndex response. Call it after the requests have been sent.
@@ -418,16 +421,18 @@ impl Engine {
     /// Takes the next batch to write and sync, unless it is empty or another is in flight.
     pub fn take_batch(&mut self) -> Option<WriteBatch> {
         if self.in_flight.is_some() || self.batch.is_empty() {
+            self.disk.gather(self.batch.len());
             return None;
         }
         let mut parts = std::mem::take(&mut self.parts);
         if planted::is(Bug::AcknowledgedBeforeSync) {
             self.complete(std::mem::take(&mut parts));
         }
-        self.in_flight = Some((parts, self.ticks + leaders::hangs_after(self.batch.len())));
+        self.in_flight = Some(parts);
+        self.disk.gather(0);
         self.requests = 0;
         self.forgetting_taken();
-        if self.disks.room() < Room::Enough {
+        if self.disk.room() < Room::Enough {
             self.batch.make_room();
         }
         Some(std::mem::take(&mut self.batch))
@@ -445,19 +450,23 @@ impl Engine {
             self.batch = batch;
         }
         self.forgetting_written();
-        if let Some((parts, _)) = self.in_flight.take() {
+        if let Some(parts) = self.in_flight.take() {
             self.complete(parts);
         }
     }
 
-    /// Takes the actions for the I/O shell.
-    pub fn take_actions(&mut self) -> Vec<NodeAction> {
+    pub fn take_actions(&mut self) -> Vec<EngineAction> {
         std::mem::take(&mut self.actions)
     }
 
-    /// The status of each data replica, which proxies use for routing.
-    pub fn statuses(&self, now: Moment, wall: LogTime) -> impl Iterator<Item = ReplicaStatus> + '_ {
-        self.replicas.values().filter(|r| r.shard() != ShardId::CATALOG).map(move |r| r.status(now, wall))
+    /// Whether so much waits for the node's disk that no more entries are accepted.
+    fn is_log_behind(&self) -> bool {
+        self.batch.len() + self.disk.gathered_elsewhere() > self.options.gathered_bytes_max
+    }
+
+    /// How many replicas replay on one thread at startup, if this engine has `own`.
+    fn per_thread(&self, own: usize) -> usize {
+        own.max(self.conditions.replicas / self.options.threads)
     }
 
     fn mark_all(&mut self) {
@@ -477,7 +486,7 @@ impl Engine {
         let mut group_actions = std::mem::take(&mut self.group_actions);
         let mut buffers = std::mem::take(&mut self.buffers);
         let mut turn = buffers.turn(now, wall, answers);
-        replica.propose(self.spares_messages, &mut turn);
+        replica.propose(self.conditions.is_crowded, &mut turn);
         if !replica.log().backlog().is_empty() {
             self.apply(&mut replica, &mut group_actions, &mut turn);
         }
@@ -492,8 +501,9 @@ impl Engine {
         self.drive_cross_shard(&mut replica, &mut turn);
         replica.group_mut().compact(self.options.window_bytes_max);
         self.start_spool_jobs(&mut replica);
-        let snapshot =
-            replica.snapshots().is_due(&self.options, replica.share().accounted_bytes(), self.replicas.len() + 1);
+        self.start_forks(&mut replica);
+        let per_thread = self.per_thread(self.replicas.len() + 1);
+        let snapshot = replica.snapshots().is_due(&self.options, replica.share().accounted_bytes(), per_thread);
         let more = replica.has_unproposed();
         if replica.reads().may_read_ahead(replica.log()) {
             self.asking.push(shard);
@@ -513,9 +523,10 @@ impl Engine {
         }
         if let Some(point) = group_actions.snapshot.take() {
             tracing::info!(%shard, index = %point.index, "snapshot received");
-            self.actions.extend(replica.install_snapshot(&point, turn).map(NodeAction::Discard));
+            self.actions.extend(replica.install_snapshot(&point, turn).map(|old| Job::Discard(old).into()));
             self.batch.reset(shard.0, point.index.0, point.term.0);
             self.catalog_applied(replica);
+            self.new_states.push(shard);
         }
         if let Some(first) = group_actions.entries.first() {
             replica.overwritten(first.index, first.term);
@@ -543,51 +554,38 @@ impl Engine {
         let shard = replica.shard();
         let began = self.apply_begins();
         replica.apply(&mut group_actions.committed, turn);
-        replica.snapshots_mut().count_time(self.apply_time_since(began));
-        self.actions.extend(replica.log_mut().keyspace_mut().and_then(Keyspace::take_garbage).map(NodeAction::Garbage));
-        self.actions.extend(replica.snapshots_mut().take_marked().map(|marked| NodeAction::Marked { shard, marked }));
+        self.count_apply_time(replica, began);
+        // Keeps followers awake while clients write.
+        self.is_active |= replica.pulse().is_written();
+        self.actions
+            .extend(replica.log_mut().keyspace_mut().and_then(Keyspace::take_garbage).map(|it| Job::Free(it).into()));
+        self.actions
+            .extend(replica.snapshots_mut().take_marked().map(|marked| NodeAction::Marked { shard, marked }.into()));
         self.catalog_applied(replica);
     }
 
     fn complete(&mut self, parts: Vec<(ShardId, PendingMessages)>) {
         for (shard, held) in parts {
-            let Some(mut replica) = self.replicas.remove(&shard) else { continue };
-            for message in held.messages {
-                self.send(&mut replica, message);
+            if !held.messages.is_empty()
+                && let Some(mut replica) = self.replicas.remove(&shard)
+            {
+                held.messages.into_iter().for_each(|message| self.send(&mut replica, message));
+                self.replicas.insert(shard, replica);
             }
+            let Some(replica) = self.replicas.get_mut(&shard) else { continue };
             replica.group_mut().persisted(held.number);
-            self.replicas.insert(shard, replica);
-            self.mark(shard);
+            if replica.group().has_work(self.options.window_bytes_max) || !replica.is_idle(self.catalog.as_deref()) {
+                replica.schedule(&mut self.dirty);
+            }
         }
     }
 
     fn send(&mut self, replica: &mut Replica, mut message: Message) {
-        let to = ReplicaId(message.to);
-        let Some(node) = self.homes.get(&to) else { return };
         if let Some(point) = snapshot_point(&message) {
-            let (shard, node) = (replica.shard(), node.clone());
-            // A message that waited for the disk, or was created during apply, may refer to a different index than the state's.
-            let is_current = replica.log().state_index() == point.index && replica.log().backlog().is_empty();
-            match replica.machine().freeze().filter(|_| is_current) {
-                Some(state) => self.actions.push(NodeAction::SendSnapshot { shard, to, node, message, state }),
-                None => replica.group_mut().report_snapshot(to, false),
-            }
-            return;
+            let Some(node) = self.homes.get(&ReplicaId(message.to)) else { return };
+            return snapshots::send_snapshot(replica, node.clone(), message, point.index);
         }
-        let Some(outbox) = self.peers.get_mut(node) else { return };
-        if !outbox.connected || outbox.frames.len() + outbox.long.bytes() > PEER_BYTES_MAX {
-            return;
-        }
-        if self.level > Level::FIRST {
-            replica.group().annotate(&mut message);
-        }
-        if outbox.level > Level::FIRST && outbox.long.want(replica.shard(), &message) {
-            return outbox.long.put(replica.shard(), &message);
-        }
-        put_message(&mut outbox.frames, Kind::Raft, |out| {
-            out.extend_from_slice(&replica.shard().0.to_le_bytes());
-            encode_message(&message, out);
-        });
+        RaftSender { peers: &mut self.peers, homes: &self.homes, level: self.level }.send(replica, &mut message);
     }
 
     fn leadership_changed(&mut self, replica: &Replica) {
@@ -597,17 +595,12 @@ impl Engine {
         } else {
             tracing::info!(%shard, replica = %replica.id(), %term, leader = ?replica.group().leader(), "is no longer the leader");
         }
-        self.actions.push(NodeAction::StatusChanged);
+        self.actions.push(EngineAction::StatusChanged);
     }
 
     fn catalog_applied(&mut self, replica: &Replica) {
         if let Some(catalog) = replica.catalog().filter(|c| c.revision > self.revision()) {
             self.adopt_catalog(Arc::clone(catalog));
         }
-    }
-
-    fn follow_catalog_machine(&mut self) {
-        let found = self.replicas.get(&ShardId::CATALOG).and_then(|r| r.catalog().cloned());
-        found.into_iter().for_each(|catalog| self.adopt_catalog(catalog));
     }
 }

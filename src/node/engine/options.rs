@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::TICK;
+use crate::keyspace::SLOW_STEPS;
 use crate::node::migration::MoveOptions;
 use crate::node::replica::ReadOptions;
 
@@ -14,6 +15,8 @@ pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
+    /// How many threads run the node's engines. A replica runs as many slow reads at a time.
+    pub threads: usize,
     /// Bytes of entries that a group keeps in memory for slow followers.
     pub window_bytes_max: usize,
     /// Bytes of older entries that it keeps for them in its spool, or a quarter of its data, if that is more.
@@ -24,12 +27,14 @@ pub struct EngineOptions {
     pub snapshot_entries: u64,
     /// The memory limit, above which writes that add data are rejected. Zero means no limit. See [`Memory`](super::memory::Memory).
     pub memory_bytes_max: u64,
-    /// Backpressure for a slow disk: no more entries are accepted while the next log batch is larger than this.
+    /// Backpressure for a slow disk: no more entries are accepted while more than this waits for the log.
     pub gathered_bytes_max: usize,
     pub reads: ReadOptions,
     /// The node stops leading when its clock is this far off the median. Zero disables the check.
     pub clock_off_max: Duration,
     pub moves: MoveOptions,
+    /// A command that is estimated at this many steps or more runs on a fork. With zero, all do that can.
+    pub slow_steps: u64,
 }
 
 impl EngineOptions {
@@ -43,6 +48,7 @@ impl EngineOptions {
 impl Default for EngineOptions {
     fn default() -> Self {
         Self {
+            threads: 1,
             window_bytes_max: 32 << 20,
             spool_bytes: 256 << 20,
             snapshot_bytes: 64 << 20,
@@ -52,6 +58,7 @@ impl Default for EngineOptions {
             reads: ReadOptions::default(),
             clock_off_max: CLOCK_OFF_MAX,
             moves: MoveOptions::default(),
+            slow_steps: SLOW_STEPS,
         }
     }
 }

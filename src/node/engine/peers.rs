@@ -1,18 +1,59 @@
 //! The engine's view of other nodes: their outgoing queues, connection state, feature levels and lease support.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::long::LongMessages;
-use super::{Engine, Extent, NodeAction};
-use crate::consensus::{counted_on, decode_message, snapshot_point};
+use super::{Engine, Extent, PEER_BYTES_MAX, Replica};
+use crate::consensus::{Message, confirms_leadership, counted_on, decode_message, encode_message, snapshot_point};
+use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::{Catalog, Level, NodeName, ReplicaId, ShardId, Term};
 
 /// Ticks by which the elections of two replicas are staggered after their leader's node has gone down.
 const STAGGER_TICKS: usize = 2;
 /// Ticks until an early election is retried, while the leader's node stays down.
 const HURRY_AGAIN_TICKS: u64 = 6;
+/// The capacity that an outgoing queue keeps while it is idle.
+const KEPT_BYTES_MAX: usize = 16 << 10;
+
+/// The node of each replica. It is consulted for every message.
+#[derive(Debug, Default)]
+pub struct Homes {
+    nodes: Vec<NodeName>,
+    /// In order, each with its node's position in `nodes`.
+    replicas: Vec<(ReplicaId, usize)>,
+}
+
+impl Homes {
+    fn of(catalog: &Catalog) -> Self {
+        // Departing replicas are members until they have been removed.
+        let all = || catalog.shards.iter().flat_map(|shard| shard.all_replicas());
+        let names: BTreeSet<&NodeName> = all().map(|replica| &replica.node).collect();
+        let nodes: Vec<NodeName> = names.into_iter().cloned().collect();
+        let mut replicas: Vec<_> = all().map(|it| (it.id, nodes.partition_point(|node| *node < it.node))).collect();
+        replicas.sort_unstable();
+        Self { nodes, replicas }
+    }
+
+    pub fn get(&self, id: &ReplicaId) -> Option<&NodeName> {
+        self.position(*id).map(|position| &self.nodes[position])
+    }
+
+    /// The nodes that have replicas.
+    pub(super) fn nodes(&self) -> &[NodeName] {
+        &self.nodes
+    }
+
+    /// The position of a replica's node in [`Self::nodes`].
+    pub(super) fn position(&self, id: ReplicaId) -> Option<usize> {
+        // IDs are consecutive from 1 until a replica is removed.
+        let usual = self.replicas.get((id.0 as usize).wrapping_sub(1)).filter(|(other, _)| *other == id);
+        let search = || Some(&self.replicas[self.replicas.binary_search_by_key(&id, |(other, _)| *other).ok()?]);
+        usual.or_else(search).map(|(_, position)| *position)
+    }
+}
 
 /// The outgoing queue for one node.
 #[derive(Debug, Default)]
@@ -25,6 +66,56 @@ pub struct PeerOutbox {
     pub level: Level,
     /// Large messages, whose chunks are interleaved with `frames`.
     pub long: LongMessages,
+    /// Bytes of earlier frames, from all engines, that the link has not sent yet.
+    pub link_bytes: usize,
+}
+
+impl PeerOutbox {
+    /// Whether the link had a backlog when it was last given messages.
+    pub const fn is_behind(&self) -> bool {
+        self.link_bytes + self.long.bytes() > 0
+    }
+
+    /// The bytes of frames that a new one would wait behind.
+    pub(super) const fn frame_bytes(&self) -> usize {
+        self.link_bytes + self.frames.len()
+    }
+}
+
+/// Borrows what an engine needs to send Raft messages, and leaves its replicas free to be borrowed too.
+pub(super) struct RaftSender<'a> {
+    pub peers: &'a mut BTreeMap<NodeName, PeerOutbox>,
+    pub homes: &'a Homes,
+    pub level: Level,
+}
+
+impl RaftSender<'_> {
+    /// Queues any message but a snapshot.
+    pub(super) fn send(&mut self, from: &Replica, message: &mut Message) {
+        let Some(outbox) = self.homes.get(&ReplicaId(message.to)).and_then(|node| self.peers.get_mut(node)) else {
+            return;
+        };
+        if !outbox.connected || outbox.frame_bytes() + outbox.long.bytes() > PEER_BYTES_MAX {
+            return;
+        }
+        if self.level > Level::FIRST {
+            from.group().annotate(message);
+        }
+        if outbox.level > Level::FIRST && outbox.long.want(from.shard(), message) {
+            return outbox.long.put(from.shard(), message);
+        }
+        put_message(&mut outbox.frames, Kind::Raft, |out| {
+            out.extend_from_slice(&from.shard().0.to_le_bytes());
+            encode_message(message, out);
+        });
+    }
+
+    /// Sends a group's heartbeats or its responses to them, if it has no other work. Returns `false` if it needs a turn.
+    pub(super) fn send_heartbeats(&mut self, from: &mut Replica, window_bytes_max: usize) -> bool {
+        let Some(mut messages) = from.group_mut().take_heartbeats(window_bytes_max) else { return false };
+        messages.iter_mut().for_each(|message| self.send(from, message));
+        true
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -35,65 +126,62 @@ pub(super) struct Hurry {
 impl Engine {
     /// Adopts a catalog if it is newer than the current one.
     pub fn adopt_catalog(&mut self, catalog: Arc<Catalog>) {
-        if catalog.revision <= self.revision() {
-            return;
+        if catalog.revision > self.revision() {
+            let homes = Arc::new(Homes::of(&catalog));
+            self.share_catalog(catalog, homes);
         }
-        // Departing replicas are members until they have been removed.
-        let all = catalog.shards.iter().flat_map(|shard| shard.all_replicas());
-        self.homes = all.map(|r| (r.id, r.node.clone())).collect();
-        let mine = |node: &NodeName| *node == self.node;
-        let near = catalog.replicas_on(&self.node).flat_map(|(shard, _)| shard.all_replicas());
-        let peers: Vec<_> = near.filter(|r| !mine(&r.node)).collect();
-        for replica in peers {
-            self.peers.entry(replica.node.clone()).or_default();
-        }
-        self.catalog = Some(Arc::clone(&catalog));
-        self.meet_movers();
+    }
+
+    /// Adopts the catalog that another engine of the node has adopted, with its [`Self::homes`].
+    pub fn share_catalog(&mut self, catalog: Arc<Catalog>, homes: Arc<Homes>) {
+        (self.catalog, self.homes) = (Some(catalog), homes);
         self.configure_memory();
-        self.actions.push(NodeAction::CatalogChanged(catalog));
     }
 
     /// Handles a Raft message from another node.
-    pub fn peer_message(&mut self, payload: &[u8]) {
-        self.peer_message_whole(Bytes::copy_from_slice(payload));
-    }
-
-    /// Like `peer_message`, without copying the payload.
-    pub fn peer_message_whole(&mut self, payload: Bytes) {
-        let Some((shard, _)) = payload.split_first_chunk::<8>() else { return };
-        let (shard, bytes) = (ShardId(u64::from_le_bytes(*shard)), payload.slice(8..));
+    pub fn peer_message(&mut self, mut bytes: Bytes) {
+        let Some(shard) = bytes.first_chunk().map(|shard| ShardId(u64::from_le_bytes(*shard))) else { return };
+        bytes.advance(size_of::<u64>());
         self.take_room(bytes.len());
-        let (is_slow, is_full) = (self.batch.len() > self.options.gathered_bytes_max, self.has_no_room_for(shard));
-        let id = self.replicas.get(&shard).map_or(ReplicaId(0), |replica| replica.id());
-        match (decode_message(bytes), self.replicas.get_mut(&shard)) {
+        let (is_slow, is_full) = (self.is_log_behind(), self.has_no_room_for(shard));
+        let replica = self.replicas.get_mut(&shard);
+        let id = replica.as_ref().map_or(ReplicaId(0), |replica| replica.id());
+        match (decode_message(bytes), replica) {
             // Snapshots arrive on their own connection, together with their data.
             // A replica must not answer messages addressed to the one that it replaced on this node.
             (Ok(message), Some(_)) if ReplicaId(message.to) != id => {}
             // Drop entries while the disk is too slow or full. The leader will resend them.
             (Ok(message), _) if !message.entries.is_empty() && (is_slow || is_full) => {}
             // Also drop them while the apply backlog is full.
-            (Ok(message), Some(replica)) if replica.log().backlog().is_full() && !message.entries.is_empty() => {}
+            (Ok(message), Some(replica)) if !message.entries.is_empty() && replica.log().backlog().is_full() => {}
             (Ok(message), Some(replica)) if replica.failure().is_none() && snapshot_point(&message).is_none() => {
                 // The Raft library assumes that a leader never counts on an entry that the follower lacks.
                 let counted_on = counted_on(&message).filter(|index| *index > replica.group().last_index());
                 if let Some(index) = counted_on {
                     return self.is_reminded(id, Extent { term: Term(0), index });
                 }
+                let is_routine = confirms_leadership(&message);
                 replica.group_mut().step(message);
-                self.mark(shard);
+                let mut sender = RaftSender { peers: &mut self.peers, homes: &self.homes, level: self.level };
+                if !(is_routine && sender.send_heartbeats(replica, self.options.window_bytes_max)) {
+                    replica.schedule(&mut self.dirty);
+                }
             }
             (Err(error), _) => tracing::warn!(%shard, "message dropped: {error}"),
             _ => {}
         }
     }
 
-    pub fn home(&self, replica: ReplicaId) -> Option<&NodeName> {
-        self.homes.get(&replica)
+    /// Frees the large buffers that are empty. Otherwise a burst would leave one for the log and one per peer in every engine.
+    pub fn free_buffers(&mut self) {
+        self.peers.values_mut().for_each(|outbox| outbox.frames.shrink_to(KEPT_BYTES_MAX));
+        if self.batch.is_empty() {
+            self.batch = crate::storage::WriteBatch::default();
+        }
     }
 
-    /// The nodes that this node's replicas talk to.
-    pub fn peer_names(&self) -> impl Iterator<Item = &NodeName> {
-        self.peers.keys()
+    pub const fn homes(&self) -> &Arc<Homes> {
+        &self.homes
     }
 
     pub fn peer(&mut self, node: &NodeName) -> Option<&mut PeerOutbox> {
@@ -104,25 +192,11 @@ impl Engine {
         self.peers.iter_mut()
     }
 
-    /// Called when a connection to a node is established.
-    pub fn peer_connected(&mut self, node: &NodeName) {
+    /// Called when a connection to a node is established, with the feature level and lease support from its handshake.
+    pub fn peer_connected(&mut self, node: &NodeName, level: Level, keeps_leases: bool) {
         self.lost_peers.remove(node);
-        if let Some(outbox) = self.peers.get_mut(node) {
-            outbox.connected = true;
-            outbox.frames.clear();
-            outbox.long = LongMessages::default();
-        }
-    }
-
-    /// Records the feature level that a node reported in its handshake.
-    pub fn peer_understands(&mut self, node: &NodeName, level: Level) {
-        self.peers.entry(node.clone()).and_modify(|outbox| outbox.level = level);
-        self.remind(node);
-    }
-
-    /// Records whether a node reported in its handshake that it honours leader leases.
-    pub fn peer_keeps_leases(&mut self, node: &NodeName, keeps: bool) {
-        if keeps {
+        self.peers.insert(node.clone(), PeerOutbox { connected: true, level, ..PeerOutbox::default() });
+        if keeps_leases {
             self.lease_keepers.insert(node.clone());
         } else {
             self.lease_keepers.remove(node);
@@ -132,11 +206,8 @@ impl Engine {
     /// Called when the connection to a node breaks. `refused` means that nothing listens there any more, so its leaders are certainly gone
     /// and their followers need not wait for the election timeout.
     pub fn peer_lost(&mut self, node: &NodeName, refused: bool) {
-        let Some(outbox) = self.peers.get_mut(node) else { return };
         self.lease_keepers.remove(node);
-        let was_connected = std::mem::take(&mut outbox.connected);
-        (outbox.frames, outbox.long) = (Vec::new(), LongMessages::default());
-        if was_connected {
+        if self.peers.insert(node.clone(), PeerOutbox::default()).is_some_and(|before| before.connected) {
             let homes = &self.homes;
             for replica in self.replicas.values_mut() {
                 let there = replica.group().members().all().find(|id| homes.get(id) == Some(node));
@@ -172,6 +243,29 @@ impl Engine {
                     replica.group_mut().hurry_election(1 + order * STAGGER_TICKS);
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::{ClusterId, ShardsConfig};
+
+    #[test]
+    fn shards_and_homes_are_found_across_gaps_in_their_ids() {
+        let nodes = "[[node]]\nname = 'n1'\naddr = 'h:1'\n[[node]]\nname = 'n2'\naddr = 'h:2'\n";
+        let shards = [("a", "n2"), ("b", "n1"), ("c", "n2")]
+            .map(|(name, node)| format!("[[shard]]\nname = '{name}'\nnodes = ['{node}']\n"));
+        let file = ShardsConfig::parse(&format!("version = 1\n{nodes}{}", shards.concat()), "f").unwrap();
+        let mut catalog = Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new());
+        let retired = catalog.shards.remove(1);
+        let homes = Homes::of(&catalog);
+        assert_eq!((catalog.shard(retired.id), homes.get(&retired.replicas[0].id)), (None, None));
+        assert_eq!(homes.get(&ReplicaId(0)), None);
+        for shard in &catalog.shards {
+            assert_eq!(catalog.shard(shard.id), Some(shard));
+            shard.all_replicas().for_each(|replica| assert_eq!(homes.get(&replica.id), Some(&replica.node)));
         }
     }
 }

@@ -3,50 +3,74 @@
 //! Invariant: a new replica of the same shard may be added only after [`NodeAction::LogForgotten`], when no write of the old one is still
 //! in flight.
 
-use super::{Engine, NodeAction};
+use super::{Engine, EngineAction, Job, NodeAction};
+use crate::keyspace::Garbage;
 use crate::net::Moment;
 use crate::node::answers::Answers;
-use crate::topology::{LogTime, ShardId};
+use crate::planted::{self, Bug};
+use crate::topology::{LogTime, ReplicaId, ShardId};
 
-/// Shards whose logs are being dropped.
+/// The replicas that are being removed.
 #[derive(Debug, Default)]
-pub(super) struct Forgetting {
-    /// Those in the batch that is accumulating.
+pub(super) struct Removals {
+    /// Those that wait for a snapshot to be written or received.
+    delayed: Vec<(ShardId, ReplicaId)>,
+    /// Those whose logs are dropped in the batch that is accumulating.
     gathering: Vec<ShardId>,
-    /// Those in the batch that is being written.
+    /// Those whose logs are dropped in the batch that is being written.
     in_flight: Vec<ShardId>,
 }
 
 impl Engine {
-    /// Removes a shard's replica, unless a snapshot of it is being written or received. Returns whether it is gone.
-    pub fn remove_replica(&mut self, shard: ShardId, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
-        let Some(replica) = self.replicas.get(&shard) else { return true };
+    /// Removes exactly this replica, as soon as no snapshot of it is being written or received.
+    pub fn remove_replica(
+        &mut self,
+        (shard, id): (ShardId, ReplicaId),
+        now: Moment,
+        wall: LogTime,
+        answers: &mut dyn Answers,
+    ) {
+        let Some(replica) = self.replicas.get(&shard) else { return };
+        let mut is_named = replica.id() == id;
+        if planted::is(Bug::LateOrderObeyed) {
+            is_named = true;
+        }
+        if !is_named {
+            return;
+        }
         if self.snapshots.is_writing(shard) || replica.snapshots().is_receiving() {
-            return false;
+            return self.removals.delayed.push((shard, id));
         }
         let mut replica = self.replicas.remove(&shard).expect("just seen");
         replica.dissolve(&mut self.buffers.turn(now, wall, answers));
         replica.group_mut().limit_spool(0);
         self.start_spool_jobs(&mut replica);
+        self.actions.push(Job::Free(Garbage::of(replica)).into());
         self.parts.retain(|(of, _)| *of != shard);
         self.dirty.retain(|of| *of != shard);
-        self.snapshots.forget(shard);
-        self.actions.push(NodeAction::StatusChanged);
+        self.forget_snapshots(shard);
+        self.weigh_memory();
+        self.actions.push(EngineAction::StatusChanged);
         self.forget_log(shard);
-        true
+    }
+
+    pub(super) fn retry_removals(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        for replica in std::mem::take(&mut self.removals.delayed) {
+            self.remove_replica(replica, now, wall, answers);
+        }
     }
 
     /// Drops a shard's log. [`NodeAction::LogForgotten`] reports when that is durable.
     pub fn forget_log(&mut self, shard: ShardId) {
         self.batch.forget(shard.0);
-        self.forgetting.gathering.push(shard);
+        self.removals.gathering.push(shard);
     }
 
     pub(super) fn forgetting_taken(&mut self) {
-        self.forgetting.in_flight.append(&mut self.forgetting.gathering);
+        self.removals.in_flight.append(&mut self.removals.gathering);
     }
 
     pub(super) fn forgetting_written(&mut self) {
-        self.actions.extend(self.forgetting.in_flight.drain(..).map(NodeAction::LogForgotten));
+        self.actions.extend(self.removals.in_flight.drain(..).map(|shard| NodeAction::LogForgotten(shard).into()));
     }
 }

@@ -1,18 +1,20 @@
-//! Snapshot scheduling: when a shard's snapshot is written to disk or received from another node, one at a time.
+//! Snapshot scheduling: when a shard's snapshot is written to disk or received from another node.
 //!
 //! The shards of a node share a log, so their snapshots come due together, as do those of all nodes with the same shards. Written
-//! concurrently, they would take CPU and disk bandwidth from requests. Written sequentially, they use only what requests leave (see
-//! `background.rs`), and the log grows a little meanwhile.
+//! concurrently, they would take CPU and disk bandwidth from requests. Written a [few at a time](SnapshotPermits), they use only what
+//! requests leave (see `background.rs`), and the log grows a little meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
-use super::{Engine, NodeAction};
+use super::{Engine, EngineAction, Job, NodeAction};
 use crate::consensus::{Message, SnapshotPoint, snapshot_point};
 use crate::net::{Clock, Moment};
+use crate::node::lock;
 use crate::node::machine::Machine;
+use crate::node::replica::Replica;
 use crate::planted::{self, Bug};
-use crate::topology::{LogIndex, ReplicaId, ShardId};
+use crate::topology::{LogIndex, NodeName, ReplicaId, ShardId};
 
 /// After a snapshot ran out of disk space, none is written or received for that shard for this many ticks.
 const PAUSE_TICKS: u64 = 400;
@@ -20,12 +22,52 @@ const PAUSE_TICKS: u64 = 400;
 /// Rewritten entries never grow a batch beyond this size, which is half of its capacity.
 const LOGGED_AGAIN_BYTES_MAX: usize = 512 << 20;
 
-/// The queue of snapshots to write, and the one being written.
+/// Limits how many snapshots a node writes at once, and serves shards in the order in which they came due. Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct SnapshotPermits(Arc<Mutex<PermitQueue>>);
+
+#[derive(Debug, Default)]
+struct PermitQueue {
+    /// The shards whose snapshots are being written, and then those that wait.
+    shards: VecDeque<ShardId>,
+    /// The number of permits beyond the first.
+    extra: usize,
+}
+
+impl SnapshotPermits {
+    /// Sets the number of permits. There is always at least one.
+    pub fn set_count(&self, count: usize) {
+        lock(&self.0).extra = count.saturating_sub(1);
+    }
+
+    pub fn count(&self) -> usize {
+        lock(&self.0).extra + 1
+    }
+
+    fn request(&self, shard: ShardId) {
+        lock(&self.0).shards.push_back(shard);
+    }
+
+    fn is_granted(&self, shard: ShardId) -> bool {
+        let queue = lock(&self.0);
+        queue.shards.iter().take(queue.extra + 1).any(|first| *first == shard)
+    }
+
+    /// Returns a permit, or withdraws the request for one. Returns the last shard that has one now.
+    fn release(&self, shard: ShardId) -> Option<ShardId> {
+        let mut queue = lock(&self.0);
+        queue.shards.retain(|other| *other != shard);
+        queue.shards.get(queue.extra).copied()
+    }
+}
+
+/// An engine's queue of snapshots to write, and those being written.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
+    permits: SnapshotPermits,
     /// In the order in which they came due.
     due: VecDeque<ShardId>,
-    writing: Option<ShardId>,
+    writing: Vec<ShardId>,
     /// For each shard that ran out of space, the tick until which its snapshots are paused.
     pauses: BTreeMap<ShardId, u64>,
     /// The log index of each shard's last snapshot.
@@ -35,24 +77,47 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
+    pub(super) fn new(permits: SnapshotPermits) -> Self {
+        Self { permits, ..Self::default() }
+    }
+
     pub(super) fn is_writing(&self, shard: ShardId) -> bool {
-        self.writing == Some(shard)
+        self.writing.contains(&shard)
     }
 
     /// Whether a snapshot of this shard recently ran out of disk space.
     pub(super) fn finds_no_room(&self, shard: ShardId, ticks: u64) -> bool {
         self.pauses.get(&shard).is_some_and(|until| ticks < *until)
     }
+}
 
-    /// Drops the state of a removed replica.
-    pub(super) fn forget(&mut self, shard: ShardId) {
-        self.due.retain(|due| *due != shard);
-        self.pauses.remove(&shard);
-        self.written.remove(&shard);
-    }
+/// Sends a snapshot message to a node, together with the state at its `index`.
+pub(super) fn send_snapshot(replica: &mut Replica, node: NodeName, message: Message, index: LogIndex) {
+    replica.stop_at(index, move |replica, actions| {
+        let (shard, to, log) = (replica.shard(), ReplicaId(message.to), replica.log());
+        // The state may have passed the index of a message that waited for the disk.
+        let is_current = log.state_index() == index && !log.backlog().is_within_entry() && !log.has_failed();
+        match is_current.then(|| replica.machine().freeze()).flatten() {
+            Some(state) => actions.push(NodeAction::SendSnapshot { shard, to, node, message, state }.into()),
+            None => replica.group_mut().report_snapshot(to, false),
+        }
+    });
 }
 
 impl Engine {
+    /// Drops the snapshot state of a removed replica.
+    pub(super) fn forget_snapshots(&mut self, shard: ShardId) {
+        self.snapshots.due.retain(|due| *due != shard);
+        self.snapshots.pauses.remove(&shard);
+        self.snapshots.written.remove(&shard);
+        self.release_permit(shard);
+    }
+
+    fn release_permit(&mut self, shard: ShardId) {
+        self.snapshots.writing.retain(|writing| *writing != shard);
+        self.actions.extend(self.snapshots.permits.release(shard).map(EngineAction::SnapshotPermitted));
+    }
+
     /// Measures apply time with `clock`, so that slow entries of any kind can trigger a snapshot. The clock is used for nothing else.
     pub fn measure_apply_with(&mut self, clock: Clock) {
         self.snapshots.clock = Some(clock);
@@ -64,19 +129,21 @@ impl Engine {
         (self.snapshots.clock.as_ref().map(Clock::now), self.script_pace.steps())
     }
 
-    /// Estimates the replay time of what was applied since `apply_begins`. Scripts are throttled, so they may take longer than their CPU
-    /// time.
+    /// Records the time since `apply_begins`, and estimates the replay time of what was applied. Scripts are throttled, so they may take
+    /// longer than their CPU time.
     #[inline]
-    pub(super) fn apply_time_since(&self, (began, steps): (Option<Moment>, u64)) -> Duration {
+    pub(super) fn count_apply_time(&self, replica: &mut Replica, (began, steps): (Option<Moment>, u64)) {
         let measured = self.snapshots.clock.as_ref().zip(began).map(|(clock, began)| clock.now().since(began));
-        measured.unwrap_or_default().max(self.script_pace.time_since(steps))
+        let measured = measured.unwrap_or_default();
+        replica.counts_mut().apply_time += measured;
+        replica.snapshots_mut().count_time(measured.max(self.script_pace.time_since(steps)));
     }
 
     /// After a replica's turn: starts its snapshot if due, or one that was waiting for an entry boundary.
     #[inline]
     pub(super) fn follow_snapshots(&mut self, shard: ShardId, is_due: bool) {
         // In the middle of the first entry after a snapshot there is nothing new to write.
-        let is_new = |replica: &super::Replica| self.snapshots.written.get(&shard) < Some(&replica.applied());
+        let is_new = |replica: &Replica| self.snapshots.written.get(&shard) < Some(&replica.applied());
         if is_due && self.replica(shard).is_some_and(is_new) {
             self.snapshot(shard);
         }
@@ -88,7 +155,7 @@ impl Engine {
     /// Queues a snapshot of a shard, unless one is already queued or being written.
     pub fn snapshot(&mut self, shard: ShardId) {
         let waits = self.snapshots.is_writing(shard) || self.snapshots.due.contains(&shard);
-        if waits || self.snapshots.finds_no_room(shard, self.ticks) {
+        if waits || !self.replicas.contains_key(&shard) || self.snapshots.finds_no_room(shard, self.ticks) {
             return;
         }
         // Writing the same snapshot again would free no log segment.
@@ -97,6 +164,7 @@ impl Engine {
             return self.log_again(shard);
         }
         self.snapshots.due.push_back(shard);
+        self.snapshots.permits.request(shard);
         self.write_next_snapshot();
     }
 
@@ -114,17 +182,17 @@ impl Engine {
         }
     }
 
-    /// Whether a snapshot message is addressed to the current replica, rather than an earlier one on this node.
-    pub fn is_for(&self, shard: ShardId, message: &Message) -> bool {
-        self.replicas.get(&shard).is_some_and(|replica| replica.id() == ReplicaId(message.to))
-    }
-
-    /// Starts receiving a snapshot at `point`, if the shard's replica can use it. Returns the replica's ID.
+    /// Starts receiving a snapshot at `point`, if it is addressed to the shard's current replica, and that can use it.
     ///
     /// # Errors
     /// The reason why the snapshot is declined.
-    pub fn begin_receiving(&mut self, shard: ShardId, point: &SnapshotPoint) -> Result<ReplicaId, &'static str> {
-        let replica = self.replicas.get_mut(&shard).ok_or("no replica of that shard here")?;
+    pub fn begin_receiving(
+        &mut self,
+        (shard, id): (ShardId, ReplicaId),
+        point: &SnapshotPoint,
+    ) -> Result<(), &'static str> {
+        let replica = self.replicas.get_mut(&shard).filter(|replica| replica.id() == id);
+        let replica = replica.ok_or("it is addressed to a different replica")?;
         let is_news = replica.group().applied().index < point.index || replica.group().has_requested(point.index);
         if !is_news || replica.failure().is_some() {
             return Err("the replica does not need it");
@@ -137,7 +205,7 @@ impl Engine {
             return Err("its disk was recently full");
         }
         replica.snapshots_mut().set_receiving(true);
-        Ok(replica.id())
+        Ok(())
     }
 
     /// Cancels a transfer that [`begin_receiving`](Self::begin_receiving) accepted but that did not complete.
@@ -157,14 +225,14 @@ impl Engine {
         if let Some(point) = point.filter(|p| replica.group().takes_snapshot(p.index)) {
             replica.snapshots_mut().stage(point.index, state, bytes);
         } else {
-            self.actions.push(NodeAction::Discard(state));
+            self.actions.push(Job::Discard(state).into());
         }
         self.mark(shard);
     }
 
-    /// Reports whether a snapshot sent to a replica arrived.
-    pub fn snapshot_sent(&mut self, shard: ShardId, to: ReplicaId, arrived: bool) {
-        if let Some(replica) = self.replicas.get_mut(&shard) {
+    /// Reports whether the snapshot that the replica `from` sent has arrived.
+    pub fn snapshot_sent(&mut self, (shard, from): (ShardId, ReplicaId), to: ReplicaId, arrived: bool) {
+        if let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.id() == from) {
             replica.group_mut().report_snapshot(to, arrived);
             replica.counts_mut().snapshots_sent += u64::from(arrived);
             self.mark(shard);
@@ -179,14 +247,14 @@ impl Engine {
             self.snapshots.written.insert(shard, point.index);
             self.batch.compact(shard.0, point.index.0, point.term.0);
         }
-        self.snapshots.writing = None;
+        self.release_permit(shard);
         self.write_next_snapshot();
     }
 
     /// Called when writing a snapshot failed for lack of space. It can be retried after a pause.
     pub fn snapshot_failed(&mut self, shard: ShardId) {
         self.found_no_room(shard);
-        self.snapshots.writing = None;
+        self.release_permit(shard);
         self.write_next_snapshot();
     }
 
@@ -203,11 +271,15 @@ impl Engine {
         }
     }
 
-    fn write_next_snapshot(&mut self) {
-        while self.snapshots.writing.is_none()
-            && let Some(shard) = self.snapshots.due.pop_front()
+    /// Starts the snapshots that are due and have a permit.
+    pub fn write_next_snapshot(&mut self) {
+        while let Some(shard) = self.snapshots.due.front().copied().filter(|it| self.snapshots.permits.is_granted(*it))
         {
-            let Some(replica) = self.replicas.get_mut(&shard) else { continue };
+            self.snapshots.due.pop_front();
+            let Some(replica) = self.replicas.get_mut(&shard) else {
+                self.release_permit(shard);
+                continue;
+            };
             // A replica that is receiving a snapshot is about to have a newer one on disk. A skipped snapshot comes due again.
             let is_fit =
                 !replica.snapshots().is_receiving() && replica.failure().is_none() && !replica.log().has_diverged();
@@ -223,15 +295,18 @@ impl Engine {
             if replica.log_mut().backlog_mut().resume() {
                 replica.schedule(&mut self.dirty);
             }
-            let Some(point) = point.filter(|_| is_fit) else { continue };
-            let Some(state) = replica.machine().freeze() else { continue };
+            let Some((point, state)) = point.filter(|_| is_fit).and_then(|it| Some((it, replica.machine().freeze()?)))
+            else {
+                self.release_permit(shard);
+                continue;
+            };
             replica.snapshots_mut().begin_writing();
             self.snapshots.pauses.remove(&shard);
-            self.snapshots.writing = Some(shard);
+            self.snapshots.writing.push(shard);
             if planted::is(Bug::CompactedBeforeSnapshot) {
                 self.batch.compact(shard.0, point.index.0, point.term.0);
             }
-            self.actions.push(NodeAction::WriteSnapshot { shard, point, state });
+            self.actions.push(NodeAction::WriteSnapshot { shard, replica: replica.id(), point, state }.into());
         }
     }
 }

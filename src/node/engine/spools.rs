@@ -1,9 +1,11 @@
 //! Size limits for the replicas' spools, and dispatch of their file I/O to the shell.
 
-use super::{Disks, Engine, EngineOptions, NodeAction};
+use super::{DiskSpace, Engine, EngineOptions, NodeAction};
 use crate::consensus::{SpoolOutcome, SpoolTask};
+use crate::net::Moment;
 use crate::node::replica::Replica;
 use crate::node::spool::{SpoolJob, SpoolJobDone};
+use crate::protocol::internal::backup::BackupProgress;
 use crate::topology::{Level, ReplicaId, ShardId};
 
 /// A spool may hold this fraction of its shard's data: beyond that a snapshot is not much more expensive.
@@ -16,10 +18,10 @@ const SPARE_BYTES: u64 = 64 << 20;
 const SPARE_BYTES_MIN: u64 = 16 << 20;
 
 /// Sets the limit of a replica's spool, by its data and the free space. Returns the size that writers are paced by.
-pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks: &Disks) -> u64 {
+pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disk: &DiskSpace) -> u64 {
     let usage = replica.group().spool_usage();
-    let room = disks.free_bytes().map_or(u64::MAX, |free| {
-        free.saturating_add(usage.bytes - usage.unwritten_bytes).saturating_sub(disks.wanted_bytes() + SPARE_BYTES)
+    let room = disk.free_bytes.map_or(u64::MAX, |free| {
+        free.saturating_add(usage.bytes - usage.unwritten_bytes).saturating_sub(disk.wanted_bytes + SPARE_BYTES)
     });
     // At the first feature level, followers are not told what other members lack.
     let knows_needs = replica.log().level() > Level::FIRST || replica.group().leads_surely();
@@ -31,6 +33,14 @@ pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks:
 }
 
 impl Engine {
+    /// Lets the replicas drop the entries that a backup has stored.
+    pub fn record_backup_progress(&mut self, progress: &BackupProgress, now: Moment) {
+        for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {
+            replica.record_backup_progress(progress, now);
+            replica.schedule(&mut self.dirty);
+        }
+    }
+
     /// Dispatches the file tasks of a replica's spool.
     #[inline]
     pub(super) fn start_spool_jobs(&mut self, replica: &mut Replica) {
@@ -41,9 +51,10 @@ impl Engine {
 
     #[cold]
     fn start_spool_job(&mut self, shard: ShardId, replica: ReplicaId, task: SpoolTask) {
-        let keep_free = self.disks.free_bytes().map_or(0, |_| self.disks.wanted_bytes() + SPARE_BYTES_MIN);
-        self.activity.note();
-        self.actions.push(NodeAction::Spool(SpoolJob { shard, replica, task, keep_free }));
+        let keep_free =
+            self.conditions.disk.free_bytes.map_or(0, |_| self.conditions.disk.wanted_bytes + SPARE_BYTES_MIN);
+        self.is_active = true;
+        self.actions.push(NodeAction::Spool(SpoolJob { shard, replica, task, keep_free }).into());
     }
 
     /// Handles the result of a [`NodeAction::Spool`].

@@ -1,9 +1,8 @@
 //! Node-level cross-shard transactions: routes their messages between shards, and opens the links that they need.
 
-use super::{Engine, NodeAction, PeerOutbox, Replica, Turn};
+use super::{Engine, Replica, Turn};
 use crate::net::Moment;
 use crate::node::answers::Answers;
-use crate::node::replica::MoveEnvelope;
 use crate::protocol::internal::frame::Kind;
 use crate::protocol::internal::txn::TxnMessage;
 use crate::protocol::reports::verification::MarkId;
@@ -13,7 +12,7 @@ use crate::topology::{LogTime, ShardId, Slot, Term};
 impl Engine {
     /// Handles a transaction message from another node.
     pub fn peer_cross_shard(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
-        self.activity.note();
+        self.is_active = true;
         let Some(message) = TxnMessage::decoded(payload) else {
             return tracing::warn!("message dropped: not a transaction message");
         };
@@ -40,9 +39,9 @@ impl Engine {
 
     /// Pauses new cross-shard work on a leader. Returns `Some(None)` while work is draining, then its term. `None` if it cannot pause.
     pub fn stand_still(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Option<Term>> {
-        self.activity.note();
+        self.is_active = true;
         let (txn, log) = self.replicas.get_mut(&shard)?.txn_mut();
-        let is_still = txn.stand_still(id, log.keyspace()?, now, self.clocks.farthest().allowance())?;
+        let is_still = txn.stand_still(id, log.keyspace()?, now, self.conditions.round_trip)?;
         Some(is_still.then(|| log.group().term()))
     }
 
@@ -61,18 +60,13 @@ impl Engine {
         }
         let messages = replica.take_txn_messages();
         if !messages.is_empty() {
-            self.meet(&messages);
-            self.post(Kind::CrossShard, messages);
-        }
-    }
-
-    /// Links to nodes on demand, at the first transaction that involves their shards. Messages are dropped until then, and resent.
-    fn meet(&mut self, messages: &[MoveEnvelope]) {
-        for node in messages.iter().filter_map(|(to, _)| self.homes.get(to)) {
-            if *node != self.node && !self.peers.contains_key(node) {
-                self.peers.insert(node.clone(), PeerOutbox::default());
-                self.actions.push(NodeAction::PeersChanged);
+            // Links are opened on demand, at the first transaction that involves a node's shards.
+            for (to, _) in &messages {
+                if let Some(node) = self.homes.get(to).filter(|node| self.is_stranger(node)).cloned() {
+                    self.meet(&node);
+                }
             }
+            self.post(Kind::CrossShard, messages);
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Migration rate limiting: the node's adaptive token bucket, flow control windows, and throttling of writes that outpace a copy.
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::PIECE_BYTES;
 use crate::net::Moment;
+use crate::node::lock;
 
 /// The burst size is the rate per second divided by this.
 const BURST_SHARE: u64 = 100;
@@ -30,7 +30,7 @@ const USED_FOR: Duration = Duration::from_secs(1);
 
 /// The token bucket that all migrations of a node share. Its rate drops while the node is overloaded. Clones share the same state.
 #[derive(Clone, Debug)]
-pub struct Bucket(Rc<Cell<Level>>);
+pub struct Bucket(Arc<Mutex<Level>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Level {
@@ -40,8 +40,10 @@ struct Level {
     /// The available tokens. Negative after a large piece.
     bytes: i64,
     at: Moment,
-    /// Whether a target reported overload since the last tick.
+    /// Whether a target or an engine reported overload since the last tick.
     gives_way: bool,
+    /// Whether an engine reported since the last tick that too many of its clients see high latency.
+    clients_wait: bool,
     /// Whether the bucket has limited a sender since the last tick.
     limits: bool,
     /// The time of the last send, or attempt to send.
@@ -52,14 +54,22 @@ impl Bucket {
     /// Creates a full bucket.
     pub fn new(bytes_per_second: u64) -> Self {
         let (bytes, at) = (burst(bytes_per_second), Moment::default());
-        let level =
-            Level { bytes_per_second, parts: PARTS_AT_FIRST, bytes, at, gives_way: false, limits: false, used: None };
-        Self(Rc::new(Cell::new(level)))
+        let level = Level {
+            bytes_per_second,
+            parts: PARTS_AT_FIRST,
+            bytes,
+            at,
+            gives_way: false,
+            clients_wait: false,
+            limits: false,
+            used: None,
+        };
+        Self(Arc::new(Mutex::new(level)))
     }
 
     /// Whether more may be sent now.
     pub fn has(&self, now: Moment) -> bool {
-        let mut level = self.0.get();
+        let mut level = lock(&self.0);
         let rate = level.rate();
         let earned = bytes_in(rate, now.since(level.at));
         if earned > 0 {
@@ -69,33 +79,40 @@ impl Bucket {
         if level.bytes <= 0 {
             (level.limits, level.used) = (true, Some(now));
         }
-        self.0.set(level);
         level.bytes > 0
     }
 
     /// The current rate in bytes per second.
     pub fn rate(&self) -> u64 {
-        self.0.get().rate()
+        lock(&self.0).rate()
     }
 
     /// Whether there was a recent send, or attempt to send.
     pub fn is_used(&self, now: Moment) -> bool {
-        self.0.get().used.is_some_and(|used| now.since(used) < USED_FOR)
+        lock(&self.0).is_used(now)
     }
 
     /// Lowers the rate at the next tick, because a target is overloaded.
     pub fn give_way(&self) {
-        self.0.set(Level { gives_way: true, ..self.0.get() });
+        lock(&self.0).gives_way = true;
     }
 
-    /// Adapts the rate to how `late` the tick is and whether too many clients see high latency. The rate rises only while it limits a
-    /// sender. Otherwise the next sender would start with a burst at full speed.
-    pub fn tick(&self, late: Duration, clients_wait: bool, now: Moment) {
-        let mut level = self.0.get();
+    /// Records how `late` an engine's tick is, and whether too many of its clients see high latency.
+    pub fn report(&self, late: Duration, clients_wait: bool) {
+        let mut level = lock(&self.0);
+        level.gives_way |= late > LATE_MAX;
+        level.clients_wait |= clients_wait;
+    }
+
+    /// Adapts the rate to the reports since the last tick. The rate rises only while it limits a sender. Otherwise the next sender would
+    /// start with a burst at full speed.
+    pub fn tick(&self, now: Moment) {
+        let mut level = lock(&self.0);
         let limits = std::mem::take(&mut level.limits);
-        level.parts = if !self.is_used(now) {
+        let (gives_way, clients_wait) = (std::mem::take(&mut level.gives_way), std::mem::take(&mut level.clients_wait));
+        level.parts = if !level.is_used(now) {
             PARTS_AT_FIRST
-        } else if std::mem::take(&mut level.gives_way) || late > LATE_MAX {
+        } else if gives_way {
             (level.parts - level.parts / 4).max(PARTS_MIN)
         } else if clients_wait {
             (level.parts - level.parts / 16).max(PARTS_WAITED_FOR_MIN.min(level.parts))
@@ -104,19 +121,21 @@ impl Bucket {
         } else {
             level.parts
         };
-        self.0.set(level);
     }
 
     /// Charges the bytes that were sent.
     pub fn take(&self, bytes: usize, now: Moment) {
-        let mut level = self.0.get();
+        let mut level = lock(&self.0);
         level.used = Some(now);
         level.bytes = level.bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
-        self.0.set(level);
     }
 }
 
 impl Level {
+    fn is_used(&self, now: Moment) -> bool {
+        self.used.is_some_and(|used| now.since(used) < USED_FOR)
+    }
+
     fn rate(&self) -> u64 {
         let rate = u128::from(self.bytes_per_second) * u128::from(self.parts) / u128::from(PARTS);
         u64::try_from(rate).unwrap_or(u64::MAX)
@@ -158,7 +177,7 @@ impl Quickest {
 }
 
 /// The minimum window of unapplied bytes in a target's log: three pieces, so that one is written while others arrive. A batch of that
-/// size is small enough to be written by the node's own thread.
+/// size is small enough to be written inline by the log task.
 const IN_LOG_BYTES_MIN: usize = 2 * PIECE_BYTES + PIECE_BYTES / 4;
 /// The minimum window of bytes that one attempt may have in flight to its target.
 const ON_WAY_BYTES_MIN: usize = 6 * PIECE_BYTES;
@@ -257,7 +276,8 @@ mod tests {
     fn a_second(bucket: &Bucket, from_ms: u64, late: Duration, clients_wait: bool) -> usize {
         let at_each_ms = |ms: u64| {
             if ms.is_multiple_of(25) {
-                bucket.tick(late, clients_wait, at(ms));
+                bucket.report(late, clients_wait);
+                bucket.tick(at(ms));
             }
             let sends = |_: &usize| {
                 let has = bucket.has(at(ms));
@@ -284,9 +304,9 @@ mod tests {
         assert!((320 + 2..=320 + 8).contains(&after_a_pause), "and the burst: {after_a_pause}");
         bucket.take(100 << 20, at(4500));
         assert!(!bucket.has(at(13_500)) && bucket.has(at(15_500)), "what was too much is paid for");
-        bucket.tick(IN_TIME, false, at(14_400));
+        bucket.tick(at(14_400));
         assert_eq!(bucket.rate(), 10 << 20, "somebody wanted to send less than a second ago");
-        bucket.tick(IN_TIME, false, at(16_600));
+        bucket.tick(at(16_600));
         assert_eq!(bucket.rate(), (10 << 20) * 3 / 4, "the next move begins like the first");
     }
 
@@ -309,7 +329,7 @@ mod tests {
         assert!(a_second(&bucket, 4000, IN_TIME, false) * 10 > free * 9);
         for _ in 0..100 {
             bucket.give_way();
-            bucket.tick(IN_TIME, false, at(5000));
+            bucket.tick(at(5000));
         }
         assert_eq!(bucket.rate(), 1 << 20, "others that are late");
     }
@@ -322,9 +342,13 @@ mod tests {
         a_second(&bucket, 2000, IN_TIME, true);
         let slowed = a_second(&bucket, 3000, IN_TIME, true);
         assert!((free / 5..free / 3).contains(&slowed), "{slowed} of {free}");
-        (0..100).for_each(|_| bucket.tick(Duration::from_millis(20), true, at(4000)));
+        for _ in 0..100 {
+            bucket.report(Duration::from_millis(20), true);
+            bucket.tick(at(4000));
+        }
         let rate = bucket.rate();
-        bucket.tick(IN_TIME, true, at(4000));
+        bucket.report(IN_TIME, true);
+        bucket.tick(at(4000));
         assert_eq!(
             (rate, bucket.rate()),
             (1 << 20, 1 << 20),
@@ -336,12 +360,13 @@ mod tests {
     fn a_rate_that_holds_nobody_up_does_not_grow() {
         let bucket = Bucket::new(32 << 20);
         a_second(&bucket, 0, IN_TIME, false);
-        bucket.tick(IN_TIME, true, at(1000));
+        bucket.report(IN_TIME, true);
+        bucket.tick(at(1000));
         let rate = bucket.rate();
         for now in (1500..4000).step_by(25).map(at) {
             assert!(bucket.has(now));
             bucket.take(1024, now);
-            bucket.tick(IN_TIME, false, now);
+            bucket.tick(now);
         }
         assert_eq!(bucket.rate(), rate);
         assert!(rate > 9 << 20 && bucket.is_used(at(4900)) && !bucket.is_used(at(5000)));

@@ -49,6 +49,11 @@ impl MovePlan {
         self.revision
     }
 
+    /// Whether it is based on this revision, which wants no slot to move.
+    pub fn is_empty_at(&self, revision: Revision) -> bool {
+        self.revision == revision && self.wanted.is_empty()
+    }
+
     /// The planned slots that this shard still owns.
     pub fn left<'a>(&'a self, keyspace: &'a Keyspace) -> impl Iterator<Item = WantedSlot> + 'a {
         self.wanted.iter().copied().filter(|wanted| keyspace.owns(wanted.slot).is_some())

@@ -1,11 +1,12 @@
-//! Write latency feedback for migration throttling: compares a node's latency during a migration with its baseline without one.
+//! Write latency feedback for migration throttling: compares an engine's latency during a migration with its baseline without one.
 //!
 //! A migration's cost to clients depends on the machine: load that goes unnoticed on fast or idle CPUs causes queueing on others. So
 //! instead of measuring the machine, a source counts how many writes are slower than the baseline's 99th percentile (p99).
 
-use std::cell::RefCell;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
+
+use crate::node::counter::Counter;
 
 /// Histogram buckets per power of two, which gives a precision of one eighth.
 const BUCKETS_PER_DOUBLING: usize = 1 << BUCKET_BITS;
@@ -13,88 +14,86 @@ const BUCKET_BITS: usize = 3;
 /// The last bucket holds everything above 14 s.
 const BUCKETS: usize = 24 * BUCKETS_PER_DOUBLING;
 /// At this many baseline samples all counts are halved, so that old samples decay.
-const CALM_MAX: u32 = 4_000;
+const CALM_MAX: u64 = 4_000;
 /// The fewest baseline samples that give a meaningful p99.
-const CALM_MIN: u32 = 500;
+const CALM_MIN: u64 = 500;
 /// A write is slow if at most one baseline write in this many took as long.
-const SLOW_ONE_IN: u32 = 100;
+const SLOW_ONE_IN: u64 = 100;
 /// The percentage of writes that may be slow during a migration. Most are only slightly slow: the measured p99 about doubles. With 20,
 /// the p99 was the same and the migration took a third longer. With 45, the p99 was up to 2.9 times the baseline.
-const SLOW_HUNDREDTHS: u32 = 35;
+const SLOW_HUNDREDTHS: u64 = 35;
 /// The initial weight of a sample, which decays by an eighth with each tick.
-const WEIGHT: u32 = 64;
+const WEIGHT: u64 = 64;
 /// The least total weight of recent samples that is meaningful.
-const LATE_MIN: u32 = 16 * WEIGHT;
+const LATE_MIN: u64 = 16 * WEIGHT;
 
-/// A node's write latency statistics. Clones share the same state.
+/// An engine's write latency statistics. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Waits(Rc<RefCell<Level>>);
+pub struct Waits(Arc<Statistics>);
 
 #[derive(Debug)]
-struct Level {
+struct Statistics {
     /// The baseline histogram, collected while no slots move.
-    calm: [u32; BUCKETS],
-    calm_count: u32,
-    moves: bool,
-    /// During a migration, the latency above which a write is slow, if there is a baseline.
-    slow_from: Option<Duration>,
+    calm: [Counter; BUCKETS],
+    calm_count: Counter,
+    /// During a migration, the first bucket of slow writes; `BUCKETS` if there is no baseline. Zero while no slots move.
+    slow_from: Counter,
     /// The total weight of recent writes, and of the slow ones among them.
-    all: u32,
-    slow: u32,
+    all: Counter,
+    slow: Counter,
 }
 
-impl Default for Level {
+impl Default for Statistics {
     fn default() -> Self {
-        Self { calm: [0; BUCKETS], calm_count: 0, moves: false, slow_from: None, all: 0, slow: 0 }
+        let [calm_count, slow_from, all, slow] = Default::default();
+        Self { calm: std::array::from_fn(|_| Counter::default()), calm_count, slow_from, all, slow }
     }
 }
 
 impl Waits {
     /// Records a write's latency.
     pub fn note(&self, wait: Duration) {
-        let mut level = self.0.borrow_mut();
-        if level.moves {
-            level.all = level.all.saturating_add(WEIGHT);
-            if level.slow_from.is_some_and(|slow| wait > slow) {
-                level.slow = level.slow.saturating_add(WEIGHT);
-            }
+        let (Statistics { calm, calm_count, slow_from, all, slow }, bucket) = (&*self.0, bucket_of(wait));
+        if slow_from.get() > 0 {
+            all.add(WEIGHT);
+            slow.add(if bucket as u64 >= slow_from.get() { WEIGHT } else { 0 });
             return;
         }
-        level.calm[bucket_of(wait)] += 1;
-        level.calm_count += 1;
-        if level.calm_count >= CALM_MAX {
-            level.calm.iter_mut().for_each(|count| *count /= 2);
-            level.calm_count = level.calm.iter().sum();
+        calm[bucket].add(1);
+        if calm_count.add(1) >= CALM_MAX {
+            calm.iter().for_each(|count| count.set(count.get() / 2));
+            calm_count.set(calm.iter().map(Counter::get).sum());
         }
     }
 
     /// Called at each tick, with whether slots are moving. Returns whether too many recent writes were slow during the migration.
     pub fn tick(&self, moves: bool) -> bool {
-        let mut level = self.0.borrow_mut();
-        if moves != level.moves {
-            (level.moves, level.all, level.slow) = (moves, 0, 0);
-            level.slow_from = level.slow_when_calm();
+        let Statistics { slow_from, all, slow, .. } = &*self.0;
+        if moves != (slow_from.get() > 0) {
+            all.set(0);
+            slow.set(0);
+            slow_from.set(if moves { self.0.first_slow_bucket() as u64 } else { 0 });
         }
-        let are_slow = level.all >= LATE_MIN && level.slow > level.all / 100 * SLOW_HUNDREDTHS;
-        level.all -= level.all / 8;
-        level.slow -= level.slow / 8;
+        let are_slow = all.get() >= LATE_MIN && slow.get() > all.get() / 100 * SLOW_HUNDREDTHS;
+        [all, slow].iter().for_each(|weight| weight.set(weight.get() - weight.get() / 8));
         are_slow
     }
 }
 
-impl Level {
-    fn slow_when_calm(&self) -> Option<Duration> {
-        if self.calm_count < CALM_MIN {
-            return None;
+impl Statistics {
+    /// The bucket after that of the baseline's p99.
+    fn first_slow_bucket(&self) -> usize {
+        if self.calm_count.get() < CALM_MIN {
+            return BUCKETS;
         }
-        let mut left = self.calm_count / SLOW_ONE_IN;
+        let mut left = self.calm_count.get() / SLOW_ONE_IN;
         let has_it = |bucket: &usize| {
-            let count = self.calm[*bucket];
+            let count = self.calm[*bucket].get();
             let has_it = count > left;
             left = left.saturating_sub(count);
             has_it
         };
-        (0..BUCKETS).rev().find(has_it).map(longest_in)
+        (0..BUCKETS).rev().find(has_it).map_or(BUCKETS, |bucket| bucket + 1)
     }
 }
 
@@ -104,12 +103,6 @@ fn bucket_of(wait: Duration) -> usize {
     let doubling = us.ilog2() as usize;
     let eighth = (us >> (doubling - BUCKET_BITS)) as usize % BUCKETS_PER_DOUBLING;
     (doubling * BUCKETS_PER_DOUBLING + eighth).min(BUCKETS - 1)
-}
-
-/// A bucket's exclusive upper bound.
-fn longest_in(bucket: usize) -> Duration {
-    let (doubling, eighth) = (bucket / BUCKETS_PER_DOUBLING, bucket % BUCKETS_PER_DOUBLING);
-    Duration::from_micros(((BUCKETS_PER_DOUBLING + eighth + 1) as u64) << doubling >> BUCKET_BITS)
 }
 
 #[cfg(test)]
@@ -131,10 +124,10 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_has_what_is_shorter_than_its_end_and_no_more_than_an_eighth_shorter() {
+    fn buckets_are_ordered_and_at_most_an_eighth_wide() {
+        let bucket = |us: u64| bucket_of(Duration::from_micros(us));
         for us in (8..10_000).chain([1 << 20, (1 << 23) - 1]) {
-            let (wait, end) = (Duration::from_micros(us), longest_in(bucket_of(Duration::from_micros(us))));
-            assert!(wait < end && end.mul_f64(0.888) <= wait + Duration::from_micros(1), "{us} us: {end:?}");
+            assert!(bucket(us) <= bucket(us + 1) && bucket(us) < bucket(us + us.div_ceil(8)), "{us} us");
         }
         assert_eq!((bucket_of(Duration::ZERO), bucket_of(Duration::MAX)), (24, BUCKETS - 1));
     }

@@ -18,6 +18,7 @@ use self::feed::{KeptBatch, NodeFeed};
 use self::relay::{Relay, Unconfirmed};
 use crate::keyspace::Recording;
 use crate::net::Moment;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{
     FeedPosition, FromHub, Notice, NoticeKind, RELAY, ToHub, TopicKind, Topics, event_messages, notices,
@@ -29,7 +30,7 @@ const AWAY_MAX: Duration = Duration::from_secs(30);
 /// The interval for discarding expired data.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 
-/// The workers' connections, addressed by their keys in the shell's table.
+/// The workers' connections, addressed by their IDs.
 pub trait Outlets {
     /// Appends a frame.
     fn send(&mut self, key: u32, frame: FromHub<'_>);
@@ -171,7 +172,7 @@ impl Hub {
         self.relay.forget_sender(key);
     }
 
-    /// Called once per turn: answers publishers, and discards expired data.
+    /// Called at each tick and after a worker's frames: answers publishers, and discards expired data.
     pub fn turn(&mut self, now: Moment, wall: LogTime, out: &mut dyn Outlets) {
         self.start_relay(now, wall);
         if now.since(self.trimmed) >= TRIM_EVERY {
@@ -183,8 +184,13 @@ impl Hub {
         self.answer_publishers(now, out);
     }
 
-    /// Called with a replica's position before it applies entries. Returns which notifications it must record.
-    pub fn resume(&mut self, progress: LogProgress, now: Moment) -> Recording {
+    /// Which notifications replicas must record.
+    pub const fn recording(&self) -> Recording {
+        self.recording
+    }
+
+    /// Called with the position from which a replica applies entries.
+    pub fn resume(&mut self, progress: LogProgress, now: Moment) {
         let feed = self.feeds.entry(progress.shard).or_default();
         if feed.end != progress.end() {
             // The state came from a snapshot. The feed's followers have moved to another leader by now, and resume there.
@@ -193,18 +199,28 @@ impl Hub {
             let kinds = NoticeKind::ALL.into_iter().filter(|_| !progress.is_unused);
             kinds.for_each(|kind| feed.lose(kind, progress.end(), now));
         }
-        self.recording
     }
 
-    /// Advances a shard's feed after its replica has applied entries and published their notifications.
-    pub fn advance(&mut self, progress: LogProgress, now: Moment) {
+    /// Advances a shard's feed after its replica has applied entries and published the notifications that it `recorded`.
+    pub fn advance(&mut self, progress: LogProgress, mut recorded: Recording, now: Moment, out: &mut dyn Outlets) {
+        if planted::is(Bug::FeedAdvancedAsRecorded) {
+            recorded = self.recording;
+        }
         let feed = self.feeds.entry(progress.shard).or_default();
         feed.end = progress.end();
-        let Recording { events, changes } = self.recording;
-        for (kind, is_recorded) in [(NoticeKind::Events, events), (NoticeKind::Changes, changes)] {
-            if !is_recorded && !progress.is_unused {
+        if progress.is_unused {
+            return;
+        }
+        for (kind, is_recorded) in [(NoticeKind::Events, recorded.events), (NoticeKind::Changes, recorded.changes)] {
+            if !is_recorded {
                 feed.lose(kind, progress.end(), now);
             }
+        }
+        // Workers began to track keys while the entries were being applied, and their clients may have cached the old values (C5). Events
+        // need no gap, because the writes were committed before the subscription.
+        if self.recording.changes && !recorded.changes {
+            let gap = || FromHub::Gap { kind: NoticeKind::Changes, age: Duration::ZERO };
+            feed.followers.keys().for_each(|key| out.send(*key, gap()));
         }
     }
 

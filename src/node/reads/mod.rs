@@ -32,6 +32,13 @@ const YOUNG_PART_OF_ROUND_TRIP: u32 = 8;
 /// The most outstanding ReadIndex requests. Beyond that, the oldest is dropped and its reads join the next one.
 const REQUESTS_MAX: usize = 64;
 
+/// Identifies one ordered stream of requests: a connection, a client and a generation.
+pub type Stream = (u32, u32, u64, u32);
+
+pub const fn stream_of(ticket: &Ticket) -> Stream {
+    (ticket.connection, ticket.connection_generation, ticket.client, ticket.generation)
+}
+
 /// A read that could not be answered at once.
 #[derive(Debug)]
 pub struct WaitingRead {
@@ -244,6 +251,11 @@ impl Reads {
     pub fn any(&self, is_it: impl FnMut(&WaitingRead) -> bool) -> bool {
         let asked = self.requests.iter().flat_map(|it| &it.reads);
         self.unsent.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(is_it)
+    }
+
+    /// Whether no read waits, and no ReadIndex request is wanted or unanswered.
+    pub fn is_idle(&self) -> bool {
+        self.unsent.is_empty() && self.requests.is_empty() && self.applied.is_empty() && !self.probe_wanted
     }
 
     pub fn is_empty(&self) -> bool {

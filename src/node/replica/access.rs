@@ -162,6 +162,7 @@ impl Replica {
             fresh: self.reads.is_fresh_for_long(now),
             orphan: self.reads.is_orphan(now),
             leases: self.reads.lease().is_allowed() && self.group().reign().is_some(),
+            delayed: self.is_delayed(now) && self.log.level() >= ReplicaStatus::DELAYS_FROM,
             term: self.group().term(),
             leader: self.group().leader(),
             applied: self.applied(),
@@ -184,7 +185,7 @@ impl Replica {
 
     /// On a leader: the number of slots that still have to move away.
     pub fn slots_left(&self, catalog: Option<&Catalog>) -> u64 {
-        migration::slots_left(&self.log, catalog)
+        migration::slots_left(&self.log, catalog.filter(|catalog| !self.migration.keeps_all(catalog)))
     }
 
     /// The migration progress reports for operators.

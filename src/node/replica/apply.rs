@@ -4,6 +4,7 @@ use super::{Context, Replica, Turn};
 use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, EntryError, Keyspace, PREFETCHED_ENTRIES, unpack};
 use crate::node::audit;
+use crate::node::forks::{ForkedWrite, WriteResult};
 use crate::node::machine::{EntryOutcome, Machine, Marked};
 use crate::node::migration::failpoints;
 use crate::protocol::command::{Route, resolve};
@@ -28,24 +29,80 @@ impl<'a> Part<'a> {
     }
 }
 
+/// The part before which a run of the apply loop has stopped.
+struct Stop {
+    place: (LogIndex, u32),
+    /// Whether the part needs a fork. If not, it waits for the script budget or for a read.
+    is_slow: bool,
+}
+
 impl Replica {
-    /// Applies the backlog and then `committed`, as far as the script budget allows, and sends the replies. Leaves `committed` empty.
+    /// Applies the backlog and then `committed`, as far as the script budget and forks allow, and sends the replies. Leaves `committed`
+    /// empty.
     pub fn apply(&mut self, committed: &mut Vec<Committed>, turn: &mut Turn<'_>) {
+        if self.log.backlog().is_on_fork() {
+            return self.log.backlog_mut().append(committed);
+        }
         self.log.begin_applying(turn);
-        let run = self.log.backlog_mut().begin_run(committed);
-        let deferred =
+        let run = self.log.backlog_mut().begin_run(committed, self.stops.first());
+        let stop =
             self.apply_parts(committed[..run.entries].iter().flat_map(Part::all_of).skip(run.parts_applied), turn);
-        self.log.backlog_mut().end_run(&run, deferred, committed);
+        self.log.backlog_mut().end_run(&run, stop.as_ref().map(|stop| stop.place), committed);
         self.log.end_applying(self.reads.is_starting(), turn);
         self.share.note_evicted(&mut self.log, &mut self.counts);
+        let is_behind_scripts = stop.as_ref().is_some_and(|it| !it.is_slow && !self.log.backlog().may_run_scripts());
+        self.log.backlog_mut().set_behind_scripts(is_behind_scripts);
+        if stop.is_some_and(|stop| stop.is_slow) {
+            self.fork_next(turn);
+        }
     }
 
-    /// Returns the log index and number of the first part that was deferred.
-    fn apply_parts<'a>(
-        &mut self,
-        mut parts: impl Iterator<Item = Part<'a>>,
-        turn: &mut Turn<'_>,
-    ) -> Option<(LogIndex, u32)> {
+    /// Has the first part of the backlog applied on a fork.
+    #[cold]
+    fn fork_next(&mut self, turn: &Turn<'_>) {
+        if let Some(state) = self.log.keyspace().map(|keyspace| Box::new(keyspace.fork()))
+            && let Some((place, entry)) = self.log.backlog_mut().begin_fork()
+        {
+            self.forks.add_write(ForkedWrite { place, since: turn.now, entry, state });
+        }
+    }
+
+    /// Replaces the state with a fork that has applied the first part of the backlog, and answers that part. The next turn applies the
+    /// rest. `write` is left with the old state.
+    pub(super) fn finish_forked(&mut self, write: &mut WriteResult, turn: &mut Turn<'_>) {
+        if !self.log.backlog_mut().end_fork(write.place) {
+            return;
+        }
+        self.follow_policy();
+        self.log.begin_applying(turn);
+        if let (Some(keyspace), Machine::Data(fork)) = (self.log.keyspace_mut(), &mut write.state) {
+            keyspace.adopt(fork);
+            keyspace.drop_unrecorded();
+        }
+        self.counts.slow_writes += 1;
+        self.snapshots.count_time(turn.now.since(write.since));
+        let outcome = write.outcome.as_ref().copied().unwrap_or_else(|error| {
+            self.log.fail(format!("index {}: {error}", write.place.0));
+            EntryOutcome::Nothing
+        });
+        let mut entries = Vec::new();
+        let mut run = self.log.backlog_mut().begin_run(&mut entries, None);
+        run.entries = entries.len();
+        let next = {
+            let mut parts = entries.iter().flat_map(Part::all_of).skip(run.parts_applied);
+            if let Some(part) = parts.next() {
+                std::mem::swap(turn.scratch, &mut write.reply);
+                part.data.iter().for_each(|data| self.note_cross_shard(data, &part, outcome, turn));
+                self.conclude(&part, outcome, turn);
+                std::mem::swap(turn.scratch, &mut write.reply);
+            }
+            parts.next().map(|part| (part.index, part.number))
+        };
+        self.log.backlog_mut().end_run(&run, next, &mut entries);
+        self.log.end_applying(self.reads.is_starting(), turn);
+    }
+
+    fn apply_parts<'a>(&mut self, mut parts: impl Iterator<Item = Part<'a>>, turn: &mut Turn<'_>) -> Option<Stop> {
         let mut ahead = Vec::with_capacity(PREFETCHED_ENTRIES);
         loop {
             ahead.extend(parts.by_ref().take(PREFETCHED_ENTRIES));
@@ -55,31 +112,50 @@ impl Replica {
                 _ => self.log.machine().prefetch(ahead.iter().filter_map(|part| part.data.as_ref().ok().copied())),
             }
             for part in ahead.drain(..) {
-                let before = LogIndex(part.index.0.saturating_sub(1));
-                let follows_read =
-                    part.number == 0 && !self.reads.answer_up_to(before, &mut self.migration, context!(self, turn));
+                let follows_read = part.number == 0 && !self.answer_before(part.index, turn);
                 if follows_read || !self.log.backlog().may_run_scripts() && has_scripts(&part, turn.spans) {
-                    return Some((part.index, part.number));
+                    return Some(Stop { place: (part.index, part.number), is_slow: false });
                 }
-                self.apply_part(&part, turn);
+                if !self.apply_part(&part, turn) {
+                    return Some(Stop { place: (part.index, part.number), is_slow: true });
+                }
             }
         }
     }
 
-    fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) {
+    /// Answers the reads that precede an entry. Returns `false` if the entry must wait for one. It waits for a slow read only if it has
+    /// a write of the same client, and only while the read has no thread and may still be refused (C9).
+    fn answer_before(&mut self, index: LogIndex, turn: &mut Turn<'_>) -> bool {
+        let before = LogIndex(index.0.saturating_sub(1));
+        self.reads.answer_up_to(before, &mut self.migration, context!(self, turn))
+            && (!self.reads.slow().has_queue() || !self.writes.up_to(index).any(|it| self.reads.slow().is_queued(it)))
+    }
+
+    /// Returns `false`, without any effect, if the part needs a fork.
+    fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) -> bool {
         turn.scratch.clear();
         self.log.take_read_nothing();
         let outcome = match &part.data {
-            Ok(data) => {
-                self.snapshots.count_entry(data.len());
-                self.pulse.count_write();
-                self.apply_entry(data, part, turn)
-            }
+            Ok(data) => self.apply_entry(data, part, turn),
             Err(error) => {
                 self.log.fail(format!("index {}: {error}", part.index));
                 EntryOutcome::Nothing
             }
         };
+        if matches!(outcome, EntryOutcome::Slow) {
+            return false;
+        }
+        self.conclude(part, outcome, turn);
+        true
+    }
+
+    /// Passes on the outcome of a part that has been applied. Its reply is in the turn's buffer.
+    #[inline(always)]
+    fn conclude(&mut self, part: &Part<'_>, outcome: EntryOutcome, turn: &mut Turn<'_>) {
+        if let Ok(data) = &part.data {
+            self.snapshots.count_entry(data.len());
+            self.pulse.count_write();
+        }
         self.writes.answer(part, outcome, &mut self.migration, &mut self.blocked, context!(self, turn));
         if let EntryOutcome::Waits(id) = outcome
             && self.log.is_leading()
@@ -106,19 +182,25 @@ impl Replica {
         let audited = audit::before(self.log.machine(), data);
         let outcome = match self.log.apply(data, part, &mut self.counts, turn) {
             EntryOutcome::Mark(id) => self.marked_at(id, part, turn),
+            EntryOutcome::Slow => return EntryOutcome::Slow,
             outcome => outcome,
         };
+        self.note_cross_shard(data, part, outcome, turn);
+        failpoints::applied(self.log.group(), data, outcome);
+        if let Some(before) = audited {
+            before.tell(self.log.machine(), (self.shard(), self.id()), part.index);
+        }
+        outcome
+    }
+
+    #[inline]
+    fn note_cross_shard(&mut self, data: &[u8], part: &Part<'_>, outcome: EntryOutcome, turn: &mut Turn<'_>) {
         if let Some(step) = Entry::cross_shard_step(data) {
             self.txn.applied(step, outcome == EntryOutcome::Reply, |ticket, reply| {
                 self.counts.writes += 1;
                 turn.answers.reply(ticket, part.index, reply);
             });
         }
-        failpoints::applied(self.log.group(), data, outcome);
-        if let Some(before) = audited {
-            before.tell(self.log.machine(), (self.shard(), self.id()), part.index);
-        }
-        outcome
     }
 
     /// Takes a snapshot right after a mark. A starting replica skips this, since it replays marks that are no longer of interest.

@@ -1,21 +1,26 @@
-//! The backlog of committed entries that builds up when scripts exhaust their [time](ScriptPace) budget.
+//! The backlog of committed entries that builds up when scripts exhaust their [time](ScriptPace) budget, or behind a
+//! [fork](crate::node::forks).
 //!
-//! Only a script is deferred, along with everything behind it in its shard's log. The Raft group counts these entries as applied, although
+//! The entry that has to wait holds up everything behind it in its shard's log. The Raft group counts these entries as applied, although
 //! the state machine has not applied them.
 //!
 //! Invariants, while there is a backlog:
 //! - No read is executed speculatively, and a snapshot waits for an entry boundary: the state may be in the middle of a pack (a batched
 //!   entry).
 //! - A new leader accepts no request before it has applied all entries of earlier terms.
-//! - No more scripts are proposed.
+//! - No more scripts are proposed, if scripts have caused it.
 
 use std::cell::Cell;
 
+use bytes::Bytes;
+
 use crate::consensus::Committed;
+use crate::keyspace::{SlowLimit, unpack};
 use crate::node::engine::script_pace::ScriptPace;
+use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Term};
 
-/// A follower whose backlog is larger accepts no more entries.
+/// A replica with more than this behind the first entry of its backlog accepts no more entries.
 const BYTES_MAX: usize = 64 << 20;
 
 /// Committed entries that have not been applied yet.
@@ -23,7 +28,11 @@ const BYTES_MAX: usize = 64 << 20;
 pub struct Backlog {
     /// The node's shared time budget for scripts.
     pace: ScriptPace,
+    steps: SlowLimit,
     entries: Vec<Committed>,
+    /// The index and part of the first entry, while it is being applied on a fork.
+    on_fork: Option<(LogIndex, u32)>,
+    is_behind_scripts: bool,
     /// How many parts of the first entry have been applied.
     parts_applied: usize,
     bytes: usize,
@@ -46,8 +55,47 @@ pub(super) struct Run {
 }
 
 impl Backlog {
-    pub(super) fn new(pace: ScriptPace) -> Self {
-        Self { pace, ..Self::default() }
+    pub(super) fn new(pace: ScriptPace, slow_steps: u64) -> Self {
+        Self { pace, steps: SlowLimit::new(slow_steps), ..Self::default() }
+    }
+
+    /// The threshold for slow commands.
+    #[inline]
+    pub(super) const fn steps(&self) -> &SlowLimit {
+        &self.steps
+    }
+
+    /// Whether a write is being applied on a fork, which will replace the state.
+    #[inline]
+    pub const fn is_on_fork(&self) -> bool {
+        self.on_fork.is_some()
+    }
+
+    /// Notes that the next entry goes to a fork. Returns its index and part, and its data.
+    pub(super) fn begin_fork(&mut self) -> Option<((LogIndex, u32), Bytes)> {
+        let first = self.entries.first()?;
+        let data = first.data.slice_ref(unpack(&first.data).nth(self.parts_applied)?.ok()?);
+        Some((*self.on_fork.insert((first.index, self.parts_applied as u32)), data))
+    }
+
+    /// Returns whether the backlog was waiting for the fork of this entry. It is not if a snapshot has been installed since (C10).
+    pub(super) fn end_fork(&mut self, place: (LogIndex, u32)) -> bool {
+        self.on_fork.take_if(|awaited| *awaited == place).is_some()
+    }
+
+    /// Whether the last run stopped because the script budget was spent.
+    pub(super) const fn is_behind_scripts(&self) -> bool {
+        self.is_behind_scripts
+    }
+
+    pub(super) const fn set_behind_scripts(&mut self, is_behind: bool) {
+        self.is_behind_scripts = is_behind;
+    }
+
+    /// Adds entries behind a backlog that is not empty.
+    pub(super) fn append(&mut self, committed: &mut Vec<Committed>) {
+        self.bytes += bytes_of(committed);
+        self.entries.append(committed);
     }
 
     /// Whether all committed entries have been applied.
@@ -56,8 +104,9 @@ impl Backlog {
     }
 
     /// Whether the backlog is too large to accept more entries.
-    pub const fn is_full(&self) -> bool {
-        self.bytes > BYTES_MAX
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.bytes > BYTES_MAX && self.bytes - self.entries.first().map_or(0, |first| first.data.len()) > BYTES_MAX
     }
 
     /// Whether a pack is partly applied.
@@ -87,23 +136,24 @@ impl Backlog {
 
     /// Drops the backlog after a snapshot that includes it was installed.
     pub(super) fn clear(&mut self) {
-        *self = Self::new(self.pace.clone());
+        let on_fork = self.on_fork.filter(|_| planted::is(Bug::StaleForkAdopted));
+        *self = Self { on_fork, ..Self::new(self.pace.clone(), self.steps.slow_steps()) };
     }
 
     pub(super) const fn applied_term(&self) -> Option<Term> {
         self.applied_term
     }
 
-    /// Moves the backlog to the front of `committed`, to be applied.
-    pub(super) fn begin_run(&mut self, committed: &mut Vec<Committed>) -> Run {
+    /// Moves the backlog to the front of `committed`, to be applied up to the index `last`.
+    pub(super) fn begin_run(&mut self, committed: &mut Vec<Committed>, last: Option<LogIndex>) -> Run {
         let had_backlog = !self.is_empty();
         if had_backlog {
-            self.bytes += bytes_of(committed);
-            self.entries.append(committed);
+            self.append(committed);
             std::mem::swap(&mut self.entries, committed);
         }
         let parts_applied = std::mem::take(&mut self.parts_applied);
         let entries = if self.pauses { usize::from(parts_applied > 0) } else { committed.len() };
+        let entries = last.map_or(entries, |last| committed[..entries].partition_point(|entry| entry.index <= last));
         Run { entries, parts_applied, had_backlog }
     }
 

@@ -1,5 +1,7 @@
 //! What the parts of a replica work with: the turn's inputs, the request at hand, and the [`Context`] through which they act.
 
+use std::time::Duration;
+
 use super::log::AppliedLog;
 use super::proposals::Proposals;
 use crate::keyspace::Entry;
@@ -11,7 +13,7 @@ use crate::protocol::reports::verification::Verdict;
 use crate::protocol::resp::request::Span;
 use crate::topology::{LogIndex, LogTime, SlotLocation};
 
-/// What a replica borrows for one turn of the event loop.
+/// What a replica borrows for one turn of its engine.
 pub struct Turn<'a> {
     /// The monotonic clock.
     pub now: Moment,
@@ -101,6 +103,8 @@ impl Context<'_, '_> {
 /// Counts of requests by outcome, and of other events.
 #[derive(Debug, Default)]
 pub struct ReplicaCounts {
+    /// The time that its engine has spent applying entries.
+    pub apply_time: Duration,
     pub snapshots_written: u64,
     /// Snapshots that failed for lack of disk space.
     pub snapshots_failed: u64,
@@ -112,6 +116,10 @@ pub struct ReplicaCounts {
     pub divergences: u64,
     pub reads: u64,
     pub writes: u64,
+    /// Reads, and prepares of cross-shard transactions, that ran on forks.
+    pub slow_reads: u64,
+    /// Entries that this replica applied on forks.
+    pub slow_writes: u64,
     /// Of the writes, retries that had already been executed.
     pub repeated: u64,
     pub refusals: u64,

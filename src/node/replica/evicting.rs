@@ -18,6 +18,8 @@ const ROUND_KEYS_MIN: u64 = 1024;
 const ROUND_KEYS_MAX: u64 = 32 << 10;
 /// A shard counts as stalled after this many ticks with an eviction target but no round.
 const STALLED_TICKS: u32 = 40;
+/// While a write is on a fork, no round can be applied, and a tick counts this many times.
+const FORKED_TICK_WEIGHT: u32 = 10;
 /// The number of rounds remembered. Eviction requests from a follower that lags further are ignored.
 const ROUNDS_KEPT: usize = 256;
 
@@ -88,6 +90,13 @@ impl MemoryShare {
     /// Advances the stall timer by one tick.
     pub const fn tick(&mut self) {
         self.waited_ticks = if self.target_bytes == 0 { 0 } else { self.waited_ticks.saturating_add(1) };
+    }
+
+    /// Hastens the stall timer while a write is on a fork, so that writes to other shards do not wait for this one's evictions.
+    pub(super) const fn tick_beside_fork(&mut self) {
+        if self.target_bytes > 0 {
+            self.waited_ticks = self.waited_ticks.saturating_add(FORKED_TICK_WEIGHT - 1);
+        }
     }
 
     /// The eviction target to send to the leader.

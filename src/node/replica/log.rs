@@ -84,9 +84,11 @@ impl AppliedLog {
         self.machine.keyspace()
     }
 
-    /// Mutable access to the keyspace, only for its non-replicated parts.
-    pub(in crate::node) const fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
-        if let Machine::Data(keyspace) = &mut self.machine { Some(keyspace) } else { None }
+    /// Mutable access to the keyspace, only for its non-replicated parts. `None` while a write is on a fork that will replace it (C10).
+    #[inline]
+    pub(in crate::node) fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
+        let is_open = !self.backlog.is_on_fork() || planted::is(Bug::ChangedBesideFork);
+        if let Machine::Data(keyspace) = &mut self.machine { is_open.then_some(keyspace) } else { None }
     }
 
     /// The keyspace, if this replica acts as leader.
@@ -235,9 +237,9 @@ impl AppliedLog {
 
     /// Prepares for applying a run of entries.
     pub(super) fn begin_applying(&mut self, turn: &mut Turn<'_>) {
-        if let (Some(progress), Some(hub), Some(keyspace)) = (self.progress(), turn.answers.hub(), self.keyspace_mut())
-        {
-            keyspace.set_recording(hub.resume(progress, turn.now));
+        let recording = self.progress().and_then(|progress| turn.answers.resume_feed(progress));
+        if let Some((recording, keyspace)) = recording.zip(self.keyspace_mut()) {
+            keyspace.set_recording(recording);
         }
     }
 
@@ -250,7 +252,7 @@ impl AppliedLog {
         counts: &mut ReplicaCounts,
         turn: &mut Turn<'_>,
     ) -> EntryOutcome {
-        match self.machine.apply(data, turn.scratch) {
+        match self.machine.apply_unless_slow(data, self.backlog.steps(), turn.scratch) {
             Ok(EntryOutcome::Nothing) => self.compare_sums(data, part, counts, turn.now),
             Ok(EntryOutcome::Moved) => {
                 self.clock.follow_jump(&mut self.machine, part.term, turn);
@@ -290,8 +292,8 @@ impl AppliedLog {
 
     /// Reports a run of applied entries to the pub/sub hub and to the clock.
     pub(super) fn end_applying(&mut self, is_starting: bool, turn: &mut Turn<'_>) {
-        if let (Some(progress), Some(hub)) = (self.progress(), turn.answers.hub()) {
-            hub.advance(progress, turn.now);
+        if let Some((progress, keyspace)) = self.progress().zip(self.keyspace()) {
+            turn.answers.advance_feed(progress, keyspace.recording());
         }
         self.clock.observe(&self.machine, self.group.applied().term, is_starting, turn);
     }

@@ -197,6 +197,9 @@ impl Migration {
     }
 
     pub(super) fn expire_held(&mut self, cx: &mut Context<'_, '_>) {
+        if self.held.is_empty() {
+            return;
+        }
         let expired = self.held.expired(cx.turn.now);
         cx.refuse_all(expired.into_iter().map(|request| request.ticket), RefusalReason::SlotMoving);
     }
@@ -213,6 +216,19 @@ impl Migration {
         let (me, keyspace) = ((log.shard(), log.id()), log.keyspace()?);
         let source = SourceContext { me, keyspace, steps: self.steps, catalog, now, bucket };
         Some((source, TargetContext { me, leads: true, leader: Some(log.id()), keyspace, now }))
+    }
+
+    /// Whether no slot is moving, and [`Self::drive`] has nothing to do under this catalog.
+    pub(super) fn is_idle(&self, log: &AppliedLog, catalog: &Catalog) -> bool {
+        let drives_nothing =
+            || self.keeps_all(catalog) && self.source.is_idle() && self.target.is_idle() && self.closing.is_none();
+        let is_counted = self.aside.1 == self.steps;
+        is_counted && partners(log).next().is_none() && (log.led_keyspace().is_none() || drives_nothing())
+    }
+
+    /// On a leader: whether this catalog is known to want no slot to leave.
+    pub(super) fn keeps_all(&self, catalog: &Catalog) -> bool {
+        self.source.keeps_all(catalog)
     }
 
     /// On a leader: drives this shard's migrations. Returns the messages to send.

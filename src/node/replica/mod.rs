@@ -1,6 +1,6 @@
 //! One replica: a Raft group, its state machine, and the requests that wait for them.
 //!
-//! [`Replica`] only coordinates its parts, here and in `apply` and `txn`; `access` is what the rest of the node sees of them. Each part
+//! [`Replica`] only coordinates its parts, here and in `apply`, `forks`, `stops` and `txn`; `access` is what the rest of the node sees of them. Each part
 //! owns its state. Its methods take a `Context`, to read the log, propose entries and answer requests, and name any other part that they
 //! need.
 //!
@@ -32,12 +32,14 @@ mod backups;
 mod context;
 mod divergence;
 mod evicting;
+mod forks;
 mod leader_time;
 mod log;
 mod migration;
 mod proposals;
 mod reading;
 mod snapshots;
+mod stops;
 mod sweeping;
 mod timing;
 mod txn;
@@ -54,6 +56,7 @@ use super::engine::EngineOptions;
 use super::engine::memory::Memory;
 use super::engine::pulse::Pulse;
 use super::engine::script_pace::ScriptPace;
+use super::forks::ForkQueue;
 use super::machine::Machine;
 use super::migration::{Bucket, Waits};
 use super::txn::TwoPhaseCommit;
@@ -68,7 +71,9 @@ use crate::topology::{Catalog, CatalogCommand, LogIndex, ReplicaId, ShardId, Ter
 use apply::Part;
 use backlog::Backlog;
 use backups::Backups;
+use forks::ForkDelay;
 use proposals::EntryWaiter;
+use stops::Stops;
 use sweeping::Sweeping;
 use waking::Alarms;
 use writing::Admission;
@@ -113,6 +118,9 @@ pub struct Replica {
     proposals: Proposals,
     writes: PendingWrites,
     txn: Box<TwoPhaseCommit>,
+    forks: ForkQueue,
+    delay: ForkDelay,
+    stops: Stops,
     migration: Migration,
     blocked: Blocked,
     alarms: Alarms,
@@ -136,6 +144,9 @@ impl Replica {
             proposals: Proposals::default(),
             writes: PendingWrites::default(),
             txn: Box::default(),
+            forks: ForkQueue::default(),
+            delay: ForkDelay::default(),
+            stops: Stops::default(),
             migration: Migration::default(),
             blocked: Blocked::default(),
             alarms: Alarms::default(),
@@ -154,8 +165,10 @@ impl Replica {
         self.admission = Admission::new(shared.memory.clone());
         self.share = MemoryShare::new(shared.memory);
         self.writes = PendingWrites::new(shared.waits);
-        *self.log.backlog_mut() = Backlog::new(shared.script_pace);
-        self.reads.configure(options.reads, first_context);
+        *self.log.backlog_mut() = Backlog::new(shared.script_pace, options.slow_steps);
+        let threads = options.threads.max(forks::THREADS_MIN);
+        self.forks = ForkQueue::new(first_context, threads);
+        self.reads.configure(options.reads, threads, first_context);
         self.migration.configure(options.moves);
         self.migration.refresh(&self.log);
         self.follow_policy();
@@ -184,8 +197,16 @@ impl Replica {
         }
         let deadline = turn.now + Duration::from_millis(u64::from(head.remaining_ms));
         let request = Incoming { head, body, ticket, deadline };
-        if !self.txn.guards() || self.passes_locks(&request, turn) {
-            self.dispatch(&request, turn);
+        if self.reads.slow().precedes(&ticket) {
+            return self.park(&request, turn);
+        }
+        self.admit(&request, turn);
+    }
+
+    #[inline(always)]
+    fn admit(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) {
+        if !self.txn.guards() || self.passes_locks(request, turn) {
+            self.dispatch(request, turn);
         }
     }
 
@@ -223,7 +244,7 @@ impl Replica {
     }
 
     fn is_full(&self) -> bool {
-        self.writes.is_full(&self.proposals)
+        self.writes.is_full(&self.proposals) || self.log.backlog().is_full()
     }
 
     fn release_returning(&mut self, turn: &mut Turn<'_>) {
@@ -263,6 +284,46 @@ impl Replica {
         }
         let entry = Entry::Mark { time: cx.clock(), id };
         cx.proposals.push_entry(&entry, cx.log.entry_level(), Some(EntryWaiter::new(ticket, deadline)));
+    }
+
+    /// Whether no part has anything pending, so that the replica needs a turn only if its Raft group has work. The pattern names every
+    /// field, so that a new part cannot be forgotten.
+    pub(super) fn is_idle(&self, catalog: Option<&Catalog>) -> bool {
+        let Self {
+            log,
+            reads,
+            proposals,
+            writes,
+            txn,
+            forks,
+            migration,
+            blocked,
+            sweeping,
+            share,
+            stops,
+            // A turn does nothing for these unless entries are applied.
+            admission: _,
+            alarms: _,
+            delay: _,
+            snapshots: _,
+            backups: _,
+            pulse: _,
+            counts: _,
+            is_scheduled: _,
+        } = self;
+        writes.len() == 0
+            && !writes.throttle().is_slowing()
+            && reads.is_idle()
+            && proposals.is_empty()
+            && log.group().leader().is_some()
+            && log.backlog().is_empty()
+            && txn.is_idle()
+            && !forks.has_work(reads.slow())
+            && blocked.is_idle(log)
+            && sweeping.is_idle()
+            && stops.first().is_none()
+            && catalog.is_some_and(|catalog| migration.is_idle(log, catalog))
+            && share.accounted_bytes() == log.machine().bytes()
     }
 
     /// Whether there are writes or reads ready for the next `propose`.
@@ -337,6 +398,7 @@ impl Replica {
             self.sweeping.resume(context!(self, turn));
         }
         self.account();
+        self.log.backlog().steps().renew();
         self.reads.answer_ready(&mut self.migration, context!(self, turn));
     }
 
@@ -370,6 +432,7 @@ impl Replica {
     pub(super) fn tick(&mut self, tick: &Tick<'_>, turn: &mut Turn<'_>) {
         self.reads.tick(self.log.group(), tick.leases, turn.now, turn.wall);
         self.writes.pace_writers(tick.spool_bytes, &self.log, turn.now);
+        self.tick_forks(turn.now);
         if tick.checks {
             self.follow_time(tick.removals_max, turn);
             if let Some(entry) = self.log.check_divergence(turn) {
@@ -378,10 +441,10 @@ impl Replica {
         }
         self.alarms.tick(&mut self.log, &mut self.proposals, turn);
         if tick.checks {
-            let cx = context!(self, turn);
+            let (grace, cx) = (self.delay.grace(turn.now), context!(self, turn));
             self.migration.expire_held(cx);
-            self.reads.expire(cx);
-            self.writes.expire(cx);
+            self.reads.expire(grace, cx);
+            self.writes.expire(grace, cx);
             if !self.writes.is_full(cx.proposals) {
                 self.blocked.cancel_gone(cx);
             }

@@ -16,13 +16,14 @@ use crate::keyspace::{Read, ReadAt, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::TICK;
+use crate::node::forks::{ForkedRead, SlowReads, parse_read};
+use crate::node::machine::Machine;
 use crate::node::reads::lease::Lease;
-use crate::node::reads::{Ahead, Reads, WaitingRead};
+use crate::node::reads::{Ahead, Reads, Stream, WaitingRead, stream_of};
 use crate::planted::{self, Bug};
-use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
-use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::resp::request::Span;
 use crate::protocol::script::{is_read_call, may_have_calls};
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
@@ -53,13 +54,6 @@ impl Default for ReadOptions {
     }
 }
 
-/// Identifies one ordered stream of requests: a connection, a client and a generation.
-type Stream = (u32, u32, u64, u32);
-
-const fn stream_of(ticket: &Ticket) -> Stream {
-    (ticket.connection, ticket.connection_generation, ticket.client, ticket.generation)
-}
-
 #[derive(Clone, Copy)]
 struct ReadRequest<'a> {
     body: &'a [u8],
@@ -83,6 +77,7 @@ fn known(head: &RequestHead) -> Option<SlotEpoch> {
 pub struct ReadPath {
     options: ReadOptions,
     waiting: Reads,
+    slow: SlowReads,
     /// Reads that follow writes, each with the number of not yet proposed log entries before it.
     after_proposals: Vec<(usize, WaitingRead)>,
     /// Clients with a read that waits for a tick entry. Their later reads wait behind it, to keep reads monotonic (in order, R1).
@@ -100,6 +95,7 @@ impl ReadPath {
         Self {
             options: ReadOptions::default(),
             waiting: Reads::default(),
+            slow: SlowReads::default(),
             after_proposals: Vec::new(),
             deferred: BTreeSet::new(),
             fresh: None,
@@ -110,13 +106,31 @@ impl ReadPath {
     }
 
     /// Sets the node's options, and the context of the first ReadIndex request.
-    pub(super) fn configure(&mut self, options: ReadOptions, first_context: u64) {
-        self.options = options;
+    pub(super) fn configure(&mut self, options: ReadOptions, fork_reads_max: usize, first_context: u64) {
+        (self.options, self.slow) = (options, SlowReads::new(fork_reads_max));
         self.waiting.begin_at(first_context);
     }
 
     pub(super) fn count(&self) -> usize {
-        self.waiting.len() + self.after_proposals.len()
+        self.waiting.len() + self.after_proposals.len() + self.slow.len()
+    }
+
+    /// Whether no read and no measurement of staleness is in progress.
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_idle()
+            && self.slow.is_empty()
+            && self.after_proposals.is_empty()
+            && self.deferred.is_empty()
+            && self.fresh_when_applied.is_empty()
+    }
+
+    #[inline]
+    pub(super) const fn slow(&self) -> &SlowReads {
+        &self.slow
+    }
+
+    pub(super) const fn slow_mut(&mut self) -> &mut SlowReads {
+        &mut self.slow
     }
 
     /// Serves, queues or refuses a read.
@@ -228,26 +242,73 @@ impl ReadPath {
             return refuse_read(ticket, RefusalReason::Backpressure, cx);
         }
         cx.turn.scratch.clear();
-        match execute(cx.log, body, covers, ReadAt { clock, resp3, selection }, cx.turn.spans, cx.turn.scratch) {
-            Some(Read::Answered) => {
+        let at = ReadAt { clock, resp3, selection };
+        match execute(cx.log, body, covers, at, cx.turn.spans, cx.turn.scratch) {
+            Ok(Read::Answered) => {
                 cx.counts.reads += 1;
                 cx.reply(ticket, cx.log.state_index());
             }
-            Some(Read::NotOwner(slot)) => {
+            Ok(Read::NotOwner(slot)) => {
                 migration.redirect_or_hold(ticket, slot, deadline, cx);
                 return false;
             }
-            Some(Read::Unsettled) if cx.log.is_leading() && cx.log.group().leads_surely() => {
+            Ok(Read::Unsettled) if cx.log.is_leading() && cx.log.group().leads_surely() => {
                 // Log a tick to settle expiries, and run the read after it.
                 cx.propose_tick(clock);
                 self.deferred.insert(stream_of(&ticket));
                 self.defer(asked, cx);
             }
-            Some(Read::Unsettled) => return refuse_read(ticket, RefusalReason::ExpiryUnsettled, cx),
-            Some(Read::NoSource) => return refuse_read(ticket, RefusalReason::NoSource, cx),
-            None => return refuse_read(ticket, RefusalReason::NoReplica, cx),
+            Ok(Read::Unsettled) => return refuse_read(ticket, RefusalReason::ExpiryUnsettled, cx),
+            Ok(Read::NoSource) => return refuse_read(ticket, RefusalReason::NoSource, cx),
+            Err(NotRead::Slow) => return self.fork(asked, at, cx),
+            Err(NotRead::Impossible) => return refuse_read(ticket, RefusalReason::NoReplica, cx),
         }
         true
+    }
+
+    /// Queues a slow read with a fork of the current state. Returns `false` if it was refused.
+    #[cold]
+    fn fork(&mut self, asked: ReadRequest<'_>, at: ReadAt, cx: &mut Context<'_, '_>) -> bool {
+        let ReadRequest { body, covers, ticket, deadline, .. } = asked;
+        if self.slow.is_full() {
+            return refuse_read(ticket, RefusalReason::Busy, cx);
+        }
+        // Its reply would be withheld.
+        if cx.turn.answers.is_refused(ticket) {
+            return refuse_read(ticket, RefusalReason::Superseded, cx);
+        }
+        let parsed = cx.log.keyspace().zip(parse_read(body, covers, cx.turn.spans));
+        let Some(state) = parsed.map(|(keyspace, (_, args))| keyspace.fork_for_read(args, at.selection)) else {
+            return refuse_read(ticket, RefusalReason::NoReplica, cx);
+        };
+        let (state, index) = (Machine::Data(Box::new(state)), cx.log.state_index());
+        self.slow.add(ForkedRead { ticket, deadline, body: body.to_vec(), covers, at, state, index });
+        true
+    }
+
+    /// Answers the reads that became ready while an earlier read of their client was on a fork.
+    pub(super) fn resume_ready(
+        &mut self,
+        reads: Vec<WaitingRead>,
+        migration: &mut Migration,
+        cx: &mut Context<'_, '_>,
+    ) {
+        reads.into_iter().rev().for_each(|read| self.waiting.put_back(read));
+        self.answer_up_to(cx.log.applied(), migration, cx);
+    }
+
+    /// Whether a read that follows writes cannot run yet, because of forks.
+    #[cold]
+    fn waits_for_fork(&self, read: &WaitingRead, cx: &mut Context<'_, '_>) -> bool {
+        let at = ReadAt { clock: cx.log.machine().log_time(), resp3: read.resp3, selection: read.selection };
+        let slow_steps = cx.log.backlog().steps().slow_steps();
+        self.slow.precedes(&read.ticket)
+            || self.slow.is_full()
+                && cx
+                    .log
+                    .keyspace()
+                    .zip(parse_read(&read.request, read.covers, cx.turn.spans))
+                    .is_some_and(|(keyspace, (_, args))| keyspace.is_slow_read(args, at, slow_steps))
     }
 
     /// Queues a read behind the entries that are about to be proposed.
@@ -308,7 +369,7 @@ impl ReadPath {
         }
     }
 
-    /// Returns `false` if a deferred script must run before any further entry is applied.
+    /// Returns `false` if a read that waits for the script budget or for a fork must run before any further entry is applied.
     pub(super) fn answer_up_to(
         &mut self,
         applied: LogIndex,
@@ -321,9 +382,15 @@ impl ReadPath {
         }
         while let Some(read) = self.waiting.pop_ready(applied) {
             // If it were refused, its retry would run after later writes of its client.
-            if read.after_writes && must_wait(cx.log, &read.request) {
+            if read.after_writes
+                && (must_wait(cx.log, &read.request) || !self.slow.is_empty() && self.waits_for_fork(&read, cx))
+            {
                 self.waiting.put_back(read);
                 return false;
+            }
+            if self.slow.precedes(&read.ticket) {
+                self.slow.hold(read);
+                continue;
             }
             let asked = ReadRequest {
                 body: &read.request,
@@ -376,14 +443,24 @@ impl ReadPath {
     }
 
     pub(super) fn abandon(&mut self, reason: RefusalReason, cx: &mut Context<'_, '_>) {
+        cx.refuse_all(self.slow.abandon(), reason);
         self.refuse_unplaced(reason, cx);
         self.refuse_where(|_| true, reason, cx);
     }
 
-    /// Refuses the reads whose deadline has passed.
-    pub(super) fn expire(&mut self, cx: &mut Context<'_, '_>) {
+    /// Refuses the reads whose deadline has passed by `grace`.
+    pub(super) fn expire(&mut self, grace: Duration, cx: &mut Context<'_, '_>) {
         let now = cx.turn.now;
-        self.refuse_where(|read| read.deadline <= now, RefusalReason::DeadlinePassed, cx);
+        if !self.slow.is_empty() {
+            for (late, behind) in self.slow.expire(now, grace) {
+                cx.refuse(late, RefusalReason::DeadlinePassed);
+                self.refuse_behind(&[late], cx);
+                cx.refuse_all(behind, RefusalReason::Superseded);
+            }
+        }
+        if !self.waiting.is_empty() {
+            self.refuse_where(|read| read.deadline + grace <= now, RefusalReason::DeadlinePassed, cx);
+        }
     }
 
     /// On a follower: refuses the reads that have waited too long.
@@ -409,12 +486,12 @@ impl ReadPath {
         let mut replies = Vec::new();
         for read in reads {
             let is_here = !read.after_writes
+                && !self.slow.precedes(&read.ticket)
                 && !must_wait(cx.log, &read.request)
                 && !read.at.is_some_and(|at| migration.is_behind(at, cx.log))
                 && cx.turn.answers.takes_read(read.ticket);
             let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
-            if !is_here || execute(cx.log, &read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered)
-            {
+            if !is_here || execute(cx.log, &read.request, read.covers, at, spans, &mut replies) != Ok(Read::Answered) {
                 break;
             }
             // A script that read no key must be flagged to its proxy, which a speculative reply cannot do.
@@ -524,7 +601,16 @@ fn refuse_read(ticket: Ticket, reason: RefusalReason, cx: &mut Context<'_, '_>) 
     false
 }
 
-/// Executes a read and appends its reply. `None` if it is malformed or there is no keyspace.
+/// Why a read was not executed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NotRead {
+    /// It needs a fork.
+    Slow,
+    /// It is malformed, or there is no keyspace.
+    Impossible,
+}
+
+/// Executes a read and appends its reply.
 fn execute(
     log: &AppliedLog,
     body: &[u8],
@@ -532,19 +618,19 @@ fn execute(
     at: ReadAt,
     spans: &mut Vec<Span>,
     out: &mut Vec<u8>,
-) -> Option<Read> {
-    spans.clear();
-    let (wanted, body) = if covers {
-        let (wanted, body) = coverage::split(body).ok()?;
-        (Some(wanted), body)
-    } else {
-        (None, body)
+) -> Result<Read, NotRead> {
+    let (Some(keyspace), Some((wanted, args))) = (log.keyspace(), parse_read(body, covers, spans)) else {
+        return Err(NotRead::Impossible);
     };
-    parse_array(body, spans).ok()?;
+    let slow_steps = log.backlog().steps().slow_steps();
     log.take_read_nothing();
-    let read = log.machine().read(wanted.as_ref(), Args::new(body, spans), at, out);
+    let read = match wanted {
+        None => keyspace.read_unless_slow(args, at, slow_steps, out),
+        Some(_) if keyspace.is_slow_read(args, at, slow_steps) => None,
+        Some(wanted) => Some(keyspace.read_covering(&wanted, args, at, out)),
+    };
     log.charge_script_steps();
-    read
+    read.ok_or(NotRead::Slow)
 }
 
 /// Whether the read is a script and the node's script budget is exhausted.

@@ -8,7 +8,7 @@ use crate::node::engine::EngineOptions;
 use crate::node::machine::{Machine, Marked};
 use crate::topology::LogIndex;
 
-/// The replay time budget for all replicas of a node together, since they replay on one thread.
+/// The replay time budget for all replicas that replay on one thread.
 const NODE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The bounds of one replica's share of that.
 const REPLICA_TIME_MIN: Duration = Duration::from_millis(100);
@@ -63,7 +63,7 @@ impl ReplicaSnapshots {
         self.since.time += time;
     }
 
-    /// Whether a snapshot of a state of `data_bytes` is due. `replicas` is the number of replicas on the node.
+    /// Whether a snapshot of a state of `data_bytes` is due. `replicas` is the number of the node's replicas per thread.
     #[inline]
     pub fn is_due(&self, options: &EngineOptions, data_bytes: u64, replicas: usize) -> bool {
         let SinceSnapshot { bytes, entries, time } = self.since;

@@ -1,4 +1,4 @@
-//! Active expiry: log entries remove expired keys as fast as they expire, without stalling any replica's event loop.
+//! Active expiry: log entries remove expired keys as fast as they expire, without stalling any replica's engine.
 //!
 //! A leader logs one batch, and the next once it has applied that one, so no replica has more than two to apply at once. The
 //! work per 100 ms is bounded, to leave CPU time for requests.
@@ -31,6 +31,11 @@ impl Sweeping {
         if self.is_proposed {
             (self.is_proposed, self.until) = (false, last);
         }
+    }
+
+    /// Whether it logs no batch before the next periodic check.
+    pub const fn is_idle(&self) -> bool {
+        self.batches == 0
     }
 
     /// On a leader: refills the batch budget and starts removing expired data.

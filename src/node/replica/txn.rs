@@ -70,7 +70,9 @@ impl Replica {
         if self.txn.is_busy() {
             self.with_cross_shard(catalog, turn, |txn, context| txn.tick(context));
         }
-        self.answer_listeners(Some(turn.now), turn);
+        if self.txn.listeners.count() > 0 {
+            self.answer_listeners(Some(turn.now), turn);
+        }
     }
 
     /// Handles a transaction message from a shard's leader.
@@ -117,6 +119,8 @@ impl Replica {
             may_lock: room.room > Room::Nothing && !self.is_full() && !memory.is_eviction_behind(),
             is_disk_full: room.room == Room::Nothing && !room.is_elsewhere,
             may_run_scripts: self.log.backlog().may_run_scripts(),
+            slow_steps: self.log.backlog().steps().slow_steps(),
+            is_stalled: self.delay.stalls_apply(turn.now),
         };
         let result = work(&mut self.txn, &context);
         self.log.charge_script_steps();
@@ -150,6 +154,9 @@ impl Replica {
                     self.migration.redirect_or_hold(ticket, slot, deadline, context!(self, turn))
                 }
                 TxnAction::Resume(requests) => requests.into_iter().for_each(|held| self.resume(held, turn)),
+                TxnAction::Fork(fork) => self.forks.add_txn(fork),
+                TxnAction::Delayed => self.delay.note(turn.now),
+                TxnAction::Discard(garbage) => self.forks.discard(garbage),
             }
         }
         self.txn.actions.0 = actions;

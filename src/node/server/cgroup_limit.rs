@@ -14,7 +14,7 @@ use crate::node::engine::memory::Memory;
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::CgroupShare;
 
-/// The start of the name of a node's thread.
+/// The start of the name of a node's main thread.
 pub const THREAD_PREFIX: &str = "node-";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A log window takes at most this fraction of the node's share, because every shard has one.
@@ -53,7 +53,7 @@ impl CgroupLimit {
 
     /// Applies the limit now, and returns the task that keeps it up to date.
     pub(super) fn follow(mut self, shared: &SharedNode) -> impl Future<Output = ()> + use<> {
-        let memory = shared.borrow().engine.memory().clone();
+        let memory = shared.borrow().supervisor.memory().clone();
         apply(&memory, self.measure());
         async move {
             loop {

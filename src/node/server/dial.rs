@@ -5,7 +5,7 @@
 //! incarnation must match the target, or the attempt fails.
 
 use std::io;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use super::{Node, SharedNode, handshake};
 use crate::admin_client::dial;
@@ -16,7 +16,7 @@ use crate::topology::{Catalog, NodeName, Release};
 
 /// A connection to a node whose identity has been checked.
 pub struct Reached {
-    pub stream: Rc<Stream>,
+    pub stream: Arc<Stream>,
     pub welcome: Welcome,
     /// What it sent after that.
     pub rest: Vec<u8>,
@@ -28,12 +28,12 @@ impl Node {
     /// All nodes that this one knows of.
     pub fn targets(&self) -> Vec<Target> {
         let file = self.file.borrow();
-        self.engine.catalog().map_or_else(|| Target::of_config(&file), |catalog| Target::of_both(catalog, &file))
+        self.supervisor.catalog().map_or_else(|| Target::of_config(&file), |catalog| Target::of_both(catalog, &file))
     }
 
     /// One node of the catalog.
     pub fn target(&self, name: &NodeName) -> Option<Target> {
-        Target::of_node(self.engine.catalog()?, &self.file.borrow(), name)
+        Target::of_node(self.supervisor.catalog()?, &self.file.borrow(), name)
     }
 
     /// Logs an error, once, if the accepted address of this node differs from its listen address. The node may have been partitioned when

@@ -1,15 +1,15 @@
 //! The link handshake (`Hello` and `Welcome`), which identifies the peer and admits or rejects it.
 
 use std::io;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-use super::connections::Dialect;
 use super::{SharedNode, proxy_link};
 use crate::net::tls::{LinkKey, Stream};
 use crate::net::{descriptors, lingering};
+use crate::node::workers::Dialect;
 use crate::protocol::internal::control::{Hello, Welcome};
 use crate::protocol::internal::frame::{Kind, PREAMBLE, put_message};
 use crate::topology::{Incarnation, Level};
@@ -42,7 +42,7 @@ pub async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
 }
 
 /// The accepting side of the handshake.
-pub async fn accept(shared: &SharedNode, stream: &Rc<Stream>) -> io::Result<Accepted> {
+pub async fn accept(shared: &SharedNode, stream: &Arc<Stream>) -> io::Result<Accepted> {
     let (hello, rest) = tokio::time::timeout(HELLO_TIMEOUT, read_greeting(stream, true, Kind::Hello)).await??;
     let hello: Hello = serde_json::from_slice(&hello).map_err(|e| invalid(format!("malformed Hello: {e}")))?;
     let judged = {
@@ -53,7 +53,7 @@ pub async fn accept(shared: &SharedNode, stream: &Rc<Stream>) -> io::Result<Acce
             incarnation: node.data.incarnation(),
             keeps_leases: node.data.keeps_leases(),
             level: node.data.level(),
-            catalog: node.engine.catalog().map(|c| &**c),
+            catalog: node.supervisor.catalog().map(|c| &**c),
         };
         proxy_link::judge(host, &hello)
     };
@@ -83,14 +83,14 @@ pub async fn connect(
     addr: &str,
     hello: &Hello,
     key: Option<&LinkKey>,
-) -> io::Result<(Rc<Stream>, Welcome, Vec<u8>)> {
+) -> io::Result<(Arc<Stream>, Welcome, Vec<u8>)> {
     let names = shared.borrow().names.clone();
     let found = names.look_up(addr).await?;
     let stream = tokio::time::timeout(CONNECT_MAX, crate::net::connect(&found)).await??;
     descriptors::limit_silence(&stream, UNACKNOWLEDGED_MAX)?;
-    let peer = stream.peer_addr().ok();
+    let (peer, stream) = (stream.peer_addr().ok(), shared.borrow().threads.adopt(stream)?);
     let secured = tokio::time::timeout(WELCOME_MAX, Stream::connect(stream, key)).await?;
-    let stream = Rc::new(secured.inspect_err(|error| shared.borrow().keyring().link_failed(peer, error))?);
+    let stream = Arc::new(secured.inspect_err(|error| shared.borrow().keyring().link_failed(peer, error))?);
     shared.borrow_mut().links.table.add(&stream, None);
     let mut out = PREAMBLE.to_vec();
     let json = serde_json::to_vec(hello).expect("a greeting is plain data");
@@ -98,7 +98,7 @@ pub async fn connect(
     write_all(&stream, &out).await?;
     let (welcome, rest) = tokio::time::timeout(WELCOME_MAX, read_greeting(&stream, false, Kind::Welcome)).await??;
     let welcome: Welcome = serde_json::from_slice(&welcome).map_err(|e| invalid(format!("malformed Welcome: {e}")))?;
-    welcome.release.check(shared.borrow().engine.level()).map_err(invalid)?;
+    welcome.release.check(shared.borrow().supervisor.level()).map_err(invalid)?;
     Ok((stream, welcome, rest))
 }
 

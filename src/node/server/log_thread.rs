@@ -6,13 +6,17 @@
 //! write or sync stops the node: data that was promised to be durable may not be, and a retry would hide that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use super::cpu_pressure::CpuPressure;
-use crate::net::{Clock, Moment, scheduling};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+use crate::net::{Clock, Moment};
+use crate::node::engine::SnapshotPermits;
+use crate::node::lock;
 use crate::node::telemetry::metrics::NodeMetrics;
+use crate::node::workers::Submission;
 use crate::storage::{SegmentLog, StorageError, WriteBatch};
 
 /// The upper bounds of the buckets of [`SyncTimes`].
@@ -78,6 +82,7 @@ struct Pen {
     log: SegmentLog,
     clock: Clock,
     metrics: Arc<NodeMetrics>,
+    snapshots: SnapshotPermits,
 }
 
 impl Pen {
@@ -87,7 +92,7 @@ impl Pen {
         let result = self.log.write(&mut batch).and_then(|()| self.log.sync());
         let took = self.clock.now().since(began);
         self.metrics.sync_times.add(took);
-        let pinned_by = self.log.pinned_by(NEEDED_SEGMENTS_MAX);
+        let pinned_by = self.log.pinned_by(NEEDED_SEGMENTS_MAX * self.snapshots.count() as u64);
         Written { batch, result, pinned_by, took }
     }
 }
@@ -97,9 +102,24 @@ impl Pen {
 pub struct LogWriter {
     pen: Arc<Mutex<Pen>>,
     thread: mpsc::Sender<WriteBatch>,
+    /// At most one batch is on its way, so this holds at most one.
+    returned: UnboundedReceiver<Written>,
+    /// Whether the thread wrote the last batch.
+    was_handed_over: bool,
     disk: Trust,
-    cpu_pressure: CpuPressure,
     idle_period: IdlePeriod,
+    /// Dropped after `thread`, whose closing ends the thread.
+    _joined: JoinOnDrop,
+}
+
+/// Waits for a write in progress, which must not outlive the data directory's lock.
+struct JoinOnDrop(Option<thread::JoinHandle<()>>);
+
+impl Drop for JoinOnDrop {
+    fn drop(&mut self) {
+        // A panic on that thread has already been reported.
+        let _ = self.0.take().map(thread::JoinHandle::join);
+    }
 }
 
 /// Detects that clients send nothing while a batch is being written, as when they run in lockstep through one proxy.
@@ -153,79 +173,66 @@ impl Trust {
 }
 
 impl LogWriter {
-    /// Starts the thread. It ends when this is dropped; `done` is called on it after each batch that it wrote.
+    /// Starts the thread. It ends when this is dropped.
     pub fn start(
         name: &str,
         log: SegmentLog,
         clock: Clock,
         metrics: Arc<NodeMetrics>,
-        done: impl Fn(Written) + Send + 'static,
+        snapshots: SnapshotPermits,
     ) -> Self {
-        let (thread, batches) = mpsc::channel::<WriteBatch>();
-        let pen = Arc::new(Mutex::new(Pen { log, clock, metrics }));
+        let ((thread, batches), (done, returned)) = (mpsc::channel::<WriteBatch>(), unbounded_channel());
+        let pen = Arc::new(Mutex::new(Pen { log, clock, metrics, snapshots }));
         let theirs = Arc::clone(&pen);
         let work = move || {
             while let Ok(batch) = batches.recv() {
                 let written = lock(&theirs).write(batch);
-                done(written);
+                // The node may have stopped.
+                drop(done.send(written));
             }
         };
         let spawned = thread::Builder::new().name(format!("log-{name}")).spawn(work);
-        spawned.expect("the operating system starts a thread");
         Self {
             pen,
             thread,
+            returned,
+            was_handed_over: false,
             disk: Trust::default(),
-            cpu_pressure: CpuPressure::default(),
             idle_period: IdlePeriod::default(),
+            _joined: JoinOnDrop(Some(spawned.expect("the operating system starts a thread"))),
         }
     }
 
-    /// Whether to write this batch inline, given the number of requests since the last one. No batch may be in flight on the thread.
-    pub fn is_quick_for(&mut self, batch: &WriteBatch, requests: usize) -> bool {
+    /// Writes and syncs a batch. `is_crowded` means that CPUs are scarce. Returns `None` if the thread has exited.
+    pub async fn write(
+        &mut self,
+        Submission { batch, requests, came_meanwhile }: Submission,
+        is_crowded: bool,
+    ) -> Option<Written> {
+        if self.was_handed_over {
+            self.idle_period.note(came_meanwhile);
+        }
+        self.was_handed_over = !self.is_quick_for(&batch, requests, is_crowded);
+        let written = if self.was_handed_over {
+            self.thread.send(batch).ok()?;
+            self.returned.recv().await?
+        } else {
+            lock(&self.pen).write(batch)
+        };
+        self.disk.note(written.took, is_crowded);
+        Some(written)
+    }
+
+    /// Whether to write this batch inline, given the number of requests since the last one.
+    fn is_quick_for(&mut self, batch: &WriteBatch, requests: usize, is_crowded: bool) -> bool {
         let is_small = batch.len() <= BYTES_HERE_MAX && requests <= REQUESTS_HERE_MAX;
-        let is_alone = is_small || self.cpu_pressure.is_short() || self.idle_period.lasts();
+        let is_alone = is_small || is_crowded || self.idle_period.lasts();
         let may_wait = is_alone && batch.len() <= BYTES_ALONE_MAX;
         may_wait && !batch.makes_room() && self.disk.holds() && lock(&self.pen).log.has_room_for(batch)
     }
-
-    /// Samples CPU pressure. Call this periodically, from the thread that calls [`Self::write`].
-    pub fn look_around(&mut self, now: Moment) {
-        self.cpu_pressure.look(now, scheduling::waited_for_processor());
-    }
-
-    /// Whether CPUs are scarce.
-    pub const fn is_crowded(&self) -> bool {
-        self.cpu_pressure.is_short()
-    }
-
-    /// Writes and syncs a batch inline. No batch may be in flight on the thread.
-    pub fn write(&self, batch: WriteBatch) -> Written {
-        lock(&self.pen).write(batch)
-    }
-
-    /// Sends a batch to the thread. Returns `false` if the thread has exited.
-    pub fn hand_over(&self, batch: WriteBatch) -> bool {
-        self.thread.send(batch).is_ok()
-    }
-
-    /// Updates the estimate of the disk's speed from a completed batch.
-    pub fn note(&mut self, written: &Written) {
-        self.disk.note(written.took, self.cpu_pressure.is_short());
-    }
-
-    /// Records how many requests arrived while the thread wrote a batch.
-    pub const fn note_requests(&mut self, came_meanwhile: usize) {
-        self.idle_period.note(came_meanwhile);
-    }
 }
 
-fn lock(pen: &Mutex<Pen>) -> MutexGuard<'_, Pen> {
-    // A panic may have left a write half done, so the log must not be used again.
-    pen.lock().expect("nobody panics while writing")
-}
-
-/// When more segments than this are needed, the groups that pin the oldest are asked to take a snapshot.
+/// When more segments than this are needed for each snapshot that may be written at once, the groups that pin the oldest are asked to take a snapshot.
 const NEEDED_SEGMENTS_MAX: u64 = 4;
 /// A larger batch goes to the thread.
 const BYTES_HERE_MAX: usize = 16 * 1024;

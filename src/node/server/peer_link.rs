@@ -2,30 +2,30 @@
 //! groups.
 //!
 //! A broken link is reconnected immediately. If the connection is refused, the node is down, so the followers of its leaders need
-//! not wait for their election timeout ([`Engine::peer_lost`]).
+//! not wait for their election timeout (`Engine::peer_lost`).
 //!
 //! When a node's address or the secret changes, a working link is kept until its replacement is established.
 
 use std::collections::HashMap;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::connections::Outlet;
+use super::connection_task::{ConnectionTask, Transfer};
 use super::dial::{self, Reached};
 use super::security::LinkTable;
 use super::{SharedNode, handshake};
 use crate::admin_client::operator::Target;
-use crate::node::engine::Engine;
+use crate::net::tls::Stream;
+use crate::node::workers::{Dialect, Engines, LinkState, Outlet};
 use crate::protocol::internal::control::PeerRole;
 use crate::topology::{Level, NodeName};
 
-/// Bytes of long messages to buffer on a connection before other traffic gets a turn.
-const LONG_AHEAD_BYTES: usize = 512 << 10;
 /// The initial reconnect backoff, doubled after each failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// Consecutive failures before an unreachable node is logged: about half a second.
@@ -49,8 +49,7 @@ struct Link {
     addr: String,
     /// Notified when the address changes.
     moved: Rc<Notify>,
-    level: Level,
-    outlet: Option<Outlet>,
+    up: Option<(Arc<Outlet>, Arc<Stream>)>,
     /// Keeps the link connected.
     _task: AbortOnDropHandle<()>,
 }
@@ -69,53 +68,18 @@ impl Links {
             }
             let moved = Rc::new(Notify::new());
             let _task = AbortOnDropHandle::new(spawn_local(keep(Rc::clone(shared), node.clone(), Rc::clone(&moved))));
-            self.links.insert(node, Link { addr, moved, level: Level::FIRST, outlet: None, _task });
+            self.links.insert(node, Link { addr, moved, up: None, _task });
         }
     }
 
     /// Closes the links to peers that do not support this feature level.
-    pub fn leave_older(&mut self, level: Level) {
-        for outlet in self.links.values().filter(|link| link.level < level).filter_map(|link| link.outlet.as_ref()) {
-            handshake::shut_down(&outlet.stream);
+    pub fn leave_older(&self, level: Level, engines: &Engines) {
+        let up = self.links.values().filter_map(|link| link.up.as_ref());
+        for (outlet, stream) in up.filter(|(outlet, _)| outlet.level < level) {
+            engines.close(outlet);
+            handshake::shut_down(stream);
         }
     }
-
-    /// Sends what the engine has for each peer.
-    pub fn flush(&mut self, engine: &mut Engine, shared: &SharedNode) {
-        for (node, outbox) in engine.peers_mut().filter(|(_, o)| !o.frames.is_empty() || !o.long.is_empty()) {
-            let Some(outlet) = self.links.get_mut(node).and_then(|link| link.outlet.as_mut()) else { continue };
-            if outlet.waits {
-                continue;
-            }
-            if outlet.out.is_empty() {
-                std::mem::swap(&mut outlet.out, &mut outbox.frames);
-            } else {
-                outlet.out.append(&mut outbox.frames);
-            }
-            while outlet.unsent_bytes() < LONG_AHEAD_BYTES && outbox.long.take_piece(&mut outlet.out) {}
-            flush_link(node, outlet, !outbox.long.is_empty(), shared);
-        }
-    }
-}
-
-/// With `is_more`, schedules another turn for when the socket is writable and other tasks have run.
-fn flush_link(node: &NodeName, outlet: &mut Outlet, is_more: bool, shared: &SharedNode) {
-    // The reading task sees any error, and reconnects.
-    if outlet.waits || outlet.flush().unwrap_or(true) && !is_more {
-        return;
-    }
-    outlet.waits = true;
-    let (shared, stream, node) = (Rc::clone(shared), Rc::clone(&outlet.stream), node.clone());
-    spawn_local(async move {
-        let _ = stream.writable().await;
-        let borrowed = &mut *shared.borrow_mut();
-        let outlet = borrowed.links.links.get_mut(&node).and_then(|link| link.outlet.as_mut());
-        if let Some(outlet) = outlet.filter(|o| Rc::ptr_eq(&o.stream, &stream)) {
-            outlet.waits = false;
-            flush_link(&node, outlet, false, &shared);
-            borrowed.wake.notify_one();
-        }
-    });
 }
 
 /// Keeps the link to one node connected, forever.
@@ -156,9 +120,9 @@ async fn reach(shared: &SharedNode, node: &NodeName) -> io::Result<Reached> {
 /// Uses a link until it breaks. If the node's address changes, the new link is established before this one is closed.
 async fn stay(shared: &SharedNode, node: &NodeName, mut reached: Reached, moved: &Notify) {
     loop {
-        up(shared, node, &reached);
+        let task = up(shared, node, &reached);
         let next = tokio::select! {
-            () = handshake::closed(&reached.stream) => return,
+            _ = task => return,
             next = moves(shared, node, &reached.addr, moved) => {
                 tracing::info!(%node, from = reached.addr, to = next.addr, "the node answers at its new address");
                 next
@@ -206,23 +170,27 @@ async fn renewed(shared: &SharedNode, node: &NodeName, link: &Reached) -> Reache
     }
 }
 
-fn up(shared: &SharedNode, node: &NodeName, reached: &Reached) {
+/// Gives the link to the engines. Returns its task, which ends when the link breaks.
+fn up(shared: &SharedNode, node: &NodeName, reached: &Reached) -> AbortOnDropHandle<Option<Transfer>> {
     let borrowed = &mut *shared.borrow_mut();
+    let (engines, stream) = (borrowed.engines().clone(), Arc::clone(&reached.stream));
+    let outlet = engines.open(Dialect::Control, reached.welcome.release.level);
     if let Some(link) = borrowed.links.links.get_mut(node) {
-        link.outlet = Some(Outlet::new(Rc::clone(&reached.stream)));
-        link.level = reached.welcome.release.level;
-        borrowed.engine.peer_connected(node);
-        borrowed.engine.peer_understands(node, reached.welcome.release.level);
-        borrowed.engine.peer_keeps_leases(node, reached.welcome.keeps_leases);
+        link.up = Some((Arc::clone(&outlet), Arc::clone(&stream)));
     }
-    borrowed.wake.notify_one();
+    // The feature level may have been raised since the handshake.
+    borrowed.links.leave_older(borrowed.supervisor.level(), &engines);
+    let state = LinkState::Up { outlet: Arc::clone(&outlet), keeps_leases: reached.welcome.keeps_leases };
+    borrowed.supervisor.link_changed(node, &state);
+    AbortOnDropHandle::new(
+        borrowed.threads.spawn(ConnectionTask::new(stream, engines, outlet).run(borrowed.threads.yields())),
+    )
 }
 
 fn down(shared: &SharedNode, node: &NodeName, refused: bool) {
     let borrowed = &mut *shared.borrow_mut();
     if let Some(link) = borrowed.links.links.get_mut(node) {
-        link.outlet = None;
+        link.up = None;
     }
-    borrowed.engine.peer_lost(node, refused);
-    borrowed.wake.notify_one();
+    borrowed.supervisor.link_changed(node, &LinkState::Down { refused });
 }

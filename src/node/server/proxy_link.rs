@@ -1,18 +1,14 @@
-//! Handles a proxy's connection to a node: the handshake, requests and heartbeats.
-//!
-//! It uses no sockets or clocks, so the shell and the simulation share the same admission code. This is the only place that decides
-//! whether a frame of a refused generation is refused again (docs/internals/consistency.md: in order, R1).
+//! The main thread's part of a proxy's connection: the handshake, heartbeats and reports. It uses no sockets or clocks, so the shell and
+//! the simulation share it.
 
-use super::connections::{Connections, Dialect, Refused};
+use super::connections::Connections;
 use crate::net::Moment;
-use crate::node::answers::Answers;
-use crate::node::engine::Engine;
+use crate::node::supervisor::Supervisor;
+use crate::node::workers::{ConnectionId, Dialect};
 use crate::protocol::internal::control::{Hello, PeerRole, ProxyReport, Welcome};
 use crate::protocol::internal::frame::{
-    Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RefusalReason, RequestHead, put_numbered,
-    split_frame, split_numbered,
+    Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, put_numbered, split_frame, split_numbered,
 };
-use crate::protocol::internal::pubsub::ToHub;
 use crate::topology::{
     Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, MemoryChange, NodeName, Release,
 };
@@ -95,88 +91,58 @@ pub fn judge(host: Host<'_>, hello: &Hello) -> Result<Welcome, String> {
 }
 
 /// The protocol of an admitted connection.
-pub fn dialect(hello: &Hello) -> Dialect {
+pub const fn dialect(hello: &Hello) -> Dialect {
     match hello.role {
-        PeerRole::Proxy => Dialect::Proxy(Refused::default()),
+        PeerRole::Proxy => Dialect::Proxy,
         PeerRole::Node | PeerRole::Operator => Dialect::Control,
     }
 }
 
-/// Handles a proxy's request on the connection `key`. Fails if the request is malformed, or the peer is not a proxy.
-pub fn take_request<S>(
-    engine: &mut Engine,
-    connections: &mut Connections<S>,
-    key: usize,
-    payload: &[u8],
-    now: Moment,
-    wall: LogTime,
-) -> Result<(), FrameError> {
-    let (head, body) = RequestHead::decode(payload)?;
-    if !engine.can_be_logged(&head, body) {
-        return Err(FrameError::Malformed("write"));
-    }
-    let ticket = connections.ticket(key, head.id, head.client, head.generation, head.shard);
-    let Some(connection) = connections.get(key) else { return Ok(()) };
-    let Dialect::Proxy(refused) = &mut connection.dialect else { return Err(FrameError::Malformed("request")) };
-    if !refused.admits(head.client, head.shard, head.generation) {
-        // A request that fails now has no place in its client's order. Otherwise a thousand of them would be retried one after another.
-        let is_full = engine.is_full_for(&head, body);
-        let reason = if is_full { RefusalReason::DiskFull } else { RefusalReason::Superseded };
-        connections.refuse(ticket, reason, None);
-        return Ok(());
-    }
-    refused.hear(now);
-    engine.request(&head, body, ticket, now, wall, connections);
-    Ok(())
-}
-
 /// Responds to a heartbeat on the connection `key`.
-pub fn take_heartbeat<S>(
-    engine: &Engine,
-    connections: &mut Connections<S>,
-    key: usize,
+pub fn take_heartbeat(
+    supervisor: &Supervisor,
+    connections: &mut Connections,
+    key: ConnectionId,
     heartbeat: Heartbeat,
     now: Moment,
-    wall: LogTime,
 ) {
-    connections.with_hub(|hub, out| hub.heartbeat(key as u32, now, out));
-    if connections.status_deltas.is_old(now) {
-        connections.status_deltas.look(engine.statuses(now, wall), now);
+    supervisor.engines().hub().heartbeat(key, now);
+    let Some(connection) = connections.peek(key) else { return };
+    let (told, level, is_proxy) =
+        (connection.told.max(heartbeat.revision), connection.outlet.level, connection.is_proxy());
+    // Nodes only want the catalog, and do not route requests.
+    let mut status =
+        NodeStatus { sequence: heartbeat.sequence, revision: supervisor.revision(), ..NodeStatus::default() };
+    if is_proxy {
+        if connections.status_deltas.is_old(now) {
+            connections.status_deltas.look(supervisor.views().statuses(), now);
+        }
+        status = connections.status_deltas.tell(status.sequence, status.revision, heartbeat.known);
     }
-    let status = connections.status_deltas.tell(heartbeat.sequence, engine.revision(), heartbeat.known);
-    let Some((told, level)) = connections.peek(key).map(|c| (c.told.max(heartbeat.revision), c.level)) else { return };
     // An older release would drop the catalog fields that it does not know, and pass the rest on. It may still be connected if it arrived
     // while the feature level was raised, or if a full disk keeps this node from adopting the feature level.
-    let newer = engine.catalog().filter(|c| c.revision > told && c.level <= level);
+    let newer = supervisor.catalog().filter(|c| c.revision > told && c.level <= level);
     let newer = newer.map(|catalog| connections.encoded(catalog));
-    let Some(connection) = connections.get_dirty(key) else { return };
-    if let Some((revision, json)) = newer {
-        // The catalog may be large and slow to transmit, so send it only once.
-        connection.told = revision;
-        put_numbered(&mut connection.outlet.out, Kind::Catalog, revision.0, &json);
-    }
-    if let Dialect::Proxy(refused) = &mut connection.dialect {
-        refused.hear(now);
-        refused.age(now);
-        connection.board_told = status.version;
-        status.put(&mut connection.outlet.out);
-    } else {
-        // Nodes only want the catalog, and do not route requests.
-        NodeStatus { sequence: status.sequence, revision: status.revision, ..NodeStatus::default() }
-            .put(&mut connection.outlet.out);
-    }
+    let Some(connection) = connections.get(key) else { return };
+    // The catalog may be large and slow to transmit, so send it only once.
+    connection.told = newer.as_ref().map_or(connection.told, |(revision, _)| *revision);
+    connection.board_told = status.version;
+    connection.outlet.send(|out| {
+        newer.into_iter().for_each(|(revision, json)| put_numbered(out, Kind::Catalog, revision.0, &json));
+        status.put(out);
+    });
 }
 
 /// Stores the report of the proxy on the connection `key`.
 /// Fails if the report is malformed, or the peer is not a proxy.
-pub fn take_report<S>(connections: &mut Connections<S>, key: usize, payload: &[u8]) -> Result<(), FrameError> {
+pub fn take_report(connections: &mut Connections, key: ConnectionId, payload: &[u8]) -> Result<(), FrameError> {
     let malformed = FrameError::Malformed("proxy report");
     if payload.len() > ProxyReport::BYTES_MAX {
         return Err(malformed);
     }
     let report = serde_json::from_slice(payload).map_err(|_| malformed)?;
     let Some(connection) = connections.get(key) else { return Ok(()) };
-    if !matches!(connection.dialect, Dialect::Proxy(_)) {
+    if !connection.is_proxy() {
         return Err(malformed);
     }
     connection.proxy = Some(report);
@@ -185,58 +151,35 @@ pub fn take_report<S>(connections: &mut Connections<S>, key: usize, payload: &[u
 
 /// Responds to a [memory](crate::protocol::reports::memory) request. The catalog's leader also proposes any change that it carries.
 /// Fails if the request is malformed.
-pub fn take_memory<S>(
-    engine: &mut Engine,
-    connections: &mut Connections<S>,
-    key: usize,
+pub fn take_memory(
+    supervisor: &mut Supervisor,
+    connections: &Connections,
+    key: ConnectionId,
     payload: &[u8],
     now: Moment,
     wall: LogTime,
 ) -> Result<(), FrameError> {
     let (number, json) = split_numbered(payload)?;
     let change: Option<MemoryChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
-    let report = engine.memory().report();
-    if let Some(change) = change.filter(|change| change.config != report.config && !engine.level().is_first()) {
-        engine.catalog_commands(&[CatalogCommand::SetMemory { change }], &[], now, wall, connections);
+    let report = supervisor.memory().report();
+    if let Some(change) = change.filter(|change| change.config != report.config && !supervisor.level().is_first()) {
+        let scope = supervisor.catalog_scope(now, wall);
+        scope.engine.catalog_commands(&[CatalogCommand::SetMemory { change }], &[], now, wall, scope.answers);
     }
-    if let Some(connection) = connections.get_dirty(key) {
-        let json = serde_json::to_vec(&report).expect("a report is plain data");
-        put_numbered(&mut connection.outlet.out, Kind::Memory, number, &json);
-    }
+    let json = serde_json::to_vec(&report).expect("a report is plain data");
+    connections.send(key, |out| put_numbered(out, Kind::Memory, number, &json));
     Ok(())
 }
 
-/// Handles a [pub/sub](crate::protocol::internal::pubsub) frame. Fails if the frame is malformed.
-pub fn take_for_hub<S>(
-    engine: &Engine,
-    connections: &mut Connections<S>,
-    key: usize,
-    payload: &[u8],
-    now: Moment,
-    wall: LogTime,
-) -> Result<(), FrameError> {
-    let frame = ToHub::decode(payload)?;
-    connections.with_hub(|hub, out| {
-        hub.start_relay(now, wall);
-        // The replica may have applied nothing since its snapshot was loaded.
-        if let ToHub::Follow { feed, .. } = frame
-            && let Some(progress) = engine.replica(feed).and_then(|replica| replica.log().progress())
-        {
-            hub.resume(progress, now);
-        }
-        hub.take(key as u32, frame, now, out)
-    })
-}
-
 /// Pushes replica status changes to all proxies.
-pub fn push_status<S>(engine: &Engine, connections: &mut Connections<S>, now: Moment, wall: LogTime) {
-    connections.status_deltas.look(engine.statuses(now, wall), now);
+pub fn push_status(supervisor: &Supervisor, connections: &mut Connections, now: Moment) {
+    connections.status_deltas.look(supervisor.views().statuses(), now);
     for key in connections.proxies() {
         let since = connections.peek(key).map_or(0, |connection| connection.board_told);
-        let status = connections.status_deltas.tell(0, engine.revision(), since);
-        if let Some(connection) = connections.get_dirty(key) {
+        let status = connections.status_deltas.tell(0, supervisor.revision(), since);
+        if let Some(connection) = connections.get(key) {
             connection.board_told = status.version;
-            status.put(&mut connection.outlet.out);
+            connection.outlet.send(|out| status.put(out));
         }
     }
 }
@@ -247,6 +190,7 @@ mod tests {
 
     use super::*;
     use crate::node::engine::EngineOptions;
+    use crate::node::workers::Engines;
     use crate::topology::{Revision, ShardsConfig};
 
     #[test]
@@ -254,16 +198,18 @@ mod tests {
         let text = "version = 1\n[[node]]\nname = \"n1\"\naddr = \"h:1\"\n[[shard]]\nname = \"a\"\nnodes = [\"n1\"]\n";
         let file = ShardsConfig::parse(text, "f").unwrap();
         let mut catalog = Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new());
-        let mut engine = Engine::new(NodeName::new("n1"), EngineOptions::default(), 0);
-        let mut connections: Connections<()> = Connections::default();
+        let (mut supervisor, _) = Supervisor::new(NodeName::new("n1"), EngineOptions::default(), 1, 0);
+        let mut connections = Connections::default();
         for (cluster, theirs, is_given) in [(0, 0, true), (0, 1, true), (1, 0, false), (1, 1, true)] {
             catalog.apply(&CatalogCommand::Raise { level: Level(cluster), version: 1 });
-            engine.adopt_catalog(catalog.clone().into());
-            let key = connections.insert((), Dialect::Control);
-            connections.get(key).unwrap().level = Level(theirs);
+            supervisor.adopt_catalog(catalog.clone().into());
+            let outlet = supervisor.engines().open(Dialect::Control, Level(theirs));
+            connections.insert(outlet.clone(), None, None);
             let heartbeat = Heartbeat { sequence: 1, revision: Revision(0), known: 0 };
-            take_heartbeat(&engine, &mut connections, key, heartbeat, Moment::default(), LogTime(0));
-            let (mut out, mut kinds) = (&connections.peek(key).unwrap().outlet.out[..], Vec::new());
+            take_heartbeat(&supervisor, &mut connections, outlet.id, heartbeat, Moment::default());
+            let mut sent = Vec::new();
+            outlet.take(&mut sent);
+            let (mut out, mut kinds) = (&sent[..], Vec::new());
             let mut assembler = Assembler::new(1 << 20);
             while let Some(frame) = split_frame(out).unwrap() {
                 out = &out[frame.consumed..];
@@ -284,11 +230,12 @@ mod tests {
             to: None,
             release: Release::own(),
         };
-        let mut connections: Connections<()> = Connections::default();
-        let proxy = dialect(&hello(PeerRole::Proxy));
-        let keys: Vec<usize> = [proxy, dialect(&hello(PeerRole::Proxy)), dialect(&hello(PeerRole::Operator))]
-            .map(|dialect| connections.insert((), dialect))
-            .to_vec();
+        let (engines, mut connections) = (Engines::new(1), Connections::default());
+        let keys = [PeerRole::Proxy, PeerRole::Proxy, PeerRole::Operator].map(|role| {
+            let outlet = engines.open(dialect(&hello(role)), Level::NEWEST);
+            connections.insert(outlet.clone(), None, None);
+            outlet.id
+        });
         let says = |trouble: Option<&str>| {
             let (name, run_id, port) = ("p".to_owned(), "77".to_owned(), 6379);
             let file_trouble = trouble.map(str::to_owned);
@@ -308,6 +255,6 @@ mod tests {
         assert_eq!(take_report(&mut connections, keys[0], b"{"), malformed);
         assert_eq!(take_report(&mut connections, keys[0], &[b' '; ProxyReport::BYTES_MAX + 1]), malformed);
         keys.iter().for_each(|key| connections.remove(*key));
-        assert_eq!(connections.proxy_reports(), []);
+        assert!(connections.proxy_reports().is_empty());
     }
 }

@@ -1,22 +1,19 @@
 //! Sends a proxy the list of live proxies that this node knows, for [Redis Cluster clients](crate::protocol::internal::roster).
 
-use super::connections::Connections;
+use super::connections::{Connection, Connections};
 use crate::net::Moment;
+use crate::node::workers::ConnectionId;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::roster::RosterEntry;
 
 /// Sends the roster on the connection `key`.
-pub fn tell(connections: &mut Connections, key: usize, now: Moment) {
-    let entry = |(place, report): (usize, &ProxyReport)| {
-        let endpoint = report.endpoint.clone()?;
-        let connection = connections.peek(place).filter(|connection| !connection.dialect.is_silent_proxy(now))?;
-        let from = connection.outlet.stream.socket().peer_addr().ok()?.ip().to_canonical();
-        Some(RosterEntry { run_id: report.run_id.clone(), from, endpoint })
+pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
+    let entry = |(connection, report): (&Connection, &ProxyReport)| {
+        let from = connection.from.filter(|_| !connection.is_silent(now))?.to_canonical();
+        Some(RosterEntry { run_id: report.run_id.clone(), from, endpoint: report.endpoint.clone()? })
     };
     let roster: Vec<RosterEntry> = connections.proxy_reports().into_iter().filter_map(entry).collect();
-    if let Some(connection) = connections.get_dirty(key) {
-        let json = serde_json::to_vec(&roster).expect("a roster is plain data");
-        put_message(&mut connection.outlet.out, Kind::Roster, |out| out.extend_from_slice(&json));
-    }
+    let json = serde_json::to_vec(&roster).expect("a roster is plain data");
+    connections.send(key, |out| put_message(out, Kind::Roster, |out| out.extend_from_slice(&json)));
 }

@@ -9,15 +9,16 @@ use std::thread;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
 use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
 use super::connections::Connections;
 use super::idle_sleep::IdleSleep;
-use super::log_thread::{LogWriter, Written};
+use super::log_thread::LogWriter;
 use super::peer_link::Links;
 use super::resp::sockets::Sockets;
+use super::threads::{self, Runtimes, Threads};
 use super::{Node, SharedNode};
 use crate::admin_client::reload::{FileTrouble, Reload};
 use crate::cluster_view::admin::{self, LostLines};
@@ -31,10 +32,12 @@ use crate::node::control::removal::{self, Removals};
 use crate::node::control::upgrade::Upgrade;
 use crate::node::control::{balance, catalog};
 use crate::node::data_dir::{NodeData, NodeDataError};
-use crate::node::engine::{Engine, EngineOptions, TICK};
+use crate::node::engine::{EngineOptions, TICK};
 use crate::node::server;
+use crate::node::supervisor::Supervisor;
 use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node::telemetry::vitals::Vitals;
+use crate::node::workers::{Engines, Worker};
 use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
 use crate::topology::{Catalog, NodeName, ShardsConfig};
 
@@ -135,7 +138,7 @@ impl NodeHandle {
     pub fn stop(mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // A panic on the node's thread has already been reported.
+            // A panic on the node's main thread has already been reported.
             let _ = thread.join();
         }
     }
@@ -159,7 +162,10 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("the operating system gives an epoll descriptor");
         let local = LocalSet::new();
-        let result = local.block_on(&runtime, run(options, &ready_sender, stop));
+        // Dropped first, so that the log is closed before the data directory is unlocked.
+        let (_runtimes, threads) =
+            Runtimes::new(&options.name, options.engine.threads).expect("the operating system starts threads");
+        let result = local.block_on(&runtime, run(options, threads, &ready_sender, stop));
         // The receiver may have been dropped.
         let _ = ended_sender.send(result);
     };
@@ -177,10 +183,11 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
 
 async fn run(
     options: NodeOptions,
+    threads: Threads,
     ready: &std_mpsc::Sender<Result<Opened, NodeError>>,
     stop: oneshot::Receiver<()>,
 ) -> Result<(), NodeError> {
-    let (shared, listener, admin) = match open(&options).await {
+    let (shared, listener, admin) = match open(&options, threads).await {
         Ok(opened) => opened,
         Err(error) => {
             drop(ready.send(Err(error)));
@@ -210,7 +217,7 @@ async fn run(
     spawn_local(catalog::hear(Rc::clone(&shared)));
     if let Some(path) = options.config_path {
         let (name, node) = (format!("node {}", options.name), Rc::clone(&shared));
-        let catalog = move || node.borrow().engine.catalog().cloned();
+        let catalog = move || node.borrow().supervisor.catalog().cloned();
         match Reload::start(&path, options.config, &name, catalog) {
             Ok(reload) => {
                 {
@@ -242,15 +249,11 @@ async fn run(
 
 /// Transfers this node's leaderships, so that no shard waits for an election after it stops.
 async fn hand_over(shared: &SharedNode) {
-    {
-        let node = &mut *shared.borrow_mut();
-        let now = node.clock.now();
-        node.engine.stop_leading(now);
-        node.wake.notify_one();
-    }
+    shared.borrow_mut().supervisor.stop_leading();
+    shared.borrow().engines().note_activity();
     let mut ticks = tokio::time::interval(TICK);
     let handed_over = async {
-        while shared.borrow().engine.has_successors() {
+        while !shared.borrow().supervisor.may_stop() {
             ticks.tick().await;
         }
     };
@@ -259,7 +262,10 @@ async fn hand_over(shared: &SharedNode) {
     }
 }
 
-async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<TcpListener>), NodeError> {
+async fn open(
+    options: &NodeOptions,
+    threads: Threads,
+) -> Result<(SharedNode, TcpListener, Option<TcpListener>), NodeError> {
     let name = &options.name;
     let record = options.config.nodes.iter().find(|n| n.name == *name);
     let record = record.ok_or_else(|| NodeError::UnknownName(name.clone()))?;
@@ -281,21 +287,21 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
     if let Some(catalog) = catalog.as_ref() {
         data.check_not_retired(catalog)?;
     }
-    let replicas = data.restore_all(catalog.as_ref())?;
+    let replicas = data.restore_all(catalog.as_ref(), options.engine.threads)?;
     let leftovers = catalog.as_ref().map_or_else(|| Ok(Vec::new()), |catalog| data.leftovers(catalog))?;
-    let mut engine = Engine::new(name.clone(), options.engine, entropy.next());
-    engine.measure_apply_with(clock.clone());
-    engine.take_on(data.level());
-    if let Some(catalog) = catalog {
-        engine.adopt_catalog(Arc::new(catalog));
-    }
-    replicas.into_iter().for_each(|replica| engine.add_replica(replica));
+    let data_engines = Engines::count_for(options.engine.threads);
+    let (mut supervisor, workers) = Supervisor::new(name.clone(), options.engine, data_engines, entropy.next());
+    supervisor.take_on(data.level());
+    catalog.into_iter().for_each(|catalog| supervisor.adopt_catalog(Arc::new(catalog)));
+    replicas.into_iter().for_each(|replica| supervisor.add_replica(replica));
     let is_public = listener.local_addr().is_ok_and(|address| !address.ip().is_loopback());
     let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone(), is_public));
-    let (log, returned) = start_log(name, log, &clock, &metrics);
-    let vitals = Vitals::new(name, &engine, is_public, clock.now());
+    let permits = supervisor.resources().snapshots.clone();
+    let log = LogWriter::start(name.as_str(), log, clock.clone(), Arc::clone(&metrics), permits);
+    let vitals = Vitals::new(name, &supervisor, is_public, clock.now());
     let mut node = Node {
-        engine,
+        supervisor,
+        threads,
         connections: Connections::default(),
         links: Links::default(),
         data,
@@ -307,7 +313,6 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
         idle_sleep: options.idle_sleep.clone(),
         disk_lost: options.disk_lost,
         listens,
-        log,
         metrics,
         server_state: Arc::new(ServerState {
             parameters: Parameters::with(&[("maxmemory", options.engine.memory_bytes_max.to_string())], &["maxmemory"]),
@@ -329,7 +334,7 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
     node.links.table.keyring = options.keyring.clone();
     removal::destroy_leftovers(&mut node, &leftovers);
     let shared = Rc::new(RefCell::new(node));
-    spawn_local(take_back(Rc::clone(&shared), returned));
+    start_tasks(&shared, workers, log);
     Ok((shared, listener, admin))
 }
 
@@ -399,23 +404,20 @@ async fn forget_leases(shared: SharedNode) {
     }
 }
 
-fn start_log(
-    name: &NodeName,
-    log: SegmentLog,
-    clock: &Clock,
-    metrics: &Arc<NodeMetrics>,
-) -> (LogWriter, mpsc::UnboundedReceiver<Written>) {
-    // At most one batch is on its way, so the channel holds at most one.
-    let (done, returned) = mpsc::unbounded_channel();
-    let give_back = move |written| drop(done.send(written));
-    (LogWriter::start(name.as_str(), log, clock.clone(), Arc::clone(metrics), give_back), returned)
-}
-
-async fn take_back(shared: SharedNode, mut returned: mpsc::UnboundedReceiver<Written>) {
-    while let Some(written) = returned.recv().await {
-        let node = &mut *shared.borrow_mut();
-        node.log.note_requests(node.engine.requests_since_batch());
-        node.batch_written(written);
-        node.wake.notify_one();
+/// Starts the engines, which replay their logs in parallel, and the log. The node stops if any of them ends.
+fn start_tasks(shared: &SharedNode, workers: Vec<Worker>, log: LogWriter) {
+    let node = shared.borrow();
+    let (threads, engines) = (&node.threads, node.engines());
+    let run = |worker| threads.spawn(threads::run_engine(worker, engines.clone(), threads.clone(), node.clock.clone()));
+    let others = [
+        threads.spawn(threads::run_log(log, engines.clone(), threads.yields())),
+        threads.spawn(threads::run_probe(engines.clone(), threads.yields())),
+    ];
+    for task in workers.into_iter().map(run).chain(others) {
+        let shared = Rc::clone(shared);
+        spawn_local(async move {
+            let reason = task.await.unwrap_or_else(|error| format!("an engine or the log has exited: {error}"));
+            shared.borrow_mut().fail(reason);
+        });
     }
 }

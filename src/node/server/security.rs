@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Shutdown;
-use std::rc::{Rc, Weak};
+use std::sync::{Arc, Weak};
 
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -119,7 +119,7 @@ pub struct LinkTable {
 
 impl LinkTable {
     /// Registers a link. `hello` is the peer's, if the peer opened it.
-    pub fn add(&mut self, stream: &Rc<Stream>, hello: Option<&Hello>) {
+    pub fn add(&mut self, stream: &Arc<Stream>, hello: Option<&Hello>) {
         let from = hello.and_then(|hello| {
             let name: String = hello.name.escape_debug().take(NAME_BYTES_MAX).collect();
             match hello.role {
@@ -128,7 +128,7 @@ impl LinkTable {
                 PeerRole::Operator => None,
             }
         });
-        self.links.push((Rc::downgrade(stream), from));
+        self.links.push((Arc::downgrade(stream), from));
     }
 
     /// Closes the links that would no longer be admitted, and forgets closed ones.

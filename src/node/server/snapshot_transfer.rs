@@ -37,10 +37,14 @@ const SEND_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const PIECES_AHEAD: usize = 4;
 
 /// Writes a snapshot to this node's disk.
-pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPoint, state: FrozenMachine) {
+pub fn write(
+    node: &Node,
+    shared: &SharedNode,
+    (shard, id): (ShardId, ReplicaId),
+    point: SnapshotPoint,
+    state: FrozenMachine,
+) {
     let (snapshots, mut pace) = (node.data.snapshots(), Pace::new(node.clock.clone()));
-    // A replica is not removed while its snapshot is being written.
-    let id = node.engine.replica(shard).expect("its state was just frozen").id();
     let shared = Rc::clone(shared);
     spawn_local(async move {
         let write = move || {
@@ -52,18 +56,17 @@ pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPo
         let node = &mut *shared.borrow_mut();
         match done {
             Ok(Ok((point, bytes, replaced))) => {
-                node.engine.snapshot_written(shard, &point, bytes);
+                node.engines().post(shard, move |it| it.engine.snapshot_written(shard, &point, bytes));
                 spawn_local(remove(Rc::clone(&shared), shard, replaced));
             }
             // The log continues in its preallocated space. When that is used up too, the node stops.
             Ok(Err(error)) if error.is_out_of_space() => {
                 tracing::error!(%shard, "a snapshot cannot be written until disk space is freed: {error}");
-                node.engine.snapshot_failed(shard);
+                node.engines().post(shard, move |it| it.engine.snapshot_failed(shard));
             }
             Ok(Err(error)) => node.fail(format!("{error}{}", error.advice())),
             Err(error) => node.fail(format!("the thread that writes a snapshot exited: {error}")),
         }
-        node.wake.notify_one();
     });
 }
 
@@ -91,9 +94,8 @@ pub fn send(
                 sleep(SEND_AGAIN_AFTER).await;
             }
         }
-        let node = &mut *shared.borrow_mut();
-        node.engine.snapshot_sent(shard, to, sent.is_ok());
-        node.wake.notify_one();
+        let (from, arrived) = (ReplicaId(message.from), sent.is_ok());
+        shared.borrow().engines().post(shard, move |it| it.engine.snapshot_sent((shard, from), to, arrived));
     });
 }
 
@@ -203,34 +205,31 @@ async fn stream_in(
     let shard = ShardId(u64::from_le_bytes(*shard));
     let message = decode_message(Bytes::copy_from_slice(message)).map_err(io::Error::other)?;
     let point = snapshot_point(&message).ok_or_else(malformed)?;
-    if !shared.borrow().engine.is_for(shard, &message) {
-        return Err(io::Error::other("it is addressed to a different replica"));
-    }
-    let (snapshots, id) = wanted(&mut shared.borrow_mut(), shard, &point)?;
+    let (id, snapshots, at) = (ReplicaId(message.to), shared.borrow().data.snapshots(), point.clone());
+    let begun = shared.borrow().call(shard, move |it| it.engine.begin_receiving((shard, id), &at));
+    begun.await.unwrap_or(Err("the node is stopping")).map_err(io::Error::other)?;
     let received = keep_stream(stream, &mut unread, snapshots, shard, id, point).await;
     let node = &mut *shared.borrow_mut();
     let replaced = match received {
         Ok((state, bytes, replaced)) => {
-            node.engine.snapshot_received(shard, message, state, bytes);
+            node.engines().post(shard, move |it| it.engine.snapshot_received(shard, message, state, bytes));
             replaced
         }
         // The replica continues with its current state, and the node with its other shards.
         Err(NotKept::Disk(error)) if error.is_out_of_space() => {
             tracing::error!(%shard, "a received snapshot cannot be stored until disk space is freed: {error}");
-            node.engine.no_room_to_receive(shard);
+            node.engines().post(shard, move |it| it.engine.no_room_to_receive(shard));
             return Err(io::Error::other("its disk is full"));
         }
         Err(NotKept::Disk(error)) => {
-            node.engine.stop_receiving(shard);
             node.fail(format!("{error}{}", error.advice()));
             return Err(io::Error::other("its disk failed"));
         }
         Err(NotKept::Stream(error)) => {
-            node.engine.stop_receiving(shard);
+            node.engines().post(shard, move |it| it.engine.stop_receiving(shard));
             return Err(error);
         }
     };
-    node.wake.notify_one();
     Ok((shard, replaced))
 }
 
@@ -282,11 +281,6 @@ async fn feed(stream: &Stream, unread: &mut Vec<u8>, pieces: mpsc::Sender<Vec<u8
             return Ok(());
         }
     }
-}
-
-fn wanted(node: &mut Node, shard: ShardId, point: &SnapshotPoint) -> io::Result<(SnapshotDir, ReplicaId)> {
-    let id = node.engine.begin_receiving(shard, point).map_err(io::Error::other)?;
-    Ok((node.data.snapshots(), id))
 }
 
 /// Writes the pieces to disk and loads them into memory, on its own thread. The file gets its final name only if the checksum matches.

@@ -1,4 +1,4 @@
-//! Runs spool file I/O off the node's thread.
+//! Runs spool file I/O on blocking threads.
 
 use std::rc::Rc;
 
@@ -15,9 +15,8 @@ pub fn start(node: &Node, shared: &SharedNode, job: SpoolJob) {
         let done = spawn_blocking(move || job.run(&dir)).await;
         let node = &mut *shared.borrow_mut();
         match done {
-            Ok(done) => node.engine.spool_job_done(done),
+            Ok(done) => node.engines().post(done.shard, |it| it.engine.spool_job_done(done)),
             Err(error) => node.fail(format!("the spool thread exited: {error}")),
         }
-        node.wake.notify_one();
     });
 }

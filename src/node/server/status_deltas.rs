@@ -59,11 +59,11 @@ impl StatusDeltas {
     pub fn look(&mut self, replicas: impl IntoIterator<Item = ReplicaStatus>, now: Moment) {
         self.looked = Some(now);
         self.looks += 1;
-        let (next, mut is_new) = (self.version + 1, false);
+        let (next, mut is_new, mut seen) = (self.version + 1, false, 0);
         for status in replicas {
             let new = KnownReplica { last: status, changed: 0, progressed: 0, seen: 0 };
             let replica = self.known.entry(status.shard).or_insert(new);
-            replica.seen = self.looks;
+            seen += usize::from(std::mem::replace(&mut replica.seen, self.looks) != self.looks);
             if replica.changed == 0 || standing(&replica.last) != standing(&status) {
                 (replica.changed, replica.progressed, replica.last) = (next, next, status);
             } else if is_further(&replica.last, &status) {
@@ -73,9 +73,8 @@ impl StatusDeltas {
             }
             is_new = true;
         }
-        let count = self.known.len();
-        self.known.retain(|_, replica| replica.seen == self.looks);
-        if self.known.len() < count {
+        if seen < self.known.len() {
+            self.known.retain(|_, replica| replica.seen == self.looks);
             // A removal is reported by a full list that omits the replica.
             (self.whole_since, is_new) = (next, true);
         }
@@ -87,8 +86,9 @@ impl StatusDeltas {
     /// The changes since a version, or all statuses if it is zero.
     pub fn tell(&self, sequence: u64, revision: Revision, since: u64) -> NodeStatus {
         let base = if since > self.version || since < self.whole_since { 0 } else { since };
-        let changed = self.known.values().filter(|replica| replica.changed > base);
-        let further = self.known.values().filter(|replica| replica.changed <= base && replica.progressed > base);
+        let known = || self.known.values().take_while(|_| base < self.version);
+        let changed = known().filter(|replica| replica.changed > base);
+        let further = known().filter(|replica| replica.changed <= base && replica.progressed > base);
         NodeStatus {
             sequence,
             revision,
@@ -134,6 +134,7 @@ mod tests {
             fresh: true,
             orphan: false,
             leases: false,
+            delayed: false,
             term: Term(1),
             leader: Some(ReplicaId(shard)),
             applied: LogIndex(10),

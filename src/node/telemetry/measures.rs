@@ -5,10 +5,11 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::survey::Survey;
 use crate::net::Moment;
-use crate::node::engine::Engine;
-use crate::node::server::Node;
-use crate::node::server::connections::{Connections, Dialect};
+use crate::node::server::SharedNode;
+use crate::node::server::connections::Connections;
+use crate::node::workers::{ConnectionId, Scope};
 use crate::protocol::internal::frame::{FrameError, split_numbered};
 use crate::protocol::reports::measures::{BigKey, LoadReport, MeasuresReport};
 
@@ -28,30 +29,32 @@ pub struct ToldLoad {
 }
 
 /// Stores a load report from the connection `key`. Fails if the report is too long, or the peer is not a proxy.
-pub fn take_load<S>(
-    connections: &mut Connections<S>,
-    key: usize,
+pub fn take_load(
+    connections: &mut Connections,
+    key: ConnectionId,
     payload: &[u8],
     now: Moment,
 ) -> Result<(), FrameError> {
     let (rests, json) = split_numbered(payload)?;
     let Some(connection) = connections.get(key) else { return Ok(()) };
-    if json.len() > LoadReport::BYTES_MAX || !matches!(connection.dialect, Dialect::Proxy(_)) {
+    if json.len() > LoadReport::BYTES_MAX || !connection.is_proxy() {
         return Err(FrameError::Malformed("load report"));
     }
     connection.load = Some(ToldLoad { json: json.into(), until: (rests == 0).then(|| now + CURRENT_FOR) });
     Ok(())
 }
 
-pub fn report(node: &Node) -> MeasuresReport {
+pub async fn report(shared: &SharedNode) -> MeasuresReport {
+    let survey = Survey::of(shared, big_keys).await;
+    let node = shared.borrow();
     let mut loads = current_loads(&node.connections, node.clock.now());
     loads.extend(node.sockets.load().cloned());
-    MeasuresReport { loads, big_keys: big_keys(&node.engine) }
+    MeasuresReport { loads, big_keys: biggest(survey.answers.into_iter().flatten().collect()) }
 }
 
-fn current_loads<S>(connections: &Connections<S>, now: Moment) -> Vec<LoadReport> {
+fn current_loads(connections: &Connections, now: Moment) -> Vec<LoadReport> {
     let proxies = connections.proxies().into_iter().filter_map(|key| connections.peek(key));
-    let told = proxies.filter(|proxy| !proxy.dialect.is_silent_proxy(now)).filter_map(|proxy| proxy.load.as_ref());
+    let told = proxies.filter(|proxy| !proxy.is_silent(now)).filter_map(|proxy| proxy.load.as_ref());
     let current = told.filter(|load| load.until.is_none_or(|until| now < until));
     let mut loads: Vec<LoadReport> = current.filter_map(|load| serde_json::from_slice(&load.json).ok()).collect();
     // A proxy may have reconnected before the loss of its old connection was noticed.
@@ -60,12 +63,16 @@ fn current_loads<S>(connections: &Connections<S>, now: Moment) -> Vec<LoadReport
     loads
 }
 
-fn big_keys(engine: &Engine) -> Vec<BigKey> {
+fn big_keys(Scope { engine, .. }: Scope<'_>) -> Vec<BigKey> {
     let mut keys = Vec::new();
     for replica in engine.replicas().filter(|replica| replica.group().leads() || replica.group().leader().is_none()) {
         let Some(keyspace) = replica.keyspace() else { continue };
         keys.extend(keyspace.big_keys(replica.shard(), BIG_KEYS_OF_SHARD_MAX));
     }
+    biggest(keys)
+}
+
+fn biggest(mut keys: Vec<BigKey>) -> Vec<BigKey> {
     keys.sort_by_key(|key| Reverse(key.bytes));
     keys.truncate(BIG_KEYS_MAX);
     keys
@@ -74,8 +81,9 @@ fn big_keys(engine: &Engine) -> Vec<BigKey> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::server::connections::Refused;
+    use crate::node::workers::{Dialect, Engines};
     use crate::protocol::internal::frame::HEADER_BYTES;
+    use crate::topology::Level;
 
     fn at(seconds: u64) -> Moment {
         Moment::at(Duration::from_secs(seconds))
@@ -88,8 +96,15 @@ mod tests {
 
     #[test]
     fn reports_go_when_their_proxies_hang_or_leave() {
-        let mut connections: Connections<()> = Connections::default();
-        let [busy, again, idle, garbled] = [(); 4].map(|()| connections.insert((), Dialect::Proxy(Refused::default())));
+        let (mut connections, engines) = (Connections::default(), Engines::new(1));
+        let mut open = |dialect| {
+            let outlet = engines.open(dialect, Level::NEWEST);
+            let key = outlet.id;
+            connections.insert(outlet, None, None);
+            key
+        };
+        let [busy, again, idle, garbled] = [Dialect::Proxy; 4].map(&mut open);
+        let operator = open(Dialect::Control);
         for (key, payload) in [
             (busy, payload("busy", 1, 1)),
             (again, payload("busy", 2, 1)),
@@ -98,7 +113,7 @@ mod tests {
         ] {
             take_load(&mut connections, key, &payload, at(0)).unwrap();
         }
-        let numbers = |connections: &Connections<()>, seconds| -> Vec<u64> {
+        let numbers = |connections: &Connections, seconds| -> Vec<u64> {
             current_loads(connections, at(seconds)).iter().map(|load| load.number).collect()
         };
         assert_eq!(numbers(&connections, 2), [2, 7]);
@@ -107,7 +122,6 @@ mod tests {
         connections.remove(idle);
         assert_eq!(numbers(&connections, 2), [2]);
 
-        let operator = connections.insert((), Dialect::Control);
         assert!(take_load(&mut connections, operator, &payload("x", 1, 0), at(0)).is_err());
         assert!(take_load(&mut connections, busy, &vec![0; LoadReport::BYTES_MAX + 9], at(0)).is_err());
         assert!(take_load(&mut connections, busy, b"short", at(0)).is_err());

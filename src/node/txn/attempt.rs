@@ -8,11 +8,13 @@
 use std::time::Duration;
 
 use super::super::answers::Ticket;
+use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::queue::Group;
-use super::{Addressee, PATIENCE, TxnActions, TxnContext, time_for};
-use crate::keyspace::{Execution, ExecutionStart, SourcePin};
+use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
+use crate::keyspace::{Execution, ExecutionStart, ForkedRun, SourcePin};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
+use crate::protocol::deadlines;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotList, TxnBody, TxnStep};
@@ -131,6 +133,10 @@ pub struct TxnAttempt {
     pub is_answered: bool,
     name: LockName,
     execution: Execution,
+    /// Set while a run is on a fork.
+    fork: Option<ForkWait>,
+    /// When slow commands were last known to delay it, here or on another shard.
+    delayed_at: Option<Moment>,
     has_scripts: bool,
     /// How many parts were known from the start.
     declared: usize,
@@ -173,6 +179,8 @@ impl TxnAttempt {
             name,
             declared: execution.parts().len(),
             execution,
+            fork: None,
+            delayed_at: None,
             has_scripts,
             parts: Vec::new(),
             has_run: false,
@@ -250,7 +258,7 @@ impl TxnAttempt {
 
     /// Sends the next lock or prepare requests. When none are left, logs the commit decision.
     pub fn advance(&mut self, context: &TxnContext<'_>, owner: &dyn Fn(Slot) -> ShardId, actions: &mut TxnActions) {
-        while !self.is_deciding && self.parts.iter().all(|part| part.inquiry.is_none()) {
+        while !self.is_deciding && self.fork.is_none() && self.parts.iter().all(|part| part.inquiry.is_none()) {
             if self.has_run && self.ask_next(context, actions) {
                 return;
             }
@@ -260,13 +268,51 @@ impl TxnAttempt {
             if !context.may_run_scripts && self.has_scripts {
                 return;
             }
-            (self.replies, self.has_run) = (self.execution.run(context.keyspace, owner), true);
-            self.parts.resize(self.execution.parts().len(), PartProgress::default());
-            if self.replies.is_none() && !(0..self.parts.len()).any(|part| self.is_wanting(part)) {
-                // The run has yielded, and continues at the next tick. Or a result has the wrong type, and the deadline ends the attempt.
+            if !self.has_scripts && self.execution.next_steps() >= context.slow_steps {
+                let run = Box::new(self.execution.fork(context.keyspace, owner));
+                let step = ForkedStep::Run { attempt: self.name.attempt, run };
+                return actions
+                    .0
+                    .push(TxnAction::Fork(TxnFork::new(step, self.fork.insert(ForkWait::new(context.now)))));
+            }
+            let replies = self.execution.run(context.keyspace, owner);
+            if !self.note_run(replies) {
                 return;
             }
         }
+    }
+
+    /// Restarts the members' deadlines, up to the longest one. A retry would only begin the slow work again.
+    pub fn note_delay(&mut self, now: Moment) {
+        for member in &mut self.group.members {
+            member.deadline = member.deadline.max((now + deadlines::SHORT).min(member.came + deadlines::LONGEST));
+        }
+        self.deadline = self.group.members.iter().map(|member| member.deadline).min().unwrap_or(self.deadline);
+        self.delayed_at = Some(now);
+    }
+
+    pub fn is_delayed(&self, now: Moment) -> bool {
+        self.delayed_at.is_some_and(|at| now.since(at) < deadlines::SHORT)
+    }
+
+    /// Whether its run has been on a fork for long.
+    pub fn has_long_run(&self, now: Moment) -> bool {
+        self.fork.as_ref().is_some_and(|fork| fork.is_long(now))
+    }
+
+    /// Takes back the execution after a run on a fork. Returns whether the attempt can advance now.
+    pub fn finish_run(&mut self, run: ForkedRun) -> bool {
+        self.fork = None;
+        let replies = run.finish(&mut self.execution);
+        self.note_run(replies)
+    }
+
+    /// Returns `false` if the run has yielded, and continues at the next tick. Or a result has the wrong type, and the deadline ends the
+    /// attempt.
+    fn note_run(&mut self, replies: Option<Vec<Vec<u8>>>) -> bool {
+        (self.replies, self.has_run) = (replies, true);
+        self.parts.resize(self.execution.parts().len(), PartProgress::default());
+        self.replies.is_some() || (0..self.parts.len()).any(|part| self.is_wanting(part))
     }
 
     fn is_wanting(&self, part: usize) -> bool {

@@ -13,7 +13,7 @@ use super::attempt::{Approach, AttemptFate, TxnAttempt, TxnRequest};
 use super::participant::Participant;
 use super::queue::{Group, Surroundings, TxnQueue};
 use super::{AWAITED_MARK, Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
-use crate::keyspace::Applied;
+use crate::keyspace::{Applied, ForkedRun};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
@@ -235,6 +235,26 @@ impl Coordinator {
         }
     }
 
+    /// Continues an attempt whose run was on a fork.
+    pub fn ran(
+        &mut self,
+        number: u64,
+        run: ForkedRun,
+        context: &TxnContext<'_>,
+        own: &mut Participant,
+        actions: &mut TxnActions,
+    ) {
+        if self.attempts.get_mut(&number).is_some_and(|attempt| attempt.finish_run(run)) {
+            self.advance(number, context, own, actions);
+        }
+    }
+
+    /// Handles a participant's report that slow commands delay an attempt.
+    pub fn note_delay(&mut self, name: LockName, context: &TxnContext<'_>) {
+        let is_own = (name.coordinator, name.term) == (context.shard, context.term);
+        self.attempts.get_mut(&name.attempt).filter(|_| is_own).into_iter().for_each(|it| it.note_delay(context.now));
+    }
+
     /// Aborts an attempt in which a member has run out of time. The others get another.
     fn time_out(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let mut attempt = self.give_up(number, actions);
@@ -345,6 +365,13 @@ impl Coordinator {
             }
             TxnBody::Tried { name, lock, .. } | TxnBody::Ask { name, lock } if !self.runs(name, context) => {
                 return self.answer_about(name, lock, message, context, actions);
+            }
+            TxnBody::Ask { name, .. } if shard != context.shard => {
+                let is_delayed = self.attempts.get(&name.attempt).is_some_and(|it| it.is_delayed(context.now));
+                if is_delayed || context.is_stalled {
+                    context.report_delay(shard, Addressee::Replica(message.replica), name, actions);
+                }
+                return;
             }
             TxnBody::Tried { name, .. } | TxnBody::Waiting { name } | TxnBody::Refused { name, .. } => name,
             _ => return,
@@ -510,6 +537,12 @@ impl Coordinator {
         let running = self.attempts.iter().filter(|(_, attempt)| !attempt.is_deciding);
         for number in running.map(|(number, _)| *number).collect::<Vec<_>>() {
             let attempt = self.attempts.get_mut(&number).expect("only itself ends an attempt");
+            if attempt.has_long_run(context.now) {
+                attempt.note_delay(context.now);
+            }
+            if attempt.is_delayed(context.now) {
+                actions.0.push(TxnAction::Delayed);
+            }
             match attempt.repeat(context, &|slot| owner_of(slot, &self.moved, context), actions) {
                 AttemptFate::GoesOn => self.advance(number, context, own, actions),
                 AttemptFate::Fails(shard) => {

@@ -21,6 +21,7 @@
 
 mod attempt;
 mod coordinator;
+mod fork;
 mod held;
 mod listeners;
 mod participant;
@@ -34,18 +35,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use attempt::TxnRequest;
+pub use fork::TxnFork;
 pub use held::HeldRequest;
 pub use listeners::Listeners;
 
 use self::coordinator::Coordinator;
+use self::fork::ForkedStep;
 use self::participant::Participant;
 use self::standstill::LeaderStandstill;
 use super::answers::Ticket;
-use crate::keyspace::{Keyspace, Step};
+use crate::keyspace::{Garbage, Keyspace, Step};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::txn::{TxnBody, TxnMessage, TxnStep};
+use crate::protocol::internal::frame::{RefusalReason, ReplicaStatus};
+use crate::protocol::internal::txn::{LockName, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
@@ -89,6 +92,10 @@ pub struct TxnContext<'a> {
     pub is_disk_full: bool,
     /// Whether the node's time budget for scripts allows running one.
     pub may_run_scripts: bool,
+    /// A prepare or a run of at least this many steps goes to a fork.
+    pub slow_steps: u64,
+    /// Whether committed entries have been waiting behind a slow write for long.
+    pub is_stalled: bool,
 }
 
 impl TxnContext<'_> {
@@ -101,6 +108,13 @@ impl TxnContext<'_> {
     /// second participant that is locked after it takes two more.
     fn lock_due(&self) -> Moment {
         self.now + self.round_trip * 6
+    }
+
+    /// Tells the other side of a transaction that slow commands delay it.
+    fn report_delay(&self, shard: ShardId, to: Addressee, name: LockName, actions: &mut TxnActions) {
+        if self.level >= ReplicaStatus::DELAYS_FROM {
+            actions.send(shard, to, TxnBody::Delayed { name });
+        }
     }
 
     /// Whether a shard has been removed permanently. A shard that is too new for this catalog has not.
@@ -139,6 +153,12 @@ pub enum TxnAction {
     Elsewhere(Ticket, Slot, Moment),
     /// Process these requests of one client, which were waiting for a lock.
     Resume(Vec<HeldRequest>),
+    /// Run this on another thread, then call [`TwoPhaseCommit::fork_done`].
+    Fork(TxnFork),
+    /// Free this on another thread.
+    Discard(Garbage),
+    /// Note that slow commands delay a transaction here, and the requests that wait for it.
+    Delayed,
 }
 
 #[derive(Debug, Default)]
@@ -192,12 +212,13 @@ enum Phase {
     Leading,
 }
 
-/// A step that this leader proposed and that has been applied.
-#[derive(Clone, Copy, Debug)]
+/// A step that this leader proposed and that has been applied, or that has run on a fork.
+#[derive(Debug)]
 enum Effect {
     Locked(u64),
     Decided(u64),
     Finished(u64),
+    Forked(TxnFork),
 }
 
 /// A replica's two-phase commit state, as coordinator and as participant.
@@ -236,6 +257,11 @@ impl TwoPhaseCommit {
             || !self.effects.is_empty()
             || self.coordinator.has_arrivals()
             || matches!(self.phase, Phase::Settling { .. })
+    }
+
+    /// Whether it needs neither turns nor ticks, and has no listeners and nothing to send.
+    pub fn is_idle(&self) -> bool {
+        !self.has_work() && !self.is_busy() && self.listeners.count() == 0 && self.outgoing.is_empty()
     }
 
     /// Whether anything is in progress that needs ticks.
@@ -325,6 +351,15 @@ impl TwoPhaseCommit {
         self.effects.push(effect);
     }
 
+    /// Takes a fork that has run. Returns it if nothing waits for it any more.
+    pub fn fork_done(&mut self, fork: TxnFork) -> Option<TxnFork> {
+        if !fork.is_awaited() {
+            return Some(fork);
+        }
+        self.effects.push(Effect::Forked(fork));
+        None
+    }
+
     /// Queues a transaction for this shard to coordinate.
     pub fn coordinate(&mut self, request: TxnRequest) {
         self.coordinator.arrive(request);
@@ -364,6 +399,11 @@ impl TwoPhaseCommit {
         // The message may refer to a step that was just applied.
         self.take_effects(context);
         self.leaders.insert(message.from, message.replica);
+        // It does not end a shard's silence: transactions should keep no other shard's locks while they wait for that one.
+        if let TxnBody::Delayed { name } = message.body {
+            self.actions.0.push(TxnAction::Delayed);
+            return self.coordinator.note_delay(name, context);
+        }
         self.coordinator.note_heard(message.from);
         match message.body {
             TxnBody::Lock { .. } | TxnBody::Try { .. } | TxnBody::Finish { .. } | TxnBody::Withdraw { .. } => {
@@ -424,6 +464,17 @@ impl TwoPhaseCommit {
                 Effect::Locked(lock) => self.participant.locked(lock, context, &mut self.actions),
                 Effect::Decided(attempt) => self.coordinator.decided(attempt, context, &mut self.actions),
                 Effect::Finished(lock) => self.participant.finished(lock, &mut self.actions),
+                Effect::Forked(fork) if !fork.is_awaited() => {
+                    self.actions.0.push(TxnAction::Discard(Garbage::of(fork)))
+                }
+                Effect::Forked(fork) => match fork.step {
+                    ForkedStep::Prepare { lock, prepare } => {
+                        self.participant.prepared(lock, *prepare, context, &mut self.actions);
+                    }
+                    ForkedStep::Run { attempt, run } => {
+                        self.coordinator.ran(attempt, *run, context, &mut self.participant, &mut self.actions);
+                    }
+                },
             }
         }
     }

@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::super::answers::Ticket;
+use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::held::HeldRequest;
 use super::waiting::{Claim, Claimant, LockWish, WaitingRoom};
 use super::{AWAITED_MARK, Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
-use crate::keyspace::{AwaitedKeys, Keyspace, Prepared, ScratchKeyspace, Step};
+use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
@@ -40,6 +41,8 @@ struct HeldLock {
     due: Moment,
     /// When to query its coordinator next.
     ask_at: Moment,
+    /// When it may next tell its coordinator of a delay.
+    report_at: Moment,
     asker: Addressee,
     /// The operations to prepare once the lock is applied. `None` after it has been applied.
     first: Option<Vec<u8>>,
@@ -58,6 +61,26 @@ struct Tried {
     awaited: AwaitedKeys,
     /// Whether an operation may take what was added for a blocked client.
     takes_awaited: bool,
+    /// Set while the latest operations are on a fork, which has the trial and the answers.
+    fork: Option<ForkWait>,
+    /// Whether any operation was slow, so that the trial may be slow to free.
+    is_large: bool,
+}
+
+impl Tried {
+    /// Notes that the latest operations have this many answers.
+    fn note_answers(&mut self, count: u32) {
+        self.count += count;
+        if self.takes_awaited {
+            self.answers.insert(0, AWAITED_MARK);
+        }
+    }
+
+    /// The message with the latest answers.
+    fn report(&mut self, name: LockName, lock: u64, context: &TxnContext<'_>) -> TxnBody<'_> {
+        self.on_way_until = context.now + time_for(self.answers.len());
+        TxnBody::Tried { name, lock, from: self.from, shortage: context.shortage, answers: &self.answers }
+    }
 }
 
 /// A shard leader's in-memory state as participant: its lock table and wait queue.
@@ -76,6 +99,8 @@ pub struct Participant {
     /// Whether a waiter may be able to proceed.
     has_news: bool,
     scratch: ScratchKeyspace,
+    /// The large trials of released locks.
+    spent: Garbage,
 }
 
 impl Participant {
@@ -101,7 +126,10 @@ impl Participant {
         for (number, lock) in ledger.locks() {
             let (name, slots, now) = (lock.name, lock.slots.clone(), context.now);
             let asker = Addressee::All;
-            self.add(*number, HeldLock { name, slots, due: now, ask_at: now, asker, first: None, tried: None });
+            self.add(
+                *number,
+                HeldLock { name, slots, due: now, ask_at: now, report_at: now, asker, first: None, tried: None },
+            );
         }
     }
 
@@ -262,10 +290,10 @@ impl Participant {
         }
         self.last_lock += 1;
         actions.log(TxnStep::Lock { lock: self.last_lock, name, slots: SlotList::new(&slots, &mut Vec::new()) }, None);
-        let (due, first) = (context.lock_due(), Some(wish.operations));
+        let (due, first, ask_at) = (context.lock_due(), Some(wish.operations), context.now + PATIENCE);
         self.add(
             self.last_lock,
-            HeldLock { name, slots, due, ask_at: context.now + PATIENCE, asker, first, tried: None },
+            HeldLock { name, slots, due, ask_at, report_at: context.now, asker, first, tried: None },
         );
     }
 
@@ -280,6 +308,7 @@ impl Participant {
         let Some(lock) = self.locks.remove(&number) else { return false };
         self.by_name.remove(&lock.name);
         self.open(&lock.slots);
+        lock.tried.into_iter().filter(|tried| tried.is_large).for_each(|tried| self.spent.add(tried));
         true
     }
 
@@ -321,28 +350,53 @@ impl Participant {
                 on_way_until: now,
                 awaited: AwaitedKeys::default(),
                 takes_awaited: false,
+                fork: None,
+                is_large: false,
             };
             lock.tried = context.keyspace.trial(number, context.room_bytes).map(begin);
         }
         let Some(tried) = &mut lock.tried else {
             let is_coming = lock.first.is_some();
+            // Silence makes the coordinator release the locks of other shards, whose clients should not wait for this one.
+            if is_coming && context.is_stalled {
+                return;
+            }
             let body = if is_coming { TxnBody::Waiting { name } } else { TxnBody::Refused { name, moved: None } };
             return actions.send(name.coordinator, asker, body);
         };
-        if from == tried.count && !operations.is_empty() {
+        let is_new = tried.fork.is_none() && from == tried.count && !operations.is_empty();
+        if is_new {
             (tried.from, tried.answers) = (from, Vec::new());
             tried.takes_awaited |=
                 context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace);
-            tried.count += self.scratch.try_all(context.keyspace, &mut tried.trial, operations, &mut tried.answers);
-            if tried.takes_awaited {
-                tried.answers.insert(0, AWAITED_MARK);
+            let work = (operations, context.slow_steps);
+            match self.scratch.try_unless_slow(context.keyspace, &mut tried.trial, work, &mut tried.answers) {
+                Ok(count) => tried.note_answers(count),
+                Err(prepare) => {
+                    let step = ForkedStep::Prepare { lock: number, prepare };
+                    actions.0.push(TxnAction::Fork(TxnFork::new(step, tried.fork.insert(ForkWait::new(now)))));
+                }
             }
-        } else if now < tried.on_way_until {
-            return actions.send(name.coordinator, asker, TxnBody::Waiting { name });
         }
-        tried.on_way_until = now + time_for(tried.answers.len());
-        let (from, shortage, answers) = (tried.from, context.shortage, &tried.answers[..]);
-        actions.send(name.coordinator, asker, TxnBody::Tried { name, lock: number, from, shortage, answers });
+        // `Waiting` keeps the coordinator from taking this shard for silent.
+        let is_coming = tried.fork.is_some() || !is_new && now < tried.on_way_until;
+        let body = if is_coming { TxnBody::Waiting { name } } else { tried.report(name, number, context) };
+        actions.send(name.coordinator, asker, body);
+    }
+
+    /// Sends the results of operations that have run on a fork.
+    pub fn prepared(
+        &mut self,
+        number: u64,
+        prepare: ForkedPrepare,
+        context: &TxnContext<'_>,
+        actions: &mut TxnActions,
+    ) {
+        let Some(HeldLock { name, asker, tried: Some(tried), .. }) = self.locks.get_mut(&number) else { return };
+        (tried.fork, tried.is_large) = (None, true);
+        let count = prepare.finish(context.keyspace, &mut tried.trial, &mut tried.answers);
+        tried.note_answers(count);
+        actions.send(name.coordinator, *asker, tried.report(*name, number, context));
     }
 
     fn finish(
@@ -386,9 +440,17 @@ impl Participant {
         slots.concat()
     }
 
-    /// Queries the coordinators of locks that have been held for long.
+    /// Queries the coordinators of locks that have been held for long, and tells them of delays.
     pub fn tick(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let mut orphans = Vec::new();
+        for lock in self.locks.values_mut().filter(|lock| lock.report_at <= context.now) {
+            let fork = lock.tried.as_ref().and_then(|tried| tried.fork.as_ref());
+            if fork.is_some_and(|fork| fork.is_long(context.now)) || lock.first.is_some() && context.is_stalled {
+                lock.report_at = context.now + PATIENCE;
+                context.report_delay(lock.name.coordinator, lock.asker, lock.name, actions);
+                actions.0.push(TxnAction::Delayed);
+            }
+        }
         let due = self.locks.iter_mut().filter(|(_, lock)| lock.first.is_none() && lock.ask_at <= context.now);
         for (number, lock) in due.take(ASKED_MAX) {
             lock.ask_at = context.now + PATIENCE + context.round_trip;
@@ -407,6 +469,9 @@ impl Participant {
     pub fn review(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
         if !std::mem::take(&mut self.has_news) {
             return;
+        }
+        if !self.spent.is_empty() {
+            actions.0.push(TxnAction::Discard(std::mem::take(&mut self.spent)));
         }
         let (now, mut claimed) = (context.now, BTreeSet::new());
         self.waiting.held.resume(&self.closed, now, actions);

@@ -293,6 +293,8 @@ pub struct NodeReport {
     /// Keys that its leaders evicted since it started.
     #[serde(default)]
     pub evicted_keys: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<crate::protocol::reports::cpu::CpuReport>,
     #[serde(flatten)]
     pub disk: DiskReport,
     #[serde(flatten)]
@@ -484,6 +486,8 @@ pub struct ActivityReport {
     /// Its spool, if it leads and a replica or a backup is far behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catch_up: Option<crate::protocol::reports::catch_up::CatchUpReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<crate::protocol::reports::cpu::ReplicaCpu>,
 }
 
 /// A replica, as its node sees it.

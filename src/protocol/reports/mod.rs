@@ -2,6 +2,7 @@
 
 pub mod backups;
 pub mod catch_up;
+pub mod cpu;
 pub mod key_counts;
 pub mod measures;
 pub mod memory;

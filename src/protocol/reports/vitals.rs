@@ -32,10 +32,14 @@ pub enum TroubleKind {
     DiskFills,
     /// Memory is near its limit, or soon will be.
     MemoryFills,
+    /// An engine does not respond, so its replicas serve nothing.
+    ShardStalls,
     /// A disk syncs slowly, which delays every write.
     SlowDisk,
     /// The 99th percentile latency is high.
     SlowAnswers,
+    /// A shard needs more than the one CPU that it can use, while others are idle.
+    CpuLimit,
     /// A node's clock is skewed.
     ClockOff,
     /// A file on disk differs from the one in use.
@@ -51,7 +55,7 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 17] = [
+    pub const ALL: [(Self, &'static str); 19] = [
         (Self::ShardLost, "shard-lost"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
         (Self::ReplicasDiffer, "replicas-differ"),
@@ -61,8 +65,10 @@ impl TroubleKind {
         (Self::BackupFails, "backup-fails"),
         (Self::DiskFills, "disk-fills"),
         (Self::MemoryFills, "memory-fills"),
+        (Self::ShardStalls, "shard-stalls"),
         (Self::SlowDisk, "slow-disk"),
         (Self::SlowAnswers, "slow-answers"),
+        (Self::CpuLimit, "cpu-limit"),
         (Self::ClockOff, "clock-off"),
         (Self::FileRefused, "file-refused"),
         (Self::MovesStand, "moves-stand"),

@@ -264,6 +264,7 @@ impl Frontend<RaftShards> {
     }
 
     fn extend_deadline(&mut self, key: RequestKey) {
+        self.note_slow_commands(key);
         let request = &mut self.requests[key];
         let queues = &mut self.clients[request.client].backend.queues;
         pacing::extend_deadline(request, queues, &self.backend.links, &self.env.settings().limits, self.env.now());
@@ -481,7 +482,8 @@ impl Frontend<RaftShards> {
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
         for id in overdue {
             // A cancel request is freed together with its wait, and both expire at the same time.
-            let Some(key) = self.requests.find(id).filter(|key| !self.is_coming(*key)) else { continue };
+            let is_lost = |key: &RequestKey| !self.is_coming(*key) && !self.waits_for_slow_read(*key);
+            let Some(key) = self.requests.find(id).filter(is_lost) else { continue };
             let request = &self.requests[key];
             // Failing an earlier request reopens its queue, which may answer this one or split it. Its parts then expire on their own.
             if matches!(request.state, State::Scattered | State::Ready) {

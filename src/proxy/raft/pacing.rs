@@ -9,6 +9,7 @@ use super::nodes::link::Links;
 use super::queue::RequestQueue;
 use super::{RaftShards, Request, Requests};
 use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::Frontend;
 use crate::frontend::connection::client::Client;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::limits::window::SlowStart;
@@ -113,6 +114,35 @@ pub fn extend_deadline(
     let deadline = pace.progress + limits.patience(request.body().len());
     if pace.progress > request.born && deadline > request.deadline {
         (request.deadline, request.backend.is_extended) = (deadline, true);
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
+    pub(super) fn note_slow_commands(&mut self, key: RequestKey) {
+        let (request, routing, now) = (&self.requests[key], &self.backend.routing, self.env.now());
+        let handed = Some(request.backend.node).filter(|node| request.state == State::Handed && routing.node(*node).up);
+        let nodes = [handed, routing.leader_node(request.shard)];
+        let is_delayed =
+            routing.shard(request.shard).replicas.iter().any(|it| it.delayed && nodes.contains(&Some(it.node)));
+        if is_delayed && request.backend.previous_in_queue.some().is_none() {
+            let queues = self.clients[request.client].backend.queues.iter_mut();
+            let behind = queues.filter(|queue| queue.shard == request.shard || request.backend.holds);
+            behind.for_each(|queue| queue.pace.note_congestion(request.born, now));
+        }
+    }
+
+    /// Whether an overdue request is a slow read that is running, or is queued behind one. A node refuses a read that has not started by
+    /// its deadline, so one that a live node has not refused is on a fork.
+    pub(super) fn waits_for_slow_read(&self, key: RequestKey) -> bool {
+        let request = &self.requests[key];
+        let queue = self.clients[request.client].backend.queues.iter().find(|queue| queue.shard == request.shard);
+        queue.and_then(RequestQueue::first).map(|first| &self.requests[first]).is_some_and(|first| {
+            first.state == State::Handed
+                && self.env.now() < first.deadline + deadlines::LONGEST
+                && self.backend.routing.node(first.backend.node).up
+                && first.may_take_long()
+        })
     }
 }
 

@@ -55,7 +55,7 @@ pub enum ReshardAction {
         /// Address of the node, as host:port
         #[arg(value_parser = host_port)]
         addr: HostPort,
-        /// Add this many nodes on the host, one per CPU core: NAME-1, NAME-2 and so on, on consecutive ports
+        /// Add this many nodes on the host: NAME-1, NAME-2 and so on, on consecutive ports. Rarely needed: one node uses all CPUs
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
         cores: Option<u16>,
         /// Zone of the node

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::backup::BackupStatus;
 use super::balance::HostLeaders;
+use super::cpu::{self, NodeCpu};
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::locks::LockStatus;
@@ -21,6 +22,7 @@ use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::{joined, named, table};
+use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 use crate::topology::{
@@ -105,6 +107,9 @@ pub struct NodeSummary {
     memory_limit_bytes: Option<u64>,
     /// The release that it runs, or `None` while it is down.
     release: Option<String>,
+    /// Absent while it is down, or if it runs an older release.
+    #[serde(flatten)]
+    cpu: Option<NodeCpu>,
 }
 
 #[derive(Debug, Serialize)]
@@ -140,6 +145,9 @@ pub struct ShardStatus {
     /// Its leader's spool, while a replica or a backup lags far behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     catch_up: Option<crate::protocol::reports::catch_up::CatchUpReport>,
+    /// Absent if no replica reports it.
+    #[serde(flatten)]
+    pub cpu: Option<ReplicaCpu>,
     /// Whether all disks that had its data are gone.
     pub lost: bool,
     /// The number of voters according to its leader, or `None` without a leader.
@@ -244,7 +252,11 @@ impl StatusReport {
                 shard.name, shard.clients_detached
             )
         });
+        let busy = self.nodes.iter().filter(|node| node.cpu.as_ref().is_some_and(NodeCpu::lacks_cpus));
+        let busy =
+            named(busy.map(|node| &node.name)).map(|nodes| format!("all CPUs of {nodes} are busy: add nodes or CPUs"));
         lost.chain(stopped)
+            .chain(busy)
             .chain(locks)
             .chain(detached)
             .chain(self.progress.lines())
@@ -278,10 +290,13 @@ impl StatusReport {
         let steps = self.script_steps;
         let steps = steps.map(|steps| format!("script step limit: {steps} (the default is {SCRIPT_STEPS_DEFAULT})"));
         let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
+        let cpus = self.nodes.iter().filter_map(|node| Some(node.cpu.as_ref()?.line(&node.name)));
+        let slow = cpu::slow_commands(self.shards.iter().filter_map(|shard| Some((&shard.name, shard.cpu?))));
         let sections = [
             vec![title],
             nodes,
             if self.catalog.is_some() { table(&head, shards) } else { Vec::new() },
+            cpus.chain(slow).collect(),
             self.shards.iter().filter_map(spool).collect(),
             DatabaseStatus::lines(&self.databases),
             super::queues::lines(&self.queues),
@@ -397,6 +412,7 @@ fn nodes(gathered: &Gathered) -> Vec<NodeSummary> {
         memory_bytes: answer.report.as_ref().ok().map(|report| report.memory_bytes),
         memory_limit_bytes: answer.report.as_ref().ok().map(|r| r.memory_limit_bytes).filter(|limit| *limit > 0),
         release: answer.report.as_ref().ok().map(|report| report.release.version.clone()),
+        cpu: answer.report.as_ref().ok().and_then(NodeCpu::of),
     };
     gathered.answers.iter().map(status).collect()
 }
@@ -510,6 +526,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         locks: locks.map(|locks| LockStatus::of(locks, gathered, catalog)).collect(),
         transactions: TransactionsReport::sum(reports.iter().filter_map(|(_, replica)| replica.activity.transactions)),
         catch_up: leader.and_then(|(_, replica)| replica.activity.catch_up.clone()),
+        cpu: cpu::of_shard(reports.iter().map(|(_, replica)| *replica)),
         voters: leader.map(|(_, replica)| replica.voters.len()),
         replicas_wanted: record.replicas.len(),
         replicas: wanted.chain(leaving).map(view).collect(),

@@ -55,6 +55,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         memory_limit_bytes: 999,
         own_limits: None,
         evicted_keys: 0,
+        cpu: None,
         disk: Default::default(),
         clock: Default::default(),
         move_bytes_per_second: 0,
@@ -118,6 +119,28 @@ fn a_node_with_a_full_disk_is_told_of() {
     (report.disk.free_bytes, report.disk.wanted_bytes, report.disk.is_full) = (Some(9 << 20), 40 << 20, true);
     let table = StatusReport::of(&gathered).table();
     assert!(table.contains("its disk is nearly full (9 MiB are free, 40 are needed)"), "{table}");
+}
+
+#[test]
+fn threads_cpu_shares_and_slow_commands_are_shown_for_the_nodes_that_report_them() {
+    let mut gathered = gathered();
+    assert!(!StatusReport::of(&gathered).table().contains("CPU"));
+    for (answer, (threads, cpu_percent)) in gathered.answers.iter_mut().zip([(1, 0), (8, 93)]) {
+        let report = answer.report.as_mut().unwrap();
+        let cpu = json!({"threads": threads, "longest_turn_us": 11_500, "lacks_cpus": threads == 8});
+        report.cpu = serde_json::from_value(cpu).unwrap();
+        report.replicas[0].activity.cpu = Some(ReplicaCpu { cpu_percent, slow_reads: 2, slow_writes: 1 });
+    }
+    let status = StatusReport::of(&gathered);
+    let (table, json) = (status.table(), serde_json::to_value(&status).unwrap());
+    let expected = "CPU of n1: 1 thread, longest turn 12 ms\nCPU of n2: 8 threads, longest turn 12 ms; by shard: a 93%\n\
+                    slow commands by shard: a (4 reads, 1 write)\n";
+    assert!(table.contains(expected) && table.contains("all CPUs of n2 are busy: add nodes or CPUs"), "{table}");
+    assert_eq!(["threads", "longest_turn_us"].map(|it| json["nodes"][1][it].as_u64()), [8, 11_500].map(Some));
+    assert_eq!(
+        ["cpu_percent", "slow_reads", "slow_writes"].map(|it| json["shards"][0][it].as_u64()),
+        [93, 4, 1].map(Some)
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The records of one event loop turn. They are encoded as they are added, so the buffer is written to the file as it is.
+//! The records of one batch of the log. They are encoded as they are added, so the buffer is written to the file as it is.
 
 use super::format::{BATCH_LIMIT_BYTES, BatchHeader, LogRecord, UNIT_BYTES, pad};
 
@@ -51,6 +51,16 @@ impl WriteBatch {
     /// Discards all entries and the state of a destroyed group.
     pub fn forget(&mut self, group: u64) {
         LogRecord::Forget { group }.encode(&mut self.buffer);
+    }
+
+    /// Adds the records of another batch, unless the result would be too large to write. Returns whether it did.
+    pub fn append(&mut self, other: &Self) -> bool {
+        let fits = self.buffer.len() + other.len() <= BATCH_LIMIT_BYTES;
+        if fits {
+            self.buffer.extend_from_slice(&other.buffer[UNIT_BYTES..]);
+            self.makes_room |= other.makes_room;
+        }
+        fits
     }
 
     /// Requests that the log free all unneeded space, because the disk is nearly full.

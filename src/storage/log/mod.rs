@@ -1,5 +1,5 @@
 //! The write-ahead log (WAL). All Raft groups of a node share one segmented log, so that one write and one sync serve every
-//! group that has records in an event loop turn (group commit).
+//! group that has records waiting (group commit).
 //!
 //! # Terms
 //! A *batch* is the data of one [`SegmentLog::write`], and is atomic across a crash. It consists of *records*: a group's log
@@ -77,11 +77,19 @@ pub struct LogOptions {
     pub freed_bytes: u64,
     /// A random number, so that a client's value cannot imitate the header of a batch.
     pub salt: u64,
+    /// How many threads read the log when it is opened.
+    pub recovery_threads: usize,
 }
 
 impl Default for LogOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, zero_ahead_bytes: 1 << 20, freed_bytes: FREED_BYTES, salt: 0 }
+        Self {
+            segment_bytes: 64 << 20,
+            zero_ahead_bytes: 1 << 20,
+            freed_bytes: FREED_BYTES,
+            salt: 0,
+            recovery_threads: 1,
+        }
     }
 }
 
@@ -97,7 +105,7 @@ pub struct LogUsage {
     pub active_bytes: u64,
 }
 
-/// The log of one node. One thread owns it; batches can be filled elsewhere.
+/// The log of one node. One thread at a time uses it; batches can be filled elsewhere.
 #[derive(Debug)]
 pub struct SegmentLog {
     disk: Disk,

@@ -53,7 +53,7 @@ impl<'a> SegmentContent<'a> {
     }
 
     /// Passes every record of the valid batches to `each`, and returns where and why they end.
-    pub(super) fn read(&self, mut each: impl FnMut(LogRecord<'_>)) -> Result<SegmentExtent, StorageError> {
+    pub(super) fn read<'s>(&'s self, mut each: impl FnMut(LogRecord<'s>)) -> Result<SegmentExtent, StorageError> {
         let Some((checkpoint, body)) = self.batch_at(UNIT_BYTES, None).map_err(|_| self.no_checkpoint())? else {
             return Err(self.no_checkpoint());
         };
@@ -121,7 +121,12 @@ impl<'a> SegmentContent<'a> {
         Ok(Some((header, &padded[..header.body_bytes as usize])))
     }
 
-    fn hand_out(&self, offset: usize, body: &[u8], each: &mut impl FnMut(LogRecord<'_>)) -> Result<(), StorageError> {
+    fn hand_out<'b>(
+        &self,
+        offset: usize,
+        body: &'b [u8],
+        each: &mut impl FnMut(LogRecord<'b>),
+    ) -> Result<(), StorageError> {
         let mut records = Records::of(body);
         records.by_ref().for_each(each);
         if !records.is_whole() {

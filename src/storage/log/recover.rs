@@ -16,6 +16,11 @@ use super::segment::{Segment, segment_path, write_zeros};
 use crate::planted::{self, Bug};
 use crate::storage::disk::{BLOCK_BYTES, Disk, DiskFile};
 use crate::storage::error::StorageError;
+use crate::storage::parallel;
+
+/// The most records whose payloads are copied together, and the parts into which that work is divided.
+const COPIED_RECORDS_MAX: usize = 32 * 1024;
+const COPY_PARTS: usize = 16;
 
 /// What the log held when it was opened.
 #[derive(Debug, Default)]
@@ -99,7 +104,7 @@ impl Files {
 pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptions) -> Result<Opened, StorageError> {
     let (&newest, newest_path) = files.segments.last_key_value().expect("the caller has seen a segment");
     let oldest = read_header(disk, newest_path, newest)?.oldest;
-    let mut replay = Replay::default();
+    let mut replay = Replay { threads: options.recovery_threads, groups: BTreeMap::new() };
     let mut lengths = BTreeMap::new();
     let mut before: Option<Ended> = None;
     let mut buffer = Vec::new();
@@ -110,8 +115,8 @@ pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptio
     }
 
     let file = open_segment(disk, newest_path, newest)?;
-    let segment = SegmentContent::check(newest_path, newest, file.read_all_over(buffer)?)?;
-    let extent = segment.read(|record| replay.take(record, newest))?;
+    let segment = SegmentContent::check(newest_path, newest, file.read_all_over(buffer, replay.threads)?)?;
+    let extent = replay.read(&segment)?;
     if let Some(before) = &before {
         before.must_precede(&extent)?;
     }
@@ -152,8 +157,9 @@ fn read_closed(
 ) -> Result<Ended, StorageError> {
     let path = segment_path(dir, generation);
     let file = open_segment(disk, &path, generation)?;
-    let segment = SegmentContent::check(&path, generation, file.read_all_over(std::mem::take(buffer))?)?;
-    let extent = segment.read(|record| replay.take(record, generation))?;
+    let segment =
+        SegmentContent::check(&path, generation, file.read_all_over(std::mem::take(buffer), replay.threads)?)?;
+    let extent = replay.read(&segment)?;
     *buffer = segment.content;
     if let Some(before) = before {
         before.must_precede(&extent)?;
@@ -246,8 +252,8 @@ fn read_header(disk: &Disk, path: &Path, generation: u64) -> Result<SegmentHeade
 }
 
 /// The state of all groups, built by replaying records in order.
-#[derive(Default)]
 struct Replay {
+    threads: usize,
     groups: BTreeMap<u64, ReplayedGroup>,
 }
 
@@ -262,18 +268,45 @@ struct ReplayedGroup {
 }
 
 impl Replay {
-    fn take(&mut self, record: LogRecord<'_>, generation: u64) {
+    fn read(&mut self, segment: &SegmentContent<'_>) -> Result<SegmentExtent, StorageError> {
+        let (mut records, generation) = (Vec::new(), segment.header.generation);
+        let extent = segment.read(|record| {
+            records.push(record);
+            if records.len() == COPIED_RECORDS_MAX {
+                self.take_all(&records, generation);
+                records.clear();
+            }
+        })?;
+        self.take_all(&records, generation);
+        Ok(extent)
+    }
+
+    /// Copying the payloads into new memory takes much of the recovery's time, so all threads share that.
+    fn take_all(&mut self, records: &[LogRecord<'_>], generation: u64) {
+        let copy = |record: &LogRecord<'_>| match record {
+            LogRecord::Entry { payload, .. } | LogRecord::State { state: payload, .. } => {
+                Bytes::copy_from_slice(payload)
+            }
+            LogRecord::Compact { .. } | LogRecord::Reset { .. } | LogRecord::Forget { .. } => Bytes::new(),
+        };
+        let parts = records.chunks(records.len().div_ceil(COPY_PARTS).max(1));
+        let payloads = parallel::map(self.threads, parts, |part| part.iter().map(copy).collect::<Vec<_>>());
+        for (record, payload) in records.iter().zip(payloads.into_iter().flatten()) {
+            self.take(*record, payload, generation);
+        }
+    }
+
+    fn take(&mut self, record: LogRecord<'_>, payload: Bytes, generation: u64) {
         match record {
-            LogRecord::Entry { group, index, term, kind, payload } => {
+            LogRecord::Entry { group, index, term, kind, .. } => {
                 let entries = &mut self.groups.entry(group).or_default().entries;
                 while entries.back().is_some_and(|(_, last)| last.index >= index) {
                     entries.pop_back();
                 }
-                let payload = Bytes::copy_from_slice(payload);
                 entries.push_back((generation, RecoveredEntry { index, term, kind, payload }));
             }
-            LogRecord::State { group, state } => {
-                self.groups.entry(group).or_default().state = Some(Bytes::copy_from_slice(state));
+            LogRecord::State { group, .. } => {
+                self.groups.entry(group).or_default().state = Some(payload);
             }
             LogRecord::Compact { group, index, term } => {
                 let group = self.groups.entry(group).or_default();

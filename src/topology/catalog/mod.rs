@@ -268,7 +268,9 @@ impl Catalog {
     }
 
     pub fn shard(&self, id: ShardId) -> Option<&ShardRecord> {
-        self.shards.iter().find(|s| s.id == id)
+        // Shards are in order of their IDs, which are consecutive until one is retired.
+        let usual = self.shards.get(id.0 as usize).filter(|shard| shard.id == id);
+        usual.or_else(|| Some(&self.shards[self.shards.binary_search_by_key(&id, |shard| shard.id).ok()?]))
     }
 
     /// A shard's display name, or its ID if the shard is unknown.

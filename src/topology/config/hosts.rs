@@ -15,6 +15,16 @@ impl NodeConfig {
         self.host.clone().unwrap_or_else(|| self.addr.host())
     }
 
+    /// Whether both run on one machine. Their `host` keys decide if both have one, because a tunnel or NAT can give several machines
+    /// one address.
+    fn shares_machine_with(&self, other: &Self) -> bool {
+        if let (Some(own), Some(theirs)) = (&self.host, &other.host) {
+            return own == theirs;
+        }
+        let (own, theirs) = (self.addr.host(), other.addr.host());
+        self.host() == other.host() || own == theirs || is_loopback(&own) && is_loopback(&theirs)
+    }
+
     /// One node for each core of its machine: `n4` at port 7001 becomes `n4-1` at 7001, `n4-2` at 7002, and so on.
     ///
     /// # Errors
@@ -83,6 +93,11 @@ impl ShardsConfig {
         nodes.into_iter().take(self.catalog_members().len()).map(|(_, name)| name.clone()).collect()
     }
 
+    /// The number of nodes on this node's machine, including itself.
+    pub fn nodes_on_host_of(&self, name: &NodeName) -> usize {
+        self.node(name).map_or(1, |own| self.nodes.iter().filter(|node| own.shares_machine_with(node)).count())
+    }
+
     /// Whether there are several hosts, and more nodes than hosts.
     pub fn has_hosts_with_cores(&self) -> bool {
         let hosts: std::collections::BTreeSet<String> = self.nodes.iter().map(NodeConfig::host).collect();
@@ -115,4 +130,30 @@ impl ShardsConfig {
 
 pub fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many nodes share the first one's machine. Each is given as the host of its address, and optionally its `host` key.
+    fn on_first_host(nodes: &[&str]) -> usize {
+        let mut text = "version = 1\n".to_owned();
+        for (number, node) in (1..).zip(nodes) {
+            let (addr, host) = node.split_once(' ').map_or((*node, None), |(addr, host)| (addr, Some(host)));
+            text += &format!("[[node]]\nname = 'n{number}'\naddr = '{addr}:{number}'\n");
+            text.extend(host.map(|host| format!("host = '{host}'\n")));
+        }
+        text += "[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+        ShardsConfig::parse(&text, "test").unwrap().nodes_on_host_of(&NodeName::new("n1"))
+    }
+
+    #[test]
+    fn a_machine_is_known_by_its_address_or_its_host_key() {
+        assert_eq!(on_first_host(&["10.0.0.1", "10.0.0.2", "10.0.0.1"]), 2);
+        assert_eq!(on_first_host(&["db.example", "DB.example", "other.example"]), 2);
+        assert_eq!(on_first_host(&["127.0.0.1", "127.0.0.2", "localhost", "[::1]"]), 4);
+        assert_eq!(on_first_host(&["10.0.0.1 big", "10.0.0.2 big", "big", "10.0.0.1", "10.0.0.3"]), 4);
+        assert_eq!(on_first_host(&["10.0.0.1 one", "10.0.0.1 two"]), 1);
+    }
 }

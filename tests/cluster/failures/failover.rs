@@ -197,10 +197,11 @@ fn a_torn_last_record_is_cut_off_and_fetched_again() {
     cluster.end();
 }
 
-/// How often the threads of a process have been woken.
+/// How often a node's main thread has been woken.
 fn wakings(process: &crate::support::Process) -> u64 {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", process.id())).unwrap();
     let status = tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("status")).ok());
+    let status = status.filter(|text| text.starts_with("Name:\tnode-"));
     let count = |text: String| {
         text.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok())
     };
@@ -215,9 +216,9 @@ fn idle_nodes_sleep_and_replace_a_leader_that_hangs_though_nobody_asks() {
         let all = || cluster.nodes.values().map(wakings).collect::<Vec<_>>();
         let before = all();
         std::thread::sleep(Duration::from_secs(1));
-        // Awake, ticks and heartbeats alone are 60 a second.
+        // Awake, its ticks alone are 40 a second.
         let counts: Vec<u64> = all().iter().zip(before).map(|(now, before)| now.saturating_sub(before)).collect();
-        if counts.iter().all(|count| *count < 55) { Ok(()) } else { Err(format!("{counts:?}")) }
+        if counts.iter().all(|count| (1..38).contains(count)) { Ok(()) } else { Err(format!("{counts:?}")) }
     });
     let leader = cluster.leader("a");
     let elected = || {

@@ -8,4 +8,5 @@ mod once;
 mod reads;
 mod rebuild;
 mod restarts;
+mod slow_shards;
 mod surroundings;

@@ -8,6 +8,7 @@ use std::path::Path;
 use pontoon::consensus::{LagStage, SpoolTask};
 use pontoon::node::replica::Replica;
 use pontoon::node::spool::SpoolJob;
+use pontoon::node::workers::Dialect;
 use pontoon::protocol::internal::frame::{ReadLevel, RequestHead};
 use pontoon::protocol::internal::request_kind::{RequestKind, WriteKind};
 use pontoon::topology::{Epoch, Level, LogIndex, ReplicaId, Selection, ShardId, Slot, Term};
@@ -143,7 +144,7 @@ impl World {
         }
         let done = job.run(&running.home.spools());
         let error = done.error.as_ref().map(ToString::to_string);
-        running.engine.spool_job_done(done);
+        running.engines().post(done.shard, |it| it.engine.spool_job_done(done));
         error
     }
 }
@@ -155,6 +156,7 @@ struct Story {
     shard: ShardId,
     /// The key of the bulk writer.
     key: String,
+    value_bytes: usize,
 }
 
 impl Story {
@@ -174,7 +176,7 @@ impl Story {
         let clients = Clients::new(&mut world, 4, 30_000);
         let key = format!("{{{}}}bulk", tags().next().expect("a tag").1);
         let shard = world.catalog.owner(Slot::of_key(key.as_bytes())).id;
-        let mut story = Self { world, clients, shard, key };
+        let mut story = Self { world, clients, shard, key, value_bytes: 3_000 };
         story.until("both shards have leaders", 5, |story| story.world.now_us > 1_500_000);
         story
     }
@@ -210,16 +212,20 @@ impl Story {
             floor: LogIndex(0),
             kind: RequestKind::Write(WriteKind::Command(None)),
         };
-        let (body, (now, wall)) = (command(&["SET", &self.key, &"x".repeat(3_000)]), self.world.node_now(node));
-        let running = self.world.members[node].running.as_mut().expect("it leads");
-        // No connection has this key, so the reply is dropped.
-        let ticket = running.connections.ticket(1 << 20, 0, 0, 0, shard);
-        running.engine.request(&head, &body, ticket, now, wall, &mut running.connections);
-        self.world.turn(node);
+        let body = command(&["SET", &self.key, &"x".repeat(self.value_bytes)]);
+        let (now, wall) = self.world.node_now(node);
+        let running = self.world.running(node);
+        let (engines, index) = (running.engines().clone(), running.engines().index_of(shard));
+        let scope = running.worker_mut(index).scope(now, wall);
+        // No task reads this connection's output.
+        let ticket = scope.answers.ticket(&engines.open(Dialect::Proxy, Level::NEWEST), 0, shard);
+        scope.engine.request(&head, &body, ticket, now, wall, scope.answers);
+        engines.inbox(index).wake();
+        self.world.run_tasks(node);
     }
 
     fn replica(&self, node: usize) -> &Replica {
-        self.world.members[node].running.as_ref().and_then(|it| it.engine.replica(self.shard)).expect("it runs")
+        self.world.members[node].running.as_ref().and_then(|it| it.replica(self.shard)).expect("it runs")
     }
 
     fn leader(&self) -> Option<&Replica> {
@@ -295,4 +301,25 @@ fn a_catch_up_ends_although_the_writers_would_fill_the_spool_during_the_transfer
         story.until("the writers are free", 3, |it| it.leader().is_some_and(|it| !it.is_throttled()));
         judge(&mut story.world, &mut story.clients);
     }
+}
+
+#[test]
+fn entries_that_travel_in_pieces_arrive_although_their_links_break() {
+    let mut story = Story::new(0, 0);
+    for follower in [1, 2] {
+        let usual_bytes = std::mem::replace(&mut story.value_bytes, 1_200_000);
+        let leader = story.world.leader(story.shard).expect("nothing has failed");
+        let is_long = |it: &Story| {
+            let group = it.replica(leader).group();
+            group.unapplied().any(|entry| entry.data.len() > it.value_bytes)
+        };
+        story.until("a long entry is on its way", 5, is_long);
+        story.world.reconnect(leader, (leader + follower) % 3);
+        story.value_bytes = usual_bytes;
+        let (written, until_us) = (story.replica(leader).group().last_index(), story.world.now_us + 500_000);
+        story.until("all replicas apply it", 5, |it| {
+            it.world.now_us > until_us && (0..3).all(|node| it.replica(node).applied() >= written)
+        });
+    }
+    judge(&mut story.world, &mut story.clients);
 }

@@ -79,6 +79,7 @@ impl FarCluster {
         // A few keys take all transactions here, and each holds its locks for several round trips.
         setting.deadline_us = 10 * SECOND_US;
         setting.limits.leases_per_mille = if seed % 3 == 1 { 1000 } else { 0 };
+        setting.limits.delays_tasks = false;
         let mut world = World::new(random, &setting);
         world.distance = distance;
         (0..setting.nodes).for_each(|node| world.start(node));
@@ -118,7 +119,7 @@ impl FarCluster {
 
     fn terms(&self) -> Vec<Term> {
         let nodes = self.world.members.iter().flat_map(|member| &member.running);
-        nodes.flat_map(|running| running.engine.replicas()).map(|replica| replica.group().term()).collect()
+        nodes.flat_map(|running| running.replicas()).map(|replica| replica.group().term()).collect()
     }
 
     fn move_slots(&mut self) {
@@ -137,7 +138,7 @@ impl FarCluster {
         self.world.propose(|draft| draft.replace(0, leader, spare));
         self.await_within("a replacement", (2_500, 20), |world| {
             let nodes = world.members.iter().flat_map(|member| &member.running);
-            let mut replicas = nodes.filter_map(|running| running.engine.replica(shard));
+            let mut replicas = nodes.filter_map(|running| running.replica(shard));
             assert!(replicas.all(|replica| replica.group().members().voters.len() <= 3), "there are four voters");
             world.unsettled().is_empty()
         });

@@ -96,13 +96,17 @@ pub struct Trap {
     struck_us: Option<u64>,
 }
 
+impl Trap {
+    pub const fn is_sprung(&self) -> bool {
+        self.sprung
+    }
+}
+
 impl World {
-    /// Handles the failpoints of a node's turn. `left` is whether its output has been sent. Returns whether the node
-    /// survives.
-    pub fn pass_points(&mut self, node: usize, left: bool) -> bool {
-        let passed = failpoints::take();
-        let Some(trap) = self.trap.as_mut() else { return true };
-        for point in passed {
+    /// Handles the failpoints of a node's turn. `left` is whether its output has been sent.
+    pub fn pass_points(&mut self, node: usize, left: bool) {
+        let Some(trap) = self.trap.as_mut() else { return };
+        for point in failpoints::take() {
             trap.reached.insert(point, node);
             trap.sprung |= trap.armed && trap.struck_us.is_none() && point == trap.point;
         }
@@ -112,7 +116,6 @@ impl World {
             let blow = trap.blow;
             self.strike_at(node, blow);
         }
-        self.members[node].running.is_some()
     }
 
     fn strike_at(&mut self, node: usize, blow: Blow) {

@@ -241,7 +241,7 @@ fn length_while_held(world: &World, key: &str, mark: &str) -> Option<usize> {
     parse_array(&request, &mut spans).expect("a request");
     let at = ReadAt { clock: LogTime(0), resp3: false, selection: Selection::DEFAULT };
     let running = world.members.iter().filter_map(|member| member.running.as_ref());
-    running.flat_map(|running| running.engine.replicas()).find_map(|replica| {
+    running.flat_map(|running| running.replicas()).find_map(|replica| {
         let keyspace = replica.keyspace().filter(|it| it.is_awaited(at.selection.database, mark.as_bytes()))?;
         // The stream grows past a waiter that is detached.
         let keyspace = Some(keyspace).filter(|it| it.detached_count() == 0)?;

@@ -182,15 +182,13 @@ pub fn look(key: &Key, ask: &dyn Fn(&[&str]) -> Reply) -> Reply {
 
 /// Whether no replica has a lock or a decision.
 pub fn is_over(world: &World) -> bool {
-    let replicas =
-        world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.engine.replicas());
+    let replicas = world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.replicas());
     let mut ledgers = replicas.filter_map(|replica| Some(replica.keyspace()?.ledger()));
     ledgers.all(|ledger| ledger.locks().is_empty() && ledger.decisions().is_empty())
 }
 
 /// Requests that the nodes which run have decided as coordinators, and how many of them were in groups.
 pub fn decided(world: &World) -> (u64, u64) {
-    let replicas =
-        world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.engine.replicas());
+    let replicas = world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.replicas());
     replicas.map(|replica| replica.txn().counts()).fold((0, 0), |sum, it| (sum.0 + it.decided, sum.1 + it.grouped))
 }

@@ -32,7 +32,7 @@ pub fn choose_policy(seed: u64, setting: &mut Setting) {
 pub fn evicted_keys(world: &World) -> u64 {
     let running = world.members.iter().filter_map(|member| member.running.as_ref());
     let before: u64 = world.members.iter().map(|member| member.evicted_before).sum();
-    before + running.map(|running| running.engine.memory().report().evicted_keys).sum::<u64>()
+    before + running.map(|running| running.supervisor.memory().report().evicted_keys).sum::<u64>()
 }
 
 /// Leaves one node no memory. Its shards must evict all keys on all replicas, whichever node leads them.
@@ -44,10 +44,10 @@ pub fn squeeze(world: &mut World, clients: &mut Clients) {
     // Faults that were planned earlier may still end, and lift the limit.
     let is_empty = |world: &World| {
         world.members[node].running.as_ref().is_some_and(|running| {
-            running.engine.memory().limit(1);
+            running.supervisor.memory().limit(1);
             // Queues and groups stay.
             let queues = |replica: &Replica| replica.keyspace().map_or(0, |it| it.queues().count() as u64);
-            running.engine.replicas().all(|replica| replica.machine().usage().keys == queues(replica))
+            running.replicas().all(|replica| replica.machine().usage().keys == queues(replica))
         })
     };
     while !(is_empty(world) && agreed(world)) {

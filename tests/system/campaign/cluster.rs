@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::network::{self, Host, missing};
-use crate::support::{Process, printed, program, until_within};
+use crate::support::{Process, printed, program, thread_count, until_within};
 
 /// How long a healed cluster may take for what it promises to do by itself.
 /// Over a thin link the states of some shards take most of it.
@@ -70,6 +70,8 @@ pub struct Settings {
     pub lease: bool,
     /// They keep so few entries in memory that any follower that was away needs the spool.
     pub spools: bool,
+    /// Decides the thread counts, which differ between nodes and between the starts of a node.
+    pub threads_seed: u64,
 }
 
 impl Cluster {
@@ -176,6 +178,10 @@ impl Cluster {
         command.arg("node").arg("--config").arg(self.file()).args(["--log-level", LOG_LEVEL]);
         command.args(["--name", name, "--snapshot-entries", "400", "--data"]).arg(self.data(node));
         command.args(["--max-staleness-ms", &self.settings.staleness_max.as_millis().to_string()]);
+        if self.program_of(member) == program() {
+            let threads = thread_count(self.settings.threads_seed.wrapping_add(node as u64 + u64::from(member.lives)));
+            command.args(["--threads", &threads.to_string()]);
+        }
         if self.settings.lease {
             command.arg("--read-lease");
         }

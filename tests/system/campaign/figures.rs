@@ -15,6 +15,7 @@ pub const SETTINGS: Settings = Settings {
     staleness_max: Duration::from_secs(5),
     lease: false,
     spools: false,
+    threads_seed: 0,
 };
 
 /// From the fault to the next acknowledged write, a number of times; an error is a broken promise.

@@ -75,6 +75,7 @@ impl Plan {
             staleness_max: Duration::from_millis(if random.random_bool(0.7) { 1_000 } else { 5_000 }),
             lease: random.random_bool(0.3),
             spools: keeps_spools && underway == Underway::Nothing && !is_upgrade,
+            threads_seed: seed,
         };
         Self { seed, underway, faults, background, is_upgrade, settings }
     }

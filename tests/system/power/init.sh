@@ -10,7 +10,7 @@ mount -t devtmpfs devtmpfs /dev
 # Some kernels have some of these built in.
 modprobe -a virtio_pci virtio_blk virtio_net crc32c_generic ext4 2>/dev/null
 # The test passes its options on the kernel command line.
-found='' mount_options='' preload='' segment=1000000 ports=7001,7002,7003
+found='' mount_options='' preload='' segment=1000000 ports=7001,7002,7003 threads=1,1,1
 for word in $(cat /proc/cmdline); do
   case $word in
     power.found) found=1 ;;
@@ -18,6 +18,7 @@ for word in $(cat /proc/cmdline); do
     power.preload=*) preload=${word#power.preload=} ;;
     power.segment=*) segment=${word#power.segment=} ;;
     power.ports=*) ports=${word#power.ports=} ;;
+    power.threads=*) threads=${word#power.threads=} ;;
   esac
 done
 ip link set lo up
@@ -43,10 +44,11 @@ cd /data || echo "POWER ended cd $?"
 export PONTOON_CONFIG=/etc/shards.toml
 for node in n1 n2 n3; do
   (
-    LD_PRELOAD=$preload pontoon node --name $node --data /data/$node \
+    LD_PRELOAD=$preload pontoon node --name $node --data /data/$node --threads "${threads%%,*}" \
       --snapshot-entries 100 --snapshot-bytes 100000 --log-segment-bytes "$segment"
     echo "POWER ended $node $?"
   ) &
+  threads=${threads#*,}
 done
 if [ -n "$found" ]; then
   tries=0

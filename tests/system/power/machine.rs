@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::answers::{Answer, Connection};
-use crate::support::free_ports;
+use crate::support::{free_ports, thread_count};
 
 /// How long a cluster may take from power to its first answer: the machine may be emulated, on a loaded host.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -30,6 +30,15 @@ pub struct Setting {
     pub ports: [u16; 3],
     pub segment_bytes: u64,
     pub lie: Option<Lie>,
+    /// Rises with each boot, so that a node's thread count differs from the one that wrote its directory.
+    pub threads_seed: u64,
+}
+
+impl Setting {
+    /// The nodes' thread counts in the machine that was booted last, or so many starts later.
+    pub fn threads(&self, later: u64) -> [String; 3] {
+        [0, 1, 2].map(|node| thread_count(self.threads_seed + later + node).to_string())
+    }
 }
 
 /// Waits until a cluster answers; `state` says why it never will.
@@ -76,6 +85,7 @@ impl Machine {
         let ports = setting.ports.map(|port| port.to_string()).join(",");
         let mut wishes =
             format!("console=ttyS0 loglevel=4 power.ports={ports} power.segment={}", setting.segment_bytes);
+        wishes += &format!(" power.threads={}", setting.threads(0).join(","));
         wishes += if is_new { " power.found" } else { "" };
         wishes += match setting.lie {
             None => "",

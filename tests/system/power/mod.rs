@@ -100,8 +100,8 @@ struct Run {
 
 impl Run {
     fn new(ground: &Path, seed: u64, lie: Option<Lie>) -> Self {
-        let setting =
-            Setting { ground: ground.to_owned(), ports: free_ports(3).try_into().unwrap(), segment_bytes: 0, lie };
+        let (ports, threads_seed) = (free_ports(3).try_into().unwrap(), seed % 3);
+        let setting = Setting { ground: ground.to_owned(), ports, segment_bytes: 0, lie, threads_seed };
         let random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir_in(ground).unwrap();
         Self { dir, setting, clients: Vec::new(), log_length: 0, random, tally: Tally::default() }
@@ -121,6 +121,7 @@ impl Run {
     fn live(&mut self, is_new: bool) -> Option<()> {
         let (disk, base, log) = (self.path("disk"), self.path("base"), self.path("writes"));
         replay::copy(&disk, &base).unwrap();
+        self.setting.threads_seed += 1;
         let mut machine = Machine::boot(&self.setting, &disk, &log, is_new);
         let answers = machine.await_answers();
         let verified = if is_new || answers.is_err() { Ok(()) } else { machine.verify() };

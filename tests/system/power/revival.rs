@@ -63,9 +63,9 @@ impl Revival {
         let address = format!("127.0.0.1:{proxy}");
         let mut revival = Self { dir: dir.to_owned(), children: Vec::new(), address };
         let segment = setting.segment_bytes.to_string();
-        for name in ["n1", "n2", "n3"] {
+        for (name, threads) in ["n1", "n2", "n3"].into_iter().zip(setting.threads(1)) {
             let data = dir.join(name);
-            let limits = ["--snapshot-entries", "100", "--log-segment-bytes", &segment];
+            let limits = ["--snapshot-entries", "100", "--log-segment-bytes", &segment, "--threads", &threads];
             revival.spawn(name, &[&["node", "--name", name, "--data", data.to_str().unwrap()][..], &limits].concat());
         }
         let address = revival.address.clone();

@@ -15,10 +15,12 @@ use crate::admin_client::operator::Operator;
 use crate::cli::announce;
 use crate::cli::args::DevArgs;
 use crate::cli::commands::init;
+use crate::cli::flags::threads::share;
 use crate::cli::process::logging::Log;
 use crate::cli::process::signals;
 use crate::cluster_view::config_file;
 use crate::net::Entropy;
+use crate::net::scheduling::Cpus;
 use crate::net::tls::Keyring;
 use crate::node::engine::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
@@ -157,6 +159,7 @@ fn start_nodes(
     let mut cgroup = args.max_memory.is_none().then(|| node::CgroupLimit::new(config.nodes.len()));
     let default_bytes = EngineOptions::default().window_bytes_max;
     let window_bytes_max = cgroup.as_mut().map_or(default_bytes, |it| it.window_bytes(default_bytes));
+    let threads = args.threads.of_dev_node(Cpus::detect(), config.nodes.len());
     for record in &config.nodes {
         let options = NodeOptions {
             name: record.name.clone(),
@@ -168,6 +171,7 @@ fn start_nodes(
             config: config.clone(),
             config_path: Some(path.to_path_buf()),
             engine: EngineOptions {
+                threads,
                 memory_bytes_max: args.max_memory.unwrap_or(0),
                 window_bytes_max,
                 moves: args.moves.options(),
@@ -175,7 +179,7 @@ fn start_nodes(
             },
             cgroup: cgroup.clone(),
             lost_lines: log.lost(),
-            log: LogOptions::default(),
+            log: LogOptions { recovery_threads: threads, ..LogOptions::default() },
             idle_sleep: idle_sleep.clone(),
         };
         nodes.push(node::start(options)?);
@@ -192,7 +196,7 @@ fn start_proxy(
 ) -> Result<proxy::Proxy> {
     let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.clients.listen);
     options.process = "dev".to_owned();
-    options.workers = 1;
+    options.workers = args.workers.map_or_else(|| share(Cpus::detect().available, config.nodes.len() + 1), usize::from);
     args.clients.apply(&mut options)?;
     options.keyring = keyring.clone();
     options.lost_lines = log.lost();

@@ -10,6 +10,7 @@ use crate::cli::args::NodeArgs;
 use crate::cli::process::logging::Log;
 use crate::cli::process::{signals, systemd};
 use crate::cluster_view::config_file;
+use crate::net::scheduling::Cpus;
 use crate::node::engine::EngineOptions;
 use crate::node::replica::ReadOptions;
 use crate::node::telemetry::metrics::NodeMetrics;
@@ -28,7 +29,9 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     let mut cgroup = args.max_memory.is_none().then(|| node::CgroupLimit::new(1));
     let window_bytes =
         cgroup.as_mut().map_or(defaults.window_bytes_max, |it| it.window_bytes(defaults.window_bytes_max));
+    let threads = args.threads.of_node(Cpus::detect(), config.nodes_on_host_of(&args.name));
     let engine = EngineOptions {
+        threads,
         snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),
         snapshot_bytes: args.snapshot_bytes.unwrap_or(defaults.snapshot_bytes),
         window_bytes_max: args.log_window_bytes.map_or(window_bytes, |bytes| bytes as usize),
@@ -62,6 +65,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
                 .log_segment_bytes
                 .unwrap_or(LogOptions::default().segment_bytes)
                 .next_multiple_of(BLOCK_BYTES as u64),
+            recovery_threads: threads,
             ..LogOptions::default()
         },
     })
@@ -91,7 +95,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
 async fn await_start(metrics: Arc<NodeMetrics>) {
     let mut told = None;
     loop {
-        let readiness = metrics.readiness();
+        let readiness = metrics.readiness().await;
         if readiness.has_started() {
             return systemd::ready();
         }

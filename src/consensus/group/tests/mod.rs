@@ -155,6 +155,33 @@ fn a_link_that_breaks_between_a_commit_and_a_write_makes_nobody_acknowledge_what
 }
 
 #[test]
+fn heartbeats_take_the_shortcut_unless_they_bring_news() {
+    const WINDOW_BYTES: usize = 1 << 20;
+    let mut trio = Trio::led();
+    let beat = |trio: &mut Trio| {
+        (0..2).for_each(|_| trio.of(1).tick());
+        let heartbeats = trio.of(1).take_heartbeats(WINDOW_BYTES).expect("the leader has nothing else to do");
+        heartbeats.into_iter().find(|message| message.to == 2).unwrap()
+    };
+    let heartbeat = beat(&mut trio);
+    trio.of(2).step(heartbeat.clone());
+    let [response] = <[Message; 1]>::try_from(trio.of(2).take_heartbeats(WINDOW_BYTES).unwrap()).unwrap();
+    trio.of(1).step(response);
+    assert_eq!(trio.of(1).take_heartbeats(WINDOW_BYTES), Some(Vec::new()));
+
+    trio.of(1).propose([WRITE]).unwrap();
+    assert_eq!(trio.of(1).take_heartbeats(WINDOW_BYTES), None, "an entry has to be written");
+    trio.exchange();
+    assert_eq!(trio.of(1).take_heartbeats(0), None, "the window has to be compacted");
+
+    trio.of(2).step(Message { term: heartbeat.term + 1, ..heartbeat });
+    assert_eq!(trio.of(2).take_heartbeats(WINDOW_BYTES), None, "the term has to be written");
+    let mut actions = GroupActions::default();
+    trio.of(2).collect(&mut actions);
+    assert_eq!((actions.messages.len(), actions.held[0].messages.len()), (0, 1));
+}
+
+#[test]
 fn replicas_that_stand_for_election_at_the_same_moment_elect_one_of_them() {
     let mut trio = Trio::of_groups((1..=3).map(|number| group_with(number, 24)).collect());
     trio.tick(24);

@@ -4,6 +4,7 @@
 //! Problems appear immediately, whereas alerts fire after a delay. One cause yields one problem, however many shards it affects.
 
 mod backup;
+mod engines;
 mod processes;
 mod requests;
 mod settings;
@@ -58,6 +59,7 @@ impl ClusterFacts<'_> {
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut all = shards::all(self);
         all.extend(processes::all(self));
+        all.extend(engines::all(self));
         all.extend(requests::all(self));
         all.extend(backup::all(self));
         all.extend(settings::all(self));

@@ -282,24 +282,6 @@ impl<B: Backend> Requests<B> {
         self.free.push(key.0);
     }
 
-    /// Lends a request's bytes, unless they are large, to the code that executes it. See [`Self::give_back`].
-    pub fn lend(&mut self, key: RequestKey) -> Vec<u8> {
-        std::mem::take(&mut self[key].bytes)
-    }
-
-    /// Returns lent bytes to their request. If it has been answered in the meantime, the record only gets the empty buffer back.
-    pub fn give_back(&mut self, id: u64, mut bytes: Vec<u8>) {
-        let is_answered = self.find(id).is_none();
-        let request = &mut self.records[id as u32 as usize];
-        if request.bytes.capacity() > 0 || is_answered && bytes.capacity() > KEPT_BYTES_MAX {
-            return;
-        }
-        if is_answered {
-            bytes.clear();
-        }
-        request.bytes = bytes;
-    }
-
     /// The request ID to use in frames.
     pub fn id(&self, key: RequestKey) -> u64 {
         self[key].id(key)

@@ -83,7 +83,7 @@ pub struct SessionState {
     pub born: LogTime,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ReplyCache {
     shelves: Box<[Arc<Shelf>]>,
     by_age: BTreeSet<(LogTime, SessionId)>,

@@ -14,7 +14,7 @@ mod tests;
 
 pub use add::{AddOptions, add_members};
 pub use pop::{PopForm, PopFrom, pop, pop_members};
-pub use range::store;
+pub use range::{selected_count, store};
 
 use crate::keyspace::apply::call::Commands;
 

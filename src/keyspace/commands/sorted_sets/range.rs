@@ -9,6 +9,7 @@ use crate::keyspace::apply::call::{
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Collection, SortedSet};
+use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -98,6 +99,20 @@ impl<'a> Query<'a> {
         let count = usize::try_from(self.limit).unwrap_or(usize::MAX).min(end - start - offset);
         if self.reverse { end - offset - count..end - offset } else { start + offset..start + offset + count }
     }
+}
+
+/// How many members of `set` a request of the ZRANGE or ZREMRANGE family selects.
+pub fn selected_count(spec: &CommandSpec, args: Args<'_>, set: &SortedSet) -> usize {
+    let kind = match spec.name {
+        "zrevrange" => ZREVRANGE,
+        "zrangebyscore" | "zremrangebyscore" => ZRANGEBYSCORE,
+        "zrevrangebyscore" => ZREVRANGEBYSCORE,
+        "zrangebylex" | "zremrangebylex" => ZRANGEBYLEX,
+        "zrevrangebylex" => ZREVRANGEBYLEX,
+        _ => ZRANGE,
+    };
+    let stores = spec.name == "zrangestore";
+    Query::parse(args, kind, 1 + usize::from(stores), stores).map_or(0, |query| query.ranks(set).len())
 }
 
 /// Writes members, with their scores if they are asked for.

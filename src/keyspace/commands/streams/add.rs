@@ -76,6 +76,25 @@ enum Threshold {
     From(StreamId),
 }
 
+impl Threshold {
+    /// How many of a stream's `length` entries it does not keep.
+    #[inline]
+    fn excess(self, stream: &Stream, length: usize) -> usize {
+        match self {
+            Self::Length(most) => length.saturating_sub(most),
+            Self::From(id) => length - stream.entries(id..=StreamId::MAX).len(),
+        }
+    }
+}
+
+/// An upper bound on the steps of the trim of an XADD or XTRIM. `None` if it has none, or only one with the default limit.
+pub(super) fn trim_steps<'a>(args: Args<'_>, adds: bool, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> Option<u64> {
+    let options = Options::parse(args, adds).ok().filter(|it| !it.is_approximate || it.limit.is_some())?;
+    let (threshold, stream) = (options.threshold?, find(args.get(1))?);
+    let length = stream.length();
+    Some(threshold.excess(stream, length) as u64)
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {
     threshold: Option<Threshold>,
@@ -138,10 +157,7 @@ impl Options {
     fn trim(&self, stream: &mut Stream) -> usize {
         let Some(threshold) = self.threshold else { return 0 };
         let length = stream.length();
-        let excess = match threshold {
-            Threshold::Length(most) => length.saturating_sub(most),
-            Threshold::From(id) => length - stream.entries(id..=StreamId::MAX).len(),
-        };
+        let excess = threshold.excess(stream, length);
         let count = match self.limit {
             _ if !self.is_approximate => excess,
             Some(0) => whole_blocks(stream, length, excess),

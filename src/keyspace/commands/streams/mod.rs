@@ -20,7 +20,7 @@ pub use lag::entries_up_to;
 pub use read::with_fixed_ids;
 #[cfg(test)]
 pub use tests::example;
-pub use work::{certain_searches, searches};
+pub use work::{certain_searches, listing_steps, searches};
 
 use crate::keyspace::apply::call::Commands;
 

@@ -81,7 +81,7 @@ fn write_new_entries(
 }
 
 /// The ID after which XREAD starts.
-fn start_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, &'static str> {
+pub(super) fn start_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, &'static str> {
     match id {
         b"$" => Ok(stream.map_or(StreamId::MIN, |stream| stream.head().last)),
         b">" => Err(NEW_WITHOUT_GROUP),

@@ -1,13 +1,64 @@
-//! Estimates the work of a stream command that its request and reply sizes do not show. Scripts pay for it (`scripts/prices.rs`).
+//! Estimates the work of a stream command that its request and reply sizes do not show. Scripts pay for it (`scripts/prices.rs`),
+//! and it decides whether the command runs on a fork.
 
+use super::add::trim_steps;
+use super::arguments::{self, count_of};
 use super::claim::{LOOKS_PER_CLAIM, auto_options};
-use super::read::history_start;
+use super::read::{history_start, start_of};
 use crate::keyspace::value::{Stream, StreamId};
 use crate::protocol::command::{CommandSpec, StreamRead};
+use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
 /// The cost of delivering, claiming or acknowledging one entry.
 const SEARCHES_PER_DELIVERY: usize = 6;
+
+/// The steps of listing an entry or a pending ID, and the bytes of its fields that take one more.
+const LISTING_STEPS: u64 = 16;
+const LISTED_BYTES_PER_STEP: u64 = 16;
+
+/// An upper bound on the steps of what a command lists or trims, which [`searches`] leaves out.
+pub fn listing_steps<'a>(
+    spec: &CommandSpec,
+    args: Args<'_>,
+    find: impl Fn(&[u8]) -> Option<&'a Stream>,
+) -> Option<u64> {
+    let listing = |stream: &Stream, rows: usize| {
+        rows as u64 * (LISTING_STEPS + stream.heap_bytes() / stream.len().max(1) as u64 / LISTED_BYTES_PER_STEP)
+    };
+    let count_at = |at: usize| args.from(at).next().and_then(parse_i64).map(count_of);
+    let of_groups = |stream: &Stream| stream.len() - stream.length();
+    match spec.name {
+        "xadd" | "xtrim" => trim_steps(args, spec.name == "xadd", find),
+        "xread" => {
+            let read = StreamRead::parse(args, false).ok()?;
+            let each = read.streams(args).filter_map(|(key, id)| {
+                let stream = find(key)?;
+                Some(listing(stream, stream.entries_after(start_of(Some(stream), id).ok()?).len().min(read.count)))
+            });
+            Some(each.sum())
+        }
+        "xrange" | "xrevrange" => {
+            let (from, to) = if spec.name == "xrange" { (2, 3) } else { (3, 2) };
+            let (stream, ids) = (find(args.get(1))?, arguments::range(args.get(from), args.get(to)).ok()?);
+            let count = if args.len() > 4 { count_at(args.len() - 1)? } else { usize::MAX };
+            Some(listing(stream, stream.entries(ids).len().min(count)))
+        }
+        "xpending" => find(args.get(1)).zip(count_at(5)).map(|(it, count)| listing(it, of_groups(it).min(count))),
+        "xinfo|stream" if args.len() > 3 => {
+            let stream = find(args.get(2))?;
+            let count = if args.len() > 5 { count_at(5).filter(|count| *count > 0) } else { Some(0) };
+            Some(listing(stream, of_groups(stream) + stream.length().min(count.unwrap_or(usize::MAX))))
+        }
+        "xinfo|consumers" => {
+            let stream = find(args.get(2))?;
+            Some(listing(stream, stream.consumers(stream.group(args.get(3))?).len()))
+        }
+        "xinfo|groups" => find(args.get(2)).map(|stream| listing(stream, stream.groups().len())),
+        "xgroup|destroy" => find(args.get(2)).map(|stream| of_groups(stream) as u64),
+        _ => None,
+    }
+}
 
 /// An upper bound on a command's cost, in tree searches. `find` looks up the stream at a key.
 pub fn searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> u64 {

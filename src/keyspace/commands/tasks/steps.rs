@@ -44,6 +44,11 @@ pub struct QueueNews {
 }
 
 impl QueueNews {
+    /// Takes over the news of a fork.
+    pub fn adopt(&mut self, fork: &Self) {
+        fork.keys.iter().for_each(|key| self.note(key.as_key()));
+    }
+
     pub fn note(&mut self, key: FullKey<'_>) {
         if self.keys.len() < NEWS_MAX {
             self.keys.insert(key.into());

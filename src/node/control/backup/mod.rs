@@ -1,6 +1,6 @@
 //! Serves a connection of `pontoon backup` or `pontoon restore` (`protocol::internal::backup`), one request at a time.
 //!
-//! The node's thread only copies entries and freezes the state. Background threads read and write the snapshots.
+//! The shard's engine only copies entries and freezes the state. Background threads read and write the snapshots.
 //!
 //! Invariant: a connection uses the memory of a few responses, plus the copy-on-write overhead while it holds a snapshot.
 
@@ -11,15 +11,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::births::Arriving;
-use super::registration;
+use super::{NO_REPLICA, registration};
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
+use crate::net::Moment;
 use crate::net::tls::Stream;
 use crate::node::answers::Ticket;
+use crate::node::replica::Replica;
 use crate::node::server::{Node, SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupRequest};
@@ -67,7 +69,7 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
 
 /// Proposes a change to the catalog's record of the backups.
 pub fn change(node: &mut Node, ticket: Ticket, change: BackupChange) {
-    let level = node.engine.level();
+    let level = node.supervisor.level();
     if level >= BACKUP_RECORDS_FROM {
         return registration::propose(node, ticket, &CatalogCommand::ChangeBackups { change });
     }
@@ -82,15 +84,13 @@ impl Conversation {
         match BackupRequest::decoded(question).ok_or("the request cannot be parsed")? {
             BackupRequest::Log { backup, shard, after, skip } => {
                 self.read_spool(shared, shard, after.map(|after| after.index.next())).await?;
-                let spooled = self.spooled.as_ref().map_or(&[][..], |(_, entries)| entries);
-                let node = &mut *shared.borrow_mut();
-                check_level(node)?;
-                let now = node.clock.now();
-                node.wake.notify_one();
-                let replica = node.engine.replica_mut(shard).ok_or(NO_REPLICA)?;
-                return Ok(entries::answer(replica, backup, after, skip, spooled, now)?);
+                check_level(&shared.borrow())?;
+                let spooled = self.spooled.as_ref().map(|(_, entries)| Arc::clone(entries)).unwrap_or_default();
+                let read =
+                    move |replica: &mut Replica, now| entries::answer(replica, backup, after, skip, &spooled, now);
+                return with_replica(shared, shard, read).await;
             }
-            BackupRequest::State { shard, at_least } => return self.freeze(&shared.borrow(), shard, at_least),
+            BackupRequest::State { shard, at_least } => return self.freeze(shared, shard, at_least).await,
             BackupRequest::Next => {
                 let piece = self.pieces.as_mut().ok_or("no snapshot is open")?.recv().await;
                 return Ok(BackupAnswer::Piece { bytes: &piece.unwrap_or_default() }.encoded());
@@ -108,45 +108,62 @@ impl Conversation {
 
     /// Gets the block with the entry at `next`, if that is only in the spool's files.
     async fn read_spool(&mut self, shared: &SharedNode, shard: ShardId, next: Option<LogIndex>) -> Result<(), String> {
-        let (dir, job) = {
-            let node = shared.borrow();
-            let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
-            let block = next.and_then(|next| replica.group().block_to_read(next));
-            let first = block.map(|block| block.first);
-            self.spooled.take_if(|(of, entries)| *of != shard || entries.first().map(|entry| entry.index) != first);
-            let Some(block) = block.filter(|_| self.spooled.is_none()) else { return Ok(()) };
-            (node.data.spools(), SpoolJob { shard, replica: replica.id(), task: SpoolTask::Read(block), keep_free: 0 })
+        let find = move |replica: &mut Replica, _| {
+            Ok((replica.id(), next.and_then(|next| replica.group().block_to_read(next))))
         };
+        let (replica, block) = with_replica(shared, shard, find).await?;
+        let first = block.map(|block| block.first);
+        self.spooled.take_if(|(of, entries)| *of != shard || entries.first().map(|entry| entry.index) != first);
+        let Some(block) = block.filter(|_| self.spooled.is_none()) else { return Ok(()) };
+        let dir = shared.borrow().data.spools();
+        let job = SpoolJob { shard, replica, task: SpoolTask::Read(block), keep_free: 0 };
         let done = spawn_blocking(move || job.run(&dir)).await.map_err(|error| error.to_string())?;
         match done.outcome {
             SpoolOutcome::Read(_, entries) => self.spooled = Some((shard, entries)),
             // The spool is dropped, so the backup is told that the entries are gone.
-            _ => shared.borrow_mut().engine.spool_job_done(done),
+            _ => shared.borrow().engines().post(shard, move |it| it.engine.spool_job_done(done)),
         }
         Ok(())
     }
 
-    fn freeze(&mut self, node: &Node, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {
-        check_level(node)?;
-        let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
-        let (keyspace, index) = (replica.log().trusted_state()?, replica.applied());
-        // With a backlog, the state may be in the middle of a pack.
-        if index < at_least || !replica.log().backlog().is_empty() {
-            return Err(BEHIND.to_owned());
-        }
+    async fn freeze(&mut self, shared: &SharedNode, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {
+        check_level(&shared.borrow())?;
+        let freeze = move |replica: &Replica| {
+            let (keyspace, index) = (replica.log().trusted_state()?, replica.applied());
+            if index < at_least || replica.log().backlog().is_within_entry() {
+                return Err(BEHIND);
+            }
+            Ok((keyspace.freeze(), index, keyspace.newest_target()))
+        };
+        let (sender, frozen) = oneshot::channel();
+        let stop = move |replica: &mut Replica, _| {
+            replica.stop_at(at_least, move |replica, _| drop(sender.send(freeze(replica))));
+            Ok(())
+        };
+        with_replica(shared, shard, stop).await?;
+        let (state, index, newest_target) = frozen.await.unwrap_or(Err(NO_REPLICA))?;
         let (sender, pieces) = mpsc::channel(1);
-        let mut state = keyspace.freeze().pieces(ANSWERED_BYTES);
+        let mut state = state.pieces(ANSWERED_BYTES);
         // The thread ends after the last piece, or when the channel closes.
         drop(background::spawn("backup", move || state.all(|piece| sender.blocking_send(piece).is_ok())));
         self.pieces = Some(pieces);
-        Ok(BackupAnswer::Frozen { index, newest_target: keyspace.newest_target() }.encoded())
+        Ok(BackupAnswer::Frozen { index, newest_target }.encoded())
     }
 }
 
-const NO_REPLICA: &str = "it has no replica of the shard";
 const BEHIND: &str = "its replica is behind the backup";
 
+/// Runs `call` on a shard's replica, in its engine.
+async fn with_replica<R: Send + 'static>(
+    shared: &SharedNode,
+    shard: ShardId,
+    call: impl FnOnce(&mut Replica, Moment) -> Result<R, &'static str> + Send + 'static,
+) -> Result<R, String> {
+    let result = shared.borrow().call(shard, move |it| call(it.engine.replica_mut(shard).ok_or(NO_REPLICA)?, it.now));
+    Ok(result.await.ok_or("it is shutting down")??)
+}
+
 fn check_level(node: &Node) -> Result<(), String> {
-    let level = node.engine.level();
+    let level = node.supervisor.level();
     if level < BACKUPS_FROM { Err(format!("backups need level {BACKUPS_FROM}, and it is at {level}")) } else { Ok(()) }
 }

@@ -16,7 +16,7 @@ use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError,
 use crate::cluster_view::leaders::Leaders;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
-use crate::topology::{Catalog, NodeName, ShardId};
+use crate::topology::{Catalog, NodeName};
 use spreader::{LeaderTransfer, Spreader};
 
 pub use spreader::BalanceStats;
@@ -65,8 +65,9 @@ pub async fn spread(shared: SharedNode) {
 
 /// The catalog, if this node leads its group, automatic balancing is on, and there is more than one node.
 fn conducts(node: &Node) -> Option<Arc<Catalog>> {
-    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
-    let catalog = node.engine.catalog().filter(|catalog| leads && catalog.balance.auto && catalog.nodes.len() > 1)?;
+    let leads = node.supervisor.catalog_replica().is_some_and(|replica| replica.group().leads_surely());
+    let catalog =
+        node.supervisor.catalog().filter(|catalog| leads && catalog.balance.auto && catalog.nodes.len() > 1)?;
     Some(Arc::clone(catalog))
 }
 

@@ -7,21 +7,24 @@ mod results;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use results::OrphanResults;
 use tokio::task::{spawn_blocking, spawn_local};
 
+use super::Requester;
 use crate::keyspace::{OrphanCursor, OrphanQueue};
-use crate::node::answers::Ticket;
+use crate::node::lock;
 use crate::node::server::{Node, SharedNode};
+use crate::node::workers::{ConnectionId, Scope};
 use crate::protocol::command::TakeRequest;
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
-use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_numbered};
+use crate::protocol::internal::frame::{FrameError, Kind, split_numbered};
 use crate::protocol::internal::orphan::{OrphanRequest, OrphanResult};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, LogIndex, ShardId};
 
@@ -33,18 +36,48 @@ const OFFERED_MAX: usize = 512;
 /// A node's state for leaderless queues.
 #[derive(Debug)]
 pub struct Orphans {
-    pub results: OrphanResults,
+    /// Shared with the engines, which use it only for replicas without a leader.
+    tasks: Arc<Mutex<Tasks>>,
+    /// Results waiting to be written, each with the address for its reply.
+    unwritten: Vec<(OrphanResult, Requester)>,
+}
+
+#[derive(Debug)]
+struct Tasks {
+    results: OrphanResults,
     /// How far each queue has been handed out, with the applied index for which that holds.
     cursors: BTreeMap<(Database, Vec<u8>), (LogIndex, OrphanCursor)>,
-    /// Results waiting to be written, each with the ticket for its reply.
-    unwritten: Vec<(OrphanResult, Ticket)>,
+}
+
+/// A proxy's request.
+struct Question {
+    database: Database,
+    resp3: bool,
+    request: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+enum Outcome {
+    /// An empty reply makes the request wait for a leader.
+    Reply(Vec<u8>),
+    /// A result that must be stored before it is acknowledged.
+    Released(OrphanResult),
+    NothingDue,
 }
 
 impl Orphans {
-    pub const fn new(results: OrphanResults) -> Self {
-        Self { results, cursors: BTreeMap::new(), unwritten: Vec::new() }
+    pub fn new(results: OrphanResults) -> Self {
+        Self { tasks: Arc::new(Mutex::new(Tasks { results, cursors: BTreeMap::new() })), unwritten: Vec::new() }
     }
+}
 
+impl Question {
+    fn args(&self) -> Args<'_> {
+        Args::new(&self.request, &self.spans)
+    }
+}
+
+impl Tasks {
     fn take(
         &mut self,
         queue: OrphanQueue<'_>,
@@ -64,74 +97,118 @@ impl Orphans {
 }
 
 /// Handles a proxy's request. Fails if the request is malformed.
-pub fn take_question(node: &mut Node, connection: usize, payload: &[u8]) -> Result<(), FrameError> {
-    let ((id, question), mut spans, mut reply) = (split_numbered(payload)?, Vec::new(), Vec::new());
+pub fn take_question(node: &Node, shared: &SharedNode, key: ConnectionId, payload: &[u8]) -> Result<(), FrameError> {
+    let ((id, question), mut spans) = (split_numbered(payload)?, Vec::new());
     let question =
         OrphanRequest::decoded(question).filter(|it| parse_array(it.request, &mut spans).is_ok() && spans.len() > 1);
     let OrphanRequest { database, resp3, request } =
         question.ok_or(FrameError::Malformed("request to a leaderless replica"))?;
-    let ticket = node.connections.ticket(connection, id, 0, 0, ShardId::CATALOG);
-    let mut handed = None;
-    match answer(node, database, Args::new(request, &spans), &mut ReplyWriter::new(&mut reply, resp3), &mut handed) {
-        Some(result) => node.data.orphans.unwritten.push((result, ticket)),
-        None => send(node, ticket, &reply),
-    }
-    if let Some((replica, count)) = handed.and_then(|(shard, count)| Some((node.engine.replica_mut(shard)?, count))) {
-        replica.counts_mut().orphan_tasks += count;
-    }
+    let Some(from) = Requester::of(node, key, id) else { return Ok(()) };
+    let (shared, question) =
+        (Rc::clone(shared), Arc::new(Question { database, resp3, request: request.to_vec(), spans }));
+    spawn_local(async move {
+        match answer(&shared, &question).await {
+            Some(Outcome::Reply(reply)) => from.send(Kind::Orphan, &reply),
+            Some(Outcome::Released(result)) => {
+                let node = &mut *shared.borrow_mut();
+                node.data.orphans.unwritten.push((result, from));
+                node.wake.notify_one();
+            }
+            Some(Outcome::NothingDue) => from.send(Kind::Orphan, b"*0\r\n"),
+            None => from.send(Kind::Orphan, &[]),
+        }
+    });
     Ok(())
 }
 
-/// Writes the reply, if there is one yet, and records in `handed` which replica handed out how many tasks. Returns a result that must be
-/// stored before it is acknowledged.
-fn answer(
-    node: &mut Node,
-    database: Database,
-    args: Args<'_>,
-    reply: &mut ReplyWriter<'_>,
-    handed: &mut Option<(ShardId, u64)>,
-) -> Option<OrphanResult> {
-    let (now, date_ms, orphans) = (node.clock.now(), node.clock.wall().get(), &mut node.data.orphans);
-    let find = |key| {
-        let mut orphaned = node.engine.replicas().filter(|replica| replica.is_long_without_leader(now));
-        orphaned.find_map(|replica| Some((replica, replica.keyspace()?.orphan_queue(database, key)?)))
+/// `None` if the request must wait for a leader.
+async fn answer(shared: &SharedNode, question: &Arc<Question>) -> Option<Outcome> {
+    let args = question.args();
+    if !args.is(0, "task.take") {
+        return ask_engines(shared, question, args.get(1)).await;
+    }
+    let (take, mut has_all) = (TakeRequest::parse(args).ok()?, true);
+    for key in take.queues(args) {
+        match ask_engines(shared, question, key).await {
+            Some(Outcome::NothingDue) => {}
+            None => has_all = false,
+            taken => return taken,
+        }
+    }
+    // A non-blocking take does not wait for a leader either.
+    (has_all && !take.waits).then_some(Outcome::NothingDue)
+}
+
+/// Asks the engines with leaderless replicas in turn, until one has the queue `key`. The catalog may not know the slot's latest owner.
+async fn ask_engines(shared: &SharedNode, question: &Arc<Question>, key: &[u8]) -> Option<Outcome> {
+    let mut shards: Vec<ShardId> = {
+        let node = shared.borrow();
+        let views = node.supervisor.views().all().iter().filter(|view| !view.is_stalled());
+        let leaderless =
+            views.filter_map(|view| view.report.summary.replicas.iter().find(|it| it.status.leader.is_none()));
+        leaderless.map(|replica| replica.status.shard).collect()
     };
+    if let Some(catalog) = shared.borrow().supervisor.catalog() {
+        let (node, owner) = (shared.borrow(), catalog.range_of(question.database.slot(key)).owner);
+        shards.sort_by_key(|shard| node.engines().index_of(*shard) != node.engines().index_of(owner));
+    }
+    for shard in shards {
+        let (question, key, tasks) =
+            (Arc::clone(question), key.to_vec(), Arc::clone(&shared.borrow().data.orphans.tasks));
+        let outcome = shared.borrow().call(shard, move |scope| answer_in(scope, &question, &key, &tasks));
+        if let Some(outcome) = outcome.await? {
+            return Some(outcome);
+        }
+    }
+    None
+}
+
+/// Answers for the queue `key`, if a leaderless replica of this engine has it.
+fn answer_in(
+    Scope { engine, now, wall, .. }: Scope<'_>,
+    question: &Question,
+    key: &[u8],
+    tasks: &Mutex<Tasks>,
+) -> Option<Outcome> {
+    let (database, args, mut reply) = (question.database, question.args(), Vec::new());
+    let (replica, queue) = engine
+        .replicas()
+        .filter(|replica| replica.is_long_without_leader(now))
+        .find_map(|replica| Some((replica, replica.keyspace()?.orphan_queue(database, key)?)))?;
     if args.is(0, "task.take") {
-        let take = TakeRequest::parse(args).ok()?;
-        for (key, (replica, queue)) in take.queues(args).filter_map(|key| Some((key, find(key)?))) {
-            let (shard, tasks) =
-                (replica.shard(), orphans.take(queue, (database, key), (replica.applied(), date_ms), take.count));
-            if !tasks.is_empty() {
-                queue.write_taken(&tasks, reply);
-                *handed = Some((shard, tasks.len() as u64));
-                return None;
-            }
+        let (shard, count) = (replica.shard(), TakeRequest::parse(args).ok()?.count);
+        let taken = lock(tasks).take(queue, (database, key), (replica.applied(), wall.get()), count);
+        if taken.is_empty() {
+            return Some(Outcome::NothingDue);
         }
-        // A non-blocking take does not wait for a leader either.
-        if !take.waits && take.queues(args).all(|key| find(key).is_some()) {
-            reply.array(0);
-        }
-        return None;
+        queue.write_taken(&taken, &mut ReplyWriter::new(&mut reply, question.resp3));
+        engine.replica_mut(shard)?.counts_mut().orphan_tasks += taken.len() as u64;
+    } else if args.is(0, "task.get") {
+        write_data(queue, args, &lock(tasks).results, &mut ReplyWriter::new(&mut reply, question.resp3));
+    } else if let Some(result) = released(queue, args, &lock(tasks).results) {
+        return Some(Outcome::Released(result));
     }
-    let (_, queue) = find(args.get(1))?;
-    if args.is(0, "task.get") {
-        let (mut found, mut room) = (Vec::new(), OrphanQueue::ANSWER_BYTES_MAX);
-        for id in args.from(2) {
-            let data = queue.get(id).map(|task| orphans.results.latest(task).data);
-            // A larger reply must wait for a leader.
-            room = room.checked_sub(data.as_ref().map_or(0, Vec::len))?;
-            found.push(data);
+    Some(Outcome::Reply(reply))
+}
+
+/// Answers `TASK.GET`, unless the reply is so large that it must wait for a leader.
+fn write_data(queue: OrphanQueue<'_>, args: Args<'_>, results: &OrphanResults, reply: &mut ReplyWriter<'_>) {
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for id in args.from(2) {
+        let data = queue.get(id).map(|task| results.latest(task).data);
+        bytes += data.as_ref().map_or(0, Vec::len);
+        if bytes > OrphanQueue::ANSWER_BYTES_MAX {
+            return;
         }
-        reply.array(found.len());
-        for data in found {
-            match data {
-                Some(data) => reply.bulk(&data),
-                None => reply.null(),
-            }
-        }
-        return None;
+        found.push(data);
     }
-    released(queue, args, &orphans.results)
+    reply.array(found.len());
+    for data in found {
+        match data {
+            Some(data) => reply.bulk(&data),
+            None => reply.null(),
+        }
+    }
 }
 
 /// Only a `RELEASE` with a later deadline can be merged. Others wait for a leader.
@@ -146,38 +223,30 @@ fn released(queue: OrphanQueue<'_>, args: Args<'_>, results: &OrphanResults) -> 
     (is_new && results.has_room() && result.data.len() <= DATA_BYTES_MAX).then_some(result)
 }
 
-fn send(node: &mut Node, ticket: Ticket, reply: &[u8]) {
-    let is_same = node.connections.ticket(ticket.connection as usize, ticket.id, 0, 0, ticket.shard) == ticket;
-    if let Some(connection) = node.connections.get_dirty(ticket.connection as usize).filter(|_| is_same) {
-        put_numbered(&mut connection.outlet.out, Kind::Orphan, ticket.id, reply);
-    }
-}
-
 /// Writes pending results to disk, and then acknowledges them.
 #[inline]
-pub fn write(node: &mut Node, shared: &SharedNode) {
-    while let Some((result, ticket)) = node.data.orphans.unwritten.pop() {
-        let (shared, files) = (Rc::clone(shared), node.data.orphans.results.files.clone());
-        spawn_local(async move {
-            let written = spawn_blocking(move || files.write(&result).map(|()| result)).await;
-            let node = &mut *shared.borrow_mut();
-            match written.expect("writing does not panic") {
-                Ok(result) => {
-                    node.data.orphans.results.keep(result);
-                    send(node, ticket, b":1\r\n");
+pub fn write(node: &mut Node, _shared: &SharedNode) {
+    while let Some((result, from)) = node.data.orphans.unwritten.pop() {
+        let tasks = Arc::clone(&node.data.orphans.tasks);
+        spawn_blocking(move || {
+            let files = lock(&tasks).results.files.clone();
+            match files.write(&result) {
+                Ok(()) => {
+                    lock(&tasks).results.keep(result);
+                    from.send(Kind::Orphan, b":1\r\n");
                 }
                 Err(error) => {
                     tracing::warn!("cannot save a task result: {error}");
-                    send(node, ticket, &[]);
+                    from.send(Kind::Orphan, &[]);
                 }
             }
-            node.wake.notify_one();
         });
     }
 }
 
 /// Offers results for as long as the node runs.
 pub async fn offer(shared: SharedNode) {
+    let tasks = Arc::clone(&shared.borrow().data.orphans.tasks);
     loop {
         let idle_sleep = shared.borrow().idle_sleep.clone();
         idle_sleep.pause(OFFER_INTERVAL).await;
@@ -185,9 +254,9 @@ pub async fn offer(shared: SharedNode) {
         for (shard, results) in offers {
             let (operator, mut targets, files) = {
                 let node = shared.borrow();
-                (node.operator(), node.targets(), node.data.orphans.results.files.clone())
+                (node.operator(), node.targets(), lock(&tasks).results.files.clone())
             };
-            let catalog = shared.borrow().engine.catalog().cloned();
+            let catalog = shared.borrow().supervisor.catalog().cloned();
             let record = catalog.as_ref().and_then(|catalog| catalog.shard(shard));
             targets
                 .retain(|target| record.is_some_and(|it| it.all_replicas().any(|replica| replica.node == target.node)));
@@ -195,7 +264,7 @@ pub async fn offer(shared: SharedNode) {
             let Ok(ControlReply::Settled(settled)) = operator.ask_leader(&targets, &request).await else { continue };
             let done: Vec<_> =
                 results.into_iter().zip(settled).filter(|(_, is_settled)| *is_settled).map(|(it, _)| it).collect();
-            done.iter().for_each(|result| shared.borrow_mut().data.orphans.results.forget(result));
+            done.iter().for_each(|result| lock(&tasks).results.forget(result));
             let removed = spawn_blocking(move || done.iter().try_for_each(|result| files.remove(result))).await;
             if let Ok(Err(error)) = removed {
                 tracing::warn!("cannot remove a merged task result from disk: {error}");
@@ -207,7 +276,8 @@ pub async fn offer(shared: SharedNode) {
 /// The next batch of results to offer to each shard.
 fn offers(node: &Node) -> BTreeMap<ShardId, Vec<OrphanResult>> {
     let mut offers: BTreeMap<ShardId, (usize, Vec<OrphanResult>)> = BTreeMap::new();
-    for (result, catalog) in node.data.orphans.results.all().filter_map(|it| Some((it, node.engine.catalog()?))) {
+    let tasks = lock(&node.data.orphans.tasks);
+    for (result, catalog) in tasks.results.all().filter_map(|it| Some((it, node.supervisor.catalog()?))) {
         let (bytes, offer) = offers.entry(catalog.range_of(result.database.slot(&result.key)).owner).or_default();
         if *bytes < DATA_BYTES_MAX && offer.len() < OFFERED_MAX {
             *bytes += result.key.len() + result.data.len();
@@ -218,8 +288,11 @@ fn offers(node: &Node) -> BTreeMap<ShardId, Vec<OrphanResult>> {
 }
 
 /// On a shard's leader: logs the offered results that would change something. Reports for each whether it is settled.
-pub fn take_offer(node: &mut Node, shard: ShardId, results: &[OrphanResult]) -> ControlReply {
-    let (now, wall) = (node.clock.now(), node.clock.wall());
-    let settled = node.engine.replica_mut(shard).and_then(|replica| replica.merge_results(results, now, wall));
+pub fn take_offer(
+    Scope { engine, now, wall, .. }: Scope<'_>,
+    shard: ShardId,
+    results: &[OrphanResult],
+) -> ControlReply {
+    let settled = engine.replica_mut(shard).and_then(|replica| replica.merge_results(results, now, wall));
     settled.map_or(ControlReply::NotLeader { leader: None }, ControlReply::Settled)
 }

@@ -17,7 +17,7 @@ pub fn hindrances(catalog: &Catalog, hidden: &[Database], replicas: &[ReplicaRep
     let reason = |shard: &ShardRecord| {
         let first = hidden.first()?;
         let leaders = replicas.iter().filter(|replica| replica.shard == shard.id && replica.role == Role::Leader);
-        let Some(leader) = leaders.max_by_key(|replica| replica.term) else {
+        let Some(leader) = leaders.max_by_key(|replica| replica.term).filter(|leader| leader.readable) else {
             return Some(format!("`spread` changes {first}, and no leader has reported whether it has keys here"));
         };
         if let Some(held) = leader.databases.iter().find(|held| hidden.contains(&held.database)) {

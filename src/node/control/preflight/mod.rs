@@ -22,12 +22,12 @@ use crate::admin_client::operator::Target;
 use crate::cluster_view::config_file::check_edit;
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::Moment;
-use crate::node::answers::{Answers as _, Ticket};
+use crate::node::answers::Ticket;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::config::{AccessConfig, CATALOG_NAME, CONFIRMATIONS_FROM};
-use crate::topology::{CatalogCommand, CatalogOutcome, Level, ShardId, ShardName, ShardsConfig, ShardsFile};
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
 
 /// Maximum number of files checked concurrently. Further proposers are told to retry.
@@ -103,19 +103,20 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
 /// Why a valid file cannot be the next edit, if it cannot. Earlier releases, and processes that start with the file, still propose it.
 fn unfit(node: &Node, text: &str) -> Option<String> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
-    let accepted = node.engine.catalog().map_or(0, |catalog| catalog.version);
+    let accepted = node.supervisor.catalog().map_or(0, |catalog| catalog.version);
     let file = Some(config).filter(|config| config.version > accepted).map(ShardsFile::from)?;
     check_edit(&file, "shards.toml").err().map(|error| error.to_string())
 }
 
 /// Handles a dry run, which reports what would block a file.
 pub fn foresee(node: &mut Node, ticket: Ticket, text: &str) {
-    let Some(replica) = node.engine.replica(ShardId::CATALOG) else {
-        return node.connections.refuse(ticket, RefusalReason::NoReplica, registration::first_member(node));
+    let Some(replica) = node.supervisor.catalog_replica() else {
+        let member = registration::first_member(node);
+        return super::refuse(node, ticket, RefusalReason::NoReplica, member);
     };
     if !replica.group().leads_surely() {
         let leader = replica.group().leader();
-        return node.connections.refuse(ticket, RefusalReason::NotLeader, leader);
+        return super::refuse(node, ticket, RefusalReason::NotLeader, leader);
     }
     if inquire(node, text.to_owned(), Asker { ticket, origin: None }).is_some() {
         answer(node, ticket, &ControlReply::Foreseen(Vec::new()));
@@ -129,7 +130,7 @@ fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker
         return Some((text, asker));
     };
     if node.preflight.inquiries.len() >= LOOKED_INTO_MAX {
-        node.connections.refuse(asker.ticket, RefusalReason::Busy, None);
+        super::refuse(node, asker.ticket, RefusalReason::Busy, None);
         return None;
     }
     node.preflight.inquiries.push(Inquiry { text, needs, askers: vec![asker], is_begun: false });
@@ -140,8 +141,8 @@ fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker
 /// What the file needs. `None` if this node does not lead the catalog, or if the catalog would reject the file.
 fn needs(node: &Node, text: &str) -> Option<Needs> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
-    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
-    let catalog = node.engine.catalog().filter(|_| leads)?;
+    let leads = node.supervisor.catalog_replica().is_some_and(|replica| replica.group().leads_surely());
+    let catalog = node.supervisor.catalog().filter(|_| leads)?;
     let after = catalog.after(&config)?;
     let mut needs = Needs::of(catalog, &after);
     needs.checks_data = Transition { file: &config, before: catalog, after: &after }.needs_check();
@@ -175,7 +176,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
             let replicas: Vec<_> = reports.iter().flat_map(|report| report.replicas.clone()).collect();
             let feasibility = if checks_data { feasibility(&shared, &text, reports).await } else { None };
             let node = &mut *shared.borrow_mut();
-            let catalog = node.engine.catalog().map(AsRef::as_ref);
+            let catalog = node.supervisor.catalog().map(AsRef::as_ref);
             let found = targets.into_iter().zip(answers);
             let found = found.map(|(target, answer)| ((target.node, target.addr), Found::of(catalog, answer)));
             let answers: FoundNodes = found.collect();
@@ -194,7 +195,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
 /// Whether the cluster's data allows the edit. `None` if the catalog would reject it by now.
 async fn feasibility(shared: &SharedNode, text: &str, mut reports: Vec<NodeReport>) -> Option<Feasibility> {
     let file = ShardsConfig::parse(text, "shards.toml").ok()?;
-    let before = shared.borrow().engine.catalog().cloned()?;
+    let before = shared.borrow().supervisor.catalog().cloned()?;
     let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
     let transition = Transition { file: &file, before: &before, after: &before.after(&file)? };
     transition.complete(&operator, &mut reports).await;
@@ -235,7 +236,7 @@ fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance], feasibili
     let Some(hindrance) = hindrances.first().or(feasibility.hindrances.first()) else {
         return propose(node, &tickets, inquiry.text, origin);
     };
-    let (reason, version) = (hindrance.to_string(), node.engine.catalog().map_or(0, |catalog| catalog.version));
+    let (reason, version) = (hindrance.to_string(), node.supervisor.catalog().map_or(0, |catalog| catalog.version));
     let outcome = CatalogOutcome::Unready { version, reason: reason.clone() };
     for asker in proposing {
         answer(node, asker.ticket, &ControlReply::Decided(outcome.clone()));
@@ -252,19 +253,19 @@ fn propose(node: &mut Node, tickets: &[Ticket], text: String, origin: String) {
     if let Some(reason) = unconfirmed_opening(node, &text).filter(|_| origin != USER_COMMAND) {
         return refuse(node, tickets, reason);
     }
-    let level = node.engine.catalog().map_or(Level::FIRST, |catalog| catalog.level);
+    let level = node.supervisor.catalog().map_or(Level::FIRST, |catalog| catalog.level);
     registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level }]);
 }
 
 /// The check that apply cannot make while older releases may run. Their `pontoon user` writes no confirmation, so that command is exempt.
 fn unconfirmed_opening(node: &Node, text: &str) -> Option<String> {
-    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group().leads_surely());
-    let catalog = node.engine.catalog().filter(|catalog| leads && catalog.level < CONFIRMATIONS_FROM)?;
+    let leads = node.supervisor.catalog_replica().is_some_and(|replica| replica.group().leads_surely());
+    let catalog = node.supervisor.catalog().filter(|catalog| leads && catalog.level < CONFIRMATIONS_FROM)?;
     catalog.unconfirmed_opening(&ShardsConfig::parse(text, "shards.toml").ok()?)
 }
 
 fn refuse(node: &mut Node, tickets: &[Ticket], reason: String) {
-    let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
+    let version = node.supervisor.catalog().map_or(0, |catalog| catalog.version);
     let reply = ControlReply::Decided(CatalogOutcome::Refused { version, reason });
     tickets.iter().for_each(|ticket| answer(node, *ticket, &reply));
 }
@@ -276,7 +277,7 @@ mod tests {
     #[test]
     fn a_hundred_who_propose_the_same_are_told_what_one_inquiry_found() {
         let asker = |number: u64| {
-            let (connection, generation, shard) = (number as u32, 0, ShardId::CATALOG);
+            let (connection, generation, shard) = (number as u32, 0, crate::topology::ShardId::CATALOG);
             let ticket = Ticket { connection, connection_generation: 0, id: number, client: 0, generation, shard };
             Asker { ticket, origin: Some("f".to_owned()) }
         };

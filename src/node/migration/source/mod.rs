@@ -181,6 +181,11 @@ impl Source {
         self.attempts.is_empty() && self.starting.is_empty() && self.progress.values().all(|p| !p.stats.is_running())
     }
 
+    /// Whether it has found that this catalog wants no slot to leave.
+    pub fn keeps_all(&self, catalog: &Catalog) -> bool {
+        self.plan.is_empty_at(catalog.revision)
+    }
+
     /// The numbers of batches that are being copied, and that are frozen.
     pub fn phases(&self) -> (usize, usize) {
         let frozen = self.attempts.values().filter(|attempt| attempt.is_frozen()).count();

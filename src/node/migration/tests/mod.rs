@@ -306,8 +306,7 @@ fn writers_that_outrun_the_copy_wait_and_it_ends() {
         nodes.now_ms += 5;
         nodes.round();
         if turn % 5 == 0 {
-            let (now, wall) = nodes.now();
-            nodes.engines.iter_mut().for_each(|engine| engine.tick(now, wall, &mut nodes.told));
+            nodes.run_timers();
         }
     }
     panic!("it never ends");

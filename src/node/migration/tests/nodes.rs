@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::MoveOptions;
+use bytes::Bytes;
+
+use super::super::{Bucket, MoveOptions};
 use crate::consensus::{Group, GroupOptions, HardState, Restored, SnapshotPoint};
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::node::answers::{Answers, Ticket};
-use crate::node::engine::{Engine, EngineOptions, TICK};
+use crate::node::engine::{Engine, EngineOptions, Resources, TICK};
 use crate::node::machine::Machine;
 use crate::node::replica::Replica;
 use crate::protocol::internal::frame::{Kind, ReadLevel, RefusalReason, RequestHead, split_frame};
@@ -18,8 +20,8 @@ use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, Writ
 use crate::protocol::resp::request::write_array;
 use crate::topology::assignment::TargetRange;
 use crate::topology::{
-    Catalog, ClusterId, Epoch, LogIndex, LogTime, NodeName, ReplicaId, SLOT_COUNT, Selection, SessionId, ShardId,
-    ShardsConfig, Slot, SlotLocation, SlotRange, WriteId,
+    Catalog, ClusterId, Epoch, Level, LogIndex, LogTime, NodeName, ReplicaId, SLOT_COUNT, Selection, SessionId,
+    ShardId, ShardsConfig, Slot, SlotLocation, SlotRange, WriteId,
 };
 
 pub(super) const A: ShardId = ShardId(1);
@@ -66,6 +68,7 @@ impl Answers for Told {
 
 pub(super) struct Nodes {
     pub(super) engines: Vec<Engine>,
+    buckets: Vec<Bucket>,
     pub(super) catalog: Catalog,
     pub(super) now_ms: u64,
     pub(super) cut: BTreeSet<(usize, usize)>,
@@ -97,6 +100,7 @@ impl Nodes {
         let (now_ms, random) = (10_000, 0x9e37_79b9_7f4a_7c15);
         let mut nodes = Self {
             engines: Vec::new(),
+            buckets: Vec::new(),
             catalog,
             now_ms,
             cut,
@@ -125,9 +129,11 @@ impl Nodes {
         nodes
     }
 
-    pub(super) fn engine(&self, node: usize, moves: MoveOptions) -> Engine {
+    fn engine(&mut self, node: usize, moves: MoveOptions) -> Engine {
         let options = EngineOptions { moves, ..EngineOptions::default() };
-        let mut engine = Engine::new(name(node), options, 7 + node as u64);
+        let resources = Resources::new(&options);
+        self.buckets.push(resources.moves.clone());
+        let mut engine = Engine::new(name(node), options, &resources, 7 + node as u64);
         engine.adopt_catalog(Arc::new(self.catalog.clone()));
         for shard in [A, B] {
             let record = self.catalog.shard(shard).unwrap();
@@ -153,7 +159,7 @@ impl Nodes {
             engine.add_replica(Replica::new(shard, id, group, Machine::Data(keyspace.into()), 0));
         }
         for other in (0..NODES).filter(|other| *other != node) {
-            engine.peer_connected(&name(other));
+            engine.peer_connected(&name(other), Level::FIRST, false);
         }
         engine
     }
@@ -214,6 +220,7 @@ impl Nodes {
                 engine.batch_written(batch);
                 engine.turn(now, wall, &mut self.told);
             }
+            engine.run_forks(now, wall, &mut self.told);
             for (to, outbox) in engine.peers_mut() {
                 let to = (0..NODES).find(|n| name(*n) == *to).unwrap();
                 carried.push((node, to, std::mem::take(&mut outbox.frames)));
@@ -236,7 +243,6 @@ impl Nodes {
                 rest = &rest[frame.consumed..];
                 let Some(message) = assembler.push(frame).unwrap() else { continue };
                 match message.kind {
-                    Kind::Clock => self.engines[to].peer_clock(message.payload, now, wall),
                     Kind::Move => {
                         let (lost, doubled) = (self.draw(1000) < self.lost, self.draw(1000) < self.doubled);
                         if doubled {
@@ -246,7 +252,7 @@ impl Nodes {
                             self.engines[to].peer_move(message.payload, now, wall, &mut self.told);
                         }
                     }
-                    _ => self.engines[to].peer_message(message.payload),
+                    _ => self.engines[to].peer_message(Bytes::copy_from_slice(message.payload)),
                 }
             }
         }
@@ -268,8 +274,14 @@ impl Nodes {
 
     pub(super) fn tick_only(&mut self) {
         self.now_ms += TICK.as_millis() as u64;
+        self.run_timers();
+    }
+
+    /// Ticks without advancing the time.
+    pub(super) fn run_timers(&mut self) {
         let (now, wall) = self.now();
-        self.engines.iter_mut().for_each(|engine| engine.tick(now, wall, &mut self.told));
+        self.buckets.iter().for_each(|bucket| bucket.tick(now));
+        self.engines.iter_mut().for_each(|engine| engine.tick(1, now, wall, &mut self.told));
     }
 
     pub(super) fn tick(&mut self) {

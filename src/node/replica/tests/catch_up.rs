@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::consensus::SpoolTask;
+use crate::node::engine::{Conditions, DiskSpace};
 use crate::storage::{SimulatedDisk, SpoolDir};
 
 const AWAY: usize = 2;
@@ -31,14 +32,14 @@ impl Story {
             story.work();
             assert_eq!(story.trio.reply(write), Some("+OK\r\n"));
         }
-        story.trio.engines[0].peer_connected(&name(AWAY));
+        story.trio.engines[0].peer_connected(&name(AWAY), Level::NEWEST, false);
         story
     }
 
     /// Runs the leader's spool jobs once.
     fn work(&mut self) {
         self.trio.exchange();
-        for action in self.trio.engines[0].take_actions() {
+        for action in node_actions(&mut self.trio.engines[0]) {
             match action {
                 NodeAction::Spool(job) => {
                     self.reads += usize::from(matches!(job.task, SpoolTask::Read(_)));
@@ -94,7 +95,10 @@ fn a_damaged_block_costs_a_snapshot() {
 #[test]
 fn a_disk_without_room_for_the_spool_costs_a_snapshot_and_no_write() {
     let fills_up: fn(&mut Story) = |story| story.disk.limit_bytes(Some(5 << 20));
-    let is_nearly_full: fn(&mut Story) = |story| story.trio.engines[0].disk_has(95 << 20);
+    let is_nearly_full: fn(&mut Story) = |story| {
+        let disk = DiskSpace { free_bytes: Some(95 << 20), wanted_bytes: 32 << 20, ..DiskSpace::default() };
+        story.trio.engines[0].set_conditions(Arc::new(Conditions { disk, ..Conditions::default() }));
+    };
     for (prepare, failures) in [(fills_up, 1), (is_nearly_full, 0)] {
         let mut story = Story::new(prepare);
         story.trio.cut.clear();

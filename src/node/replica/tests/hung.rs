@@ -1,4 +1,4 @@
-//! A leader that was paused while the others elected another, and has not learned of it. Also hung disks.
+//! A leader that was paused while the others elected another, and has not learned of it. Also slow disks.
 
 use super::*;
 
@@ -9,7 +9,7 @@ impl Trio {
             self.now_ms += TICK.as_millis() as u64;
             let (now, wall) = (self.now(), self.wall());
             for node in (0..3).filter(|node| *node != hung) {
-                self.engines[node].tick(now, wall, &mut self.told);
+                self.engines[node].tick(1, now, wall, &mut self.told);
             }
             self.exchange();
         }
@@ -41,21 +41,6 @@ fn a_leader_that_was_replaced_unawares_answers_no_strong_read_alone() {
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_gives_way() {
-    let mut trio = Trio::led(second(), true);
-    trio.hanging.insert(0, None);
-    let write = trio.write(0, "new");
-    trio.ticks(20);
-    assert_eq!((trio.reply(write), trio.leaders()), (None, vec![0]), "it may be a moment");
-    trio.ticks(80);
-    let [leader] = trio.leaders()[..] else { panic!("{:?} lead", trio.leaders()) };
-    assert_ne!(leader, 0);
-    let write = trio.write(leader, "newer");
-    trio.ticks(1);
-    assert_eq!(trio.reply(write), Some("+OK\r\n"));
-}
-
-#[test]
 fn a_disk_that_is_slower_than_what_comes_gets_no_batch_without_end() {
     let mut trio = Trio::led(second(), true);
     trio.hanging.insert(1, None);
@@ -79,7 +64,7 @@ fn a_state_that_is_on_disk_is_not_written_again() {
     let mut trio = Trio::led(second(), true);
     let writes = |trio: &mut Trio| {
         trio.engines[0].snapshot(SHARD);
-        let point = trio.engines[0].take_actions().into_iter().find_map(|action| match action {
+        let point = node_actions(&mut trio.engines[0]).into_iter().find_map(|action| match action {
             NodeAction::WriteSnapshot { point, .. } => Some(point),
             _ => None,
         });

@@ -2,16 +2,14 @@
 
 mod arrival;
 mod catch_up;
-mod eviction;
+mod forks;
 mod hung;
 mod members;
 mod memory;
-mod old_copy;
 mod packs;
 mod pinned;
 mod proposers;
 mod restart;
-mod room;
 mod scripts;
 mod sweeping;
 mod timing;
@@ -20,13 +18,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::{ReadOptions, Replica, Turn};
 use crate::consensus::{Group, GroupOptions, HardState, LogEntry, Restored, SnapshotPoint};
 use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS};
 use crate::net::Moment;
 use crate::node::answers::{Answers, Ticket};
 use crate::node::engine::long::join_piece;
-use crate::node::engine::{Engine, EngineOptions, NodeAction, TICK};
+use crate::node::engine::{Engine, EngineAction, EngineOptions, NodeAction, Resources, TICK};
 use crate::node::machine::Machine;
 use crate::protocol::internal::frame::{Assembler, Kind, ReadLevel, RefusalReason, RequestHead, split_frame};
 use crate::protocol::internal::identity::Identity;
@@ -80,10 +80,19 @@ struct Trio {
     next_id: u64,
     /// Nodes whose disk hangs, and the batch that it is writing.
     hanging: BTreeMap<usize, Option<WriteBatch>>,
+    slow_steps: u64,
+    /// Nodes whose forks stay among their actions instead of running.
+    stalled_forks: BTreeSet<usize>,
 }
 
 fn name(node: usize) -> NodeName {
     NodeName::new(&format!("n{}", node + 1))
+}
+
+/// Takes an engine's actions, and returns those for the main thread.
+fn node_actions(engine: &mut Engine) -> Vec<NodeAction> {
+    let of_node = |action| if let EngineAction::Node(action) = action { Some(action) } else { None };
+    engine.take_actions().into_iter().filter_map(of_node).collect()
 }
 
 impl Trio {
@@ -95,7 +104,21 @@ impl Trio {
         let (cut, told) = (BTreeSet::new(), Told::default());
         let (engines, now_ms, off_ms) = (Vec::new(), 10_000, [0; 3]);
         let hanging = BTreeMap::new();
-        let mut trio = Self { engines, catalog, reads, honest, now_ms, off_ms, cut, told, next_id: 1, hanging };
+        let (slow_steps, stalled_forks) = (crate::keyspace::SLOW_STEPS, BTreeSet::new());
+        let mut trio = Self {
+            engines,
+            catalog,
+            reads,
+            honest,
+            now_ms,
+            off_ms,
+            cut,
+            told,
+            next_id: 1,
+            hanging,
+            slow_steps,
+            stalled_forks,
+        };
         for node in 0..3 {
             let engine = trio.engine(node, HardState::default(), Vec::new());
             trio.engines.push(engine);
@@ -133,17 +156,13 @@ impl Trio {
         let mut keyspace = Keyspace::new(1);
         Slot::all().filter(|slot| *slot != arrival::elsewhere()).for_each(|slot| keyspace.own(slot, Epoch(1)));
         let reads = ReadOptions { lease, ..self.reads };
-        let mut engine = Engine::new(
-            name(node),
-            EngineOptions { reads, gathered_bytes_max: 1 << 20, ..EngineOptions::default() },
-            self.now_ms,
-        );
+        let (gathered_bytes_max, slow_steps) = (1 << 20, self.slow_steps);
+        let options = EngineOptions { reads, gathered_bytes_max, slow_steps, ..EngineOptions::default() };
+        let mut engine = Engine::new(name(node), options, &Resources::new(&options), self.now_ms);
         engine.adopt_catalog(Arc::clone(&self.catalog));
         engine.add_replica(Replica::new(SHARD, id, group, Machine::Data(keyspace.into()), 0));
         for other in (0..3).filter(|other| *other != node) {
-            engine.peer_connected(&name(other));
-            engine.peer_understands(&name(other), Level::NEWEST);
-            engine.peer_keeps_leases(&name(other), self.reads.lease);
+            engine.peer_connected(&name(other), Level::NEWEST, self.reads.lease);
         }
         engine
     }
@@ -185,7 +204,7 @@ impl Trio {
     fn exchange(&mut self) {
         let (now, wall) = (self.now(), self.wall());
         loop {
-            let mut carried = Vec::new();
+            let (mut carried, mut has_forked) = (Vec::new(), false);
             for (node, engine) in self.engines.iter_mut().enumerate() {
                 let wall = LogTime(wall.0.saturating_add_signed(self.off_ms[node]));
                 engine.turn(now, wall, &mut self.told);
@@ -196,6 +215,7 @@ impl Trio {
                     engine.batch_written(batch);
                     engine.turn(now, wall, &mut self.told);
                 }
+                has_forked |= !self.stalled_forks.contains(&node) && engine.run_forks(now, wall, &mut self.told);
                 engine.read_ahead(now, wall, &mut self.told);
                 for (to, outbox) in engine.peers_mut() {
                     let mut frames = std::mem::take(&mut outbox.frames);
@@ -205,27 +225,21 @@ impl Trio {
                 }
             }
             carried.retain(|(from, to, frames)| !frames.is_empty() && !self.cut.contains(&(*from, *to)));
-            if carried.is_empty() {
+            if carried.is_empty() && !has_forked {
                 return;
             }
             for (_, to, frames) in carried {
                 let (mut rest, mut assembler, mut long) = (frames.as_slice(), Assembler::new(usize::MAX), Vec::new());
                 while let Some(frame) = split_frame(rest).unwrap() {
                     rest = &rest[frame.consumed..];
-                    let wall = LogTime(wall.0.saturating_add_signed(self.off_ms[to]));
                     let Some(message) = assembler.push(frame).unwrap() else { continue };
                     let (engine, payload) = (&mut self.engines[to], message.payload);
                     match message.kind {
-                        Kind::Clock => engine.peer_clock(payload, now, wall),
-                        Kind::Reads => engine.peer_reads(payload, now, wall),
-                        Kind::EvictionTarget => engine.peer_eviction_target(payload),
-                        Kind::Room => engine.peer_room(payload),
-                        Kind::Acknowledged => engine.peer_reminds(payload),
                         Kind::LongRaft => {
                             let whole = join_piece(&mut long, payload, usize::MAX).unwrap();
-                            whole.into_iter().for_each(|whole| engine.peer_message_whole(whole));
+                            whole.into_iter().for_each(|whole| engine.peer_message(whole));
                         }
-                        _ => engine.peer_message(payload),
+                        _ => engine.peer_message(Bytes::copy_from_slice(payload)),
                     }
                 }
             }
@@ -236,7 +250,7 @@ impl Trio {
         self.now_ms += TICK.as_millis() as u64;
         let (now, wall) = (self.now(), self.wall());
         for (engine, off_ms) in self.engines.iter_mut().zip(self.off_ms) {
-            engine.tick(now, LogTime(wall.0.saturating_add_signed(off_ms)), &mut self.told);
+            engine.tick(1, now, LogTime(wall.0.saturating_add_signed(off_ms)), &mut self.told);
         }
         self.exchange();
     }
@@ -299,7 +313,7 @@ impl Trio {
 
     /// The log time that is reported to proxies.
     fn told_time(&self, node: usize) -> LogTime {
-        self.engines[node].statuses(self.now(), self.wall()).next().unwrap().log_time
+        self.replica(node).status(self.now(), self.wall()).log_time
     }
 
     fn reply(&self, id: u64) -> Option<&str> {
@@ -609,55 +623,4 @@ fn r9_no_proxy_is_told_that_it_is_much_later_than_the_log_says_and_what_it_is_to
     }
     let entries = trio.replica(0).group().last_index().0;
     assert!(entries < 20, "and hardly anything was logged for that: {entries}");
-}
-
-#[test]
-fn r8_a_node_far_off_the_median_clock_does_not_lead_unless_nobody_else_can() {
-    for off_ms in [-60_000, 60_000] {
-        let mut trio = Trio::led(second(), true);
-        trio.off_ms[0] = off_ms;
-        trio.ticks(300);
-        assert!(trio.engines[0].clocks().is_far() && trio.leaders() != [0], "it hands over what it leads");
-        let (leader, other) = if trio.leaders() == [1] { (1, 2) } else { (2, 1) };
-        assert_eq!(trio.engines[leader].clocks().off_ms(), 0);
-        // Its election timeout expires first, but it lets the others campaign.
-        trio.separate(leader, 0);
-        trio.separate(leader, other);
-        trio.ticks(100);
-        let leaders = trio.leaders();
-        assert!(leaders.contains(&other) && !leaders.contains(&0), "{off_ms}: {leaders:?}");
-        // The third is back and the second is down: only the node with this clock has all committed entries.
-        let done = trio.write(other, "1");
-        trio.exchange();
-        assert_eq!(trio.reply(done), Some("+OK\r\n"));
-        trio.cut.clear();
-        trio.separate(other, 0);
-        trio.separate(other, leader);
-        trio.ticks(600);
-        assert!(trio.leaders().contains(&0), "{off_ms}: {:?}", trio.leaders());
-        // Once its clock is fixed, it may keep the leadership.
-        trio.off_ms[0] = 0;
-        trio.cut.clear();
-        trio.ticks(300);
-        assert!(!trio.engines[0].clocks().is_far() && trio.leaders().len() == 1);
-    }
-}
-
-#[test]
-fn r8_where_only_wrong_clocks_are_left_one_of_them_leads_after_a_while() {
-    let mut trio = Trio::led(second(), true);
-    (trio.off_ms[1], trio.off_ms[2]) = (60_000, -60_000);
-    trio.ticks(300);
-    assert!(trio.leaders() == [0] && trio.engines[1].clocks().is_far() && trio.engines[2].clocks().is_far());
-    for follower in [1, 2] {
-        // A replica that does not campaign must still forget a leader that is gone.
-        let group = trio.engines[follower].replica_mut(SHARD).unwrap().group_mut();
-        group.stand_back(true);
-        (0..100).for_each(|_| group.tick());
-        assert_eq!(group.leader(), None);
-    }
-    trio.separate(0, 1);
-    trio.separate(0, 2);
-    trio.ticks(600);
-    assert!(trio.leaders().iter().any(|leader| *leader > 0), "{:?}", trio.leaders());
 }

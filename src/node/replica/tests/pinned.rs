@@ -8,7 +8,12 @@ use crate::storage::{LogOptions, Recovered, SegmentLog, SimulatedDisk};
 const BUSY: u64 = 9;
 
 fn open(disk: &SimulatedDisk) -> (SegmentLog, Recovered) {
-    let options = LogOptions { segment_bytes: 64 << 10, zero_ahead_bytes: 4 << 10, freed_bytes: 1 << 10, salt: 0 };
+    let options = LogOptions {
+        segment_bytes: 64 << 10,
+        zero_ahead_bytes: 4 << 10,
+        freed_bytes: 1 << 10,
+        ..LogOptions::default()
+    };
     SegmentLog::open(&disk.disk(), Path::new("/log"), options).unwrap()
 }
 
@@ -49,7 +54,7 @@ fn an_entry_that_is_never_committed_does_not_keep_the_log() {
 
     let engine = &mut trio.engines[0];
     engine.snapshot(SHARD);
-    let point = engine.take_actions().into_iter().find_map(|action| match action {
+    let point = node_actions(engine).into_iter().find_map(|action| match action {
         NodeAction::WriteSnapshot { point, .. } => Some(point),
         _ => None,
     });

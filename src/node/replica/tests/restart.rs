@@ -25,7 +25,7 @@ impl TimeSource for SlowMachine {
 impl Trio {
     /// Finishes the snapshot that a node began, if any. Returns its index, and the value of `k` in it.
     fn finish_snapshot(&mut self, node: usize) -> Option<(LogIndex, String)> {
-        self.engines[node].take_actions().into_iter().find_map(|action| {
+        node_actions(&mut self.engines[node]).into_iter().find_map(|action| {
             let NodeAction::WriteSnapshot { point, state, .. } = action else { return None };
             assert_eq!(self.replica(node).group().term_at(point.index), Some(point.term));
             self.engines[node].snapshot_written(SHARD, &point, 100);

@@ -46,14 +46,15 @@ impl Trio {
     }
 
     fn carry_states(&mut self, from: usize) {
-        for action in self.engines[from].take_actions() {
+        for action in node_actions(&mut self.engines[from]) {
             let NodeAction::SendSnapshot { to, node, message, state, .. } = action else { continue };
             let receiver = &mut self.engines[(0..3).find(|other| name(*other) == node).unwrap()];
-            receiver.begin_receiving(SHARD, &crate::consensus::snapshot_point(&message).unwrap()).unwrap();
+            receiver.begin_receiving((SHARD, to), &crate::consensus::snapshot_point(&message).unwrap()).unwrap();
             let mut loader = MachineLoader::new(SHARD);
             state.pieces().for_each(|piece| loader.push(&piece).unwrap());
             receiver.snapshot_received(SHARD, message, loader.finish().unwrap(), 0);
-            self.engines[from].snapshot_sent(SHARD, to, true);
+            let sender = self.replica(from).id();
+            self.engines[from].snapshot_sent((SHARD, sender), to, true);
         }
         self.exchange();
     }
@@ -75,7 +76,7 @@ fn long_scripts_run_one_a_tick_and_each_request_keeps_its_place() {
     }
     trio.engines[0].snapshot(SHARD);
     let writes_state = |action: &NodeAction| matches!(action, NodeAction::WriteSnapshot { .. });
-    assert!(!trio.engines[0].take_actions().iter().any(writes_state), "it stands in the middle of a pack");
+    assert!(!node_actions(&mut trio.engines[0]).iter().any(writes_state), "it stands in the middle of a pack");
     for done in 1..=calls.len() {
         assert_eq!(calls.iter().filter(|(id, reply)| trio.reply(*id) == Some(reply)).count(), done);
         trio.tick();

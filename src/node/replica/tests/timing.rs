@@ -187,3 +187,23 @@ fn a_leader_answers_any_reads_where_the_round_trip_is_too_long_for_a_state_to_be
     trio.exchange();
     assert_eq!(trio.reply(far), Some("$-1\r\n"));
 }
+
+#[test]
+fn idle_replicas_keep_their_leader_and_stay_fresh_without_turns() {
+    let mut trio = Trio::led(ReadOptions::default(), true);
+    let write = trio.write(0, "v");
+    assert!(!trio.replica(0).is_idle(Some(&trio.catalog)));
+    trio.ticks(100);
+    assert_eq!(trio.reply(write), Some("+OK\r\n"));
+    let (term, mut turns) = (trio.replica(0).group().term(), 0);
+    for _ in 0..400 {
+        trio.now_ms += TICK.as_millis() as u64;
+        let (now, wall) = (trio.now(), trio.wall());
+        trio.engines.iter_mut().for_each(|engine| engine.tick(1, now, wall, &mut trio.told));
+        turns += (0..3).filter(|node| trio.replica(*node).is_scheduled).count();
+        trio.exchange();
+    }
+    assert_eq!(turns, 3 * 10, "one for each staleness probe");
+    assert_eq!((trio.leaders(), trio.replica(0).group().term()), (vec![0], term));
+    assert!((0..3).all(|node| trio.replica(node).status(trio.now(), trio.wall()).fresh));
+}

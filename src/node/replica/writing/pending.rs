@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::backpressure::{HOLD_MAX, ShardSizes, Throttle};
 use crate::consensus::{Group, LagStage, ProposeError, SnapshotPoint};
 use crate::net::Moment;
+use crate::node::answers::Ticket;
 use crate::node::blocked::Blocked;
 use crate::node::machine::EntryOutcome;
 use crate::node::migration::Waits;
@@ -69,7 +70,7 @@ impl WaitingWrite {
             EntryOutcome::Waits(id) => blocked.begin_waiting(id, ticket, cx),
             EntryOutcome::Refused(reason) => cx.refuse(ticket, reason),
             EntryOutcome::NotOwner(slot) => migration.redirect_or_hold(ticket, slot, deadline, cx),
-            EntryOutcome::Nothing | EntryOutcome::Moved | EntryOutcome::Mark(_) => {
+            EntryOutcome::Nothing | EntryOutcome::Moved | EntryOutcome::Mark(_) | EntryOutcome::Slow => {
                 cx.turn.answers.reply(ticket, self.index, b"")
             }
         }
@@ -101,6 +102,11 @@ impl PendingWrites {
     /// Whether the limit on pending writes is reached, counting those that are about to be proposed.
     pub fn is_full(&self, proposals: &Proposals) -> bool {
         self.queue.len() + proposals.waiting() >= WRITES_WAITING_MAX
+    }
+
+    /// The tickets of the writes at this index and before it.
+    pub fn up_to(&self, index: LogIndex) -> impl Iterator<Item = &Ticket> {
+        self.queue.iter().take_while(move |write| write.index <= index).map(|write| &write.waiting.ticket)
     }
 
     pub const fn throttle(&self) -> &Throttle {
@@ -170,10 +176,10 @@ impl PendingWrites {
         std::mem::take(&mut self.queue).into_iter().chain(std::mem::take(&mut self.displaced))
     }
 
-    /// Refuses the writes whose deadline has passed. They may still take effect.
-    pub fn expire(&mut self, cx: &mut Context<'_, '_>) {
+    /// Refuses the writes whose deadline has passed by `grace`. They may still take effect.
+    pub fn expire(&mut self, grace: Duration, cx: &mut Context<'_, '_>) {
         let mut stays = |write: &WaitingWrite| {
-            let is_late = write.waiting.deadline <= cx.turn.now;
+            let is_late = write.waiting.deadline + grace <= cx.turn.now;
             if is_late {
                 cx.refuse(write.waiting.ticket, RefusalReason::Unknown);
             }

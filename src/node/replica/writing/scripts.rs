@@ -55,7 +55,7 @@ pub fn prepare_calls(
     shortage: Result<Option<Shortage>, RefusalReason>,
     cx: &mut Context<'_, '_>,
 ) -> Result<Option<Vec<u8>>, RefusalReason> {
-    if !cx.log.backlog().is_empty() {
+    if cx.log.backlog().is_behind_scripts() {
         return Err(RefusalReason::Busy);
     }
     let (term, logged) = (cx.log.group().term(), cx.proposals.sources());

@@ -1,12 +1,10 @@
 //! The backend that connects the frontend for plain RESP clients to this node's replicas.
 //!
-//! A request waits in its client's [`SendQueue`] until the shell executes it with [`answer_requests`]. The reply comes back under the
-//! request's ID, possibly before that call returns.
+//! A request waits in its client's [`SendQueue`] until [`Clients::send_requests`] passes it to its engine. The port is one more
+//! connection to the engines, so responses come back as frames.
 
 use std::sync::Arc;
 use std::time::Duration;
-
-use bytes::Bytes;
 
 use super::send_queue::{Follows, SendQueue};
 use super::waits::{OwnWaits, named};
@@ -18,27 +16,21 @@ use crate::frontend::routing::route::Place;
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Settings, Taken};
-use crate::keyspace::SourcePin;
 use crate::net::Moment;
-use crate::node::answers::Ticket;
-use crate::node::engine::Engine;
-use crate::node::server::connections::Connections;
+use crate::node::supervisor::Supervisor;
+use crate::node::workers::Batches;
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Route, resolve_at};
 use crate::protocol::deadlines;
 use crate::protocol::errors::{self, Cause};
-use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::frame::{FrameError, Kind, Refusal, RefusalReason, ReplyHead, RequestHead};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::reports::memory::{CgroupShare, MemoryReport};
 use crate::protocol::resp::request::Args;
-use crate::topology::{
-    Catalog, DATABASES_FROM, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot, Spread, WriteId,
-};
+use crate::topology::{Catalog, DATABASES_FROM, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 
-/// The connection key in the tickets of plain RESP clients. No real connection has it.
-const NO_CONNECTION: u32 = Ticket::OWN_PORT;
 /// The ID of an internal request, which no client sent.
 const NO_REQUEST: u64 = u64::MAX;
 
@@ -79,15 +71,11 @@ pub struct NodeFacts {
 #[derive(Debug, Default)]
 pub struct OwnRequest {
     /// The shard's ID, which is stable across catalog revisions.
-    shard: ShardId,
+    pub(super) shard: ShardId,
     transaction: bool,
     follows: Follows,
     /// Its write ID, if it is a blocking request.
     pub(super) wait: Option<WriteId>,
-    /// Whether its replica has accepted it, so that it may remain blocked in the log.
-    is_held: bool,
-    /// The sources of its script calls. They are pinned in its replica, because a refused request is not retried here.
-    sources: Vec<SourcePin>,
 }
 
 impl ShardMap for OwnReplicas {
@@ -287,38 +275,69 @@ impl OwnReplicas {
 #[derive(Debug)]
 pub struct Sent {
     pub head: RequestHead,
-    pub ticket: Ticket,
-    bytes: Vec<u8>,
-    large: Option<Bytes>,
-    has_callees: bool,
+    /// The request whose body it has. A cancellation has none.
+    body_of: Option<RequestKey>,
 }
 
 impl Clients {
     /// Updates the time, feature level and catalog. Call this before processing input.
-    pub fn keep_up(&mut self, engine: &Engine, now: Moment) {
+    pub fn keep_up(&mut self, supervisor: &Supervisor, now: Moment) {
         self.at(now);
         let backend = &mut self.backend;
-        backend.level = engine.level();
-        backend.cgroup = engine.memory().own_limits().cgroup;
-        if backend.catalog.as_ref().map(|known| known.revision) != engine.catalog().map(|catalog| catalog.revision) {
-            backend.catalog = engine.catalog().cloned();
-            if let Some(catalog) = engine.catalog() {
+        backend.level = supervisor.level();
+        backend.cgroup = supervisor.memory().own_limits().cgroup;
+        if backend.catalog.as_ref().map(|known| known.revision) != supervisor.catalog().map(|catalog| catalog.revision)
+        {
+            backend.catalog = supervisor.catalog().cloned();
+            if let Some(catalog) = supervisor.catalog() {
                 self.follow_users(catalog.version, || catalog.users());
             }
         }
     }
 
-    /// Resumes waiting clients. Calls `count` if one of them needs the node's statistics.
-    pub fn go_on(&mut self, count: impl FnOnce() -> NodeFacts) {
-        // A client whose writes are now answered may need the statistics next.
+    /// Takes the clients that wait for the node's statistics, which must be collected after this call.
+    pub fn take_awaiting_facts(&mut self) -> Vec<ClientRef> {
+        std::mem::take(&mut self.backend.awaiting_facts)
+    }
+
+    /// Resumes those clients.
+    pub fn facts_collected(&mut self, clients: Vec<ClientRef>, facts: NodeFacts) {
+        // Others that are ready now need newer statistics.
         self.settle();
-        let backend = &mut self.backend;
-        if !backend.awaiting_facts.is_empty() {
-            backend.facts = Some(count());
-            self.clients.wake_all(backend.awaiting_facts.drain(..));
-            self.settle();
-            self.backend.facts = None;
+        self.backend.facts = Some(facts);
+        self.clients.wake_all(clients);
+        self.settle();
+        self.backend.facts = None;
+    }
+
+    /// Adds the requests that may be sent to `batches`. Returns whether there were any.
+    pub fn send_requests(&mut self, batches: &mut Batches) -> bool {
+        let mut any = false;
+        while let Some(Sent { head, body_of }) = self.next_request() {
+            let (request, RequestHead { id, shard, .. }) = (body_of.map(|key| &self.requests[key]), head);
+            if let Some(callees) =
+                request.map(Request::callees).filter(|callees| !callees.is_empty()).map(<[_]>::to_vec)
+            {
+                batches.call(shard, move |it| {
+                    let Some(keyspace) = it.engine.replica(shard).and_then(|replica| replica.keyspace()) else {
+                        return;
+                    };
+                    let pins = callees.iter().map(|callee| keyspace.pin_source(callee.sha, Arc::clone(&callee.source)));
+                    it.answers.pin_sources(id, pins.collect());
+                });
+            }
+            let body = request.map_or(&[][..], Request::body);
+            batches.request(shard, head.encoded_bytes() + body.len(), |out| {
+                head.encode(out);
+                out.extend_from_slice(body);
+            });
+            any = true;
         }
+        for (shard, id) in self.backend.waits.take_abandoned() {
+            batches.call(shard, move |it| it.answers.abandon_wait(id));
+            any = true;
+        }
+        any
     }
 
     /// The next request that may be sent to a replica.
@@ -331,7 +350,7 @@ impl Clients {
         }
         let (key, cancel) = self.next_cancel()?;
         // The cancellation's own reply is discarded, and the blocked request is answered instead.
-        Some(self.addressed(key, NO_REQUEST, RequestKind::Write(cancel), 0))
+        Some(Sent { head: self.head(key, NO_REQUEST, RequestKind::Write(cancel), 0), body_of: None })
     }
 
     fn next_of(&mut self, client_id: ClientId) -> Option<Sent> {
@@ -362,19 +381,17 @@ impl Clients {
             (true, false) => RequestKind::Write(WriteKind::Command(None)),
             (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
         };
-        let (large, has_callees) = (request.large.clone(), !request.callees().is_empty());
-        let addressed = self.addressed(key, id, kind, serial);
-        Sent { bytes: self.requests.lend(key), large, has_callees, ..addressed }
+        Sent { head: self.head(key, id, kind, serial), body_of: Some(key) }
     }
 
-    /// A request without a body, addressed to the shard of the request `key`.
-    fn addressed(&self, key: RequestKey, id: u64, kind: RequestKind, serial: u64) -> Sent {
+    /// A head that is addressed to the shard of the request `key`.
+    fn head(&self, key: RequestKey, id: u64, kind: RequestKind, client: u64) -> RequestHead {
         let request = &self.requests[key];
         let shard = request.backend.shard;
-        let head = RequestHead {
+        RequestHead {
             id,
             shard,
-            client: 0,
+            client,
             generation: 0,
             resp3: request.resp3,
             selection: request.selection,
@@ -384,40 +401,36 @@ impl Clients {
             remaining_ms: deadlines::with_bytes(deadlines::SHORT, request.body().len()).as_millis() as u32,
             floor: self.clients[request.client].backend.floor(shard),
             kind,
-        };
-        let ticket =
-            Ticket { connection: NO_CONNECTION, connection_generation: 0, id, client: serial, generation: 0, shard };
-        Sent { head, ticket, bytes: Vec::new(), large: None, has_callees: false }
+        }
     }
 
-    #[inline(never)]
-    fn pin_sources(&mut self, ticket: Ticket, engine: &Engine) {
-        let keyspace = engine.replica(ticket.shard).and_then(|replica| replica.keyspace());
-        let Some((key, keyspace)) = self.find(ticket).zip(keyspace) else { return };
-        let request = &mut self.requests[key];
-        let pins = request.callees().iter().map(|callee| keyspace.pin_source(callee.sha, Arc::clone(&callee.source)));
-        request.backend.sources = pins.collect();
+    /// Handles an engine's response. Fails if it is malformed.
+    pub fn take_response(&mut self, kind: Kind, payload: &[u8]) -> Result<(), FrameError> {
+        if kind == Kind::Refusal {
+            let refusal = Refusal::decode(payload)?;
+            self.requests.find(refusal.id).into_iter().for_each(|key| self.refused(key, &refusal));
+        } else {
+            let (ReplyHead { id, index }, reply) = ReplyHead::decode(payload)?;
+            self.requests.find(id).into_iter().for_each(|key| self.replied(key, index, reply));
+        }
+        Ok(())
     }
 
-    /// Whether a client still awaits the reply.
-    pub fn awaits(&self, ticket: Ticket) -> bool {
-        ticket.connection == NO_CONNECTION && self.requests.find(ticket.id).is_some()
-    }
-
-    pub fn replied(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
-        let Some(key) = self.find(ticket) else { return };
-        let client = self.requests[key].client;
-        self.clients[client].backend.saw(ticket.shard, index);
+    fn replied(&mut self, key: RequestKey, index: LogIndex, reply: &[u8]) {
+        let request = &self.requests[key];
+        self.clients[request.client].backend.saw(request.backend.shard, index);
         self.finish(key, reply);
     }
 
-    /// Handles a refusal. `leader` is the address to redirect to.
-    pub fn refused(&mut self, ticket: Ticket, reason: RefusalReason, leader: Option<String>) {
-        let Some(key) = self.find(ticket) else { return };
+    fn refused(&mut self, key: RequestKey, &Refusal { reason, leader, .. }: &Refusal) {
         let request = &self.requests[key];
+        let leader = self
+            .backend
+            .catalog
+            .as_ref()
+            .and_then(|catalog| catalog.addr(&catalog.shard(request.backend.shard)?.replica(leader?)?.node));
         let cause = Cause::of_refusal(reason).unwrap_or(Cause::Slow);
         let text = match (reason, leader) {
-            _ if request.backend.is_held => errors::OUTCOME_UNKNOWN.to_owned(),
             (
                 RefusalReason::NotLeader
                 | RefusalReason::NotOwner
@@ -425,7 +438,7 @@ impl Clients {
                 | RefusalReason::Behind
                 | RefusalReason::ExpiryUnsettled,
                 Some(addr),
-            ) => errors::moved(request.slot.map_or(0, Slot::number), &addr),
+            ) => errors::moved(request.slot.map_or(0, Slot::number), addr),
             (RefusalReason::Unknown, _) => errors::OUTCOME_UNKNOWN.to_owned(),
             (RefusalReason::Busy, _) => errors::OVERLOADED.to_owned(),
             (RefusalReason::DiskFull, _) => errors::DISK_FULL.to_owned(),
@@ -435,10 +448,6 @@ impl Clients {
         let mut error = Vec::new();
         crate::protocol::resp::reply::ReplyWriter::new(&mut error, false).error(&text);
         self.finish(key, &error);
-    }
-
-    fn find(&self, ticket: Ticket) -> Option<RequestKey> {
-        if ticket.connection == NO_CONNECTION { self.requests.find(ticket.id) } else { None }
     }
 
     fn finish(&mut self, key: RequestKey, reply: &[u8]) {
@@ -452,40 +461,7 @@ impl Clients {
         if queue.answered(follows) {
             self.backend.due.push(client);
         }
-        // A request that is answered while its bytes are still lent out was answered immediately, so it is not slow.
         self.note_if_slow(key, reply.len(), |request| request.body().into());
         self.answer(key, reply, None);
     }
-}
-
-/// Executes the clients' requests on the replicas, as far as their ordering allows. Returns whether there were any.
-pub fn answer_requests<S>(
-    engine: &mut Engine,
-    connections: &mut Connections<S>,
-    (now, wall): (Moment, LogTime),
-) -> bool {
-    let mut any = false;
-    while let Some(mut sent) = connections.clients.as_mut().and_then(|clients| clients.next_request()) {
-        any = true;
-        if let RequestKind::Write(WriteKind::Block(named) | WriteKind::Cancel { named, .. }) = &mut sent.head.kind
-            && let Some(replica) = engine.replica(sent.head.shard)
-        {
-            named.identity.born = replica.status(now, wall).log_time;
-        }
-        if sent.has_callees
-            && let Some(clients) = &mut connections.clients
-        {
-            clients.pin_sources(sent.ticket, engine);
-        }
-        let body = sent.large.as_deref().unwrap_or(&sent.bytes);
-        engine.request(&sent.head, body, sent.ticket, now, wall, connections);
-        if let Some(clients) = connections.clients.as_mut().filter(|_| sent.head.id != NO_REQUEST) {
-            clients.requests.give_back(sent.head.id, sent.bytes);
-            if let Some(key) = clients.find(sent.ticket) {
-                let request = &mut clients.requests[key].backend;
-                request.is_held = request.wait.is_some();
-            }
-        }
-    }
-    any
 }

@@ -14,7 +14,7 @@ mod waits;
 
 use std::sync::Arc;
 
-pub use backend::{Clients, NodeFacts, answer_requests};
+pub use backend::{Clients, NodeFacts};
 
 use crate::cluster_view::health::HealthTimes;
 use crate::frontend::access::AccessControl;

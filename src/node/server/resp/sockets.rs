@@ -1,4 +1,4 @@
-//! The sockets of plain RESP clients. One task per socket reads, and the node's turn writes the replies.
+//! The sockets of plain RESP clients. One task per socket reads, and the main thread's turn passes the requests on and writes the replies.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind};
@@ -8,32 +8,49 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
-use super::{Clients, NodeFacts, answer_requests, new_clients};
+use super::{Clients, NodeFacts, new_clients};
 use crate::frontend::access::AccessControl;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::stats::load::LoadMeter;
 use crate::frontend::{Action, ClientId, ClientRef, Session};
 use crate::net::tls::Stream;
 use crate::net::{Entropy, Moment};
-use crate::node::engine::Engine;
 use crate::node::server::{Node, SharedNode, handshake};
-use crate::protocol::internal::frame::ReadLevel;
+use crate::node::workers::{Batches, Outlet, Scope};
+use crate::protocol::internal::frame::{Assembler, ReadLevel, split_frame};
+use crate::protocol::reports::key_counts::KeyCounts;
 use crate::protocol::reports::measures::LoadReport;
 use crate::topology::{SessionId, ShardId};
 
 /// Maximum bytes per read, which are processed before the next client is served. Large requests are read in bigger chunks.
 const READ_BYTES: usize = 16 * 1024;
+/// A buffer that grew beyond this is freed once it is empty.
+const KEEP_BYTES_MAX: usize = 1 << 20;
+
+/// The node's plain RESP clients.
+#[derive(Default)]
+pub struct Sockets {
+    /// Created with the first client.
+    port: Option<Box<Port>>,
+    list: SocketList,
+    /// Clients opened since startup.
+    opened: u64,
+    load: Option<LoadReport>,
+}
+
+struct Port {
+    clients: Clients,
+    batches: Batches,
+    responses: Vec<u8>,
+    assembler: Assembler,
+    meter: LoadMeter,
+    /// Whether the node's statistics are being collected.
+    is_counting: bool,
+}
 
 /// The sockets, indexed by client ID.
 #[derive(Default)]
-pub struct Sockets {
-    list: Vec<Option<Socket>>,
-    /// Clients opened since startup.
-    opened: u64,
-    /// Measures their load. Created with the first client.
-    meter: Option<Box<LoadMeter>>,
-    load: Option<LoadReport>,
-}
+struct SocketList(Vec<Option<Socket>>);
 
 struct Socket {
     serial: u64,
@@ -50,16 +67,22 @@ impl Sockets {
         self.load.as_ref()
     }
 
+    pub fn clients(&self) -> Option<&Clients> {
+        self.port.as_ref().map(|port| &port.clients)
+    }
+}
+
+impl SocketList {
     fn get(&mut self, id: ClientId) -> Option<&mut Socket> {
-        self.list.get_mut(id.index())?.as_mut()
+        self.0.get_mut(id.index())?.as_mut()
     }
 
     fn put(&mut self, id: ClientId, socket: Socket) {
-        if self.list.len() <= id.index() {
-            self.list.resize_with(id.index() + 1, || None);
+        if self.0.len() <= id.index() {
+            self.0.resize_with(id.index() + 1, || None);
         }
         // The previous socket with this ID may not have been closed yet.
-        if let Some(before) = self.list[id.index()].replace(socket) {
+        if let Some(before) = self.0[id.index()].replace(socket) {
             before.end();
         }
     }
@@ -69,7 +92,7 @@ impl Sockets {
     }
 
     fn close(&mut self, ClientRef { id, serial }: ClientRef) {
-        let place = self.list.get_mut(id.index()).and_then(|place| place.take_if(|socket| socket.serial == serial));
+        let place = self.0.get_mut(id.index()).and_then(|place| place.take_if(|socket| socket.serial == serial));
         if let Some(socket) = place {
             socket.end();
         }
@@ -113,44 +136,49 @@ pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
 
 fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRef {
     let (server_state, clock) = (&node.server_state, &node.clock);
-    let clients = node.connections.clients.get_or_insert_with(|| {
-        let access = AccessControl::awaiting(&node.file.borrow().users, false);
-        Box::new(new_clients(Arc::clone(server_state), access, clock, SessionId(Entropy::system().next_u128())))
-    });
-    clients.at(clock.now());
-    node.sockets.meter.get_or_insert_with(|| {
+    let port = node.sockets.port.get_or_insert_with(|| {
+        let (access, engines) = (AccessControl::awaiting(&node.file.borrow().users, false), node.supervisor.engines());
+        let clients = new_clients(Arc::clone(server_state), access, clock, SessionId(Entropy::system().next_u128()));
         let (name, run_id) = (node.name.to_string(), format!("{:032x}", Entropy::system().next_u128()));
-        Box::new(LoadMeter::new(name, run_id, Arc::clone(clients.env.process()), Arc::clone(server_state)))
+        Box::new(Port {
+            meter: LoadMeter::new(name, run_id, Arc::clone(clients.env.process()), Arc::clone(server_state)),
+            clients,
+            batches: Batches::new(engines.clone(), Arc::clone(engines.own_port())),
+            responses: Vec::new(),
+            assembler: Assembler::new(usize::MAX),
+            is_counting: false,
+        })
     });
+    let clients = &mut port.clients;
+    clients.at(clock.now());
     node.sockets.opened += 1;
     let serial = node.sockets.opened;
     let session = Session::new(serial, ReadLevel::default(), clock.now());
     let id = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
     let (stream, go_on) = (Rc::clone(stream), Rc::clone(go_on));
-    node.sockets.put(id, Socket { serial, stream, go_on, waits: false });
+    node.sockets.list.put(id, Socket { serial, stream, go_on, waits: false });
     ClientRef { id, serial }
 }
 
 /// Whether to read from a client. `None` if it is gone.
 fn wants_input(node: &mut Node, client: ClientRef) -> Option<bool> {
-    node.sockets.find(client)?;
-    node.connections.clients.as_ref().map(|clients| clients.wants_input(client.id))
+    node.sockets.list.find(client)?;
+    node.sockets.clients().map(|clients| clients.wants_input(client.id))
 }
 
-/// Reads input and executes the requests.
+/// Reads and parses input.
 fn read(node: &mut Node, stream: &Stream, client: ClientRef) {
-    let Some(clients) = &mut node.connections.clients else { return };
-    clients.keep_up(&node.engine, node.clock.now());
+    let Some(Port { clients, .. }) = node.sockets.port.as_deref_mut() else { return };
+    clients.keep_up(&node.supervisor, node.clock.now());
     match read_to(stream, clients, client.id) {
         Ok(0) => clients.client_ended(client.id),
         Ok(_) => {}
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
         Err(_) => {
             clients.client_broke(client.id);
-            node.sockets.close(client);
+            node.sockets.list.close(client);
         }
     }
-    work(node);
     node.wake.notify_one();
 }
 
@@ -175,29 +203,60 @@ fn read_to(stream: &Stream, clients: &mut Clients, id: ClientId) -> io::Result<u
     })
 }
 
-/// Executes client requests and the resulting actions until no client can make progress.
-pub fn work(node: &mut Node) {
-    let times = (node.clock.now(), node.clock.wall());
-    let connections = node.connections.len() as u64;
-    while let Some(clients) = &mut node.connections.clients {
-        clients.keep_up(&node.engine, times.0);
-        clients.go_on(|| count(&node.engine, connections, times.0));
-        node.engine.memory().limit(node.server_state.parameters.memory_limit_bytes());
+/// Takes the engines' responses, passes them new requests, and writes the replies.
+pub fn turn(node: &mut Node, shared: &SharedNode) {
+    let Some(port) = node.sockets.port.as_deref_mut() else { return };
+    let (now, sockets) = (node.clock.now(), &mut node.sockets.list);
+    port.clients.keep_up(&node.supervisor, now);
+    port.take_responses(node.supervisor.engines().own_port());
+    let Port { clients, batches, .. } = port;
+    loop {
+        clients.settle();
         for action in clients.take_actions() {
-            carry_out(clients, &mut node.sockets, action);
+            carry_out(clients, sockets, action);
         }
-        let has_asked = answer_requests(&mut node.engine, &mut node.connections, times);
-        if has_asked {
-            // The engine has something to do.
-            node.wake.notify_one();
+        if !clients.send_requests(batches) && !clients.is_unsettled() {
+            break;
         }
-        if !has_asked && node.connections.clients.as_ref().is_none_or(|clients| !clients.is_unsettled()) {
-            return;
+    }
+    node.supervisor.memory().limit(node.server_state.parameters.memory_limit_bytes());
+    batches.post(now);
+    let ids = clients.dirty_clients();
+    ids.iter().for_each(|id| flush_one(clients, sockets, *id, shared));
+    clients.reuse_dirty_clients(ids);
+    if clients.is_unsettled() {
+        node.wake.notify_one();
+    }
+    let waiting = if port.is_counting { Vec::new() } else { port.clients.take_awaiting_facts() };
+    if !waiting.is_empty() {
+        port.is_counting = true;
+        spawn_local(collect_facts(Rc::clone(shared), waiting));
+    }
+}
+
+impl Port {
+    fn take_responses(&mut self, outlet: &Outlet) {
+        const OWN: &str = "an engine's frames are well formed";
+        let mut has_more = true;
+        while has_more {
+            has_more = outlet.take(&mut self.responses);
+            outlet.sent(self.responses.len());
+            let mut rest = &self.responses[..];
+            while let Some(frame) = split_frame(rest).expect(OWN) {
+                rest = &rest[frame.consumed..];
+                if let Some(message) = self.assembler.push(frame).expect(OWN) {
+                    self.clients.take_response(message.kind, message.payload).expect(OWN);
+                }
+                self.assembler.release();
+            }
+        }
+        if self.responses.capacity() > KEEP_BYTES_MAX {
+            self.responses = Vec::new();
         }
     }
 }
 
-fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
+fn carry_out(clients: &mut Clients, sockets: &mut SocketList, action: Action) {
     match action {
         Action::CloseClient(client) => sockets.close(client),
         Action::ResumeClient(id) => sockets.get(id).iter().for_each(|socket| socket.go_on.notify_one()),
@@ -217,43 +276,57 @@ fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
     }
 }
 
-fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
-    let keyspaces = || engine.replicas().filter_map(|replica| replica.keyspace());
-    let led = engine.replicas().filter(|replica| replica.shard() != ShardId::CATALOG && replica.group().leads());
-    let databases = engine.catalog().map(|catalog| catalog.spread).unwrap_or_default().databases();
-    let keys = databases.map(|it| (it.number().into(), keyspaces().map(|keyspace| keyspace.keys_of(it)).sum()));
-    NodeFacts {
-        uptime: now.since(Moment::default()),
-        connections,
-        data_bytes: keyspaces().map(|keyspace| keyspace.usage().bytes).sum(),
-        memory: engine.memory().report(),
-        keys: keys.collect(),
-        replicas_acknowledging: led.map(|replica| replica.group().members().acknowledging()).min().unwrap_or(0),
+/// Collects the node's statistics from its engines, and resumes the clients that wait for them. It waits for a stalled engine too,
+/// because a partial count would be a wrong reply.
+async fn collect_facts(shared: SharedNode, waiting: Vec<ClientRef>) {
+    let databases: Vec<_> =
+        shared.borrow().supervisor.catalog().map(|it| it.spread).unwrap_or_default().databases().collect();
+    let asked = databases.clone();
+    let count = move |Scope { engine, .. }: Scope<'_>| {
+        let keyspaces = || engine.replicas().filter_map(|replica| replica.keyspace());
+        let led = engine.replicas().filter(|replica| replica.shard() != ShardId::CATALOG && replica.group().leads());
+        let keys: Vec<KeyCounts> =
+            asked.iter().map(|it| keyspaces().map(|keyspace| keyspace.keys_of(*it)).sum()).collect();
+        let bytes: u64 = keyspaces().map(|keyspace| keyspace.usage().bytes).sum();
+        (keys, bytes, led.map(|replica| replica.group().members().acknowledging()).min())
+    };
+    let calls: Vec<_> = {
+        let node = shared.borrow();
+        node.supervisor.views().in_use().map(|engine| node.call_engine(engine, count.clone())).collect()
+    };
+    let mut counted = Vec::new();
+    for call in calls {
+        counted.extend(call.await);
     }
+    let node = &mut *shared.borrow_mut();
+    let keys_of = |at: usize| counted.iter().map(|(keys, ..)| keys[at]).sum();
+    let facts = NodeFacts {
+        uptime: node.clock.now().since(Moment::default()),
+        connections: node.connection_count() as u64,
+        data_bytes: counted.iter().map(|(_, bytes, _)| bytes).sum(),
+        memory: node.supervisor.memory().report(),
+        keys: databases.iter().enumerate().map(|(at, database)| (database.number().into(), keys_of(at))).collect(),
+        replicas_acknowledging: counted.iter().filter_map(|(.., followers)| *followers).min().unwrap_or(0),
+    };
+    if let Some(port) = &mut node.sockets.port {
+        port.is_counting = false;
+        port.clients.facts_collected(waiting, facts);
+    }
+    node.wake.notify_one();
 }
 
 /// Advances time for clients: ends pauses, and closes clients that do not read.
 pub fn tick(node: &mut Node) {
-    if let Some(clients) = &mut node.connections.clients {
+    if let Some(Port { clients, meter, .. }) = node.sockets.port.as_deref_mut() {
         let now = node.clock.now();
         clients.tick(now, node.clock.wall());
-        if let Some(load) = node.sockets.meter.as_mut().filter(|meter| meter.is_due(now)).and_then(|it| it.look(now)) {
+        if let Some(load) = meter.is_due(now).then(|| meter.look(now)).flatten() {
             node.sockets.load = Some(load);
         }
     }
 }
 
-pub fn flush(node: &mut Node, shared: &SharedNode) {
-    let Some(clients) = &mut node.connections.clients else { return };
-    let ids = clients.dirty_clients();
-    ids.iter().for_each(|id| flush_one(clients, &mut node.sockets, *id, shared));
-    clients.reuse_dirty_clients(ids);
-    if clients.is_unsettled() {
-        node.wake.notify_one();
-    }
-}
-
-fn flush_one(clients: &mut Clients, sockets: &mut Sockets, id: ClientId, shared: &SharedNode) {
+fn flush_one(clients: &mut Clients, sockets: &mut SocketList, id: ClientId, shared: &SharedNode) {
     let Some(socket) = sockets.get(id).filter(|socket| !socket.waits) else { return };
     let client = ClientRef { id, serial: socket.serial };
     // The client may only be waiting for this flush in order to be closed.
@@ -286,11 +359,11 @@ fn flush_one(clients: &mut Clients, sockets: &mut Sockets, id: ClientId, shared:
 async fn flush_later(shared: SharedNode, stream: Rc<Stream>, client: ClientRef) {
     let _ = stream.writable().await;
     let node = &mut *shared.borrow_mut();
-    let Some(clients) = &mut node.connections.clients else { return };
-    if let Some(socket) = node.sockets.find(client) {
+    let Some(Port { clients, .. }) = node.sockets.port.as_deref_mut() else { return };
+    if let Some(socket) = node.sockets.list.find(client) {
         socket.waits = false;
         clients.at(node.clock.now());
-        flush_one(clients, &mut node.sockets, client.id, &shared);
+        flush_one(clients, &mut node.sockets.list, client.id, &shared);
         node.wake.notify_one();
     }
 }
@@ -319,7 +392,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_previous_socket_is_closed_when_its_id_is_reused() {
-        let (mut sockets, id) = (Sockets::default(), ClientId(1));
+        let (mut sockets, id) = (SocketList::default(), ClientId(1));
         let ((mut client, first), (_other, second)) = (socket(1).await, socket(2).await);
         // The reading task holds these references too.
         let (stream, go_on) = (Rc::clone(&first.stream), Rc::clone(&first.go_on));

@@ -5,20 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backend::{NodeFacts, Sent};
-use super::new_clients;
+use super::{Clients, new_clients};
 use crate::frontend::{ClientId, Session};
 use crate::net::{Clock, Moment};
-use crate::node::answers::Answers;
-use crate::node::engine::{Engine, EngineOptions};
-use crate::node::server::connections::Connections;
-use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
+use crate::node::engine::EngineOptions;
+use crate::node::supervisor::Supervisor;
+use crate::protocol::internal::frame::{HEADER_BYTES, Kind, ReadLevel, Refusal, RefusalReason, ReplyHead};
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::reports::key_counts::KeyCounts;
-use crate::topology::{Catalog, ClusterId, LogIndex, NodeName, ReplicaId, SessionId, ShardsConfig};
+use crate::topology::{Catalog, ClusterId, Level, LogIndex, NodeName, ReplicaId, SessionId, ShardsConfig};
 
 struct Port {
-    engine: Engine,
-    connections: Connections<()>,
+    supervisor: Supervisor,
+    clients: Clients,
     client: ClientId,
 }
 
@@ -28,8 +27,8 @@ impl Port {
         shards.iter().for_each(|name| text += &format!("[[shard]]\nname = \"{name}\"\nnodes = [\"n1\"]\n"));
         let file = ShardsConfig::parse(&text, "f").unwrap();
         let catalog = Arc::new(Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new()));
-        let mut engine = Engine::new(NodeName::new("n1"), EngineOptions::default(), 0);
-        engine.adopt_catalog(catalog.clone());
+        let (mut supervisor, _) = Supervisor::new(NodeName::new("n1"), EngineOptions::default(), 1, 0);
+        supervisor.adopt_catalog(catalog);
         let mut clients = new_clients(
             Arc::default(),
             crate::frontend::access::AccessControl::default(),
@@ -37,33 +36,43 @@ impl Port {
             SessionId(0),
         );
         let client = clients.client_opened(Session::new(1, ReadLevel::Session, Moment::default()), None, None);
-        let mut connections = Connections::default();
-        (connections.clients, connections.catalog) = (Some(clients.into()), Some(catalog));
-        Self { engine, connections, client }
+        Self { supervisor, clients, client }
     }
 
     /// Requests that go to replicas after this was said.
     fn say(&mut self, text: &str) -> Vec<Sent> {
-        let clients = self.connections.clients.as_mut().unwrap();
-        clients.keep_up(&self.engine, Moment::default());
+        let clients = &mut self.clients;
+        clients.keep_up(&self.supervisor, Moment::default());
         clients.client_data(self.client, text.as_bytes());
         self.sent()
     }
 
     fn sent(&mut self) -> Vec<Sent> {
-        let clients = self.connections.clients.as_mut().unwrap();
+        let clients = &mut self.clients;
         let (uptime, keys) = (Duration::from_secs(9), [(0, KeyCounts { all: 5, expiring: 1 })].into_iter().collect());
         let (connections, data_bytes, memory) = (3, 0, Default::default());
-        clients.go_on(|| NodeFacts { uptime, connections, data_bytes, memory, keys, replicas_acknowledging: 1 });
+        clients.settle();
+        let waiting = clients.take_awaiting_facts();
+        let facts = NodeFacts { uptime, connections, data_bytes, memory, keys, replicas_acknowledging: 1 };
+        clients.facts_collected(waiting, facts);
         std::iter::from_fn(|| clients.next_request()).collect()
     }
 
     fn answer(&mut self, sent: &Sent, index: u64, reply: &str) {
-        self.connections.reply(sent.ticket, LogIndex(index), reply.as_bytes());
+        let mut payload = Vec::new();
+        ReplyHead { id: sent.head.id, index: LogIndex(index) }.encode(&mut payload);
+        payload.extend_from_slice(reply.as_bytes());
+        self.clients.take_response(Kind::Reply, &payload).unwrap();
+    }
+
+    fn refuse(&mut self, sent: &Sent, reason: RefusalReason, leader: Option<ReplicaId>) {
+        let mut frame = Vec::new();
+        Refusal { id: sent.head.id, reason, leader, moved: None }.put(&mut frame);
+        self.clients.take_response(Kind::Refusal, &frame[HEADER_BYTES..]).unwrap();
     }
 
     fn heard(&mut self) -> String {
-        let clients = self.connections.clients.as_mut().unwrap();
+        let clients = &mut self.clients;
         let output = clients.client_output(self.client).and_then(|output| output.contiguous());
         let text = String::from_utf8(output.unwrap_or_default().to_vec()).unwrap();
         clients.client_sent(self.client, text.len());
@@ -98,11 +107,11 @@ fn a_write_goes_when_the_reads_before_it_are_answered_and_later_reads_follow_it(
 #[test]
 fn a_refusal_names_the_leader_where_one_is_known() {
     let mut port = Port::new(&["a"]);
-    let replica: ReplicaId = port.engine.catalog().unwrap().data_shards()[0].replicas[0].id;
+    let replica: ReplicaId = port.supervisor.catalog().unwrap().data_shards()[0].replicas[0].id;
     let sent = port.say("GET 123456789\r\nGET k\r\nGET k\r\n");
-    port.connections.refuse(sent[0].ticket, RefusalReason::NotLeader, Some(replica));
-    port.connections.refuse(sent[1].ticket, RefusalReason::Busy, Some(replica));
-    port.connections.redirect(sent[2].ticket, None);
+    port.refuse(&sent[0], RefusalReason::NotLeader, Some(replica));
+    port.refuse(&sent[1], RefusalReason::Busy, Some(replica));
+    port.refuse(&sent[2], RefusalReason::NotOwner, None);
     let heard = port.heard();
     let lines: Vec<&str> = heard.split("\r\n").collect();
     let slot = 0xcbf4_3926_u32 % 16384;
@@ -146,7 +155,7 @@ fn a_client_that_waits_for_replicas_is_answered_after_its_writes() {
 fn what_is_set_for_the_node_is_set_after_what_came_before() {
     let mut port = Port::new(&["a"]);
     let sent = port.say("SET k 1\r\nCONFIG SET maxmemory 1\r\n");
-    let taken = |port: &Port| port.connections.clients.as_ref().unwrap().env.stats().requests.get();
+    let taken = |port: &Port| port.clients.env.stats().requests.get();
     assert_eq!((sent.len(), taken(&port)), (1, 1), "else the limit would be that of the write before it");
     port.answer(&sent[0], 1, "+OK\r\n");
     assert!(port.sent().is_empty());
@@ -156,11 +165,13 @@ fn what_is_set_for_the_node_is_set_after_what_came_before() {
 #[test]
 fn what_a_client_asked_that_has_gone_is_awaited_by_nobody() {
     let mut port = Port::new(&["a"]);
-    let sent = port.say("SET k 1\r\n");
-    assert!(port.connections.is_awaited(sent[0].ticket, Moment::default()));
-    port.connections.clients.as_mut().unwrap().client_broke(port.client);
-    assert!(!port.connections.is_awaited(sent[0].ticket, Moment::default()));
-    port.answer(&sent[0], 1, "+OK\r\n");
+    port.supervisor.take_on(Level::NEWEST);
+    let sent = port.say("XREAD BLOCK 0 STREAMS s 0\r\n");
+    assert_eq!(port.clients.backend.waits.take_abandoned(), []);
+    port.clients.client_broke(port.client);
+    port.sent();
+    assert_eq!(port.clients.backend.waits.take_abandoned(), [(sent[0].head.shard, sent[0].head.id)]);
+    port.answer(&sent[0], 1, "*-1\r\n");
 }
 
 #[test]

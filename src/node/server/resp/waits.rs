@@ -14,7 +14,7 @@ use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::resp::request::Args;
-use crate::topology::{LogTime, SessionId, WriteId};
+use crate::topology::{LogTime, SessionId, ShardId, WriteId};
 
 /// The retry interval for cancelling a wait, because a replica may be too busy to log the cancellation.
 const REPEAT: Duration = Duration::from_millis(500);
@@ -27,7 +27,14 @@ pub struct OwnWaits {
     /// Cancellations that are due.
     due: Vec<(u64, CancelHow)>,
     sequence: u64,
-    abandoned: u64,
+    /// Waits whose clients have disconnected, and whose engines do not know that yet.
+    abandoned: Vec<(ShardId, u64)>,
+}
+
+impl OwnWaits {
+    pub(super) fn take_abandoned(&mut self) -> Vec<(ShardId, u64)> {
+        std::mem::take(&mut self.abandoned)
+    }
 }
 
 impl Clients {
@@ -63,14 +70,10 @@ impl Clients {
         self.find_due_waits();
     }
 
-    /// The number of clients that disconnected while blocked.
-    pub const fn abandoned_waits(&self) -> u64 {
-        self.backend.waits.abandoned
-    }
-
     /// Handles the disconnect of a request's client. The leader cancels a wait that no client awaits.
     pub(super) fn abandon_wait(&mut self, key: RequestKey) {
-        self.backend.waits.abandoned += u64::from(self.requests[key].backend.wait.is_some());
+        let request = &self.requests[key].backend;
+        self.backend.waits.abandoned.extend(request.wait.map(|_| (request.shard, self.requests.id(key))));
         self.forget_ending(key);
     }
 

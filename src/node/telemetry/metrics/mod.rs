@@ -1,14 +1,15 @@
-//! A node's Prometheus metrics, rendered on request from the values that the node's thread last published. `rows` defines the
-//! scalar metrics. This file renders them, and adds the others.
+//! A node's Prometheus metrics, collected from its engines for each scrape. `rows` defines the scalar metrics.
+//! This file renders them, and adds the others.
 
 mod queues;
 mod rows;
 
 use std::fmt::Error;
+use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwapOption;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
@@ -17,20 +18,27 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Registry;
+use tokio::task::spawn_local;
 
-use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource};
+use super::cpu::ReplicaLoad;
+use super::on_demand::OnDemand;
+use super::readiness::NodeReadiness;
+use super::survey::Survey;
+use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource, Refreshing};
 use crate::cluster_view::{security, upgrade};
 use crate::keyspace::Holdings;
-use crate::net::Moment;
 use crate::net::tls::Keyring;
 use crate::node::control::balance::BalanceStats;
-use crate::node::engine::readiness::NodeReadiness;
-use crate::node::engine::{Engine, HandOvers};
+use crate::node::engine::{HandOvers, ReplicaSummary};
+use crate::node::server::SharedNode;
 use crate::node::server::log_thread::{SYNC_BUCKETS, SyncTimes};
+use crate::node::workers::Scope;
 use crate::protocol::internal::control::DatabaseReport;
 use crate::protocol::reports::backups::BackupSummary;
-use crate::topology::LogTime;
-use rows::{BALANCE_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES};
+use crate::topology::ShardId;
+use rows::{
+    BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES,
+};
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -46,12 +54,13 @@ pub struct NodeMetrics {
     keyring: Keyring,
     /// Whether other machines can reach the node's port.
     is_public: bool,
-    published: ArcSwap<Published>,
+    is_collecting: AtomicBool,
+    published: OnDemand<Published>,
+    readiness: OnDemand<NodeReadiness>,
 }
 
 #[derive(Debug, Default)]
 struct Published {
-    readiness: NodeReadiness,
     /// A `shards.toml` version, and whether it admits clients without a login.
     logins: Option<(u64, bool)>,
     disk_free_bytes: Option<u64>,
@@ -60,12 +69,14 @@ struct Published {
     queues: queues::CountedQueues,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 struct PublishedReplica {
+    id: ShardId,
     shard: String,
     handed_over: HandOvers,
     gauges: Vec<Metric>,
     counters: Vec<Metric>,
+    load: ReplicaLoad,
     held: Holdings,
     databases: Vec<DatabaseReport>,
 }
@@ -83,47 +94,111 @@ impl NodeMetrics {
         Self { lost_lines, keyring, is_public, ..Self::default() }
     }
 
-    /// The node's readiness when it last published.
-    pub fn readiness(&self) -> NodeReadiness {
-        self.published.load().readiness.clone()
+    /// Checks the node's readiness. Never returns if the node has ended.
+    pub async fn readiness(&self) -> NodeReadiness {
+        self.readiness.refresh().await;
+        NodeReadiness::clone(&self.readiness.latest())
     }
 
-    /// Publishes the node's current state. `config_refused` says whether its file differs from the accepted one.
-    pub fn publish(&self, engine: &Engine, connections: usize, config_refused: bool, now: Moment, wall: LogTime) {
-        let catalog = engine.catalog().map(|catalog| &**catalog);
+    /// Starts the tasks that answer requests for the metrics and the readiness, unless they are running.
+    pub(super) fn start_collecting(self: &Arc<Self>, shared: &SharedNode) {
+        if self.is_collecting.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (metrics, node) = (Arc::clone(self), Rc::clone(shared));
+        spawn_local(async move {
+            loop {
+                metrics.published.wanted().await;
+                metrics.published.provide(metrics.collect(&node).await);
+            }
+        });
+        let (metrics, node) = (Arc::clone(self), Rc::clone(shared));
+        spawn_local(async move {
+            loop {
+                metrics.readiness.wanted().await;
+                metrics.readiness.provide(NodeReadiness::of(&node).await);
+            }
+        });
+    }
+
+    async fn collect(&self, shared: &SharedNode) -> Published {
+        let before = self.published.latest();
+        let backups = shared.borrow().supervisor.backups(shared.borrow().clock.now());
+        let backup_until_ms = BackupSummary::latest_ms(&backups);
+        let survey = Survey::of(shared, move |scope| PublishedReplica::of_engine(scope, backup_until_ms));
+        let (Survey { answers, silent }, queues) = tokio::join!(survey, before.queues.renewed(shared));
+        let node = shared.borrow();
+        let (supervisor, catalog) = (&node.supervisor, node.supervisor.catalog());
+        let silent = silent.into_iter().filter_map(|(id, summary)| {
+            let shard = catalog?.label_of(id);
+            let known = before.replicas.iter().find(|replica| replica.id == id).cloned().unwrap_or_default();
+            Some(PublishedReplica { id, shard, ..known }.updated_from(&summary?))
+        });
         // Parsing the users takes time, so do it once per version.
         let logins = catalog.filter(|_| self.is_public).map(|catalog| {
-            let known = self.published.load().logins.filter(|(version, _)| *version == catalog.version);
+            let known = before.logins.filter(|(version, _)| *version == catalog.version);
             known.unwrap_or_else(|| (catalog.version, catalog.users().is_some_and(|users| users.is_open())))
         });
         let is_open = logins.is_some_and(|(_, is_open)| is_open) || self.keyring.load().admits_link(None);
-        let backups = &engine.backups(now);
-        let node = OfNode { engine, backups, connections, config_refused, is_exposed: self.is_public && is_open };
+        let of_node = OfNode {
+            supervisor,
+            backups: &backups,
+            connections: node.connection_count(),
+            config_refused: node.file_trouble.reason(catalog.map_or(0, |catalog| catalog.version)).is_some(),
+            is_exposed: self.is_public && is_open,
+        };
+        let with_load = |it: PublishedReplica| PublishedReplica { load: ReplicaLoad::of(supervisor, it.id), ..it };
+        Published {
+            logins,
+            disk_free_bytes: supervisor.disks().free_bytes(),
+            gauges: read(NODE_GAUGES, |value| value(&of_node)),
+            replicas: answers.into_iter().flatten().chain(silent).map(with_load).collect(),
+            queues,
+        }
+    }
+}
+
+impl PublishedReplica {
+    fn of_engine(Scope { engine, now, .. }: Scope<'_>, backup_until_ms: Option<u64>) -> Vec<Self> {
+        let catalog = engine.catalog().map(|catalog| &**catalog);
         let replicas = engine.replicas().map(|replica| {
-            let of = OfReplica::new(replica, catalog, BackupSummary::latest_ms(backups), now);
-            PublishedReplica {
+            let of = OfReplica::new(replica, catalog, backup_until_ms, now);
+            Self {
+                id: replica.shard(),
                 shard: of.record.map_or_else(|| replica.shard().to_string(), |shard| shard.name.to_string()),
                 handed_over: replica.counts().transfers.clone(),
                 gauges: read(REPLICA_GAUGES, |value| value(&of)),
                 counters: read(REPLICA_COUNTERS, |value| value(&of)),
+                load: ReplicaLoad::default(),
                 held: of.usage.by_type,
                 databases: replica.machine().databases(),
             }
         });
-        self.published.store(Arc::new(Published {
-            readiness: NodeReadiness::of(engine, now),
-            logins,
-            disk_free_bytes: engine.disks().free_bytes(),
-            gauges: read(NODE_GAUGES, |value| value(&node)),
-            replicas: replicas.collect(),
-            queues: self.published.load().queues.renewed(engine, now, wall),
-        }));
+        replicas.collect()
+    }
+
+    /// For a replica whose engine does not answer. What its summary lacks keeps the value of the previous scrape.
+    fn updated_from(self, summary: &ReplicaSummary) -> Self {
+        let gauges = REPLICA_GAUGES.iter().filter_map(|(name, help, _)| {
+            let known = || self.gauges.iter().find(|gauge| gauge.0 == *name).map(|gauge| gauge.2);
+            Some((*name, *help, rows::of_summary(name, summary).or_else(known)?))
+        });
+        let gauges = gauges.collect();
+        Self { gauges, ..self }
     }
 }
 
 impl MetricsSource for NodeMetrics {
+    fn refresh_metrics(&self) -> Refreshing<'_> {
+        Box::pin(self.published.refresh())
+    }
+
+    fn refresh_readiness(&self) -> Refreshing<'_> {
+        Box::pin(self.readiness.refresh())
+    }
+
     fn metrics(&self) -> String {
-        let published = self.published.load();
+        let published = self.published.latest();
         let mut root = Registry::default();
         holdings(root.sub_registry_with_prefix("pontoon_shard"), &published.replicas);
         families(root.sub_registry_with_prefix("pontoon_queue"), published.queues.gauges(), set_gauge);
@@ -150,8 +225,9 @@ impl MetricsSource for NodeMetrics {
                 ((given.0, given.1, *count), labels)
             }));
             let labels: Labels = vec![("shard", replica.shard.clone())];
-            gauges.extend(replica.gauges.iter().map(|g| (*g, labels.clone())));
-            counters.extend(replica.counters.iter().map(|c| (*c, labels.clone())));
+            let load = |rows| read(rows, |value: &fn(&ReplicaLoad) -> u64| value(&replica.load));
+            gauges.extend(replica.gauges.iter().chain(&load(LOAD_GAUGES)).map(|g| (*g, labels.clone())));
+            counters.extend(replica.counters.iter().chain(&load(LOAD_COUNTERS)).map(|c| (*c, labels.clone())));
         }
         families(registry, gauges, set_gauge);
         families(registry, counters, Counter::<u64>::inc_by);
@@ -164,7 +240,7 @@ impl MetricsSource for NodeMetrics {
     }
 
     fn not_ready(&self) -> Option<String> {
-        self.readiness().reason().map(str::to_owned)
+        self.readiness.latest().reason().map(str::to_owned)
     }
 }
 
@@ -265,10 +341,12 @@ mod tests {
         held.add(ValueType::Hash, 500);
         held.add(ValueType::Hash, 600);
         let replica = PublishedReplica {
+            id: ShardId(1),
             shard: "a".to_owned(),
             handed_over: HandOvers::default(),
             gauges: vec![("term", "", 1)],
             counters: vec![("reads", "", 1)],
+            load: ReplicaLoad::default(),
             held,
             databases: vec![DatabaseReport {
                 database: crate::topology::Database::FIRST,

@@ -1,13 +1,14 @@
-//! The metrics of queues. Counting tasks takes a while, so only leaders do it, and not each time that metrics are published.
+//! The metrics of queues. Counting tasks takes a while, so only leaders do it, and not for every scrape.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Labels, Metric};
 use crate::net::Moment;
-use crate::node::engine::Engine;
+use crate::node::server::SharedNode;
+use crate::node::telemetry::survey::Survey;
+use crate::node::workers::Scope;
 use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
-use crate::topology::LogTime;
 
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum queues per shard, because each adds six series.
@@ -16,17 +17,21 @@ const QUEUES_MAX: usize = 200;
 /// The queues of the shards that a node leads, and when they were counted.
 #[derive(Clone, Debug, Default)]
 pub struct CountedQueues {
-    at: Moment,
+    at: Option<Moment>,
     queues: Arc<[QueueReport]>,
 }
 
 impl CountedQueues {
     /// Returns these counts, or recounts if they are stale.
-    pub fn renewed(&self, engine: &Engine, now: Moment, wall: LogTime) -> Self {
-        if now.since(self.at) < COUNT_INTERVAL {
+    pub async fn renewed(&self, shared: &SharedNode) -> Self {
+        let now = shared.borrow().clock.now();
+        if self.at.is_some_and(|at| now.since(at) < COUNT_INTERVAL) {
             return self.clone();
         }
-        Self { at: now, queues: engine.replicas().flat_map(|it| it.queue_reports(now, wall, QUEUES_MAX)).collect() }
+        let count = |Scope { engine, now, wall, .. }: Scope<'_>| -> Vec<QueueReport> {
+            engine.replicas().flat_map(|replica| replica.queue_reports(now, wall, QUEUES_MAX)).collect()
+        };
+        Self { at: Some(now), queues: Survey::of(shared, count).await.answers.into_iter().flatten().collect() }
     }
 
     pub fn gauges(&self) -> Vec<(Metric, Labels)> {

@@ -3,8 +3,10 @@
 use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
 use crate::net::Moment;
 use crate::node::control::balance::BalanceStats;
-use crate::node::engine::{Engine, Room};
+use crate::node::engine::{ReplicaSummary, Room};
 use crate::node::replica::Replica;
+use crate::node::supervisor::Supervisor;
+use crate::node::telemetry::cpu::ReplicaLoad;
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::frame::{ReplicaStatus, Role};
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
@@ -19,12 +21,15 @@ pub type NodeRow = (&'static str, &'static str, fn(&OfNode<'_>) -> u64);
 /// A per-replica metric.
 pub type ReplicaRow = (&'static str, &'static str, fn(&OfReplica<'_>) -> u64);
 
+/// A per-replica metric that the supervisor knows, even while the engine is stalled.
+pub type LoadRow = (&'static str, &'static str, fn(&ReplicaLoad) -> u64);
+
 /// A leader balancing metric. The argument is `None` if another node is the balancer.
 pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> u64);
 
 /// The inputs of the node metrics.
 pub struct OfNode<'a> {
-    pub engine: &'a Engine,
+    pub supervisor: &'a Supervisor,
     pub backups: &'a [BackupSummary],
     pub connections: usize,
     /// Whether the node's file differs from the accepted one.
@@ -84,30 +89,33 @@ impl<'a> OfReplica<'a> {
 
 #[rustfmt::skip]
 pub const NODE_GAUGES: &[NodeRow] = &[
-    ("catalog_revision", "Revision of the catalog", |of| of.engine.revision().0),
-    ("cluster_nodes", "Nodes in the cluster", |of| of.engine.catalog().map_or(0, |it| it.nodes.len() as u64)),
-    ("cluster_level", "Feature level that the cluster uses", |of| of.engine.level().0.into()),
+    ("catalog_revision", "Revision of the catalog", |of| of.supervisor.revision().0),
+    ("cluster_nodes", "Nodes in the cluster", |of| of.supervisor.catalog().map_or(0, |it| it.nodes.len() as u64)),
+    ("cluster_level", "Feature level that the cluster uses", |of| of.supervisor.level().0.into()),
     ("release_level", "Feature level that this release supports", |_| Level::NEWEST.0.into()),
     ("exposed", "Whether remote hosts can connect without a password or without the secret",
         |of| u64::from(of.is_exposed)),
     ("connections", "Open connections from proxies, nodes and clients", |of| of.connections as u64),
+    ("threads", "Threads that run the node's engines", |of| of.supervisor.options().threads as u64),
+    ("longest_turn_microseconds", "Longest turn of any engine in the last minute",
+        |of| of.supervisor.load().longest_turn().as_micros() as u64),
     ("memory_used_bytes", "Bytes of data and in-flight log entries, which count against the memory limit",
-        |of| of.engine.memory().used_bytes()),
-    ("memory_limit_bytes", "Memory limit; 0 means no limit", |of| of.engine.memory().limit_bytes()),
+        |of| of.supervisor.memory().used_bytes()),
+    ("memory_limit_bytes", "Memory limit; 0 means no limit", |of| of.supervisor.memory().limit_bytes()),
     ("memory_is_full", "Whether the node is over its memory limit and cannot evict",
-        |of| u64::from(of.engine.memory().is_full())),
-    ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.engine.memory().policy().evicts())),
-    ("disk_hangs", "Whether a log sync has been running for over a second", |of| u64::from(of.engine.disk_hangs())),
+        |of| u64::from(of.supervisor.memory().is_full())),
+    ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.supervisor.memory().policy().evicts())),
+    ("disk_hangs", "Whether a log sync has been running for over a second", |of| u64::from(of.supervisor.disks().hangs())),
     ("disk_wanted_bytes", "Free disk space that the node needs to accept all writes",
-        |of| of.engine.disks().wanted_bytes()),
+        |of| of.supervisor.disks().wanted_bytes()),
     ("disk_is_full", "Whether disk space is so low that the node refuses writes that add data",
-        |of| u64::from(of.engine.disks().room() < Room::Enough)),
+        |of| u64::from(of.supervisor.disks().room() < Room::Enough)),
     ("clock_off_milliseconds", "Offset of the node's clock from the median of the clocks that it knows",
-        |of| of.engine.clocks().off_ms().unsigned_abs()),
+        |of| of.supervisor.clocks().off_ms().unsigned_abs()),
     ("clock_is_far_off", "Whether the clock offset is so large that the node leads no shard",
-        |of| u64::from(of.engine.clocks().is_far())),
+        |of| u64::from(of.supervisor.clocks().is_far())),
     ("peer_round_trip_microseconds", "Round-trip time to the most distant linked node",
-        |of| of.engine.clocks().farthest().estimate().as_micros() as u64),
+        |of| of.supervisor.clocks().farthest().estimate().as_micros() as u64),
     ("config_refused", "Whether the watched configuration file differs from the accepted one",
         |of| u64::from(of.config_refused)),
     ("backups_continuous", "Continuous backups that the cluster expects to be running",
@@ -116,7 +124,7 @@ pub const NODE_GAUGES: &[NodeRow] = &[
         |of| of.backups.iter().filter(|it| it.health.state.is_problem()).count() as u64),
     ("moves_rate_bytes",
         "Rate limit for slot moves from this node, in bytes per second; lowered while nodes or clients are waiting",
-        |of| of.engine.moves_rate()),
+        |of| of.supervisor.resources().moves.rate()),
 ];
 
 #[rustfmt::skip]
@@ -131,6 +139,16 @@ pub const BALANCE_GAUGES: &[BalanceRow] = &[
     ("balance_transfers_failed", "Failed leadership transfers since this node started balancing",
         |stats| stats.map_or(0, |it| it.failed)),
 ];
+
+#[rustfmt::skip]
+pub const LOAD_GAUGES: &[LoadRow] = &[
+    ("cpu_limited", "Whether the replica has needed more CPU time for a minute than it can get, while CPUs were idle",
+        |of| u64::from(of.is_limited)),
+    ("stalled_milliseconds", "Time for which the replica's engine has not responded", |of| of.stalled_for.as_millis() as u64),
+];
+
+pub const LOAD_COUNTERS: &[LoadRow] =
+    &[("busy_microseconds", "The replica's share of its engine's time", |of| of.load.busy.as_micros() as u64)];
 
 #[rustfmt::skip]
 pub const REPLICA_GAUGES: &[ReplicaRow] = &[
@@ -203,6 +221,8 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
 pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
     ("reads", "Reads answered", |of| of.replica.counts().reads),
     ("writes", "Writes answered", |of| of.replica.counts().writes),
+    ("slow_reads", "Reads that ran on a fork", |of| of.replica.counts().slow_reads),
+    ("slow_writes", "Log entries that were applied on a fork", |of| of.replica.counts().slow_writes),
     ("writes_repeated", "Answered writes that were retries of an executed write", |of| of.replica.counts().repeated),
     ("refusals", "Requests refused", |of| of.replica.counts().refusals),
     ("lease_reads", "Strong reads served under a lease", |of| of.replica.counts().lease_reads),
@@ -251,6 +271,20 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
     ("verifications", "Comparisons with the other replicas", |of| of.replica.counts().verifications),
 ];
 
+/// The value of a replica's gauge while its engine does not answer, if its last summary has one.
+pub fn of_summary(gauge: &str, summary: &ReplicaSummary) -> Option<u64> {
+    Some(match gauge {
+        "term" => summary.status.term.0,
+        "committed_index" => summary.status.committed.0,
+        "applied_index" => summary.status.applied.0,
+        "keys" => summary.keys,
+        "data_bytes" => summary.bytes,
+        "leads" => u64::from(summary.status.role == Role::Leader),
+        "readable" | "orphan" => 0,
+        _ => return None,
+    })
+}
+
 const fn verdict_number(verdict: Verdict) -> u64 {
     match verdict {
         Verdict::Identical => 1,
@@ -266,8 +300,9 @@ mod tests {
     #[test]
     fn each_metric_is_in_the_documentation() {
         let of_node = NODE_GAUGES.iter().map(|row| row.0).chain(BALANCE_GAUGES.iter().map(|row| row.0));
-        let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).map(str::to_owned);
-        let all = gauges.chain(REPLICA_COUNTERS.iter().map(|row| format!("{}_total", row.0)));
+        let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).chain(LOAD_GAUGES.iter().map(|row| row.0));
+        let counters = REPLICA_COUNTERS.iter().map(|row| row.0).chain(LOAD_COUNTERS.iter().map(|row| row.0));
+        let all = gauges.map(str::to_owned).chain(counters.map(|name| format!("{name}_total")));
         let text = include_str!("../../../../docs/reference/metrics.md");
         let missing: Vec<_> = all.filter(|name| !text.contains(&format!("`pontoon_node_{name}`"))).collect();
         assert!(missing.is_empty(), "{missing:?}");

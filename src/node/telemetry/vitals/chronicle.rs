@@ -125,6 +125,8 @@ const fn words(kind: TroubleKind) -> (Option<&'static str>, Option<&'static str>
         TroubleKind::MemoryFills => {
             (Some("the memory of {} is filling up"), Some("the memory of {} has free space again"))
         }
+        TroubleKind::ShardStalls => (Some("a shard stalls on {}"), Some("all shards respond again on {}")),
+        TroubleKind::CpuLimit => (Some("{} cannot use its idle CPUs"), Some("the CPU limit on {} has ended")),
         TroubleKind::SlowDisk => (Some("the disk of {} is slow"), Some("the disk of {} is fast again")),
         TroubleKind::ClockOff => (Some("the clock of {} is off"), Some("the clock of {} is back in sync")),
         TroubleKind::FileRefused => (Some("the file of {} is not accepted"), Some("the file of {} is accepted")),

@@ -12,11 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::cpu::{self, CpuMeter};
 use crate::net::Moment;
-use crate::node::engine::{Engine, Room};
+use crate::node::engine::Room;
 use crate::node::server::Node;
+use crate::node::supervisor::Supervisor;
 use crate::protocol::prose::named;
-use crate::protocol::reports::verification::Verdict;
 use crate::protocol::reports::vitals::{CLOCK_OFF_MS, TroubleKind, VitalsReport};
 use crate::topology::{Catalog, NodeName, Release, ShardId};
 use chronicle::{Chronicle, NodeCondition};
@@ -44,6 +45,7 @@ pub struct Vitals {
     catalog: Option<Arc<Catalog>>,
     /// The shards that it led at the last sample, sorted.
     led: Vec<ShardId>,
+    cpu: CpuMeter,
     syncs: RecentSyncs,
     disk: Trend,
     memory: Trend,
@@ -51,11 +53,11 @@ pub struct Vitals {
 
 impl Vitals {
     /// Creates the vitals of a starting node. `is_exposed` says whether other machines can reach its port.
-    pub fn new(name: &NodeName, engine: &Engine, is_exposed: bool, now: Moment) -> Self {
+    pub fn new(name: &NodeName, supervisor: &Supervisor, is_exposed: bool, now: Moment) -> Self {
         let mut chronicle = Chronicle::default();
         chronicle.note(now, format!("{name} started, release {}", Release::own().version));
-        let (proxies, catalog, led, syncs, disk, memory) = Default::default();
-        let is_restarted = engine.catalog().is_some();
+        let (proxies, catalog, led, cpu, syncs, disk, memory) = Default::default();
+        let is_restarted = supervisor.catalog().is_some();
         Self {
             started: now,
             proxies,
@@ -65,14 +67,15 @@ impl Vitals {
             chronicle,
             catalog,
             led,
+            cpu,
             syncs,
             disk,
             memory,
         }
     }
 
-    fn follow_catalog(&mut self, engine: &Engine, now: Moment) {
-        let Some(new) = engine.catalog() else { return };
+    fn follow_catalog(&mut self, supervisor: &Supervisor, now: Moment) {
+        let Some(new) = supervisor.catalog() else { return };
         if let Some(old) = self.catalog.replace(Arc::clone(new)).filter(|old| old.revision != new.revision)
             && (!self.is_restarted || now.since(self.started) > CATCHING_UP)
         {
@@ -80,19 +83,22 @@ impl Vitals {
         }
     }
 
-    fn follow_leaders(&mut self, name: &NodeName, engine: &Engine, now: Moment) {
-        let led = engine.replicas().filter(|replica| replica.group().leader() == Some(replica.id()));
-        let mut led: Vec<ShardId> = led.map(|replica| replica.shard()).collect();
+    fn follow_leaders(&mut self, name: &NodeName, supervisor: &Supervisor, now: Moment) {
+        let statuses = supervisor.views().replicas().map(|replica| &replica.status);
+        let mut led: Vec<ShardId> = statuses.filter(|it| it.leader == Some(it.replica)).map(|it| it.shard).collect();
         led.sort_unstable();
+        if led == self.led {
+            return;
+        }
         let new = led.iter().filter(|shard| self.led.binary_search(shard).is_err());
-        if let Some(shards) = named(new.map(|shard| shard_name(engine, *shard))) {
+        if let Some(shards) = named(new.map(|shard| shard_name(supervisor, *shard))) {
             self.chronicle.note(now, format!("{name} leads {shards}"));
         }
         self.led = led;
     }
 
-    fn follow_room(&mut self, engine: &Engine, now: Moment) {
-        let (disks, memory) = (engine.disks(), engine.memory());
+    fn follow_room(&mut self, supervisor: &Supervisor, now: Moment) {
+        let (disks, memory) = (supervisor.disks(), supervisor.memory());
         self.disk.follow(disks.free_bytes().map(|free| free.saturating_sub(disks.wanted_bytes())), now);
         // With an eviction policy, memory is expected to be full.
         let limit = Some(memory.limit_bytes()).filter(|limit| *limit > 0 && !memory.policy().evicts());
@@ -102,14 +108,15 @@ impl Vitals {
 
 /// Takes a sample, and records what has changed since the last one.
 pub fn look(node: &mut Node, now: Moment) {
-    let Node { vitals, engine, connections, metrics, name, .. } = node;
+    let Node { vitals, supervisor, connections, metrics, name, .. } = node;
     let pause = now.since(std::mem::replace(&mut vitals.looked, now));
     if pause >= STANDSTILL {
         vitals.chronicle.note(now, format!("{name} stalled for {} s", pause.as_secs()));
     }
-    vitals.follow_catalog(engine, now);
-    vitals.follow_leaders(name, engine, now);
-    vitals.follow_room(engine, now);
+    vitals.cpu.look(supervisor, now);
+    vitals.follow_catalog(supervisor, now);
+    vitals.follow_leaders(name, supervisor, now);
+    vitals.follow_room(supervisor, now);
     vitals.syncs.follow(metrics.sync_times.totals(), metrics.sync_times.under_way(now), now);
     let is_news = now.since(vitals.started) > CATCHING_UP;
     vitals.proxies.follow(connections.proxies_heard(), (&mut vitals.chronicle, is_news), now);
@@ -132,31 +139,32 @@ pub fn report(node: &mut Node, events: usize) -> VitalsReport {
         slow_sync_ms: vitals.syncs.slow().map(millis),
         disk_full_in_ms: vitals.disk.used_up_in().map(millis),
         memory_full_in_ms: vitals.memory.used_up_in().map(millis),
-        is_memory_full: node.engine.memory().is_full(),
+        is_memory_full: node.supervisor.memory().is_full(),
         is_exposed: vitals.is_exposed,
     }
 }
 
 fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
-    let Node { vitals, engine, .. } = node;
-    let version = engine.catalog().map_or(0, |catalog| catalog.version);
+    let Node { vitals, supervisor, .. } = node;
+    let version = supervisor.catalog().map_or(0, |catalog| catalog.version);
     let own = [
-        (TroubleKind::DiskFills, engine.disks().room() < Room::Enough || vitals.disk.used_up_in().is_some()),
-        (TroubleKind::MemoryFills, engine.memory().is_full() || vitals.memory.used_up_in().is_some()),
+        (TroubleKind::DiskFills, supervisor.disks().room() < Room::Enough || vitals.disk.used_up_in().is_some()),
+        (TroubleKind::MemoryFills, supervisor.memory().is_full() || vitals.memory.used_up_in().is_some()),
+        (TroubleKind::ShardStalls, cpu::stalls(supervisor).next().is_some()),
+        (TroubleKind::CpuLimit, !supervisor.load().limits().is_empty()),
         (TroubleKind::SlowDisk, vitals.syncs.slow().is_some()),
-        (TroubleKind::ClockOff, engine.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
+        (TroubleKind::ClockOff, supervisor.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
         (TroubleKind::FileRefused, node.file_trouble.reason(version).is_some()),
     ];
     let mut present: BTreeMap<NodeCondition, Moment> =
         own.into_iter().filter(|(_, holds)| *holds).map(|(kind, _)| ((kind, node.name.to_string()), now)).collect();
-    for replica in engine.replicas() {
-        let differs = replica.counts().last_verdict == Some(Verdict::Different) || replica.failure().is_some();
+    for replica in supervisor.views().replicas() {
         let of_shard = [
-            (TroubleKind::ShardWithoutLeader, replica.group().leader().is_none()),
-            (TroubleKind::ReplicasDiffer, differs || replica.log().has_diverged()),
+            (TroubleKind::ShardWithoutLeader, replica.status.leader.is_none()),
+            (TroubleKind::ReplicasDiffer, replica.differs),
         ];
         for (kind, _) in of_shard.into_iter().filter(|(_, holds)| *holds) {
-            present.insert((kind, shard_name(engine, replica.shard())), now);
+            present.insert((kind, shard_name(supervisor, replica.status.shard)), now);
         }
     }
     for (peer, last) in peers_heard(node).filter(|(_, last)| last.is_none_or(|last| now.since(last) > PEER_SILENT_MAX))
@@ -170,15 +178,15 @@ fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
 /// leaving the cluster is omitted.
 fn peers_heard(node: &Node) -> impl Iterator<Item = (&NodeName, Option<Moment>)> {
     let heard = node.connections.nodes_heard();
-    node.engine.peer_names().filter_map(move |peer| {
-        let record = node.engine.catalog()?.nodes.get(peer)?;
+    node.supervisor.peer_names().filter_map(move |peer| {
+        let record = node.supervisor.catalog()?.nodes.get(peer)?;
         let last = record.incarnation.and_then(|incarnation| heard.get(&incarnation).copied());
         (last.is_some() || !record.leaving).then_some((peer, last))
     })
 }
 
-fn shard_name(engine: &Engine, shard: ShardId) -> String {
-    engine.catalog().map_or_else(|| shard.to_string(), |catalog| catalog.label_of(shard))
+fn shard_name(supervisor: &Supervisor, shard: ShardId) -> String {
+    supervisor.catalog().map_or_else(|| shard.to_string(), |catalog| catalog.label_of(shard))
 }
 
 fn millis(span: Duration) -> u64 {

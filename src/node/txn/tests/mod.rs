@@ -1,5 +1,6 @@
 //! Two leaders, and messages that are lost, late or misdirected: each rule with the interleaving that it prevents.
 
+mod forks;
 mod groups;
 
 use super::*;
@@ -40,6 +41,11 @@ struct Leader {
     /// How many `Freeze` steps were released after waiting.
     freezes: usize,
     is_disk_full: bool,
+    slow_steps: u64,
+    is_stalled: bool,
+    /// Forks that have not run.
+    forks: Vec<TxnFork>,
+    is_delayed: bool,
 }
 
 fn request(words: &[&str]) -> Vec<u8> {
@@ -77,6 +83,10 @@ impl Leader {
             level: Level::NEWEST,
             freezes: 0,
             is_disk_full: false,
+            slow_steps: u64::MAX,
+            is_stalled: false,
+            forks: Vec::new(),
+            is_delayed: false,
         };
         leader.commit();
         leader
@@ -119,6 +129,8 @@ impl Leader {
             may_lock: !self.is_disk_full,
             is_disk_full: self.is_disk_full,
             may_run_scripts: true,
+            slow_steps: self.slow_steps,
+            is_stalled: self.is_stalled,
         };
         work(&mut self.txn, &context);
         let mut own = Vec::new();
@@ -134,7 +146,10 @@ impl Leader {
                 TxnAction::Resume(line) => self.resumed.extend(line.iter().map(|held| held.ticket.id)),
                 TxnAction::Refuse(_, reason) => self.refused.push(reason),
                 TxnAction::Freeze(_) => self.freezes += 1,
-                other => panic!("{other:?}"),
+                TxnAction::Fork(fork) => self.forks.push(fork),
+                TxnAction::Discard(_) => {}
+                TxnAction::Delayed => self.is_delayed = true,
+                other @ TxnAction::Elsewhere(..) => panic!("{other:?}"),
             }
         }
         self.hear(self.shard, &own);

@@ -173,6 +173,13 @@ impl RequestHead {
         }
     }
 
+    /// The shard that a request's payload is for.
+    #[inline]
+    pub fn shard_of(payload: &[u8]) -> Result<ShardId, FrameError> {
+        let head = payload.first_chunk::<REQUEST_HEAD_BYTES>().ok_or(FrameError::Malformed("request"))?;
+        Ok(ShardId(u64_at(head, 8)))
+    }
+
     /// Splits a request's payload into head and RESP bytes.
     pub fn decode(payload: &[u8]) -> Result<(Self, &[u8]), FrameError> {
         let malformed = FrameError::Malformed("request");

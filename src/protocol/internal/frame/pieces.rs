@@ -77,6 +77,11 @@ impl Assembler {
             self.pieces = Vec::new();
         }
     }
+
+    /// Takes the payload of the message that was just completed from fragments, without copying it.
+    pub fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.pieces)
+    }
 }
 
 /// Appends a fragment to a partial message. The buffer grows eightfold so that it is rarely copied; untouched pages use no physical memory.

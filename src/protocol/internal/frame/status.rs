@@ -2,7 +2,7 @@
 
 use super::{FrameError, Kind, PIECE_BYTES_MAX, put_message};
 use crate::protocol::wire::{Wire, wire_struct};
-use crate::topology::{LogIndex, LogTime, ReplicaId, Revision, ShardId, Term};
+use crate::topology::{Level, LogIndex, LogTime, ReplicaId, Revision, ShardId, Term};
 
 wire_struct! {
     /// A proxy's heartbeat, which also requests the node's status.
@@ -65,6 +65,8 @@ pub struct ReplicaStatus {
     pub orphan: bool,
     /// Whether it serves `strong` reads under a lease, without contacting other replicas.
     pub leases: bool,
+    /// Whether slow commands delay its requests. It then answers them after their deadlines, and proxies wait for that.
+    pub delayed: bool,
     pub term: Term,
     /// The leader as it knows it.
     pub leader: Option<ReplicaId>,
@@ -75,13 +77,18 @@ pub struct ReplicaStatus {
     pub log_time: LogTime,
 }
 
+impl ReplicaStatus {
+    /// The feature level of [`Self::delayed`].
+    pub const DELAYS_FROM: Level = Level(2);
+}
+
 impl Wire<'_> for ReplicaStatus {
     fn put(&self, out: &mut Vec<u8>) {
         let Self { shard, replica, term, leader, applied, committed, log_time, .. } = *self;
         let numbers =
             [shard.0, replica.0, term.0, leader.map_or(0, ReplicaId::get), applied.0, committed.0, log_time.0];
         numbers.iter().for_each(|number| number.put(out));
-        let flags = (0..).zip([self.readable, self.fresh, self.orphan, self.leases]);
+        let flags = (0..).zip([self.readable, self.fresh, self.orphan, self.leases, self.delayed]);
         out.extend_from_slice(&[self.role as u8, flags.map(|(bit, set)| u8::from(set) << bit).sum()]);
     }
 
@@ -91,8 +98,22 @@ impl Wire<'_> for ReplicaStatus {
         let (applied, committed, log_time) = (Wire::take(rest)?, Wire::take(rest)?, Wire::take(rest)?);
         let (role, flags) =
             (*[Role::Follower, Role::Leader, Role::Learner].get(usize::from(u8::take(rest)?))?, u8::take(rest)?);
-        let [readable, fresh, orphan, leases] = [1, 2, 4, 8].map(|bit| flags & bit != 0);
-        Some(Self { shard, replica, role, readable, fresh, orphan, leases, term, leader, applied, committed, log_time })
+        let [readable, fresh, orphan, leases, delayed] = [1, 2, 4, 8, 16].map(|bit| flags & bit != 0);
+        Some(Self {
+            shard,
+            replica,
+            role,
+            readable,
+            fresh,
+            orphan,
+            leases,
+            delayed,
+            term,
+            leader,
+            applied,
+            committed,
+            log_time,
+        })
     }
 }
 
@@ -189,6 +210,7 @@ mod tests {
                 fresh: true,
                 orphan: true,
                 leases: false,
+                delayed: false,
                 term: Term(3),
                 leader: None,
                 applied: LogIndex(4),

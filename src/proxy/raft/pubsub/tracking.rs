@@ -41,14 +41,20 @@ struct RecentChange {
     hash: u64,
     /// Indexes of another origin cannot be compared with this one.
     origin: Option<(NodeIndex, ShardId)>,
-    index: u64,
+    rank: u64,
     came: Option<Moment>,
     /// When the last change that was evicted from this bucket arrived.
     displaced: Option<Moment>,
 }
 
-/// The node and shard that answered a read, and the log index at which they did.
+/// The node and shard that answered a read, and the [`rank`] up to which it has seen all changes.
 type ReadPosition = ((NodeIndex, ShardId), u64);
+
+/// Orders positions in a log: the first part of a pack, then its other parts. A slow read can be forked between two parts, and
+/// answered after their changes.
+const fn rank(index: u64, is_past_first_part: bool) -> u64 {
+    index * 2 + is_past_first_part as u64
+}
 
 /// The invalidations to send, in order.
 pub type Invalidations = Vec<(ClientId, Invalidation)>;
@@ -118,7 +124,8 @@ impl TrackedKeys {
         let (hash, origin) = (xxh3_64(key), Some((node, shard)));
         let place = &mut self.recent[hash as usize % RECENT_CHANGES];
         let displaced = if (place.hash, place.origin) == (hash, origin) { place.displaced } else { place.came };
-        *place = RecentChange { hash, origin, index: position.index, came: Some(now), displaced };
+        *place =
+            RecentChange { hash, origin, rank: rank(position.index, position.part > 0), came: Some(now), displaced };
     }
 
     /// Whether a change may already have arrived that a read did not see. The read started at `born` and was answered at `position`.
@@ -128,8 +135,8 @@ impl TrackedKeys {
         }
         let hash = xxh3_64(key);
         let last = self.recent.get(hash as usize % RECENT_CHANGES).copied().unwrap_or_default();
-        let is_unseen = last.hash == hash
-            && position.is_none_or(|(origin, index)| last.origin != Some(origin) || last.index > index);
+        let is_unseen =
+            last.hash == hash && position.is_none_or(|(origin, seen)| last.origin != Some(origin) || last.rank > seen);
         let latest = self.flushed.max(last.displaced).max(last.came.filter(|_| is_unseen));
         latest >= Some(born)
     }
@@ -156,12 +163,13 @@ impl TrackedKeys {
         }
         // A retried write may get a cached reply from an earlier index.
         let index = if request.backend.hands > 1 { 0 } else { head.index.0 };
-        self.last_reply = Some((head.id, (origin, index)));
+        let seen = rank(index, request.write || request.backend.read.after_writes);
+        self.last_reply = Some((head.id, (origin, seen)));
         let mut overtaken = Vec::new();
         request.parsed_body().any_command(&mut Vec::new(), |args| {
             let spec = resolve(args).ok().filter(|spec| spec.flags.has(Flag::Read) || spec.route == Route::Script);
             for key in spec.into_iter().flat_map(|spec| spec.key_positions(args)).map(|at| args.get(at)) {
-                match self.is_overtaken(key, request.born, Some((origin, index))) {
+                match self.is_overtaken(key, request.born, Some((origin, seen))) {
                     true => overtaken.push(key.into()),
                     false => self.add(key, reader),
                 }
@@ -316,5 +324,19 @@ pub fn write_invalidation(out: &mut Vec<u8>, news: &Invalidation, session: &Sess
         }
         Invalidation::All => writer.null(),
         Invalidation::Undeliverable => writer.integer(session.redirect()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::internal::pubsub::FeedPosition;
+
+    #[test]
+    fn a_read_that_was_forked_within_a_pack_may_have_missed_its_later_parts() {
+        let (mut tracked, now, origin) = (TrackedKeys::default(), Moment::default(), (NodeIndex(0), ShardId(1)));
+        tracked.note_change(b"k", (origin.0, origin.1, FeedPosition { index: 7, part: 1 }), now);
+        let is_overtaken = |seen| tracked.is_overtaken(b"k", now, Some((origin, seen)));
+        assert_eq!([rank(7, false), rank(7, true), rank(8, false)].map(is_overtaken), [true, false, false]);
     }
 }

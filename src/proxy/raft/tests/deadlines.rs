@@ -69,3 +69,47 @@ fn a_large_reply_is_waited_for_while_it_comes() {
         w.nothing_left();
     }
 }
+
+#[test]
+fn a_slow_read_is_neither_given_up_nor_sent_again_while_its_node_lives() {
+    for comes in [true, false] {
+        let mut w = World::new();
+        let client = w.client();
+        w.read_at_leaders(client);
+        w.send(client, &["LRANGE", &key_of(0, 1), "0", "-1"]);
+        let read = w.take(0);
+        w.send(client, &["SET", &key_of(0, 1), "1"]);
+        pass(&mut w, 10_000);
+        assert_eq!(w.read(client), "");
+        if comes {
+            w.reply(0, &read, 12, "*0\r\n");
+            let write = w.take(0);
+            assert!(write.is_write());
+            w.reply(0, &write, 13, "+OK\r\n");
+            assert_eq!(w.read(client), "*0\r\n+OK\r\n");
+        } else {
+            pass(&mut w, 23_000);
+            assert!(w.read(client).starts_with("-TIMEOUT "));
+        }
+    }
+}
+
+#[test]
+fn a_write_is_waited_for_while_its_leader_reports_slow_commands() {
+    for (seconds, expected) in [(10, "+OK\r\n"), (34, "-")] {
+        let mut w = World::new();
+        let client = w.client();
+        w.send(client, &["SET", &key_of(0, 1), "1"]);
+        let write = w.take(0);
+        for _ in 0..seconds * 10 {
+            for node in 0..3 {
+                let mut status = w.status(node, 10);
+                status.replicas[0].delayed = true;
+                w.feed(node, |out| status.put(out));
+            }
+            w.tick(100);
+        }
+        w.reply(0, &write, 12, "+OK\r\n");
+        assert!(w.read(client).starts_with(expected), "after {seconds} s");
+    }
+}

@@ -306,6 +306,7 @@ impl World {
                 fresh: true,
                 orphan: false,
                 leases: false,
+                delayed: false,
                 term: Term(term),
                 leader: Some(id(leader)).filter(|_| leader == node || !self.lone_leaders),
                 applied: LogIndex(applied),

@@ -16,7 +16,7 @@ fn open(machine: &SimulatedDisk) -> Result<(SegmentLog, Recovered), StorageError
 }
 
 fn open_with(machine: &SimulatedDisk, segment_bytes: u64) -> Result<(SegmentLog, Recovered), StorageError> {
-    let options = LogOptions { segment_bytes, zero_ahead_bytes: 1024, freed_bytes: 512, salt: 42 };
+    let options = LogOptions { segment_bytes, zero_ahead_bytes: 1024, freed_bytes: 512, salt: 42, recovery_threads: 1 };
     SegmentLog::open(&machine.disk(), Path::new(DIR), options)
 }
 
@@ -59,6 +59,29 @@ fn what_was_synced_is_there_after_a_crash() {
         group.entries.iter().map(|entry| (entry.index, entry.term, entry.kind, &entry.payload[..])).collect();
     assert_eq!(entries, [(6, 5, 1, &b"six"[..]), (7, 6, 2, b"seven")]);
     assert_eq!(recovered.groups[&9].entries.len(), 1);
+}
+
+#[test]
+fn any_number_of_threads_recovers_the_same_entries() {
+    let machine = SimulatedDisk::new(1);
+    let open = |recovery_threads| {
+        let options = LogOptions { segment_bytes: 5 << 20, recovery_threads, ..LogOptions::default() };
+        SegmentLog::open(&machine.disk(), Path::new(DIR), options).unwrap()
+    };
+    let payload = |index: u64| index.to_le_bytes().repeat(10);
+    let (mut log, _) = open(1);
+    for first in (1..70_000).step_by(1000) {
+        let mut batch = WriteBatch::new();
+        (first..first + 1000).for_each(|index| batch.entry(7, index, 1, 0, &payload(index)));
+        write_synced(&mut log, batch);
+    }
+    assert!(log.usage().live_segments > 1);
+    drop(log);
+    for threads in [1, 3] {
+        let (_, recovered) = open(threads);
+        let entries = recovered.groups[&7].entries.iter().map(|entry| (entry.index, entry.payload.to_vec()));
+        assert!(entries.eq((1..=70_000).map(|index| (index, payload(index)))), "{threads} threads");
+    }
 }
 
 #[test]
@@ -303,7 +326,13 @@ fn large_batches_are_written_once_in_new_segments_and_in_those_used_again() {
 fn on_the_real_disk_it_reads_back_what_it_wrote() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("log");
-    let options = LogOptions { segment_bytes: 1 << 16, zero_ahead_bytes: 1 << 13, freed_bytes: 1 << 10, salt: 42 };
+    let options = LogOptions {
+        segment_bytes: 1 << 16,
+        zero_ahead_bytes: 1 << 13,
+        freed_bytes: 1 << 10,
+        salt: 42,
+        recovery_threads: 1,
+    };
     let open = || SegmentLog::open(&Disk::system(), &dir, options.clone()).unwrap();
     let (mut log, _) = open();
     // The last is longer than what is written at once.

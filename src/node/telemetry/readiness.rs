@@ -8,10 +8,12 @@
 
 use std::time::Duration;
 
-use super::Engine;
+use super::survey::Survey;
 use crate::cluster_view::readiness::ELECTION_GRACE;
 use crate::net::Moment;
 use crate::node::replica::Replica;
+use crate::node::server::SharedNode;
+use crate::node::workers::Scope;
 use crate::topology::{Catalog, ShardId};
 
 /// How long a starting replica may take to discover an existing leader.
@@ -33,23 +35,50 @@ pub enum NodeReadiness {
     Ready,
 }
 
+/// What an engine knows of a replica's readiness.
+struct Progress {
+    shard: ShardId,
+    is_led: bool,
+    /// Its readiness if the node is connected to the cluster, and if it may be cut off.
+    if_connected: NodeReadiness,
+    if_cut_off: NodeReadiness,
+}
+
+impl Progress {
+    fn of_engine(Scope { engine, now, .. }: Scope<'_>) -> Vec<Self> {
+        let Some(catalog) = engine.catalog() else { return Vec::new() };
+        let of = |replica: &Replica| Self {
+            shard: replica.shard(),
+            is_led: !replica.reads().is_leaderless_for(ELECTION_GRACE, now),
+            if_connected: NodeReadiness::of_replica(replica, catalog, true, now),
+            if_cut_off: NodeReadiness::of_replica(replica, catalog, false, now),
+        };
+        engine.replicas().map(of).collect()
+    }
+}
+
 impl NodeReadiness {
-    /// Computes the readiness of the node that runs this engine.
-    pub fn of(engine: &Engine, now: Moment) -> Self {
-        let Some(catalog) = engine.catalog() else {
+    pub(super) async fn of(shared: &SharedNode) -> Self {
+        let Some(catalog) = shared.borrow().supervisor.catalog().cloned() else {
             return Self::Waits("the node belongs to no cluster yet".to_owned());
         };
-        if engine.stops() {
-            return Self::Waits("the node is shutting down".to_owned());
-        }
-        let wanted = catalog.shards.iter().filter(|shard| !shard.closing);
-        let missing = wanted.filter(|it| it.replica_on(engine.node()).is_some() && engine.replica(it.id).is_none());
-        let missing = missing.map(|shard| Self::Waits(about(catalog, shard.id, "does not exist yet")));
-        let is_led = |replica: &Replica| !replica.reads().is_leaderless_for(ELECTION_GRACE, now);
-        let data = || engine.replicas().filter(|replica| replica.shard() != ShardId::CATALOG);
-        let is_connected = if data().next().is_some() { data().any(is_led) } else { engine.replicas().any(is_led) };
-        let mut all: Vec<Self> =
-            engine.replicas().map(|it| Self::of_replica(it, catalog, is_connected, now)).chain(missing).collect();
+        let missing = {
+            let node = shared.borrow();
+            if node.supervisor.stops() {
+                return Self::Waits("the node is shutting down".to_owned());
+            }
+            let mut wanted = catalog.shards.iter().filter(|it| !it.closing && it.replica_on(&node.name).is_some());
+            let missing = wanted.find(|shard| node.supervisor.replica_id(shard.id).is_none());
+            missing.map(|shard| Self::Waits(about(&catalog, shard.id, "does not exist yet")))
+        };
+        let Survey { answers, silent } = Survey::of(shared, Progress::of_engine).await;
+        let mut replicas: Vec<Progress> = answers.into_iter().flatten().collect();
+        replicas.sort_by_key(|replica| replica.shard);
+        let has_data = replicas.iter().any(|replica| replica.shard != ShardId::CATALOG);
+        let is_connected = replicas.iter().any(|it| it.is_led && (it.shard != ShardId::CATALOG || !has_data));
+        let silent = silent.first().map(|(shard, _)| Self::CatchesUp(about(&catalog, *shard, "is not responding")));
+        let replicas = replicas.into_iter().map(|it| if is_connected { it.if_connected } else { it.if_cut_off });
+        let mut all: Vec<Self> = replicas.chain(silent).chain(missing).collect();
         let first = all.iter().position(|it| matches!(it, Self::CatchesUp(_)));
         let first = first.or_else(|| all.iter().position(|it| *it != Self::Ready));
         first.map_or(Self::Ready, |first| all.swap_remove(first))
@@ -58,7 +87,7 @@ impl NodeReadiness {
     fn of_replica(replica: &Replica, catalog: &Catalog, is_connected: bool, now: Moment) -> Self {
         let says = |what| about(catalog, replica.shard(), what);
         let is_to_vote =
-            catalog.shard(replica.shard()).is_some_and(|it| it.replicas.iter().any(|it| it.id == replica.id()));
+            || catalog.shard(replica.shard()).is_some_and(|it| it.replicas.iter().any(|it| it.id == replica.id()));
         let has_leader = replica.group().leader().is_some();
         let has_caught_up = replica.reads().age(now).is_some_and(|age| !has_leader || age <= BEHIND_MAX);
         if replica.failure().is_some() {
@@ -73,7 +102,7 @@ impl NodeReadiness {
             Self::CatchesUp(says("has no data"))
         } else if !has_caught_up {
             Self::CatchesUp(says("is catching up"))
-        } else if is_to_vote && !replica.group().votes() {
+        } else if !replica.group().votes() && is_to_vote() {
             Self::CatchesUp(says("does not vote yet"))
         } else {
             Self::Ready

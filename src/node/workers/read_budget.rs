@@ -1,4 +1,4 @@
-//! Limits the time that one turn of a node spends on reads. A node sends nothing during a turn, so a long pipeline of expensive reads
+//! Limits the time that one turn of an engine spends on reads. An engine sends nothing during a turn, so a long pipeline of expensive reads
 //! would make it look dead to proxies and to its peers.
 
 use std::time::Duration;

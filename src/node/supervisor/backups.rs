@@ -1,10 +1,11 @@
 //! The last report of each backup, for `status` and the metrics. It drives no decisions.
 
-use super::Engine;
+use std::sync::Arc;
+
+use super::Supervisor;
 use crate::net::Moment;
 use crate::protocol::internal::backup::BackupProgress;
 use crate::protocol::reports::backups::{BackupReport, BackupSummary};
-use crate::topology::ShardId;
 use crate::topology::catalog::backups::BACKUPS_MAX;
 
 /// Leaves room for one-off backups. The report that is silent the longest is dropped first.
@@ -33,12 +34,14 @@ impl BackupReports {
     }
 }
 
-impl Engine {
+impl Supervisor {
     /// Remembers a backup's report, and lets the replicas drop the entries that it has stored.
-    pub fn record_backup_progress(&mut self, progress: &BackupProgress, now: Moment) {
-        self.backups.add(progress, now);
-        for shard in Vec::from_iter(self.replicas.keys().copied().filter(|shard| *shard != ShardId::CATALOG)) {
-            self.replica_mut(shard).into_iter().for_each(|replica| replica.record_backup_progress(progress, now));
+    pub fn record_backup_progress(&mut self, progress: BackupProgress, now: Moment) {
+        self.backups.add(&progress, now);
+        let progress = Arc::new(progress);
+        for engine in self.views.in_use() {
+            let progress = Arc::clone(&progress);
+            self.engines.post_to(engine, move |it| it.engine.record_backup_progress(&progress, it.now));
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A leader's wall clock determines dates, and log time slowly follows it. Nodes that share a shard exchange their clocks once a second. A
 //! node whose clock stays far off transfers its leaderships to voters with good clocks, and stops campaigning. A shard that has no leader
-//! for five seconds (`leaders`) accepts one with a bad clock: the effect on expiries is bounded (`leader_time`), and without a leader
+//! for five seconds (`engine::leaders`) accepts one with a bad clock: the effect on expiries is bounded (`leader_time`), and without a leader
 //! nothing can be written. The catalog has no log time and is exempt.
 //!
 //! A median needs at least three clocks, since with two it is impossible to tell which is wrong. Clock messages share the connection with
@@ -11,14 +11,13 @@
 //! The same messages measure the round trip to each node, for the timeouts that depend on it (docs/internals/timeouts.md). Each carries
 //! its sender's monotonic time, and echoes the last one from its receiver, advanced by how long the sender has held it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Engine, HandOver};
+use super::peers::Peers;
 use crate::net::{Moment, RoundTrip};
-use crate::node::replica::Replica;
 use crate::protocol::internal::frame::{Kind, put_message};
-use crate::topology::{Level, LogTime, NodeName, ReplicaId, ShardId};
+use crate::topology::{Level, LogTime, NodeName};
 
 /// Ticks between two clock messages.
 pub(super) const TELL_TICKS: u64 = 40;
@@ -160,60 +159,38 @@ impl Clocks {
         let off = |told: &Told| u128::from((told.ahead_ms() - self.median_ms).unsigned_abs());
         self.told.get(node).is_some_and(|told| off(told) <= limit.as_millis())
     }
-}
 
-impl Engine {
-    pub const fn clocks(&self) -> &Clocks {
-        &self.clocks
+    /// If this node's clock is too far off to lead: the nodes whose clocks are right.
+    pub(super) fn better(&self, limit: Duration) -> Option<BTreeSet<NodeName>> {
+        self.is_far.then(|| self.told.keys().filter(|node| self.is_right(node, limit)).cloned().collect())
     }
 
     /// Handles a clock message from another node.
-    pub fn peer_clock(&mut self, payload: &[u8], now: Moment, wall: LogTime) {
+    pub(super) fn receive(&mut self, payload: &[u8], peers: &Peers, now: Moment, wall: LogTime) {
         let Some((clock, rest)) = payload.split_first_chunk::<8>() else { return };
         let (name, stamps) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
         let Ok(name) = std::str::from_utf8(name) else { return };
         let node = NodeName::new(name);
-        if self.peers.contains_key(&node) {
-            self.clocks.hear(node.clone(), LogTime(u64::from_le_bytes(*clock)), now, wall);
+        if peers.contains(&node) {
+            self.hear(node.clone(), LogTime(u64::from_le_bytes(*clock)), now, wall);
             if let Some(stamps) = Stamps::read(stamps) {
-                self.clocks.hear_stamps(&node, stamps, now);
+                self.hear_stamps(&node, stamps, now);
             }
         }
     }
 
-    /// Sends this node's clock to its peers, and transfers its leaderships if that clock is far off.
-    pub(super) fn follow_clocks(&mut self, now: Moment, wall: LogTime) {
-        let limit = self.options.clock_off_max;
-        for (node, outbox) in self.peers.iter_mut().filter(|(_, outbox)| outbox.connected) {
-            let stamps = (outbox.level >= STAMPS_FROM).then(|| self.clocks.stamps_for(node, now));
-            put_message(&mut outbox.frames, Kind::Clock, |out| {
-                out.extend_from_slice(&wall.0.to_le_bytes());
-                out.extend_from_slice(self.node.as_str().as_bytes());
-                stamps.into_iter().for_each(|stamps| stamps.put(out));
+    /// Sends the clock of this node, which is called `own`, to its peers.
+    pub(super) fn send(&mut self, own: &NodeName, peers: &Peers, now: Moment, wall: LogTime) {
+        for (node, link) in peers.links() {
+            let stamps = (link.level >= STAMPS_FROM).then(|| self.stamps_for(node, now));
+            link.send(|out| {
+                put_message(out, Kind::Clock, |out| {
+                    out.extend_from_slice(&wall.0.to_le_bytes());
+                    out.extend_from_slice(own.as_str().as_bytes());
+                    stamps.into_iter().for_each(|stamps| stamps.put(out));
+                });
             });
         }
-        self.clocks.judge(limit, now);
-        let round_trip = self.clocks.farthest().allowance();
-        self.replicas.values_mut().for_each(|replica| replica.set_round_trip(round_trip));
-        if !self.clocks.is_far() {
-            return;
-        }
-        for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {
-            let catalog = self.catalog.as_deref();
-            let shard = replica.shard();
-            let stays = |id: &ReplicaId| super::leaders::stays(catalog, shard, *id);
-            let is_right =
-                |id: &ReplicaId| stays(id) && self.homes.get(id).is_some_and(|n| self.clocks.is_right(n, limit));
-            hand_over(replica, is_right);
-        }
-    }
-}
-
-fn hand_over(replica: &mut Replica, is_right: impl Fn(&ReplicaId) -> bool) {
-    let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(is_right).collect();
-    if let Some(to) = replica.group_mut().hand_over(&able) {
-        replica.count_hand_over(HandOver::Clock);
-        tracing::warn!(shard = %replica.shard(), replica = %to, "transferring leadership because this node's clock is far off");
     }
 }
 

@@ -1,21 +1,23 @@
-//! Disks that fill up: which node refuses which requests, and what keeps working.
+//! Disks that fill up or hang: which node refuses which requests, and what keeps working.
 
 use super::*;
 use crate::node::engine::Room;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 
 const MIB: u64 = 1 << 20;
 
-impl Trio {
-    /// Sets the free space on each node's disk.
+impl Cluster {
+    /// Sets the free space on each node's disk. The nodes judge it at the next tick, and their peers' engines learn of it one tick later.
     fn disks_have(&mut self, mib: [u64; 3]) {
-        for (engine, mib) in self.engines.iter_mut().zip(mib) {
-            engine.disk_has(mib * MIB);
+        for (node, mib) in self.nodes.iter_mut().zip(mib) {
+            node.supervisor.disk_has(mib * MIB);
         }
-        self.exchange();
+        self.ticks(2);
     }
 
     fn outcome(&mut self, node: usize, words: &[&str]) -> Result<String, RefusalReason> {
-        let id = self.ask(node, words, |head| head.kind = WRITE);
+        let id = self.write(node, words);
         self.exchange();
         self.reply(id).map(str::to_owned).ok_or_else(|| self.refusal(id).unwrap())
     }
@@ -26,18 +28,18 @@ const DEL: &[&str] = &["DEL", "k"];
 
 #[test]
 fn while_all_disks_are_nearly_full_only_deletions_go_on() {
-    let mut trio = Trio::led(second(), true);
+    let mut trio = Cluster::trio();
     assert_eq!(trio.outcome(0, SET).unwrap(), "+OK\r\n");
     trio.disks_have([30, 29, 31]);
     assert_eq!(trio.outcome(0, SET), Err(RefusalReason::DiskFull));
     assert_eq!(trio.outcome(0, DEL).unwrap(), ":1\r\n");
     trio.disks_have([7, 7, 7]);
     assert_eq!(trio.outcome(0, DEL), Err(RefusalReason::DiskFull));
-    let id = WriteId { session: SessionId(1), sequence: 1 };
-    let named = Named { identity: Identity { id, low: 1, born: trio.wall() }, retried: true, after: None };
+    let named = Named { retried: true, ..named(trio.wall()) };
     let again = trio.ask(0, SET, |head| head.kind = RequestKind::Write(WriteKind::Command(Some(named))));
+    trio.exchange();
     assert_eq!(trio.refusal(again), Some(RefusalReason::Busy), "it may have been taken");
-    let read = trio.read(0, ReadLevel::Strong);
+    let read = trio.ask(0, &["GET", "k"], |head| head.level = ReadLevel::Strong);
     trio.ticks(2);
     assert_eq!(trio.reply(read), Some("$-1\r\n"));
     trio.disks_have([10, 10, 10]);
@@ -46,35 +48,35 @@ fn while_all_disks_are_nearly_full_only_deletions_go_on() {
     assert_eq!(trio.outcome(0, SET), Err(RefusalReason::DiskFull), "a little more than too little");
     trio.disks_have([50, 50, 50]);
     assert_eq!(trio.outcome(0, SET).unwrap(), "+OK\r\n");
-    assert_eq!(trio.leaders(), [0]);
+    assert_eq!(trio.leaders(A), [0]);
 }
 
 #[test]
 fn one_full_disk_falls_behind_and_comes_back() {
-    let mut trio = Trio::led(second(), true);
+    let mut trio = Cluster::trio();
     trio.disks_have([500, 5, 500]);
-    let applied = trio.replica(1).applied();
+    let applied = trio.replica(1, A).applied();
     assert_eq!(trio.outcome(0, SET).unwrap(), "+OK\r\n");
-    assert_eq!(trio.replica(1).applied(), applied);
+    assert_eq!(trio.replica(1, A).applied(), applied);
     // If the quorum needs a second node, its disk counts.
     trio.separate(0, 2);
     trio.separate(1, 2);
-    trio.engines[0].peer_lost(&name(2), false);
+    trio.disconnect(0, 2);
     trio.disks_have([500, 5, 500]);
     assert_eq!(trio.outcome(0, SET), Err(RefusalReason::DiskFull));
     trio.disks_have([500, 500, 500]);
     trio.ticks(10);
     assert_eq!(trio.outcome(0, SET).unwrap(), "+OK\r\n");
-    assert_eq!(trio.replica(1).applied(), trio.replica(0).applied());
+    assert_eq!(trio.replica(1, A).applied(), trio.replica(0, A).applied());
 }
 
 #[test]
 fn a_leader_on_a_full_disk_gives_way_to_one_with_room() {
-    let mut trio = Trio::led(second(), true);
+    let mut trio = Cluster::trio();
     trio.disks_have([20, 500, 25]);
     assert_eq!(trio.outcome(0, SET), Err(RefusalReason::Busy), "another will take it");
     trio.ticks(10);
-    assert_eq!(trio.leaders(), [1]);
+    assert_eq!(trio.leaders(A), [1]);
     assert_eq!(trio.outcome(1, SET), Err(RefusalReason::DiskFull), "most have no room");
     trio.disks_have([20, 500, 500]);
     assert_eq!(trio.outcome(1, SET).unwrap(), "+OK\r\n");
@@ -82,10 +84,26 @@ fn a_leader_on_a_full_disk_gives_way_to_one_with_room() {
 
 #[test]
 fn what_comes_between_two_looks_counts() {
-    let mut trio = Trio::led(second(), true);
+    let mut trio = Cluster::trio();
     trio.disks_have([33, 33, 33]);
     let value = "v".repeat(100_000);
     let taken = (0..30).take_while(|_| trio.outcome(0, &["SET", "k", &value]).is_ok()).count();
     assert!((5..15).contains(&taken), "{taken}");
-    assert_eq!(trio.engines[0].disks().room(), Room::Little);
+    trio.ticks(1);
+    assert_eq!(trio.nodes[0].supervisor.disks().room(), Room::Little);
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_gives_way() {
+    let mut trio = Cluster::trio();
+    trio.nodes[0].disk_hangs = true;
+    let write = trio.write(0, &["SET", "k", "new"]);
+    trio.ticks(20);
+    assert_eq!((trio.reply(write), trio.leaders(A)), (None, vec![0]), "it may be a moment");
+    trio.ticks(80);
+    let [leader] = trio.leaders(A)[..] else { panic!("{:?} lead", trio.leaders(A)) };
+    assert_ne!(leader, 0);
+    let write = trio.write(leader, &["SET", "k", "newer"]);
+    trio.ticks(1);
+    assert_eq!(trio.reply(write), Some("+OK\r\n"));
 }

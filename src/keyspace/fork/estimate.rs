@@ -1,0 +1,279 @@
+//! Decides whether a read, a log entry or an operation of a cross-shard transaction is slow, before it runs.
+//!
+//! Estimates are in the steps of [scripts](crate::keyspace::scripts), of about 20 ns. No result depends on them, so they need no feature
+//! level. One that is too high costs a fork, and one that is too low stalls the engine.
+
+use std::cell::{Cell, RefCell};
+
+use super::cost::{self, Cost, of_bytes};
+use crate::keyspace::apply::REPLY_BYTES_MAX;
+use crate::keyspace::scripts::prices::{ITEM_STEPS, SEARCH_STEPS};
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::{Entry, Keyspace, Read, ReadAt, Store};
+use crate::protocol::command::{CommandSpec, Route, lookup, resolve};
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::txn::{LockDecision, Operation, TxnStep};
+use crate::protocol::resp::request::{Args, Span};
+use crate::protocol::wire::Wire;
+use crate::topology::{Database, Selection};
+
+/// The default threshold for slow commands: about 2 ms.
+pub const SLOW_STEPS: u64 = 100_000;
+/// The most that a byte of a request costs, if the command's work follows from its arguments alone.
+const STEPS_PER_BYTE_MAX: u64 = 4;
+/// In one turn, the entries below the threshold may take this many times the threshold. The next one then counts as slow.
+const TURN_THRESHOLDS: u64 = 5;
+/// An entry counts toward that only if it takes at least one in this many of the threshold's steps.
+const COUNTED_ONE_IN: u64 = 100;
+/// The cost of an operation, apart from its command or value.
+const OPERATION_STEPS: u64 = 50;
+/// The cost of a key in a database that is copied between shards.
+const SWAPPED_KEY_STEPS: u64 = 150;
+/// Scratch space for more arguments than this is not kept.
+const KEPT_SPANS_MAX: usize = 1024;
+
+/// A replica's threshold for slow commands, and the work that its entries have done below it in this turn.
+#[derive(Debug)]
+pub struct SlowLimit {
+    slow_steps: u64,
+    spent: Cell<u64>,
+    spans: RefCell<Vec<Span>>,
+}
+
+impl Default for SlowLimit {
+    fn default() -> Self {
+        Self::new(SLOW_STEPS)
+    }
+}
+
+impl SlowLimit {
+    /// With a threshold of zero, everything that can run on a fork is slow.
+    pub const fn new(slow_steps: u64) -> Self {
+        Self { slow_steps, spent: Cell::new(0), spans: RefCell::new(Vec::new()) }
+    }
+
+    pub const fn slow_steps(&self) -> u64 {
+        self.slow_steps
+    }
+
+    /// Begins the next turn.
+    pub fn renew(&self) {
+        self.spent.set(0);
+    }
+
+    /// A fork ends the replica's turn, so a long pipeline of nearly slow writes cannot delay heartbeats either.
+    fn is_reached_by(&self, steps: u64) -> bool {
+        if steps < self.slow_steps / COUNTED_ONE_IN {
+            return false;
+        }
+        self.spent.set(self.spent.get().saturating_add(steps));
+        steps >= self.slow_steps || self.spent.get() >= self.slow_steps.saturating_mul(TURN_THRESHOLDS)
+    }
+}
+
+#[inline]
+const fn is_short(request: &[u8], slow_steps: u64) -> bool {
+    request.len() as u64 * STEPS_PER_BYTE_MAX < slow_steps
+}
+
+/// Whether a request is certainly not slow, judging by its size and its command's name.
+#[inline]
+fn is_quick(request: &[u8], slow_steps: u64) -> bool {
+    // `SET` is the only command of three letters that starts with this one.
+    let is_set = matches!(request, [_, _, _, _, b'$', b'3', b'\r', _, b'S' | b's', ..]);
+    is_short(request, slow_steps) && (is_set || command_of(request).is_some_and(Cost::is_constant))
+}
+
+/// Looks up the command of a request without parsing its arguments.
+fn command_of(request: &[u8]) -> Option<&'static CommandSpec> {
+    let (length, rest) = match &request[request.iter().position(|byte| *byte == b'$')?..] {
+        [_, ones, b'\r', _, rest @ ..] => (usize::from(ones & 15), rest),
+        [_, tens, ones, b'\r', _, rest @ ..] => (usize::from(tens & 15) * 10 + usize::from(ones & 15), rest),
+        _ => return None,
+    };
+    lookup(rest.get(..length)?)
+}
+
+impl Keyspace {
+    /// Whether to apply an entry on a [fork](Self::fork). Only commands and the commits of cross-shard transactions can be slow, since
+    /// leaders bound the work of all other entries. A script is not slow either, unless it is part of a slow transaction.
+    #[inline]
+    pub fn is_slow(&self, entry: &Entry<'_>, limit: &SlowLimit) -> bool {
+        match entry {
+            Entry::Write { request, .. } if is_quick(request, limit.slow_steps) => false,
+            _ => self.is_estimated_slow(entry, limit),
+        }
+    }
+
+    #[inline(never)]
+    fn is_estimated_slow(&self, entry: &Entry<'_>, limit: &SlowLimit) -> bool {
+        let (mut estimate, spans) = (Estimate::new(self, limit.slow_steps), &mut *limit.spans.borrow_mut());
+        let selection = entry.selection();
+        match *entry {
+            Entry::Write { request, .. } | Entry::Block { request, .. } => {
+                estimate.add_body(RequestBody::Command(request), request, selection, spans);
+            }
+            // The commands that are split do constant work for each key.
+            Entry::Split { body, .. } if is_short(body, limit.slow_steps) => {}
+            Entry::Split { body, .. } => estimate.add_body(RequestBody::Split(body), body, selection, spans),
+            Entry::Exec { body, .. } => estimate.add_body(RequestBody::Transaction(body), body, selection, spans),
+            Entry::Cover { body, .. } => estimate.add_body(RequestBody::Cover(body), body, selection, spans),
+            Entry::CrossShard { step, .. } => match TxnStep::decoded(step) {
+                Some(TxnStep::Finish { work, .. }) => estimate.add_work(work, spans),
+                Some(TxnStep::Decide { decisions, .. } | TxnStep::DecideGroup { decisions, .. }) => {
+                    estimate.add(of_bytes(step.len()));
+                    for decision in LockDecision::all_in(decisions) {
+                        if let LockDecision::Here { work, .. } = decision {
+                            estimate.add_work(work, spans);
+                        }
+                    }
+                }
+                _ => return false,
+            },
+            _ => return false,
+        }
+        if spans.capacity() > KEPT_SPANS_MAX {
+            *spans = Vec::new();
+        }
+        !(estimate.has_script && matches!(entry, Entry::Write { .. })) && limit.is_reached_by(estimate.steps)
+    }
+
+    /// Like [`Self::read`], but returns `None` without executing a slow read.
+    #[inline]
+    pub fn read_unless_slow(&self, args: Args<'_>, at: ReadAt, slow_steps: u64, out: &mut Vec<u8>) -> Option<Read> {
+        let Ok(spec) = resolve(args) else { return Some(self.read(args, at, out)) };
+        let is_quick = Cost::is_constant(spec) && is_short(args.bytes(), slow_steps);
+        if !is_quick && self.is_slow_read(args, at, slow_steps) {
+            return None;
+        }
+        Some(self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out))
+    }
+
+    /// Whether to execute a read on a [fork](Self::fork_for_read). If so, it is [answered](Read::Answered) there.
+    #[inline(never)]
+    pub fn is_slow_read(&self, args: Args<'_>, at: ReadAt, slow_steps: u64) -> bool {
+        let (Ok(spec), database) = (resolve(args), at.selection.database) else { return false };
+        let is_unsettled = |position| self.is_unsettled(FullKey::new(database, args.get(position)), at.clock);
+        spec.route != Route::Script
+            && cost::of_command(self, database, spec, args).saturating_add(of_bytes(args.bytes().len())) >= slow_steps
+            && self.foreign_slot(spec, args, at.selection, u64::MAX).is_none()
+            && !spec.key_positions(args).any(is_unsettled)
+    }
+}
+
+impl Store {
+    /// Whether to prepare an operation on a fork. `spans` is scratch space.
+    pub(in crate::keyspace) fn is_slow_operation(
+        &self,
+        operation: Operation<'_>,
+        slow_steps: u64,
+        spans: &mut Vec<Span>,
+    ) -> bool {
+        let mut estimate = Estimate::new(self, slow_steps);
+        estimate.add_operation(operation, spans);
+        estimate.is_slow()
+    }
+}
+
+/// The sum over consecutive commands, each judged by the state before the first.
+struct Estimate<'a> {
+    store: &'a Store,
+    slow_steps: u64,
+    steps: u64,
+    /// The cost of rebuilding the values that earlier commands have given another name, under which later ones may find them.
+    renamed_steps: u64,
+    has_script: bool,
+}
+
+impl<'a> Estimate<'a> {
+    const fn new(store: &'a Store, slow_steps: u64) -> Self {
+        Self { store, slow_steps, steps: 0, renamed_steps: 0, has_script: false }
+    }
+
+    const fn is_slow(&self) -> bool {
+        self.steps >= self.slow_steps
+    }
+
+    const fn add(&mut self, steps: u64) {
+        self.steps = self.steps.saturating_add(steps);
+    }
+
+    fn add_body(&mut self, body: RequestBody<'_>, bytes: &[u8], selection: Selection, spans: &mut Vec<Span>) {
+        self.add(of_bytes(bytes.len()));
+        // Even parsing a huge request would be slow.
+        if self.steps <= self.slow_steps.max(SLOW_STEPS) {
+            body.any_selected(selection, spans, |args, selection| {
+                self.add_command(selection.database, args);
+                self.is_slow()
+            });
+        }
+    }
+
+    fn add_command(&mut self, database: Database, args: Args<'_>) {
+        let Ok(spec) = resolve(args) else { return };
+        self.has_script |= spec.route == Route::Script;
+        self.add(cost::of_command(self.store, database, spec, args));
+        match Cost::of(spec) {
+            Cost::Constant => {}
+            Cost::Renames => self.renamed_steps += cost::of_contents(self.store, database, spec, args),
+            _ => self.add(self.renamed_steps),
+        }
+    }
+
+    fn add_work(&mut self, work: &[u8], spans: &mut Vec<Span>) {
+        for operation in Operation::all_in(work) {
+            self.add_operation(operation, spans);
+            if self.is_slow() {
+                return;
+            }
+        }
+    }
+
+    fn add_request(&mut self, request: &[u8], selection: Selection, spans: &mut Vec<Span>) {
+        if is_quick(request, self.slow_steps) {
+            self.add(of_bytes(request.len()));
+        } else {
+            self.add_body(RequestBody::Command(request), request, selection, spans);
+        }
+    }
+
+    fn add_operation(&mut self, operation: Operation<'_>, spans: &mut Vec<Span>) {
+        let store = self.store;
+        let keys_of = |database| store.keys_of(database).all;
+        self.add(OPERATION_STEPS);
+        match operation {
+            Operation::Command { selection, request, .. }
+            | Operation::Probe { selection, request, .. }
+            | Operation::Survey { selection, request, .. } => self.add_request(request, selection, spans),
+            Operation::Scan { database, request, .. } => {
+                self.add_request(request, Selection { database, ..Selection::DEFAULT }, spans);
+            }
+            // The guests are decoded and combined with the keys here, and each changed value is encoded.
+            Operation::Host { selection, request, guests, .. } => {
+                self.add(guests.len() as u64 * ITEM_STEPS);
+                RequestBody::Command(request).any_command(spans, |args| {
+                    self.add_command(selection.database, args);
+                    self.add(resolve(args).map_or(0, |spec| cost::of_contents(store, selection.database, spec, args)));
+                    true
+                });
+            }
+            Operation::Lend { database, key, bytes_max } => {
+                let bytes = store.record(FullKey::new(database, key)).map_or(0, |record| record.bytes());
+                self.add(bytes.min(bytes_max.into()) / ITEM_STEPS);
+            }
+            Operation::Put { value, .. } => self.add(value.len() as u64),
+            Operation::LendDatabase { database } => {
+                let bytes = store.slot(database.slot(b"")).map_or(0, |data| data.sums(database).held.bytes());
+                self.add(keys_of(database) * SWAPPED_KEY_STEPS + bytes / ITEM_STEPS);
+            }
+            Operation::PutDatabase { database, copy } => {
+                self.add(copy.len() as u64 * ITEM_STEPS + keys_of(database) * SEARCH_STEPS);
+            }
+            Operation::Flush { .. } => self.add(store.occupied().len() as u64 * SEARCH_STEPS),
+            Operation::Version { .. }
+            | Operation::Remove { .. }
+            | Operation::Event { .. }
+            | Operation::Publish { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Forks: copy-on-write copies of a keyspace that execute slow commands on another thread (docs/internals/threads.md).
+//!
+//! A read gets a copy of the slots that it uses. A write gets a copy of the whole replicated state, which then replaces the original.
+//! `estimate` decides what is slow, from the prices in `cost`.
+//!
+//! Invariant: whether a command runs on a fork changes neither its reply nor the replicated state. So each replica decides for itself.
+
+mod cost;
+mod estimate;
+#[cfg(test)]
+mod tests;
+
+pub use estimate::{SLOW_STEPS, SlowLimit};
+
+use super::apply::events::Recorder;
+use super::commands::tasks::QueueNews;
+use super::store::garbage::Garbage;
+use crate::keyspace::Keyspace;
+use crate::protocol::command::resolve;
+use crate::protocol::resp::request::Args;
+use crate::topology::{Selection, Slot};
+
+impl Keyspace {
+    /// A copy that can apply a [slow](Self::is_slow) entry, at about the cost of [`freeze`](Self::freeze).
+    pub fn fork(&self) -> Self {
+        Self {
+            store: self.store.fork(),
+            blocking: self.blocking.clone(),
+            reply_cache: self.reply_cache.clone(),
+            moves: self.moves.clone(),
+            ledger: self.ledger.clone(),
+            scripts: self.scripts.fork(),
+            eviction: self.eviction.fork(),
+            // A client may subscribe while the entry runs.
+            recorder: Recorder::of_everything(),
+            queue_news: QueueNews::default(),
+            garbage: Garbage::default(),
+            buffers: None,
+            time_jump_ms: 0,
+        }
+    }
+
+    /// Takes over the replicated state of a fork and what its entry has produced, and keeps this replica's local state. `fork` is left
+    /// with the old state, which may be slow to free.
+    ///
+    /// No entry may have been applied here since the fork was made. Call [`Self::drop_unrecorded`] before taking the notices.
+    pub fn adopt(&mut self, fork: &mut Self) {
+        let Self {
+            store,
+            blocking,
+            reply_cache,
+            moves,
+            ledger,
+            scripts,
+            recorder,
+            queue_news,
+            garbage,
+            time_jump_ms,
+            eviction: _,
+            buffers: _,
+        } = fork;
+        std::mem::swap(&mut self.store, store);
+        std::mem::swap(&mut self.blocking, blocking);
+        std::mem::swap(&mut self.reply_cache, reply_cache);
+        std::mem::swap(&mut self.moves, moves);
+        std::mem::swap(&mut self.ledger, ledger);
+        std::mem::swap(&mut self.garbage, garbage);
+        self.time_jump_ms += *time_jump_ms;
+        self.scripts.adopt(scripts);
+        self.recorder.adopt(recorder);
+        self.queue_news.adopt(queue_news);
+    }
+
+    /// A copy on which a read gets the reply that it would get here. Pass its [reads](Self::take_reads) to [`Self::adopt_reads`].
+    pub fn fork_for_read(&self, args: Args<'_>, selection: Selection) -> Self {
+        let names_all_keys = |spec: &&crate::protocol::command::CommandSpec| {
+            let has_patterns = spec.is_sort() && (2..args.len()).any(|at| args.is(at, "by") || args.is(at, "get"));
+            spec.key_positions(args).next().is_some() && !has_patterns && spec.queue.is_none()
+        };
+        if let Some(spec) = resolve(args).ok().filter(names_all_keys) {
+            return self.fork_of(spec.slots(args, selection));
+        }
+        let mut fork = Self { store: self.store.fork(), ledger: self.ledger.clone(), ..Self::new(self.seed()) };
+        fork.track_reads_for(self);
+        fork
+    }
+
+    /// A copy with only the data of these slots, and no locks.
+    pub(super) fn fork_of(&self, slots: impl Iterator<Item = Slot>) -> Self {
+        let mut fork = Self::new(self.seed());
+        fork.store.share(&self.store, slots);
+        fork.track_reads_for(self);
+        fork
+    }
+}

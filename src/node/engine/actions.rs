@@ -1,0 +1,71 @@
+//! What an engine cannot do itself.
+
+use super::OldCopy;
+use crate::consensus::{Message, SnapshotPoint};
+use crate::keyspace::Garbage;
+use crate::node::forks::ForkJob;
+use crate::node::machine::{FrozenMachine, Machine, Marked};
+use crate::node::spool::SpoolJob;
+use crate::protocol::internal::frame::Kind;
+use crate::topology::{NodeName, ReplicaId, ShardId};
+
+/// Work that the engine delegates to its worker.
+pub enum EngineAction {
+    /// Pass this to the main thread.
+    Node(NodeAction),
+    Job(Job),
+    /// Tell the supervisor: a replica's role changed.
+    StatusChanged,
+    /// Tell the supervisor: part of the memory above the node's limit is in no replica's eviction target.
+    MemoryExceeded,
+    /// Deliver a migration or transaction message to the engine of another shard on this node.
+    Forward(ShardId, Kind, Vec<u8>),
+    /// The engine of this shard may call [`write_next_snapshot`](super::Engine::write_next_snapshot).
+    SnapshotPermitted(ShardId),
+}
+
+/// Work for the I/O shell on the main thread.
+pub enum NodeAction {
+    /// Send a snapshot, and then its Raft message, to a replica that is too far behind.
+    SendSnapshot {
+        shard: ShardId,
+        to: ReplicaId,
+        /// The node of the receiver.
+        node: NodeName,
+        message: Message,
+        state: FrozenMachine,
+    },
+    /// Write a snapshot to disk, then call [`snapshot_written`](super::Engine::snapshot_written).
+    WriteSnapshot { shard: ShardId, replica: ReplicaId, point: SnapshotPoint, state: FrozenMachine },
+    /// Process the snapshot that a replica took at a mark.
+    Marked { shard: ShardId, marked: Marked },
+    /// Run this on another thread, then call [`spool_job_done`](super::Engine::spool_job_done).
+    Spool(SpoolJob),
+    /// Connect to this node, which a replica has to send messages to.
+    Meet(NodeName),
+    /// The log has durably dropped the entries of a shard whose replica was removed.
+    LogForgotten(ShardId),
+    /// The node's data directory was rolled back, and the node must exit.
+    OldCopy(OldCopy),
+}
+
+/// Work for a thread that may block.
+pub enum Job {
+    /// Run a slow command, then call [`fork_done`](super::Engine::fork_done).
+    Fork(ForkJob),
+    Free(Garbage),
+    /// Free a state machine that was replaced or not needed.
+    Discard(Machine),
+}
+
+impl From<NodeAction> for EngineAction {
+    fn from(action: NodeAction) -> Self {
+        Self::Node(action)
+    }
+}
+
+impl From<Job> for EngineAction {
+    fn from(job: Job) -> Self {
+        Self::Job(job)
+    }
+}

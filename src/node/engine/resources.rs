@@ -1,0 +1,56 @@
+//! What the engines of a node have in common: the [`Resources`] that they compete for, and the supervisor's view of the node's
+//! [`Conditions`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::EngineOptions;
+use super::disk_space::{DiskSpace, LogLoad, Room};
+use super::memory::Memory;
+use super::script_pace::NodeScriptPace;
+use super::snapshots::SnapshotPermits;
+use crate::node::migration::Bucket;
+use crate::topology::NodeName;
+
+/// The limits that hold for a whole node. Clones share the same state.
+#[derive(Clone)]
+pub struct Resources {
+    pub memory: Memory,
+    /// The rate limiter for outgoing slot migrations.
+    pub moves: Bucket,
+    pub scripts: NodeScriptPace,
+    pub snapshots: SnapshotPermits,
+    pub log: LogLoad,
+}
+
+impl Resources {
+    pub fn new(options: &EngineOptions) -> Self {
+        Self {
+            memory: Memory::new(options.memory_bytes_max),
+            moves: Bucket::new(options.moves.bytes_per_second),
+            scripts: NodeScriptPace::new(options.threads),
+            snapshots: SnapshotPermits::default(),
+            log: LogLoad::default(),
+        }
+    }
+}
+
+/// The state of the node and its peers, as the supervisor judged it at a tick.
+#[derive(Clone, Debug, Default)]
+pub struct Conditions {
+    pub disk: DiskSpace,
+    /// The peers that lack disk space.
+    pub full_peers: BTreeMap<NodeName, Room>,
+    /// Whether the batch that is being written should have been on disk long ago.
+    pub disk_hangs: bool,
+    /// If this node's clock is too far off to lead: the peers whose clocks are right.
+    pub better_clocks: Option<BTreeSet<NodeName>>,
+    /// The round trip that timeouts allow for.
+    pub round_trip: Duration,
+    /// Whether CPUs are scarce. Leaders then send fewer messages, at the cost of slower replies when another node fails.
+    pub is_crowded: bool,
+    /// The number of replicas on the node.
+    pub replicas: usize,
+    /// Whether any of them has a slot migration in progress.
+    pub slots_move: bool,
+}

@@ -1,0 +1,106 @@
+//! Slow commands, which run on copy-on-write forks of a keyspace on other threads (docs/internals/threads.md).
+//!
+//! ```text
+//!   replica --- ForkJob ---> shell: ForkJob::run, on a blocking thread --- ForkDone ---> Engine::fork_done
+//! ```
+//!
+//! The shell runs every job at once, because each replica limits its own jobs: one write, and a configured number each of reads and of
+//! steps of cross-shard transactions. Those have a lane of their own, since they hold locks while they wait.
+
+mod queue;
+mod reads;
+
+use bytes::Bytes;
+
+pub(super) use queue::ForkQueue;
+pub(super) use reads::{ForkedRead, Line, ParkedRequest, SlowReads, parse_read};
+
+use super::machine::{EntryOutcome, Machine, MachineError};
+use super::txn::TxnFork;
+use crate::keyspace::Keyspace;
+use crate::net::Moment;
+use crate::topology::{LogIndex, ShardId};
+use reads::ReadResult;
+
+/// Work to do on another thread.
+pub struct ForkJob {
+    shard: ShardId,
+    /// Identifies the replica, among all that this process has had for the shard.
+    owner: u64,
+    task: Task,
+}
+
+enum Task {
+    Read(Box<ForkedRead>),
+    Write(ForkedWrite),
+    Txn(TxnFork),
+}
+
+/// The result of a [`ForkJob`].
+pub struct ForkDone {
+    shard: ShardId,
+    owner: u64,
+    outcome: Outcome,
+}
+
+pub(super) enum Outcome {
+    Read(ReadResult),
+    Write(Box<WriteResult>),
+    Txn(TxnFork),
+}
+
+/// A log entry, and a fork of the state before it.
+pub(super) struct ForkedWrite {
+    /// The entry's log index, and its position in the pack.
+    pub place: (LogIndex, u32),
+    pub since: Moment,
+    pub entry: Bytes,
+    pub state: Box<Keyspace>,
+}
+
+/// The state after a [`ForkedWrite`].
+pub(super) struct WriteResult {
+    pub place: (LogIndex, u32),
+    pub since: Moment,
+    pub state: Machine,
+    pub outcome: Result<EntryOutcome, MachineError>,
+    pub reply: Vec<u8>,
+}
+
+impl ForkJob {
+    pub const fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    /// Whether it applies a log entry, which the shard's later entries wait for.
+    pub const fn is_write(&self) -> bool {
+        matches!(self.task, Task::Write(_))
+    }
+
+    /// Does the work, which may take seconds, and frees what is no longer needed.
+    pub fn run(self) -> ForkDone {
+        let outcome = match self.task {
+            Task::Read(read) => Outcome::Read(read.run()),
+            Task::Write(write) => Outcome::Write(Box::new(write.run())),
+            Task::Txn(fork) => Outcome::Txn(fork.run()),
+        };
+        ForkDone { shard: self.shard, owner: self.owner, outcome }
+    }
+}
+
+impl ForkDone {
+    pub const fn shard(&self) -> ShardId {
+        self.shard
+    }
+}
+
+impl ForkedWrite {
+    fn run(self) -> WriteResult {
+        let (mut state, mut reply) = (Machine::Data(self.state), Vec::new());
+        let outcome = state.apply(&self.entry, &mut reply);
+        if let Machine::Data(keyspace) = &mut state {
+            drop(keyspace.take_garbage());
+        }
+        WriteResult { place: self.place, since: self.since, state, outcome, reply }
+    }
+}

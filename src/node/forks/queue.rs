@@ -1,0 +1,92 @@
+//! Decides which of a replica's forks get a thread, and collects what must be freed on another one.
+
+use std::collections::VecDeque;
+
+use super::{ForkDone, ForkJob, ForkedWrite, Outcome, SlowReads, Task};
+use crate::keyspace::Garbage;
+use crate::node::engine::{EngineAction, Job};
+use crate::node::txn::TxnFork;
+use crate::topology::ShardId;
+
+/// The forks of one replica that have not started, apart from its reads.
+#[derive(Default)]
+pub struct ForkQueue {
+    owner: u64,
+    /// The most reads that run at a time, and the most steps of transactions.
+    threads: usize,
+    write: Option<ForkedWrite>,
+    /// Bounded by the shard's locks and attempts.
+    txns: VecDeque<TxnFork>,
+    running_txns: usize,
+    garbage: Garbage,
+}
+
+impl ForkQueue {
+    /// `owner` should be random, so that a replica does not accept the results of its predecessor.
+    pub fn new(owner: u64, threads: usize) -> Self {
+        Self { owner, threads, ..Self::default() }
+    }
+
+    pub(in crate::node) fn add_write(&mut self, write: ForkedWrite) {
+        // A snapshot may have been installed since the previous one was made.
+        self.write.replace(write).into_iter().for_each(|stale| self.garbage.add(stale));
+    }
+
+    pub fn add_txn(&mut self, fork: TxnFork) {
+        let abandoned = self.txns.iter().take_while(|fork| !fork.is_awaited()).count();
+        self.txns.drain(..abandoned).for_each(|fork| self.garbage.add(fork));
+        self.txns.push_back(fork);
+    }
+
+    /// Has a value freed on another thread.
+    pub fn discard(&mut self, value: impl Send + 'static) {
+        self.garbage.add(value);
+    }
+
+    /// Appends the jobs that may start now.
+    #[inline]
+    pub fn start(&mut self, shard: ShardId, reads: &mut SlowReads, actions: &mut Vec<EngineAction>) {
+        if self.has_work(reads) {
+            self.start_all(shard, reads, actions);
+        }
+    }
+
+    /// Whether anything waits to be started or freed.
+    #[inline]
+    pub fn has_work(&self, reads: &SlowReads) -> bool {
+        self.write.is_some() || !self.txns.is_empty() || !self.garbage.is_empty() || reads.has_work()
+    }
+
+    #[cold]
+    fn start_all(&mut self, shard: ShardId, reads: &mut SlowReads, actions: &mut Vec<EngineAction>) {
+        let owner = self.owner;
+        let mut start = |task| actions.push(Job::Fork(ForkJob { shard, owner, task }).into());
+        self.write.take().into_iter().for_each(|write| start(Task::Write(write)));
+        while let Some(read) = reads.start(&mut self.garbage) {
+            start(Task::Read(read));
+        }
+        while self.running_txns < self.threads
+            && let Some(fork) = self.txns.pop_front()
+        {
+            if fork.is_awaited() {
+                self.running_txns += 1;
+                start(Task::Txn(fork));
+            } else {
+                self.garbage.add(fork);
+            }
+        }
+        if !self.garbage.is_empty() {
+            actions.push(Job::Free(std::mem::take(&mut self.garbage)).into());
+        }
+    }
+
+    /// Unwraps a result, unless it belongs to an earlier replica (C10).
+    pub(in crate::node) fn finish(&mut self, done: ForkDone) -> Option<Outcome> {
+        if done.owner != self.owner {
+            self.garbage.add(done);
+            return None;
+        }
+        self.running_txns -= usize::from(matches!(done.outcome, Outcome::Txn(_)));
+        Some(done.outcome)
+    }
+}

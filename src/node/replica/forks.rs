@@ -1,0 +1,131 @@
+//! A replica's part in [forks](crate::node::forks): it parks the requests behind a slow read, takes in the results, and suspends
+//! deadlines while forks delay its requests.
+
+use std::time::Duration;
+
+use super::{Context, Incoming, Replica, Turn};
+use crate::net::Moment;
+use crate::node::answers::Ticket;
+use crate::node::engine::EngineAction;
+use crate::node::forks::{ForkDone, Line, Outcome, ParkedRequest};
+use crate::protocol::deadlines;
+use crate::protocol::internal::frame::RefusalReason;
+use crate::topology::LogIndex;
+
+/// Even on one CPU, one client's slow read should not have to wait for another's.
+pub const THREADS_MIN: usize = 2;
+/// A wait for forks that is longer than this counts as a delay.
+const DELAY_MIN: Duration = Duration::from_millis(100);
+/// A delay lasts this much longer than it was last observed, so that what it held up can be answered.
+const DELAY_LINGERS: Duration = Duration::from_millis(500);
+/// A larger reply is freed on another thread.
+const FREED_BYTES_MAX: usize = 1 << 20;
+
+/// Tracks whether slow commands delay the replica's requests. A deadline limits the wait for a shard that is down, not for one that works.
+#[derive(Default)]
+pub struct ForkDelay {
+    /// While a write is on a fork: a time, and what was committed then and has not been applied since.
+    behind: Option<(Moment, LogIndex)>,
+    /// Since when slow reads have been waiting for threads.
+    queued: Option<Moment>,
+    until: Moment,
+}
+
+impl ForkDelay {
+    pub fn note(&mut self, now: Moment) {
+        self.until = now + DELAY_LINGERS;
+    }
+
+    pub fn is_on(&self, now: Moment) -> bool {
+        now < self.until
+    }
+
+    /// Whether committed entries have been waiting behind forks for long.
+    pub fn stalls_apply(&self, now: Moment) -> bool {
+        self.behind.is_some_and(|(since, _)| now.since(since) >= DELAY_MIN)
+    }
+
+    /// How long requests may wait beyond their deadlines.
+    pub fn grace(&self, now: Moment) -> Duration {
+        if self.is_on(now) { deadlines::LONGEST } else { Duration::ZERO }
+    }
+}
+
+impl Replica {
+    /// Whether slow commands delay its requests, so that their deadlines are suspended.
+    pub fn is_delayed(&self, now: Moment) -> bool {
+        self.delay.is_on(now)
+    }
+
+    pub(super) fn tick_forks(&mut self, now: Moment) {
+        let (log, delay) = (&self.log, &mut self.delay);
+        delay.behind = log.backlog().is_on_fork().then(|| {
+            self.share.tick_beside_fork();
+            delay.behind.filter(|(_, index)| log.applied() < *index).unwrap_or((now, log.group().applied().index))
+        });
+        delay.queued = self.reads.slow().has_queue().then(|| delay.queued.unwrap_or(now));
+        if delay.stalls_apply(now) || delay.queued.is_some_and(|since| now.since(since) >= DELAY_MIN) {
+            delay.note(now);
+        }
+    }
+
+    /// Appends the forks that may start, and what is to be freed on another thread.
+    #[inline]
+    pub(in crate::node) fn start_forks(&mut self, actions: &mut Vec<EngineAction>) {
+        self.forks.start(self.log.shard(), self.reads.slow_mut(), actions);
+    }
+
+    pub(in crate::node) fn fork_done(&mut self, done: ForkDone, turn: &mut Turn<'_>) {
+        match self.forks.finish(done) {
+            Some(Outcome::Read(read)) => {
+                let Some(line) = self.reads.slow_mut().finish(&read.ticket) else { return };
+                (self.counts.reads, self.counts.slow_reads) = (self.counts.reads + 1, self.counts.slow_reads + 1);
+                if let Some((keyspace, accesses)) = self.log.keyspace().zip(read.accesses) {
+                    keyspace.adopt_reads(&accesses);
+                }
+                turn.answers.reply(read.ticket, read.index, &read.reply);
+                self.release_line(&read.ticket, line, turn);
+                if read.reply.len() > FREED_BYTES_MAX {
+                    self.forks.discard(read.reply);
+                }
+            }
+            Some(Outcome::Write(mut write)) => {
+                self.finish_forked(&mut write, turn);
+                self.forks.discard(write);
+            }
+            Some(Outcome::Txn(fork)) => {
+                self.counts.slow_reads += u64::from(fork.is_prepare());
+                self.txn.fork_done(fork).into_iter().for_each(|abandoned| self.forks.discard(abandoned));
+            }
+            None => {}
+        }
+    }
+
+    /// Keeps a request until its client's forked read is answered (C9).
+    #[cold]
+    pub(super) fn park(&mut self, &Incoming { head, body, ticket, deadline }: &Incoming<'_>, turn: &mut Turn<'_>) {
+        let request = ParkedRequest { head: *head, body: body.into(), ticket, deadline, seed: turn.seed };
+        if !self.reads.slow_mut().park(request) {
+            context!(self, turn).refuse(ticket, RefusalReason::Busy);
+        }
+    }
+
+    /// Processes what waited behind the read with this ticket, up to the next slow read.
+    fn release_line(&mut self, answered: &Ticket, mut line: Line, turn: &mut Turn<'_>) {
+        self.reads.resume_ready(line.take_ready(turn.now), &mut self.migration, context!(self, turn));
+        while !self.reads.slow().precedes(answered) {
+            let Some(ParkedRequest { head, body, ticket, deadline, seed }) = line.pop_parked(turn.now) else { return };
+            if turn.answers.is_refused(ticket) {
+                context!(self, turn).refuse(ticket, RefusalReason::Superseded);
+            } else if !self.log.is_readable() {
+                context!(self, turn).refuse(ticket, RefusalReason::Loading);
+            } else if deadline <= turn.now {
+                context!(self, turn).refuse(ticket, RefusalReason::DeadlinePassed);
+            } else {
+                turn.seed = seed;
+                self.admit(&Incoming { head: &head, body: &body, ticket, deadline }, turn);
+            }
+        }
+        self.reads.slow_mut().park_again(answered, line);
+    }
+}

@@ -1,0 +1,157 @@
+//! Snapshot I/O, as `node::server::snapshot_transfer` does it: writing to the local disk, sending to another node, and receiving from one.
+
+use std::sync::Arc;
+
+use pontoon::consensus::{Message, SnapshotPoint, snapshot_point};
+use pontoon::node::machine::{FrozenMachine, MachineLoader};
+use pontoon::storage::SnapshotWriter;
+use pontoon::topology::{NodeName, ReplicaId, ShardId};
+
+use super::{Happening, is_power_cut};
+use crate::streams::Host;
+use crate::world::{Due, World};
+
+/// A snapshot on its way to another node.
+pub struct Transfer {
+    pub number: u64,
+    from: usize,
+    from_life: u64,
+    shard: ShardId,
+    message: Message,
+    pieces: Vec<Vec<u8>>,
+    /// Set once the receiver's engine has accepted it, and half of the pieces are written.
+    writer: Option<SnapshotWriter>,
+}
+
+impl Transfer {
+    fn point(&self) -> SnapshotPoint {
+        snapshot_point(&self.message).expect("a snapshot's message")
+    }
+
+    fn receiver(&self) -> ReplicaId {
+        ReplicaId(self.message.to)
+    }
+
+    fn outcome(&self, arrived: bool) -> Happening {
+        Happening::StateSent { shard: self.shard, from: ReplicaId(self.message.from), to: self.receiver(), arrived }
+    }
+}
+
+impl World {
+    pub(super) fn write_snapshot(
+        &mut self,
+        node: usize,
+        (shard, id): (ShardId, ReplicaId),
+        point: SnapshotPoint,
+        state: FrozenMachine,
+    ) {
+        let running = self.running(node);
+        let written = running.home.snapshots().write(shard, id, &point, state.pieces());
+        let removed = written.map(|(bytes, replaced)| {
+            running.engines().post(shard, move |it| it.engine.snapshot_written(shard, &point, bytes));
+            replaced.remove()
+        });
+        match removed {
+            Ok(Err(error)) | Err(error) if is_power_cut(&error.to_string()) => self.died(node, &error.to_string()),
+            // A replaced snapshot that remains is removed with the next one.
+            Ok(_) => {}
+            Err(_) => running.engines().post(shard, move |it| it.engine.snapshot_failed(shard)),
+        }
+    }
+
+    pub(super) fn send_snapshot(
+        &mut self,
+        node: usize,
+        to: &NodeName,
+        shard: ShardId,
+        message: Message,
+        state: FrozenMachine,
+    ) {
+        self.invariants.states_sent += 1;
+        let receiver = self.catalog.nodes.keys().position(|name| name == to).expect("a node");
+        let (number, from_life) = (self.invariants.states_sent, self.members[node].life);
+        let pieces: Vec<Vec<u8>> = state.pieces().collect();
+        self.invariants.state_leaves(shard, &message, &pieces);
+        self.tell(|| format!("node {node} sends its state of shard {shard} to node {receiver}"));
+        let transfer = Transfer { number, from: node, from_life, shard, message, pieces, writer: None };
+        let delay = self.delay() + self.delay();
+        if self.blocks.contains_key(&(Host::Node(node), Host::Node(receiver))) || self.random.per_mille(50) {
+            self.send_to(node, delay * 5, transfer.outcome(false));
+        } else {
+            self.send_to(receiver, delay, Happening::StateComes(Box::new(transfer)));
+        }
+    }
+
+    /// Asks the engine whether it takes a snapshot.
+    pub(super) fn offer_transfer(&mut self, node: usize, transfer: Transfer) {
+        let running = self.running(node);
+        let (number, replica, point) = (transfer.number, (transfer.shard, transfer.receiver()), transfer.point());
+        let verdicts = Arc::clone(&running.verdicts);
+        running.engines().post(transfer.shard, move |it| {
+            let is_accepted = it.engine.begin_receiving(replica, &point).is_ok();
+            verdicts.put(|verdicts| verdicts.push((number, is_accepted)));
+        });
+        running.incoming.insert(number, transfer);
+    }
+
+    /// Starts the transfers that engines have accepted, and declines the others.
+    pub(super) fn continue_transfers(&mut self, node: usize) {
+        while let Some(running) = self.members[node].running.as_mut()
+            && let Some((number, is_accepted)) = running.verdicts.take(Vec::pop)
+        {
+            let mut transfer = running.incoming.remove(&number).expect("it was offered");
+            if !is_accepted {
+                self.answer_transfer(&transfer, false);
+                continue;
+            }
+            let writer = running.home.snapshots().writer(transfer.shard, transfer.receiver(), &transfer.point());
+            let started = writer.and_then(|mut writer| {
+                transfer.pieces[..transfer.pieces.len() / 2].iter().try_for_each(|piece| writer.push(piece))?;
+                Ok(writer)
+            });
+            match started {
+                Ok(writer) => {
+                    transfer.writer = Some(writer);
+                    running.incoming.insert(number, transfer);
+                    let took = self.random.within(500, 50_000) + self.limits.transfer_us;
+                    self.send_to(node, took, Happening::StateDone { number });
+                }
+                Err(error) => self.fail_transfer(node, &transfer, &error.to_string()),
+            }
+        }
+    }
+
+    pub(super) fn finish_transfer(&mut self, node: usize, number: u64) {
+        let mut transfer = self.running(node).incoming.remove(&number).expect("it was started");
+        let (mut writer, rest) = (transfer.writer.take().expect("it was started"), transfer.pieces.len() / 2);
+        let written = transfer.pieces[rest..].iter().try_for_each(|piece| writer.push(piece));
+        let written = written.and_then(|()| writer.finish());
+        let bytes = match written.and_then(|(bytes, replaced)| replaced.remove().map(|()| bytes)) {
+            Ok(bytes) => bytes,
+            Err(error) => return self.fail_transfer(node, &transfer, &error.to_string()),
+        };
+        let mut loader = MachineLoader::new(transfer.shard);
+        transfer.pieces.iter().for_each(|piece| loader.push(piece).expect("pieces of a state"));
+        let state = loader.finish().expect("a whole state");
+        self.invariants.states_installed += 1;
+        self.invariants.spools.installed(node, transfer.receiver(), transfer.point().index);
+        self.answer_transfer(&transfer, true);
+        let Transfer { shard, message, .. } = transfer;
+        self.running(node).engines().post(shard, move |it| it.engine.snapshot_received(shard, message, state, bytes));
+    }
+
+    /// Handles a snapshot that the disk did not take.
+    fn fail_transfer(&mut self, node: usize, transfer: &Transfer, error: &str) {
+        self.answer_transfer(transfer, false);
+        if is_power_cut(error) {
+            return self.died(node, error);
+        }
+        let shard = transfer.shard;
+        self.running(node).engines().post(shard, move |it| it.engine.stop_receiving(shard));
+    }
+
+    pub(super) fn answer_transfer(&mut self, transfer: &Transfer, arrived: bool) {
+        let (delay, happening) = (self.delay(), transfer.outcome(arrived));
+        self.schedule(delay, Due::AtNode { node: transfer.from, life: transfer.from_life, happening });
+    }
+}
