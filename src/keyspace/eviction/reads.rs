@@ -54,7 +54,7 @@ impl Eviction {
 
 impl Keyspace {
     /// Takes the reads to report to the other replicas, if any.
-    pub fn take_reads(&mut self) -> Option<Vec<u8>> {
+    pub fn take_reads(&self) -> Option<Vec<u8>> {
         Some(self.eviction.reads.take()).filter(|reads| !reads.is_empty())
     }
 

@@ -219,7 +219,7 @@ pub struct ForkedPrepare {
 
 impl ForkedPrepare {
     pub fn run(&mut self) {
-        let (Some(mut state), operations) = (self.state.take(), std::mem::take(&mut self.operations)) else { return };
+        let (Some(state), operations) = (self.state.take(), std::mem::take(&mut self.operations)) else { return };
         let Self { progress, trial, answers, .. } = self;
         ScratchKeyspace::default().go_on(progress, &state, trial, (&operations, None), answers);
         self.reads = state.take_reads();

@@ -251,11 +251,11 @@ impl Engine {
     }
 
     fn tell_reads(&mut self) {
-        let take = |replica: &mut Box<Replica>| {
-            let reads = replica.log_mut().keyspace_mut()?.take_reads()?;
+        let take = |replica: &Replica| {
+            let reads = replica.keyspace()?.take_reads()?;
             Some((replica.shard(), replica.group().members().all().collect::<Vec<_>>(), reads))
         };
-        for (shard, members, reads) in self.replicas.values_mut().filter_map(take).collect::<Vec<_>>() {
+        for (shard, members, reads) in self.replicas().filter_map(take).collect::<Vec<_>>() {
             members.into_iter().for_each(|member| self.advise(member, Kind::Reads, shard, &reads));
         }
     }

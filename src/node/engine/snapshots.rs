@@ -308,5 +308,11 @@ impl Engine {
             }
             self.actions.push(NodeAction::WriteSnapshot { shard, replica: replica.id(), point, state }.into());
         }
+        // It may have paused for a permit that was then withdrawn.
+        if let Some(replica) = self.snapshots.due.front().and_then(|shard| self.replicas.get_mut(shard))
+            && replica.log_mut().backlog_mut().resume()
+        {
+            replica.schedule(&mut self.dirty);
+        }
     }
 }

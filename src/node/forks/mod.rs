@@ -4,8 +4,8 @@
 //!   replica --- ForkJob ---> shell: ForkJob::run, on a blocking thread --- ForkDone ---> Engine::fork_done
 //! ```
 //!
-//! The shell runs every job at once, because each replica limits its own jobs: one write, and a configured number each of reads and of
-//! steps of cross-shard transactions. Those have a lane of their own, since they hold locks while they wait.
+//! Each replica limits its own jobs: one write, and a configured number each of reads and of steps of cross-shard transactions. Those
+//! have a lane of their own, since they hold locks while they wait.
 
 mod queue;
 mod reads;
@@ -70,6 +70,10 @@ pub(super) struct WriteResult {
 impl ForkJob {
     pub const fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    pub const fn is_read(&self) -> bool {
+        matches!(self.task, Task::Read(_))
     }
 
     /// Whether it applies a log entry, which the shard's later entries wait for.

@@ -4,7 +4,6 @@
 //! (docs/internals/consistency.md: in order, R1). Otherwise a retry of the read could show a write that was sent after it (C9).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use crate::keyspace::{Garbage, ReadAt};
 use crate::net::Moment;
@@ -60,12 +59,12 @@ pub struct ReadResult {
 }
 
 impl ForkedRead {
-    pub(super) fn run(mut self) -> ReadResult {
+    pub(super) fn run(self) -> ReadResult {
         let (mut spans, mut reply) = (Vec::new(), Vec::new());
         if let Some((wanted, args)) = parse_read(&self.body, self.covers, &mut spans) {
             self.state.read(wanted.as_ref(), args, self.at, &mut reply);
         }
-        let accesses = if let Machine::Data(keyspace) = &mut self.state { keyspace.take_reads() } else { None };
+        let accesses = if let Machine::Data(keyspace) = &self.state { keyspace.take_reads() } else { None };
         ReadResult { ticket: self.ticket, index: self.index, reply, accesses }
     }
 }
@@ -150,6 +149,11 @@ impl SlowReads {
         !self.is_empty() && self.lines.contains_key(&stream_of(ticket)) && !planted::is(Bug::ForkedReadOvertaken)
     }
 
+    /// Whether the line of this request's client has reads that are ready.
+    pub fn holds_reads(&self, ticket: &Ticket) -> bool {
+        self.lines.get(&stream_of(ticket)).is_some_and(|(_, line)| !line.ready.is_empty())
+    }
+
     /// Whether more reads wait than there are free threads.
     #[inline]
     pub fn has_queue(&self) -> bool {
@@ -215,9 +219,9 @@ impl SlowReads {
         self.lines.remove(&stream_of(ticket)).map(|(_, line)| line)
     }
 
-    /// Removes the reads that got no thread within `grace` of their deadline. Returns each one's ticket, and those of its line.
-    pub fn expire(&mut self, now: Moment, grace: Duration) -> Vec<(Ticket, Vec<Ticket>)> {
-        let (late, waiting): (VecDeque<_>, _) = self.waiting.drain(..).partition(|read| read.deadline + grace <= now);
+    /// Removes the matching reads that have no thread yet. Returns each one's ticket, and those of its line.
+    pub fn remove_waiting(&mut self, matches: impl Fn(&ForkedRead) -> bool) -> Vec<(Ticket, Vec<Ticket>)> {
+        let (late, waiting): (VecDeque<_>, _) = self.waiting.drain(..).partition(|read| matches(read));
         self.waiting = waiting;
         let lines = late.iter().filter_map(|read| self.lines.remove(&stream_of(&read.ticket)));
         let is_kept = |_: &Ticket| !planted::is(Bug::ParkedOutliveRefusal);

@@ -7,7 +7,7 @@ use super::{Context, Incoming, Replica, Turn};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::EngineAction;
-use crate::node::forks::{ForkDone, Line, Outcome, ParkedRequest};
+use crate::node::forks::{ForkDone, ForkedRead, Line, Outcome, ParkedRequest};
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::LogIndex;
@@ -26,7 +26,7 @@ const FREED_BYTES_MAX: usize = 1 << 20;
 pub struct ForkDelay {
     /// While a write is on a fork: a time, and what was committed then and has not been applied since.
     behind: Option<(Moment, LogIndex)>,
-    /// Since when slow reads have been waiting for threads.
+    /// Since when reads have been waiting for forks.
     queued: Option<Moment>,
     until: Moment,
 }
@@ -63,7 +63,7 @@ impl Replica {
             self.share.tick_beside_fork();
             delay.behind.filter(|(_, index)| log.applied() < *index).unwrap_or((now, log.group().applied().index))
         });
-        delay.queued = self.reads.slow().has_queue().then(|| delay.queued.unwrap_or(now));
+        delay.queued = self.reads.waits_for_forks().then(|| delay.queued.unwrap_or(now));
         if delay.stalls_apply(now) || delay.queued.is_some_and(|since| now.since(since) >= DELAY_MIN) {
             delay.note(now);
         }
@@ -83,6 +83,11 @@ impl Replica {
                 if let Some((keyspace, accesses)) = self.log.keyspace().zip(read.accesses) {
                     keyspace.adopt_reads(&accesses);
                 }
+                // If replies are produced faster than their connection sends them, no more may be started.
+                if !turn.answers.takes_read(read.ticket) {
+                    let shares_connection = |it: &ForkedRead| it.ticket.connection == read.ticket.connection;
+                    self.reads.refuse_unstarted(shares_connection, RefusalReason::Backpressure, context!(self, turn));
+                }
                 turn.answers.reply(read.ticket, read.index, &read.reply);
                 self.release_line(&read.ticket, line, turn);
                 if read.reply.len() > FREED_BYTES_MAX {
@@ -92,6 +97,7 @@ impl Replica {
             Some(Outcome::Write(mut write)) => {
                 self.finish_forked(&mut write, turn);
                 self.forks.discard(write);
+                self.alarms.catch_up(&mut self.log, &mut self.proposals, turn);
             }
             Some(Outcome::Txn(fork)) => {
                 self.counts.slow_reads += u64::from(fork.is_prepare());

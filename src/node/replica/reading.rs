@@ -133,6 +133,12 @@ impl ReadPath {
         &mut self.slow
     }
 
+    /// Whether reads wait for a fork's thread, or hold up apply behind a forked read of their client.
+    pub(super) fn waits_for_forks(&self) -> bool {
+        let holds_up_apply = |read: &WaitingRead| read.after_writes && self.slow.precedes(&read.ticket);
+        !self.slow.is_empty() && (self.slow.has_queue() || self.waiting.any(holds_up_apply))
+    }
+
     /// Serves, queues or refuses a read.
     pub(super) fn read(
         &mut self,
@@ -270,7 +276,9 @@ impl ReadPath {
     #[cold]
     fn fork(&mut self, asked: ReadRequest<'_>, at: ReadAt, cx: &mut Context<'_, '_>) -> bool {
         let ReadRequest { body, covers, ticket, deadline, .. } = asked;
-        if self.slow.is_full() {
+        // The rest of the entry may send invalidations ahead of the reply. A level-1 proxy would take the reply to include those changes.
+        let is_ambiguous = ticket.is_of_proxy() && cx.log.level().is_first() && cx.log.backlog().is_within_entry();
+        if self.slow.is_full() || is_ambiguous {
             return refuse_read(ticket, RefusalReason::Busy, cx);
         }
         // Its reply would be withheld.
@@ -343,7 +351,8 @@ impl ReadPath {
     /// client (in order, R1).
     pub(super) fn resume_after_lock(&mut self, ticket: &Ticket) -> bool {
         let stream = stream_of(ticket);
-        let overtakes = self.waiting.any(|read| !read.after_writes && stream_of(&read.ticket) == stream);
+        let overtakes = self.slow.holds_reads(ticket)
+            || self.waiting.any(|read| !read.after_writes && stream_of(&read.ticket) == stream);
         if !overtakes {
             self.deferred.insert(stream);
         }
@@ -452,14 +461,24 @@ impl ReadPath {
     pub(super) fn expire(&mut self, grace: Duration, cx: &mut Context<'_, '_>) {
         let now = cx.turn.now;
         if !self.slow.is_empty() {
-            for (late, behind) in self.slow.expire(now, grace) {
-                cx.refuse(late, RefusalReason::DeadlinePassed);
-                self.refuse_behind(&[late], cx);
-                cx.refuse_all(behind, RefusalReason::Superseded);
-            }
+            self.refuse_unstarted(|read| read.deadline + grace <= now, RefusalReason::DeadlinePassed, cx);
         }
         if !self.waiting.is_empty() {
             self.refuse_where(|read| read.deadline + grace <= now, RefusalReason::DeadlinePassed, cx);
+        }
+    }
+
+    /// Refuses the matching slow reads that have no thread yet, and what waits behind them (C9).
+    pub(super) fn refuse_unstarted(
+        &mut self,
+        matches: impl Fn(&ForkedRead) -> bool,
+        reason: RefusalReason,
+        cx: &mut Context<'_, '_>,
+    ) {
+        for (refused, behind) in self.slow.remove_waiting(matches) {
+            cx.refuse(refused, reason);
+            self.refuse_behind(&[refused], cx);
+            cx.refuse_all(behind, RefusalReason::Superseded);
         }
     }
 

@@ -35,6 +35,8 @@ pub struct Alarms {
     /// When each queue will have a backlog of due tasks, and the earliest of these times.
     backlogs: BTreeMap<OwnedKey, LogTime>,
     first_backlog: Option<LogTime>,
+    /// Whether the last tick came while a write was on a fork.
+    is_overdue: bool,
 }
 
 impl Alarms {
@@ -62,9 +64,18 @@ impl Alarms {
             return;
         }
         let (time, level) = (log.clock_at(turn.now, turn.wall), log.entry_level());
-        let Some(keyspace) = log.keyspace_mut() else { return };
+        let keyspace = log.keyspace_mut();
+        self.is_overdue = keyspace.is_none();
+        let Some(keyspace) = keyspace else { return };
         for step in self.ring(keyspace, time) {
             proposals.pack(&Entry::Queue { time, step: &step }, level, |_| None);
+        }
+    }
+
+    /// Makes up for a tick that came during a fork. In a stream of slow writes, all ticks do.
+    pub fn catch_up(&mut self, log: &mut AppliedLog, proposals: &mut Proposals, turn: &Turn<'_>) {
+        if self.is_overdue {
+            self.tick(log, proposals, turn);
         }
     }
 

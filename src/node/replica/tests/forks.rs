@@ -169,3 +169,48 @@ fn a_removed_replica_is_freed_on_another_thread() {
     trio.engines[1].remove_replica((SHARD, id), now, wall, &mut trio.told);
     assert!(trio.engines[1].take_actions().iter().any(|action| matches!(action, EngineAction::Job(Job::Free(_)))));
 }
+
+#[test]
+fn a_pipeline_waits_beyond_its_deadline_for_its_own_slow_read() {
+    let mut trio = stalled();
+    let pipeline = [(&["SET", "k", "new"][..], WRITE), (SLOW_READ, FOLLOWS), (&["GET", "k"], FOLLOWS)];
+    let ids = pipeline.map(|(words, kind)| trio.ask(0, words, |head| (head.kind, head.remaining_ms) = (kind, 500)));
+    trio.ticks(100);
+    assert_eq!(trio.told.refusals, []);
+    release(&mut trio);
+    assert_eq!(trio.reply(ids[2]), Some("$3\r\nnew\r\n"));
+}
+
+#[test]
+fn a_read_that_waited_for_a_lock_does_not_overtake_one_behind_a_slow_read() {
+    let mut trio = stalled();
+    trio.ask(0, SLOW_READ, |head| head.level = ReadLevel::Strong);
+    let id = trio.read(0, ReadLevel::Strong);
+    trio.ticks(2);
+    let later = Ticket { connection: 0, connection_generation: 0, id: id + 1, client: 1, generation: 0, shard: SHARD };
+    assert!(!trio.engines[0].replica_mut(SHARD).unwrap().reads.resume_after_lock(&later));
+}
+
+#[test]
+fn no_more_slow_reads_start_for_a_backlogged_connection() {
+    let mut trio = stalled();
+    let ids = [1, 2, 3].map(|client| trio.ask(0, SLOW_READ, |head| head.client = client));
+    trio.exchange();
+    trio.told.is_backlogged = true;
+    release(&mut trio);
+    assert_eq!(ids.map(|id| trio.reply(id).is_some()), [true, true, false]);
+    assert_eq!(trio.refusal(ids[2]), Some(RefusalReason::Backpressure));
+}
+
+#[test]
+fn task_timers_fire_although_every_tick_comes_during_a_slow_write() {
+    let mut trio = stalled();
+    trio.ask(0, &["TASK.PUT", "q", "data", "ID", "daily", "CRON", "0 0 * * *"], |head| head.kind = WRITE);
+    trio.ask(0, SLOW_WRITE, |head| head.kind = WRITE);
+    trio.exchange();
+    trio.ticks(2);
+    let before = trio.replica(0).group().last_index();
+    trio.stalled_forks.clear();
+    trio.exchange();
+    assert!(trio.replica(0).group().last_index() > before, "the task's next run is planned");
+}

@@ -47,6 +47,7 @@ const LEASE_TICKS: usize = 18;
 struct Told {
     replies: BTreeMap<u64, (LogIndex, String)>,
     refusals: Vec<(u64, RefusalReason)>,
+    is_backlogged: bool,
 }
 
 impl Answers for Told {
@@ -59,6 +60,9 @@ impl Answers for Told {
     }
     fn redirect(&mut self, ticket: Ticket, _moved: Option<SlotLocation>) {
         self.refusals.push((ticket.id, RefusalReason::NotOwner));
+    }
+    fn takes_read(&mut self, _ticket: Ticket) -> bool {
+        !self.is_backlogged
     }
     fn hold_line(&mut self, _ticket: Ticket) {}
     fn is_awaited(&self, _ticket: Ticket, _now: Moment) -> bool {

@@ -349,8 +349,10 @@ impl Clients {
             self.backend.due.pop();
         }
         let (key, cancel) = self.next_cancel()?;
+        // It names its client, so that it cannot overtake a request that is parked behind a slow read.
+        let serial = self.clients[self.requests[key].client].serial;
         // The cancellation's own reply is discarded, and the blocked request is answered instead.
-        Some(Sent { head: self.head(key, NO_REQUEST, RequestKind::Write(cancel), 0), body_of: None })
+        Some(Sent { head: self.head(key, NO_REQUEST, RequestKind::Write(cancel), serial), body_of: None })
     }
 
     fn next_of(&mut self, client_id: ClientId) -> Option<Sent> {

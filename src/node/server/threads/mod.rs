@@ -18,11 +18,14 @@ use crate::node::engine::Job;
 use crate::node::workers::{Engines, GroupCommit, Worker};
 use crate::topology::NodeName;
 
+/// Limits the slow reads of all replicas together, which would otherwise crowd out the engines: `KEYS` starts one per shard.
+const READS_PER_THREAD: usize = 8;
+
 /// Owns the threads. Dropping it waits for the engines and the log, but not for jobs.
 pub struct Runtimes {
     workers: Option<Runtime>,
-    /// Used only for its pool of blocking threads.
-    jobs: Option<Runtime>,
+    /// Used only for their pools of blocking threads.
+    pools: Vec<Runtime>,
 }
 
 /// Starts work on a node's threads.
@@ -30,6 +33,8 @@ pub struct Runtimes {
 pub struct Threads {
     workers: Option<Handle>,
     jobs: Handle,
+    /// Slow reads have a pool of their own, so that no write waits for them.
+    reads: Handle,
     yields: Yields,
 }
 
@@ -44,19 +49,24 @@ impl Runtimes {
         };
         let workers = (threads > 1).then(build).transpose()?;
         let jobs = Builder::new_current_thread().thread_name(format!("job-{node}")).build()?;
+        let reads = Builder::new_current_thread()
+            .thread_name(format!("read-{node}"))
+            .max_blocking_threads(READS_PER_THREAD * threads.max(2))
+            .build()?;
         let handles = Threads {
             workers: workers.as_ref().map(|it| it.handle().clone()),
             jobs: jobs.handle().clone(),
+            reads: reads.handle().clone(),
             yields: Yields::new(threads),
         };
-        Ok((Self { workers, jobs: Some(jobs) }, handles))
+        Ok((Self { workers, pools: vec![jobs, reads] }, handles))
     }
 }
 
 impl Drop for Runtimes {
     fn drop(&mut self) {
         drop(self.workers.take());
-        self.jobs.take().into_iter().for_each(Runtime::shutdown_background);
+        self.pools.drain(..).for_each(Runtime::shutdown_background);
     }
 }
 
@@ -80,8 +90,9 @@ impl Threads {
     }
 
     pub fn run(&self, job: Job, engines: &Engines) {
+        let pool = if matches!(&job, Job::Fork(fork) if fork.is_read()) { &self.reads } else { &self.jobs };
         let engines = engines.clone();
-        drop(self.jobs.spawn_blocking(move || job.run(&engines)));
+        drop(pool.spawn_blocking(move || job.run(&engines)));
     }
 }
 
