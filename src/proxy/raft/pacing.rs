@@ -121,10 +121,11 @@ impl Frontend<RaftShards> {
     /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
     pub(super) fn note_slow_commands(&mut self, key: RequestKey) {
         let (request, routing, now) = (&self.requests[key], &self.backend.routing, self.env.now());
-        let handed = Some(request.backend.node).filter(|node| request.state == State::Handed && routing.node(*node).up);
-        let nodes = [handed, routing.leader_node(request.shard)];
-        let is_delayed =
-            routing.shard(request.shard).replicas.iter().any(|it| it.delayed && nodes.contains(&Some(it.node)));
+        let handed = Some(request.backend.node).filter(|_| request.state == State::Handed);
+        // A new leader takes no requests until it has applied its predecessor's entries.
+        let leader = routing.leader_node(request.shard);
+        let is_awaited = |node| routing.node(node).up && (leader.is_none_or(|it| it == node) || handed == Some(node));
+        let is_delayed = routing.shard(request.shard).replicas.iter().any(|it| it.delayed && is_awaited(it.node));
         if is_delayed && request.backend.previous_in_queue.some().is_none() {
             let queues = self.clients[request.client].backend.queues.iter_mut();
             let behind = queues.filter(|queue| queue.shard == request.shard || request.backend.holds);

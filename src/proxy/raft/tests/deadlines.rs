@@ -113,3 +113,21 @@ fn a_write_is_waited_for_while_its_leader_reports_slow_commands() {
         assert!(w.read(client).starts_with(expected), "after {seconds} s");
     }
 }
+
+#[test]
+fn a_slow_write_is_waited_for_while_the_survivors_of_its_leader_apply_it() {
+    let mut w = World::new();
+    let client = w.client();
+    w.send(client, &["SET", &key_of(0, 1), "1"]);
+    w.take(0);
+    w.cut(0);
+    for _ in 0..100 {
+        for node in 1..3 {
+            let mut status = w.status(node, 10);
+            status.replicas[0].delayed = true;
+            w.feed(node, |out| status.put(out));
+        }
+        w.tick(100);
+    }
+    assert_eq!(w.read(client), "");
+}
