@@ -140,7 +140,7 @@ impl Keyspace {
         notices(&all).filter(is_recorded).for_each(|notice| notice.append(&mut self.recorder.batch));
     }
 
-    /// Gives `take` the [notices](crate::protocol::internal::pubsub::notices) since the last call, if there are any.
+    /// Gives `take` the [notices] since the last call, if there are any.
     #[inline]
     pub fn take_notices(&mut self, take: impl FnOnce(&[u8])) {
         if !self.recorder.batch.is_empty() {

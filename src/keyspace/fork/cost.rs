@@ -1,6 +1,6 @@
 //! The worst-case work of one command, in steps.
 //!
-//! The [prices](crate::keyspace::scripts::prices) of scripts do not suffice. They leave out ranges and counts, which a script pays for
+//! The [prices] of scripts do not suffice. They leave out ranges and counts, which a script pays for
 //! afterward, and they charge some quick commands for all of a large key.
 
 use crate::keyspace::Store;

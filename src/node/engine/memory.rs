@@ -1,6 +1,6 @@
 //! Memory accounting against the node's limit ([`OwnLimits::limit_bytes`]), which all its replicas share.
 //!
-//! An engine sees its own changes at once. It adds them to the node's totals after each turn and each [`STEP_BYTES`], so that engines
+//! An engine sees its own changes at once. It adds them to the node's totals after each turn and each `STEP_BYTES`, so that engines
 //! cannot each admit the last free megabyte (C7).
 //!
 //! Only what the node knows exactly and immediately is counted: the bytes that its keyspaces account for, and the entries that its leaders

@@ -35,7 +35,7 @@ impl Node {
     }
 
     /// Runs `call` in every engine that has replicas, including the catalog's. Returns the results in the order of the engines, with
-    /// their indexes. Engines that are stalled, or do not answer within [`GATHER_MAX`], are missing.
+    /// their indexes. Engines that are stalled, or do not answer within `GATHER_MAX`, are missing.
     pub fn gather<R: Send + 'static, F: FnOnce(Scope<'_>) -> R + Clone + Send + 'static>(
         &self,
         call: F,
