@@ -209,6 +209,15 @@ impl Cluster {
         self.old.clone().filter(|_| member.lives == 0).unwrap_or_else(|| program().to_owned())
     }
 
+    /// Restarts a node with today's program, if it still runs another release.
+    pub fn upgrade_node(&mut self, node: usize) -> Result<(), String> {
+        if self.old.is_some() && self.nodes[node].lives == 1 {
+            self.kill_node(node);
+            self.start_node(node)?;
+        }
+        Ok(())
+    }
+
     /// Replaces all that still are of another release, one at a time, and raises the level.
     pub fn finish_upgrade(&mut self) -> Result<(), String> {
         if self.old.is_none() {
@@ -216,8 +225,7 @@ impl Cluster {
         }
         for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].lives == 1).collect::<Vec<_>>() {
             self.await_whole()?;
-            self.kill_node(node);
-            self.start_node(node)?;
+            self.upgrade_node(node)?;
         }
         for proxy in (0..PROXIES).filter(|proxy| self.proxies[*proxy].lives == 1).collect::<Vec<_>>() {
             self.proxies[proxy].process = None;

@@ -202,6 +202,9 @@ pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdR
             Undo::StartEnded(Vec::new(), traced.into_iter().collect())
         }
         Fault::DiskFullFiles => {
+            // The first release may still delete a removed replica after it has failed to store the catalog that says so. No release
+            // can tell that from a lost snapshot.
+            cluster.upgrade_node(leader)?;
             fill(&cluster.data(leader));
             Undo::Ballast(vec![leader])
         }
