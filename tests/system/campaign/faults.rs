@@ -202,8 +202,8 @@ pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdR
             Undo::StartEnded(Vec::new(), traced.into_iter().collect())
         }
         Fault::DiskFullFiles => {
-            // The first release may still delete a removed replica after it has failed to store the catalog that says so. No release
-            // can tell that from a lost snapshot.
+            // On a full disk, 0.1.0 may delete a removed replica although it has failed to store the catalog that records the removal.
+            // No release can distinguish that from a lost snapshot.
             cluster.upgrade_node(leader)?;
             fill(&cluster.data(leader));
             Undo::Ballast(vec![leader])
