@@ -7,8 +7,8 @@
 //!
 //! Comments cite rules by name and number, as in "in order, R1": `docs/internals/consistency.md` says what each one prevents.
 //!
-//! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `node`,
-//! `frontend`, `admin_client`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and
+//! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `workspace`,
+//! `node`, `frontend`, `admin_client`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and
 //! `planted` (held by `tests/architecture.rs`).
 
 pub mod admin_client;
@@ -29,6 +29,7 @@ pub mod proxy;
 mod status;
 pub mod storage;
 pub mod topology;
+pub mod workspace;
 
 /// Tests and benches of this crate get it too: they measure what runs.
 #[global_allocator]

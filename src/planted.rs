@@ -158,6 +158,8 @@ pub enum Bug {
     DamageCut,
     /// Recovery truncates the last batches of the log even if they are valid.
     TailCutTooFar,
+    /// A store is opened although its manifest has not been checked.
+    ManifestUnchecked,
     /// Cached replies do not migrate with their slot.
     RepliesStayBehind,
     /// A slot that migrates back accepts writes that were sent before others were refused.
@@ -204,6 +206,36 @@ pub enum Bug {
     LeaderLeavesThroughFourVoters,
     /// A leader answers any member's ReadIndex request immediately, even if the two are not a majority.
     FollowerReadWithoutMajority,
+    /// A key that is not in memory counts as absent (D1).
+    MissIsAbsence,
+    /// A script attempt that has missed a key leaves its changes in a slot move's dirty set (D2).
+    MissedAttemptTraced,
+    /// `EXPIRE` runs on a head without its value (D3).
+    HeadChangedInPlace,
+    /// A record is dropped while the checkpoint that writes it is still running (D4).
+    DroppedWhileCheckpointed,
+    /// A fetch does not pin its address (D5).
+    FetchUnpinned,
+    /// A fetch is installed although its table has been replaced (D6).
+    FetchOfAnyGeneration,
+    /// Compaction drops the keys of a table that is newer than the root it knows (D10).
+    LaterGenerationRetired,
+    /// A copy of locked slots reads cold keys through the view of an earlier copy (D12).
+    ScratchKeepsView,
+    /// A fetch is installed although a snapshot has replaced its keyspace (D6).
+    FetchOfReplacedState,
+    /// A request does not pin its keys while it waits for others (D7).
+    ParkedUnpinned,
+    /// A request overtakes an earlier one of its client that waits for a cold key (D8).
+    ParkedRequestOvertaken,
+    /// The log is truncated when a checkpoint begins (D9).
+    CompactedBeforeCheckpoint,
+    /// A checkpoint begins in the middle of a pack (D11).
+    CheckpointWithinPack,
+    /// Nothing is fetched while memory is short, not even for apply (D13).
+    ApplyWaitsForMemory,
+    /// An engine reads the store, and not only its filters, to learn that a key is absent (D14).
+    EngineReadsStore,
 }
 
 /// Every bug, with its name for `PONTOON_PLANTED`.
@@ -284,6 +316,7 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::CompactedBeforeSnapshot, "compacted-before-snapshot"),
     (Bug::DamageCut, "damage-cut"),
     (Bug::TailCutTooFar, "tail-cut-too-far"),
+    (Bug::ManifestUnchecked, "manifest-unchecked"),
     (Bug::RepliesStayBehind, "replies-stay-behind"),
     (Bug::ReturnForgotten, "return-forgotten"),
     (Bug::EpochNotCompared, "epoch-not-compared"),
@@ -307,6 +340,21 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::WritersNotSlowed, "writers-not-slowed"),
     (Bug::LeaderLeavesThroughFourVoters, "leader-leaves-through-four-voters"),
     (Bug::FollowerReadWithoutMajority, "follower-read-without-majority"),
+    (Bug::MissIsAbsence, "miss-is-absence"),
+    (Bug::MissedAttemptTraced, "missed-attempt-traced"),
+    (Bug::HeadChangedInPlace, "head-changed-in-place"),
+    (Bug::DroppedWhileCheckpointed, "dropped-while-checkpointed"),
+    (Bug::FetchUnpinned, "fetch-unpinned"),
+    (Bug::FetchOfAnyGeneration, "fetch-of-any-generation"),
+    (Bug::LaterGenerationRetired, "later-generation-retired"),
+    (Bug::ScratchKeepsView, "scratch-keeps-view"),
+    (Bug::FetchOfReplacedState, "fetch-of-replaced-state"),
+    (Bug::ParkedUnpinned, "parked-unpinned"),
+    (Bug::ParkedRequestOvertaken, "parked-request-overtaken"),
+    (Bug::CompactedBeforeCheckpoint, "compacted-before-checkpoint"),
+    (Bug::CheckpointWithinPack, "checkpoint-within-pack"),
+    (Bug::ApplyWaitsForMemory, "apply-waits-for-memory"),
+    (Bug::EngineReadsStore, "engine-reads-store"),
 ];
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -11,6 +11,7 @@ const LAYERS: &[&[&str]] = &[
     &["dashboard"],
     &["status", "import"],
     &["proxy", "backup"],
+    &["workspace"],
     &["node"],
     &["frontend"],
     &["admin_client"],

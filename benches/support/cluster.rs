@@ -30,6 +30,19 @@ pub fn binary_before() -> Option<String> {
     std::env::var("PONTOON_BEFORE").ok()
 }
 
+/// The program of an earlier commit, which is built on first use.
+pub fn binary_of(commit: &str) -> String {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/build");
+    let output = Command::new(script).args(["--release", commit]).output().expect("bash is installed");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// The program that `RELEASE` names, or release 0.2.0.
+pub fn binary_of_release() -> String {
+    std::env::var("RELEASE").unwrap_or_else(|_| binary_of("e7a16d7"))
+}
+
 impl Cluster {
     /// `shards`: name, and how many of the nodes have it, the first one after the one of the shard before. Nodes run on `cores`,
     /// the proxy on `proxy_cores`.

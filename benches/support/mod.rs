@@ -2,8 +2,10 @@
 
 #![allow(dead_code, reason = "each measurement takes what it needs")]
 
+pub mod callgrind;
 pub mod cluster;
 pub mod processes;
+pub mod table;
 
 /// Prints a row of a table: two figures that `round` measures, and their ratio.
 pub fn compare(what: &str, round: impl Fn() -> [f64; 2]) {

@@ -61,6 +61,17 @@ impl Running {
         let _ = self.child.wait();
     }
 
+    /// Sends `SIGTERM`.
+    pub fn terminate(&self) {
+        // SAFETY: the call takes no pointers.
+        unsafe { libc::kill(self.pid() as libc::pid_t, libc::SIGTERM) };
+    }
+
+    /// Waits until it has exited, and returns whether it succeeded.
+    pub fn succeeds(&mut self) -> bool {
+        self.child.wait().is_ok_and(|status| status.success())
+    }
+
     /// The CPU time of all its threads.
     pub fn cpu(&self) -> Duration {
         const TICK: Duration = Duration::from_millis(10);

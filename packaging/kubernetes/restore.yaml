@@ -28,6 +28,9 @@ spec:
           secret: {secretName: pontoon, defaultMode: 0440}
         - name: key
           secret: {secretName: pontoon-backup-key, defaultMode: 0440, optional: true}
+        # A backup of a cluster with `disk` needs up to twice the size of its data here. Use a volume claim if the machine has less.
+        - name: work
+          emptyDir: {}
       containers:
         - name: restore
           image: pontoon
@@ -38,7 +41,7 @@ spec:
           envFrom:
             - secretRef: {name: pontoon-restore}
           resources:
-            # It needs memory for one copy of all the data.
+            # Unless the old cluster had `disk`, it needs memory for one copy of all the data.
             requests: {cpu: 500m, memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false
@@ -47,3 +50,4 @@ spec:
           volumeMounts:
             - {name: files, mountPath: /etc/pontoon, readOnly: true}
             - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
+            - {name: work, mountPath: /var/tmp}

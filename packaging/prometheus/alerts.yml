@@ -84,6 +84,17 @@ groups:
           summary: "Replicas of shard {{ $labels.shard }} differ"
           page: docs/alerts/replicas-differ.md
 
+      # The replica may be rebuilt between two scrapes, but its disk should still be inspected.
+      - alert: store-damaged
+        expr: |
+          count by (cluster, instance, shard) (
+            pontoon_node_store_is_damaged == 1 or increase(pontoon_node_store_damages_total[15m]) > 0
+          )
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: "The data of shard {{ $labels.shard }} on the disk of {{ $labels.instance }} is damaged"
+          page: docs/alerts/store-damaged.md
+
   - name: pontoon-warnings
     interval: 30s
     rules:
@@ -151,6 +162,26 @@ groups:
           summary: "The disk of {{ $labels.instance }} is slow"
           page: docs/alerts/slow-disk.md
 
+      - alert: store-behind
+        expr: max by (cluster, instance) (avg_over_time(pontoon_node_store_is_behind[5m])) > 0.5
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Writes wait for checkpoints or compaction on {{ $labels.instance }}"
+          page: docs/alerts/store-behind.md
+
+      # Most requests miss, and four fetches are in progress on average. Cold reads that the disk keeps up with are no problem.
+      - alert: thrashing
+        expr: |
+          sum by (cluster, instance) (rate(pontoon_node_store_misses_total[2m]))
+          > sum by (cluster, instance) (rate(pontoon_node_store_hits_total[2m]))
+          and sum by (cluster, instance) (rate(pontoon_node_store_fetch_microseconds_total[2m])) >= 4e6
+        for: 10m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Most requests on {{ $labels.instance }} wait for the disk"
+          page: docs/alerts/thrashing.md
+
       # Six hours smooth out snapshots, the last hour confirms that the trend continues, and a new node has no trend
       # yet.
       - alert: disk-fills
@@ -169,7 +200,8 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day"
           page: docs/alerts/disk-fills.md
 
-      # At its limit a node alternates between full and not full, so refused writes count too.
+      # At its limit a node alternates between full and not full, so refused writes count too. With `disk`, that is the limit, and
+      # memory is expected to be full.
       - alert: memory-fills
         expr: |
           count by (cluster, instance) (
@@ -180,12 +212,19 @@ groups:
               and predict_linear(pontoon_node_memory_used_bytes[1h], 86400) > pontoon_node_memory_limit_bytes
               and count_over_time(pontoon_node_memory_used_bytes[1h] offset 1h)
               unless pontoon_node_memory_evicts == 1
+              unless pontoon_node_data_limit_bytes > 0
+            )
+            or (
+              predict_linear(pontoon_node_data_used_bytes[6h], 86400) > (pontoon_node_data_limit_bytes > 0)
+              and predict_linear(pontoon_node_data_used_bytes[1h], 86400) > pontoon_node_data_limit_bytes
+              and count_over_time(pontoon_node_data_used_bytes[1h] offset 1h)
+              unless pontoon_node_memory_evicts == 1
             )
           )
         for: 5m
         labels: { service: pontoon, severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is at its memory limit, or will be within a day"
+          summary: "{{ $labels.instance }} is at its limit on data, or will be within a day"
           page: docs/alerts/memory-fills.md
 
       - alert: clock-off

@@ -277,6 +277,50 @@ tests:
           - { labels: '{alertname="memory-fills", cluster="x", instance="full"}', value: 1 }
           - { labels: '{alertname="memory-fills", cluster="x", instance="fills"}', value: 1 }
 
+  - name: with `disk`, the size of the data counts and full memory does not
+    interval: 5m
+    input_series:
+      - { series: 'pontoon_node_memory_used_bytes{cluster="x", instance="warms"}', values: 0+10x17 }
+      - { series: 'pontoon_node_memory_limit_bytes{cluster="x", instance="warms"}', values: 200x17 }
+      - { series: 'pontoon_node_data_used_bytes{cluster="x", instance="warms"}', values: 2000x17 }
+      - { series: 'pontoon_node_data_limit_bytes{cluster="x", instance="warms"}', values: 2500x17 }
+      - { series: 'pontoon_node_data_used_bytes{cluster="x", instance="fills"}', values: 0+10x17 }
+      - { series: 'pontoon_node_data_limit_bytes{cluster="x", instance="fills"}', values: 2500x17 }
+      - { series: 'pontoon_node_data_used_bytes{cluster="x", instance="cache"}', values: 0+10x17 }
+      - { series: 'pontoon_node_data_limit_bytes{cluster="x", instance="cache"}', values: 2500x17 }
+      - { series: 'pontoon_node_memory_evicts{cluster="x", instance="cache"}', values: 1x17 }
+      - { series: 'pontoon_node_data_used_bytes{cluster="x", instance="no-disk"}', values: 0+10x17 }
+      - { series: 'pontoon_node_data_limit_bytes{cluster="x", instance="no-disk"}', values: 0x17 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 85m
+        exp_samples:
+          - { labels: '{alertname="memory-fills", cluster="x", instance="fills"}', value: 1 }
+
+  - name: stores are damaged, behind or thrashing, but not after a short wait or with a disk that keeps up
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_store_is_damaged{cluster="x", instance="n1", shard="a"}', values: 0 1x9 0x50 }
+      - { series: 'pontoon_node_store_damages_total{cluster="x", instance="n1", shard="rebuilt"}', values: 0 1x60 }
+      - { series: 'pontoon_node_store_damages_total{cluster="x", instance="restarted", shard="a"}', values: 1 1 0x60 }
+      - { series: 'pontoon_node_store_is_behind{cluster="x", instance="n1", shard="a"}', values: 1x30 0x30 }
+      - { series: 'pontoon_node_store_is_behind{cluster="x", instance="burst", shard="a"}', values: 0x10 1x3 0x46 }
+      - { series: 'pontoon_node_store_misses_total{cluster="x", instance="n1", shard="a"}', values: 0+900x30 27000x30 }
+      - { series: 'pontoon_node_store_hits_total{cluster="x", instance="n1", shard="a"}', values: 0+100x60 }
+      - { series: 'pontoon_node_store_fetch_microseconds_total{cluster="x", instance="n1", shard="a"}', values: 0+150000000x60 }
+      - { series: 'pontoon_node_store_misses_total{cluster="x", instance="keeps-up", shard="a"}', values: 0+900x60 }
+      - { series: 'pontoon_node_store_hits_total{cluster="x", instance="keeps-up", shard="a"}', values: 0x60 }
+      - { series: 'pontoon_node_store_fetch_microseconds_total{cluster="x", instance="keeps-up", shard="a"}', values: 0+90000x60 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 25m }
+      - expr: *ever
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="store-damaged", cluster="x", instance="n1", shard="a"}', value: 1 }
+          - { labels: '{alertname="store-damaged", cluster="x", instance="n1", shard="rebuilt"}', value: 1 }
+          - { labels: '{alertname="store-behind", cluster="x", instance="n1"}', value: 1 }
+          - { labels: '{alertname="thrashing", cluster="x", instance="n1"}', value: 1 }
+
   - name: lasting conditions are reported, and transient ones are not
     interval: 30s
     input_series:

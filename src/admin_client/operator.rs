@@ -29,6 +29,8 @@ use crate::topology::{Catalog, CatalogOutcome, ClusterId, Incarnation, NodeName,
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node may take to answer a request.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node may take to answer if it has to read or write a store first, at low priority.
+pub const STORE_TIMEOUT: Duration = Duration::from_secs(100);
 /// The maximum response size. The catalog of the largest cluster fits many times over.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 const READ_BYTES: usize = 16 * 1024;
@@ -345,7 +347,7 @@ pub struct OperatorConnection {
 
 impl OperatorConnection {
     async fn open(stream: Stream, target: Target, hello: &Hello) -> Result<Self, OperatorError> {
-        let mut channel = Channel { stream, target, received: Received::new() };
+        let mut channel = Channel { stream, target, received: Received::new(), timeout: ANSWER_TIMEOUT };
         let mut out = PREAMBLE.to_vec();
         put_message(&mut out, Kind::Hello, |out| out.extend(json(hello)));
         let payload = channel.exchange(&out, Kind::Welcome).await?;
@@ -357,6 +359,11 @@ impl OperatorConnection {
 
     pub const fn target(&self) -> &Target {
         &self.channel.target
+    }
+
+    /// Replaces [`ANSWER_TIMEOUT`], for requests that make the node wait for its disk.
+    pub const fn set_timeout(&mut self, timeout: Duration) {
+        self.channel.timeout = timeout;
     }
 
     /// The node's handshake response.
@@ -401,20 +408,20 @@ struct Channel {
     stream: Stream,
     target: Target,
     received: Received,
+    timeout: Duration,
 }
 
 impl Channel {
-    /// Sends `out`, and waits up to [`ANSWER_TIMEOUT`] for a message of this kind.
+    /// Sends `out`, and waits for a message of this kind.
     async fn exchange(&mut self, out: &[u8], kind: Kind) -> Result<Vec<u8>, OperatorError> {
-        let written = self.write_all(out);
-        match timeout(ANSWER_TIMEOUT, written).await {
+        match timeout(self.timeout, self.write_all(out)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(self.target.unreachable(os_reason(&error))),
             Err(_) => return Err(self.target.unreachable("it does not read the request")),
         }
-        match timeout(ANSWER_TIMEOUT, self.await_message(kind)).await {
+        match timeout(self.timeout, self.await_message(kind)).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(self.target.unreachable("no answer within 5 s")),
+            Err(_) => Err(self.target.unreachable(format!("no answer within {} s", self.timeout.as_secs()))),
         }
     }
 

@@ -10,6 +10,7 @@ use super::replay::Replay;
 use super::{Archive, BackupError};
 use crate::keyspace::RestoredSlot;
 use crate::topology::ClusterId;
+use crate::workspace::Workspace;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupCheck {
@@ -24,10 +25,10 @@ pub struct BackupCheck {
     pub lost: BTreeMap<String, String>,
 }
 
-pub fn check(archive: &Archive) -> Result<BackupCheck, BackupError> {
+pub fn check(archive: &Archive, workspace: &mut Workspace) -> Result<BackupCheck, BackupError> {
     loop {
         let manifest = Manifest::read(archive)?;
-        let found = check_by(archive, &manifest)?;
+        let found = check_by(archive, &manifest, workspace)?;
         // A continuous backup may have removed old objects meanwhile. If so, check again.
         let first = |manifest: &Manifest| manifest.spans.first().map(|span| span.segments().start);
         if found.damaged.is_empty() || first(&Manifest::read(archive)?) == first(&manifest) {
@@ -36,7 +37,7 @@ pub fn check(archive: &Archive) -> Result<BackupCheck, BackupError> {
     }
 }
 
-fn check_by(archive: &Archive, manifest: &Manifest) -> Result<BackupCheck, BackupError> {
+fn check_by(archive: &Archive, manifest: &Manifest, workspace: &mut Workspace) -> Result<BackupCheck, BackupError> {
     let (spans, keys, damaged, lost) = Default::default();
     let mut found = BackupCheck { cluster: manifest.cluster, spans, keys, damaged, lost };
     let mut unread = manifest.objects();
@@ -45,7 +46,7 @@ fn check_by(archive: &Archive, manifest: &Manifest) -> Result<BackupCheck, Backu
         // Replay each full copy up to the next intact one.
         let mut until_ms = span.until_ms;
         for copy in span.copies.iter().rev() {
-            let mut replay = Replay::new(archive, manifest, span, copy);
+            let mut replay = Replay::new(archive, manifest, span, copy, workspace);
             let reached_ms = match replay.run(until_ms) {
                 Ok(restored) => {
                     let keys = || restored.slots.iter().map(RestoredSlot::keys).sum();
@@ -61,7 +62,7 @@ fn check_by(archive: &Archive, manifest: &Manifest) -> Result<BackupCheck, Backu
             }
         }
     }
-    // Verify the remaining objects too: a replay stops at the first damage, and reads no segment after its last checkpoint.
+    // Verify the remaining objects too: a replay stops at the first damage, and reads no segment after its last restore point.
     for name in unread.into_iter().chain(MANIFESTS.map(str::to_owned)) {
         archive.read_or_blame(&name).map(drop).or_else(|error| found.note(error))?;
     }

@@ -91,6 +91,9 @@ impl Copier {
         else {
             return Err(UNEXPECTED.to_owned().into());
         };
+        if self.cluster.catalog().memory.config.has_disk() {
+            link.wait_for_store();
+        }
         let mut state = StoredState { index, parts: 0, bytes: 0, taken: Entropy::system().next() as u32 };
         // One part is compressed and stored while the next is read.
         let (mut part, mut storing) = (Vec::new(), JoinSet::new());

@@ -1,4 +1,4 @@
-//! Tracks the cross-shard dependencies of replayed entries, so that a restore is consistent (docs/internals/backup.md, B1). No I/O.
+//! Tracks the cross-shard dependencies of replayed entries, so that a restore is consistent (docs/internals/backup.md, B1).
 //!
 //! Logs are cut by time, and clocks differ, so one shard may show an effect whose cause is past another shard's cut. That shard's log is
 //! then replayed further. This terminates, because each dependency was committed before the entry that depends on it.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::keyspace::{Entry, ExportEndHow, Keyspace, Step};
+use crate::keyspace::{Entry, ExportEndHow, Keyspace, ReadError, Step};
 use crate::protocol::internal::migration::ImportState;
 use crate::protocol::internal::txn::{LockDecision, TxnStep};
 use crate::protocol::wire::Wire;
@@ -94,10 +94,11 @@ impl Dependencies {
     }
 
     /// Releases a shard's locks: commits the transactions that are decided, and aborts the others.
-    pub fn end_locks(&self, shard: ShardId, keyspace: &mut Keyspace) {
+    pub fn end_locks(&self, shard: ShardId, keyspace: &mut Keyspace) -> Result<(), ReadError> {
         for lock in Vec::from_iter(keyspace.ledger().locks().keys().copied()) {
-            keyspace.end_lock(lock, self.decided.get(&(shard, lock)).map_or(&[], |work| work));
+            keyspace.end_lock(lock, self.decided.get(&(shard, lock)).map_or(&[], |work| work))?;
         }
+        Ok(())
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::admin_client::feasibility::reports_in;
-use crate::admin_client::operator::{Operator, OperatorConnection, Target};
+use crate::admin_client::operator::{Operator, OperatorConnection, STORE_TIMEOUT, Target};
 use crate::net::Clock;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
@@ -104,6 +104,11 @@ impl BackupLink {
     pub async fn open(operator: &Operator, target: &Target) -> Result<Self, String> {
         let connection = operator.connect(target).await.map_err(|error| error.to_string())?;
         Ok(Self { node: target.node.clone(), connection, answer: Vec::new() })
+    }
+
+    /// Allows for the node's store in each response.
+    pub const fn wait_for_store(&mut self) {
+        self.connection.set_timeout(STORE_TIMEOUT);
     }
 
     /// Sends a request and returns the response. A refusal becomes an error.

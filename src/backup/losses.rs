@@ -76,7 +76,7 @@ impl Losses {
     }
 }
 
-/// The time of the last checkpoint that these segments seal. Returns zero if there is none, or if it is behind further damage.
+/// The time of the last restore point that these segments seal. Returns zero if there is none, or if it is behind further damage.
 fn sealed_ms(archive: &Archive, manifest: &Manifest, numbers: std::ops::Range<u64>) -> Result<u64, BackupError> {
     for number in numbers.rev() {
         let bytes = match archive.read_or_blame(&manifest.segment_name(number)) {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::checkpoints::Checkpoint;
 use super::losses::Losses;
 use super::objects::{self, MANIFESTS};
+use super::restore_points::RestorePoint;
 use super::{Archive, BackupError};
 use crate::protocol::internal::backup::EntryId;
 use crate::topology::{ClusterId, LogIndex, ShardId, Spread};
@@ -60,9 +60,9 @@ pub struct FullCopy {
     pub next_shard: ShardId,
     pub states: BTreeMap<ShardId, StoredState>,
     /// Includes everything that any of the snapshots depends on.
-    pub settled: Checkpoint,
+    pub settled: RestorePoint,
     /// Includes everything that `settled` depends on. Every restore replays at least this far.
-    pub floor: Checkpoint,
+    pub floor: RestorePoint,
 }
 
 /// A shard's snapshot, stored in parts.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A *full copy* is a snapshot of each shard. A *segment* holds a few seconds of log entries from all shards. A *span* is a time range in
-//! which no entry is missing. A *checkpoint* is a position in each log. The *manifest* lists the objects that belong to the backup.
+//! which no entry is missing. A *restore point* is a position in each log. The *manifest* lists the objects that belong to the backup.
 //!
 //! Invariants: only the manifest is ever overwritten; it names only objects that are stored; no object that it names is removed. So a crash
 //! at any point leaves a restorable backup.
@@ -16,7 +16,6 @@
 mod archive;
 mod births;
 pub mod check;
-mod checkpoints;
 mod copier;
 mod dependencies;
 mod framing;
@@ -27,12 +26,15 @@ mod manifest;
 mod objects;
 mod recorder;
 mod replay;
+mod restore_points;
 mod segment;
 mod store;
 mod tail;
 #[cfg(test)]
 mod tests;
 pub mod times;
+
+use crate::workspace::WorkError;
 
 pub use archive::Archive;
 pub use births::send_snapshot;
@@ -45,7 +47,7 @@ pub use store::Store;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The store or the cluster is unavailable. Retry later.
+    /// The store, the cluster or the working directory is unavailable. Retry later.
     #[error("{0}")]
     Unavailable(String),
     /// An object is missing or corrupt, so whatever depends on it cannot be restored.
@@ -54,6 +56,12 @@ pub enum BackupError {
     /// The operation is not possible as requested.
     #[error("{0}")]
     Refused(String),
+}
+
+impl From<WorkError> for BackupError {
+    fn from(error: WorkError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
 }
 
 impl BackupError {

@@ -2,27 +2,30 @@
 //!
 //! Entries that the backup read before the target time are always included. Those that it read in the following seconds are included if
 //! their leader's timestamp is no later than the target. Then each log is replayed as far as others [depend](super::dependencies) on it.
+//!
+//! Tiered shards keep their keys in a [`Workspace`], from their snapshot on or from the entry that makes them tiered.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::checkpoints::Checkpoint;
 use super::dependencies::{Dependencies, ShardProgress};
 use super::manifest::{BackupSpan, FullCopy, Manifest};
+use super::restore_points::RestorePoint;
 use super::segment::{self, EntryRun};
 use super::{Archive, BackupError};
 use crate::consensus::BIRTH_INDEX;
-use crate::keyspace::{Entry, EntryError, Keyspace, Loader, RestoredSlot, level_of, unpack};
+use crate::keyspace::{BlockingError, Entry, Keyspace, RestoredSlot, level_of, unpack};
 use crate::protocol::wire::Wire;
 use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
+use crate::workspace::{WorkError, Workspace};
 
 /// The data of a cluster at one point in time.
 #[derive(Debug)]
 pub struct RestoredCluster {
     /// The point in time, in Unix milliseconds.
     pub at_ms: u64,
-    /// Each slot once, in order.
+    /// Each slot once, in order. Their cold keys are in the workspace.
     pub slots: Vec<RestoredSlot>,
 }
 
@@ -30,7 +33,12 @@ pub struct RestoredCluster {
 ///
 /// # Errors
 /// The backup does not cover that time, or a required object is damaged.
-pub fn restore(archive: &Archive, manifest: &Manifest, at_ms: Option<u64>) -> Result<RestoredCluster, BackupError> {
+pub fn restore(
+    archive: &Archive,
+    manifest: &Manifest,
+    at_ms: Option<u64>,
+    workspace: &mut Workspace,
+) -> Result<RestoredCluster, BackupError> {
     let mut failed = None;
     for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
         let moment_ms = at_ms.unwrap_or(span.until_ms);
@@ -40,7 +48,7 @@ pub fn restore(archive: &Archive, manifest: &Manifest, at_ms: Option<u64>) -> Re
         copies.sort_by_key(|copy| manifest.lost.has(copy));
         for copy in copies {
             failed.iter().for_each(|error| tracing::warn!("trying another full copy: {error}"));
-            match Replay::new(archive, manifest, span, copy).run(moment_ms) {
+            match Replay::new(archive, manifest, span, copy, workspace).run(moment_ms) {
                 Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
                 restored => return restored,
             }
@@ -62,6 +70,7 @@ pub struct Replay<'a> {
     manifest: &'a Manifest,
     span: &'a BackupSpan,
     copy: &'a FullCopy,
+    workspace: &'a mut Workspace,
     shards: BTreeMap<ShardId, Replayed>,
     dependencies: Dependencies,
     /// The names of the objects requested so far, in order.
@@ -72,9 +81,15 @@ pub struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    pub fn new(archive: &'a Archive, manifest: &'a Manifest, span: &'a BackupSpan, copy: &'a FullCopy) -> Self {
+    pub fn new(
+        archive: &'a Archive,
+        manifest: &'a Manifest,
+        span: &'a BackupSpan,
+        copy: &'a FullCopy,
+        workspace: &'a mut Workspace,
+    ) -> Self {
         let (shards, dependencies, read) = Default::default();
-        Self { archive, manifest, span, copy, shards, dependencies, read, reached_ms: 0, reply: Vec::new() }
+        Self { archive, manifest, span, copy, workspace, shards, dependencies, read, reached_ms: 0, reply: Vec::new() }
     }
 
     pub fn run(&mut self, at_ms: u64) -> Result<RestoredCluster, BackupError> {
@@ -95,21 +110,18 @@ impl<'a> Replay<'a> {
 
     fn load_states(&mut self) -> Result<(), BackupError> {
         for (shard, state) in &self.copy.states {
-            let mut loader = Loader::new();
-            for name in self.copy.parts(*shard) {
-                loader.push(&self.read(name)?).map_err(|error| self.damaged(error))?;
-            }
-            let keyspace = loader.finish().map_err(|error| self.damaged(error))?;
+            let parts = self.copy.parts(*shard).map(|name| read(self.archive, name, &mut self.read));
+            let keyspace = self.workspace.load(parts)?.map_err(|error| self.damaged(error))?;
             self.dependencies.begin_with(&keyspace);
             self.shards.insert(*shard, Replayed { keyspace, applied: state.index, waiting: VecDeque::new() });
         }
         Ok(())
     }
 
-    /// Reads segments up to the first sealed checkpoint that covers `at_ms`, and returns that checkpoint.
-    fn read_segments(&mut self, at_ms: u64) -> Result<Checkpoint, BackupError> {
+    /// Reads segments up to the first sealed restore point that covers `at_ms`, and returns that restore point.
+    fn read_segments(&mut self, at_ms: u64) -> Result<RestorePoint, BackupError> {
         for number in self.copy.first_segment..self.span.end_segment {
-            let bytes = Bytes::from(self.read(self.manifest.segment_name(number))?);
+            let bytes = Bytes::from(read(self.archive, self.manifest.segment_name(number), &mut self.read)?);
             let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged("it is not a segment"))?;
             runs.into_iter().try_for_each(|run| self.add(run, &bytes))?;
             if head.written_ms < at_ms {
@@ -152,14 +164,32 @@ impl<'a> Replay<'a> {
         let Some(entry) = it.waiting.pop_front() else { return Ok(false) };
         it.applied = it.applied.next();
         let (index, is_settled) = (it.applied, it.applied <= self.copy.settled.position(shard));
-        let applied = unpack(&entry).filter(|_| !entry.is_empty()).try_for_each(|part| {
-            let part = part?;
-            self.dependencies.before(shard, &it.keyspace, part, is_settled);
-            it.apply(part, &mut self.reply)?;
-            self.dependencies.after(&it.keyspace, part);
-            Ok::<(), EntryError>(())
-        });
-        applied.map(|()| true).map_err(|error| self.damaged(format!("entry {index} of shard {shard}: {error}")))
+        for part in unpack(&entry).filter(|_| !entry.is_empty()) {
+            match part.map_err(BlockingError::from).and_then(|part| self.apply_part(shard, part, is_settled)) {
+                Ok(()) => self.spill_if_full(shard)?,
+                Err(BlockingError::Read(error)) => return Err(WorkError::from(error).into()),
+                Err(error) => return Err(self.damaged(format!("entry {index} of shard {shard}: {error}"))),
+            }
+        }
+        Ok(true)
+    }
+
+    fn apply_part(&mut self, shard: ShardId, part: &[u8], is_settled: bool) -> Result<(), BlockingError> {
+        let it = self.shards.get_mut(&shard).expect("it has an entry");
+        self.dependencies.before(shard, &it.keyspace, part, is_settled);
+        it.apply(part, &mut self.reply)?;
+        self.dependencies.after(&it.keyspace, part);
+        Ok(())
+    }
+
+    /// Call this after each change of a shard.
+    fn spill_if_full(&mut self, changed: ShardId) -> Result<(), WorkError> {
+        if self.shards[&changed].keyspace.is_tiered()
+            && self.workspace.is_full(self.shards.values().map(|it| &it.keyspace))
+        {
+            self.workspace.spill(self.shards.values_mut().map(|it| &mut it.keyspace))?;
+        }
+        Ok(())
     }
 
     fn unmet(&mut self) -> Option<ShardId> {
@@ -173,7 +203,7 @@ impl<'a> Replay<'a> {
     fn take_slots(&mut self) -> Result<Vec<RestoredSlot>, BackupError> {
         let (mut slots, mut gone) = (vec![None::<RestoredSlot>; SLOT_COUNT], vec![Epoch(0); SLOT_COUNT]);
         for (shard, Replayed { mut keyspace, .. }) in std::mem::take(&mut self.shards) {
-            self.dependencies.end_locks(shard, &mut keyspace);
+            self.dependencies.end_locks(shard, &mut keyspace).map_err(WorkError::from)?;
             for (slot, past) in keyspace.past() {
                 gone[slot.index()] = gone[slot.index()].max(past.gone.map_or(Epoch(0), |(_, epoch)| epoch));
             }
@@ -191,24 +221,25 @@ impl<'a> Replay<'a> {
         Slot::all().zip(slots).map(newest).collect()
     }
 
-    fn read(&mut self, name: String) -> Result<Vec<u8>, BackupError> {
-        let bytes = self.archive.read_or_blame(&name);
-        self.read.push(name);
-        bytes
-    }
-
     /// An error that blames the most recently read object.
     fn damaged(&self, what: impl ToString) -> BackupError {
         BackupError::damaged(self.read.last().map_or("", String::as_str), what)
     }
 }
 
+/// Reads an object, and adds its name to `names`.
+fn read(archive: &Archive, name: String, names: &mut Vec<String>) -> Result<Vec<u8>, BackupError> {
+    let bytes = archive.read_or_blame(&name);
+    names.push(name);
+    bytes
+}
+
 impl Replayed {
-    fn apply(&mut self, bytes: &[u8], reply: &mut Vec<u8>) -> Result<(), EntryError> {
+    fn apply(&mut self, bytes: &[u8], reply: &mut Vec<u8>) -> Result<(), BlockingError> {
         let (entry, keyspace) = (Entry::decode(bytes)?, &mut self.keyspace);
         keyspace.rise(level_of(bytes[0])?);
         reply.clear();
-        keyspace.apply(&entry, reply)?;
+        keyspace.apply_blocking(&entry, reply)?;
         // Discard the side effects: there are no clients.
         drop((keyspace.take_garbage(), keyspace.take_served(), keyspace.take_parted()));
         keyspace.take_notices(|_| ());

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::checkpoints::Checkpoint;
+use super::restore_points::RestorePoint;
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::{LogIndex, ShardId};
 
@@ -10,8 +10,8 @@ use crate::topology::{LogIndex, ShardId};
 pub struct SegmentHead {
     /// All its entries were read before this time.
     pub written_ms: u64,
-    /// The newest checkpoint that this and the earlier segments seal.
-    pub sealed: Option<Checkpoint>,
+    /// The newest restore point that this and the earlier segments seal.
+    pub sealed: Option<RestorePoint>,
 }
 
 wire_struct! {

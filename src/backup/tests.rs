@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::checkpoints::Checkpoint;
 use super::losses::Losses;
 use super::manifest::{BackupSpan, FullCopy, StoredState};
+use super::restore_points::RestorePoint;
 use super::segment::{self, EntryRun, SegmentHead};
 use super::*;
 use crate::consensus::BIRTH_INDEX;
-use crate::keyspace::{Entry, ExportEndHow, ExportReader, Keyspace, Next, ReadAt, Step, VERSIONS_SKIPPED};
+use crate::keyspace::{Entry, ExportEndHow, ExportReader, Keyspace, Loader, Next, ReadAt, Step, VERSIONS_SKIPPED};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, Operation, SlotList, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array, write_array};
@@ -19,6 +19,7 @@ use crate::topology::{
     ClusterId, Epoch, Level, LogIndex, LogTime, Revision, SLOT_COUNT, Selection, SessionId, ShardId, Slot, Spread,
     Term, WriteId,
 };
+use crate::workspace::{WorkOptions, Workspace};
 
 const SEED: u64 = 7;
 const BEGIN_MS: u64 = 1_000_000;
@@ -57,6 +58,16 @@ fn read(keyspace: &Keyspace, line: &str) -> String {
     let at = ReadAt { clock: LogTime(0), resp3: false, selection: Selection::DEFAULT };
     keyspace.read(Args::new(&request, &spans), at, &mut out);
     String::from_utf8(out).unwrap().split_whitespace().last().unwrap().to_owned()
+}
+
+/// Calls `work` with a workspace that drops every key after every entry.
+fn with_workspace<R>(work: impl FnOnce(&mut Workspace) -> R) -> R {
+    let dir = tempfile::tempdir().unwrap();
+    work(&mut Workspace::new(&WorkOptions { parent: dir.path().to_owned(), memory_bytes: 0 }))
+}
+
+fn checked(world: &World) -> BackupCheck {
+    with_workspace(|workspace| check(&world.archive, workspace)).unwrap()
 }
 
 impl World {
@@ -156,10 +167,10 @@ impl World {
         }
     }
 
-    fn checkpoint(&mut self) -> Checkpoint {
+    fn restore_point(&mut self) -> RestorePoint {
         self.now_ms += 10;
         let positions = self.shards.iter().map(|(id, shard)| (*id, shard.last)).collect();
-        Checkpoint { complete_ms: self.now_ms, noted_ms: self.now_ms, positions, next_shard: C.next() }
+        RestorePoint { complete_ms: self.now_ms, noted_ms: self.now_ms, positions, next_shard: C.next() }
     }
 
     /// Takes a full copy. `meanwhile` runs between the snapshots of B and A.
@@ -173,7 +184,7 @@ impl World {
         };
         let first = take(self, B)?;
         meanwhile(self);
-        let (states, settled) = ([first, take(self, A)?].into(), self.checkpoint());
+        let (states, settled) = ([first, take(self, A)?].into(), self.restore_point());
         let copy = FullCopy { first_segment, next_shard: C, states, floor: settled.clone(), settled };
         if self.manifest.spans.is_empty() {
             self.manifest.spans.push(BackupSpan { copies: Vec::new(), until_ms: 0, end_segment: 0 });
@@ -183,7 +194,7 @@ impl World {
     }
 
     fn segment(&mut self) -> Result<(), BackupError> {
-        let (sealed, mut runs) = (Some(self.checkpoint()), Vec::new());
+        let (sealed, mut runs) = (Some(self.restore_point()), Vec::new());
         for (id, shard) in self.shards.iter_mut().filter(|(_, shard)| shard.stored < shard.last) {
             EntryRun { shard: *id, after: shard.stored, entries: &std::mem::take(&mut shard.entries) }.put(&mut runs);
             shard.stored = shard.last;
@@ -198,9 +209,41 @@ impl World {
 
     /// All slots in one shard, as if it were that moment.
     fn restored(&self, at_ms: Option<u64>) -> Result<Keyspace, BackupError> {
-        let restored = restore(&self.archive, &Manifest::read(&self.archive)?, at_ms)?;
-        let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
-        Ok(Keyspace::of_slots(SEED, slots, LogTime(restored.at_ms)))
+        with_workspace(|workspace| {
+            let restored = restore(&self.archive, &Manifest::read(&self.archive)?, at_ms, workspace)?;
+            let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
+            let keyspace = Keyspace::of_slots(SEED, slots, LogTime(restored.at_ms));
+            if keyspace.view().is_none() {
+                return Ok(keyspace);
+            }
+            let mut loader = Loader::new();
+            keyspace.freeze().pieces(1 << 20).for_each(|piece| loader.push(&piece).unwrap());
+            Ok(loader.finish().unwrap())
+        })
+    }
+
+    fn tier(&mut self, shard: ShardId) {
+        self.log(shard, |time| Entry::Tier { time });
+    }
+
+    /// Logs transactions and slot moves. Returns the amounts that are restored at intervals of `step_ms`, which must always total 30.
+    fn trade_and_restore(&mut self, step_ms: usize) -> Vec<[i64; 3]> {
+        let from_ms = self.manifest.times()[0].from_ms;
+        self.transfer((B, "y"), (A, "x"));
+        self.move_slot("z", A, C, |world| world.transfer((B, "y"), (A, "z")));
+        self.transfer((C, "z"), (A, "x"));
+        self.move_slot("z", C, B, |world| world.transfer((A, "x"), (C, "z")));
+        self.now_ms += 200;
+        self.segment().unwrap();
+        let (mut seen, ahead_ms) = (Vec::new(), Vec::from_iter(self.shards.values().map(|shard| shard.ahead_ms)));
+        for at_ms in (from_ms..=self.now_ms).step_by(step_ms) {
+            let keyspace = self.restored(Some(at_ms)).unwrap();
+            let amounts = ["GET x", "GET y", "GET z"].map(|line| read(&keyspace, line).parse::<i64>().unwrap());
+            assert_eq!((amounts.iter().sum::<i64>(), keyspace.owned().len()), (30, SLOT_COUNT), "{ahead_ms:?} {at_ms}");
+            seen.push(amounts);
+        }
+        seen.dedup();
+        seen
     }
 
     fn with_accounts(ahead_ms: [i64; 3]) -> Self {
@@ -216,24 +259,37 @@ fn no_moment_has_half_a_transaction_or_half_a_move_whatever_the_clocks_say() {
         let mut world = World::with_accounts(ahead_ms);
         // The state of the coordinator has forgotten what that of the participant has not begun.
         world.copy(|world| world.transfer((A, "x"), (B, "y"))).unwrap();
-        let from_ms = world.manifest.times()[0].from_ms;
-        world.transfer((B, "y"), (A, "x"));
-        world.move_slot("z", A, C, |world| world.transfer((B, "y"), (A, "z")));
-        world.transfer((C, "z"), (A, "x"));
-        world.move_slot("z", C, B, |world| world.transfer((A, "x"), (C, "z")));
-        world.now_ms += 200;
-        world.segment().unwrap();
-        let mut seen = Vec::new();
-        for at_ms in (from_ms..=world.now_ms).step_by(30) {
-            let keyspace = world.restored(Some(at_ms)).unwrap();
-            let amounts = ["GET x", "GET y", "GET z"].map(|line| read(&keyspace, line).parse::<i64>().unwrap());
-            assert_eq!((amounts.iter().sum::<i64>(), keyspace.owned().len()), (30, SLOT_COUNT), "{ahead_ms:?} {at_ms}");
-            seen.push(amounts);
-        }
-        seen.dedup();
+        let seen = world.trade_and_restore(30);
         assert_eq!(seen.last(), Some(&[10, 9, 11]), "{ahead_ms:?}");
         assert!(seen.len() == 5 || ahead_ms != [0; 3], "{seen:?}");
     }
+}
+
+#[test]
+fn cold_keys_are_restored_from_several_stores_whenever_their_shards_became_tiered() {
+    for (ahead_ms, before_copy, after_copy) in [([0, 150, 0], &[A, B][..], &[C][..]), ([150, 0, -150], &[], &[A, B])] {
+        let (mut world, large) = (World::with_accounts(ahead_ms), "v".repeat(5000));
+        world.write(B, &format!("SET {{y}}large {large}"));
+        before_copy.iter().for_each(|shard| world.tier(*shard));
+        world.copy(|world| world.transfer((A, "x"), (B, "y"))).unwrap();
+        after_copy.iter().for_each(|shard| world.tier(*shard));
+        world.write(B, "APPEND {y}large tail");
+        assert_eq!(world.trade_and_restore(70).last(), Some(&[10, 9, 11]), "{ahead_ms:?}");
+        assert_eq!(read(&world.restored(None).unwrap(), "GET {y}large"), large + "tail");
+        assert_eq!(checked(&world).keys, Some(4));
+    }
+}
+
+#[test]
+fn only_tiered_shards_need_the_working_directory_and_its_failure_is_no_damage() {
+    let (mut world, dir) = (World::with_accounts([0; 3]), tempfile::tempdir().unwrap());
+    let mut workspace = Workspace::new(&WorkOptions { parent: dir.path().join("missing"), memory_bytes: 0 });
+    world.copy(|_| ()).unwrap();
+    assert_eq!(check(&world.archive, &mut workspace).unwrap().keys, Some(3));
+    world.tier(A);
+    world.segment().unwrap();
+    let error = check(&world.archive, &mut workspace).unwrap_err();
+    assert!(matches!(&error, BackupError::Unavailable(what) if what.contains("--work-dir")), "{error}");
 }
 
 #[test]
@@ -269,7 +325,7 @@ fn a_check_names_each_damaged_object_and_the_moments_that_are_left() {
     ] {
         let path = Path::new("/backup").join(&name);
         world.machine.flip(&path, 30, 4);
-        let found = check(&world.archive).unwrap();
+        let found = checked(&world);
         assert_eq!(Vec::from_iter(found.damaged.keys()), [&name]);
         assert_eq!(Vec::from_iter(found.spans.iter().map(|span| (span.from_ms, span.until_ms))), left, "{name}");
         assert_eq!(world.restored(None).is_ok(), found.keys == Some(3), "{name}");
@@ -283,7 +339,7 @@ fn a_check_names_each_damaged_object_and_the_moments_that_are_left() {
     assert!(Manifest { orphans_until_ms, ..world.manifest.clone() }.others(store.list().unwrap(), 0).is_empty());
     world.manifest.others(store.list().unwrap(), 0).iter().for_each(|name| store.remove(name).unwrap());
     assert_eq!(store.list().unwrap().iter().filter(|name| objects::is_data(name)).count(), 4);
-    let found = check(&world.archive).unwrap();
+    let found = checked(&world);
     assert_eq!((found.spans, found.damaged.len()), (vec![TimeSpan { from_ms: second, until_ms: ends[4] }], 0));
 }
 
@@ -306,9 +362,13 @@ fn the_manifest_a_check_and_a_restore_agree_on_what_is_left_after_any_two_losses
         world.manifest.lost =
             Losses::of(&world.archive, &world.manifest, |name| lost.iter().any(|it| *it == name)).unwrap();
         world.manifest.write(&world.archive).unwrap();
-        let (found, is_current) = (check(&world.archive).unwrap(), world.manifest.is_current());
+        let (found, is_current) = (checked(&world), world.manifest.is_current());
         assert_eq!(found.spans, world.manifest.times(), "{lost:?}");
-        assert_eq!(restore(&world.archive, &world.manifest, None).is_ok(), is_current, "{lost:?}");
+        assert_eq!(
+            with_workspace(|it| restore(&world.archive, &world.manifest, None, it)).is_ok(),
+            is_current,
+            "{lost:?}"
+        );
         assert_eq!(Vec::from_iter(if is_current { found.lost.keys() } else { found.damaged.keys() }).len(), lost.len());
         flip(&world);
     }
@@ -365,7 +425,7 @@ fn an_unreadable_object_is_damage_and_an_unreadable_store_is_not() {
     make_unreadable("manifest");
     make_unreadable(&part);
     assert_eq!(read(&world.restored(None).unwrap(), "GET y"), "10");
-    let found = check(&world.archive).unwrap();
+    let found = checked(&world);
     assert_eq!(Vec::from_iter(found.damaged.keys()), ["manifest", part.as_str()]);
     assert_eq!(found.spans, world.manifest.times());
 
@@ -373,7 +433,10 @@ fn an_unreadable_object_is_damage_and_an_unreadable_store_is_not() {
     std::fs::write(dir.path().join("manifest-2"), "damaged").unwrap();
     assert!(matches!(Manifest::find(&world.archive), Err(BackupError::Unavailable(_))));
     make_unreadable("manifest-2");
-    assert!(matches!(restore(&world.archive, &world.manifest, None), Err(BackupError::Unavailable(_))));
+    assert!(matches!(
+        with_workspace(|it| restore(&world.archive, &world.manifest, None, it)),
+        Err(BackupError::Unavailable(_))
+    ));
 }
 
 #[test]

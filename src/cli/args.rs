@@ -193,6 +193,9 @@ pub struct DevArgs {
     /// Eviction policy, as in Redis's maxmemory-policy, like allkeys-lru; written to the shards.toml of a new cluster
     #[arg(long, env = "PONTOON_MAX_MEMORY_POLICY", value_name = "POLICY")]
     pub max_memory_policy: Option<EvictionPolicy>,
+    /// Limit for each node's data, of which what exceeds --max-memory stays on disk; written to the shards.toml of a new cluster
+    #[arg(long, env = "PONTOON_DISK", value_name = "BYTES", value_parser = bytes, requires = "max_memory")]
+    pub disk: Option<u64>,
     #[command(flatten)]
     pub threads: ThreadsFlag,
     /// Number of proxy threads that serve clients [default: the number of CPUs, divided by one more than the number of nodes]
@@ -488,7 +491,7 @@ pub struct VerifyArgs {
     pub files: ClusterFiles,
     #[command(flatten)]
     pub output: OutputFlag,
-    /// Milliseconds to wait for lagging replicas
+    /// Milliseconds to wait for lagging replicas, counted from the last progress in reading cold keys
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
 }

@@ -9,6 +9,7 @@ use clap::Args;
 use crate::protocol::deadlines;
 use crate::topology::flag_values::{host_port, rate};
 use crate::topology::{DATABASE_NUMBERS, HostPort};
+use crate::workspace::WorkFlags;
 
 const EXIT_CODES: &str = "Exit codes: 0 success, or stopped by a signal while following its source; 1 failed, not \
     finished, or --compare found differences; 2 usage error; 3 like 0, but something was left out or evicted";
@@ -58,6 +59,8 @@ pub struct ImportArgs {
     /// Directory for the import's progress, the data it has received, and the list of what it left out
     #[arg(long, env = "PONTOON_STATE", value_name = "DIR", default_value = "./pontoon-import")]
     pub state: PathBuf,
+    #[command(flatten)]
+    pub work: WorkFlags,
     /// Milliseconds that writes may remain in flight after a crash or a lost connection. Must exceed the proxy's --deadline-ms
     #[arg(long, env = "PONTOON_SETTLE_MS", default_value_t = deadlines::LONGEST.as_millis() as u64)]
     pub settle_ms: u64,

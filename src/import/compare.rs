@@ -3,7 +3,7 @@
 //! The source may be live, with the cluster slightly behind it, so keys that differ are rechecked. A key that keeps changing in the source
 //! is counted as *changing*, not as different. An expired key counts as absent on both sides.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use super::source::{KeySink, KeySource, Reread, SourceKey};
 use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
+use crate::workspace::SpillingSet;
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;
@@ -70,7 +71,9 @@ struct Comparer<'a> {
     connection: Option<RespConnection>,
     keys_max: Option<u64>,
     /// Hashes of the source's keys.
-    seen: HashSet<u64>,
+    seen: SpillingSet,
+    /// The databases in which the source has keys.
+    databases: BTreeSet<u32>,
     /// The pending keys, all from one database.
     batch: Vec<SourceKey>,
     batch_bytes: usize,
@@ -83,9 +86,20 @@ struct Comparer<'a> {
 /// Compares all keys, or the first `keys_max`.
 pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -> Result<ImportComparison> {
     job.meter.enter(0, ImportPhase::Comparing);
-    let (seen, batch, suspects, found) = Default::default();
-    let mut comparer =
-        Comparer { job, connection: None, keys_max, seen, batch, batch_bytes: 0, suspects, excused: 0, found };
+    let (databases, batch, suspects, found) = Default::default();
+    let seen = SpillingSet::new(&job.work_options()?);
+    let mut comparer = Comparer {
+        job,
+        connection: None,
+        keys_max,
+        seen,
+        databases,
+        batch,
+        batch_bytes: 0,
+        suspects,
+        excused: 0,
+        found,
+    };
     match source.read(None, &mut comparer) {
         Ok(()) => comparer.found.is_whole = true,
         Err(error) if error.is::<Enough>() => {}
@@ -139,16 +153,21 @@ impl Comparer<'_> {
     fn find_others(&mut self) -> Result<()> {
         let job = self.job;
         for database in job.databases() {
-            if !self.seen.contains(&hash_of_database(database)) && !job.claimed().contains(&database) {
+            if !self.databases.contains(&database) && !job.claimed().contains(&database) {
                 continue;
             }
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
                 job.check()?;
-                let mut names;
-                (cursor, names) =
+                let listed;
+                (cursor, listed) =
                     job.persist(&job.target, &mut self.connection, |it| scan_page(it, database, &from))?;
-                names.retain(|name| job.wants(database, name) && !self.seen.contains(&hash_of(database, name)));
+                let mut names = Vec::new();
+                for name in listed {
+                    if job.wants(database, &name) && !self.seen.contains(hash_of(database, &name))? {
+                        names.push(name);
+                    }
+                }
                 for key in self.ours(database, &names)?.into_iter().flatten() {
                     let ours = summarize(&key);
                     self.judge(Suspect { database, name: key.name, theirs: None }, Some(ours));
@@ -219,10 +238,10 @@ impl KeySink for Comparer<'_> {
         if self.keys_max == Some(0) {
             bail!(Enough);
         }
-        if !self.seen.insert(hash_of(key.database, &key.name)) {
+        if !self.seen.insert(hash_of(key.database, &key.name))? {
             return Ok(());
         }
-        self.seen.insert(hash_of_database(key.database));
+        self.databases.insert(key.database);
         self.keys_max = self.keys_max.map(|left| left - 1);
         let is_full = self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES;
         if is_full || self.batch.first().is_some_and(|first| first.database != key.database) {
@@ -292,9 +311,4 @@ fn difference(theirs: Option<Summary>, ours: Option<Summary>, now_ms: u64) -> Op
 
 fn hash_of(database: u32, name: &[u8]) -> u64 {
     xxh3_64_with_seed(name, u64::from(database))
-}
-
-/// The sentinel in `seen` that marks a database as having keys in the source.
-fn hash_of_database(database: u32) -> u64 {
-    u64::from(database)
 }

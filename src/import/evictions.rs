@@ -50,7 +50,10 @@ impl EvictionWatch {
             }
             reply => ServerInfo::of(reply?)?,
         };
-        let [counter, used, limit] = ["evicted_keys", "used_memory", "maxmemory"].map(|name| info.number(name));
+        // With `disk`, keys are evicted at that size.
+        let (used, limit) =
+            if info.number("data_limit") > 0 { ("data_size", "data_limit") } else { ("used_memory", "maxmemory") };
+        let [counter, used, limit] = ["evicted_keys", used, limit].map(|name| info.number(name));
         let before = *count;
         count.observe(counter, has_written);
         if *count != before {

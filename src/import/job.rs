@@ -21,11 +21,13 @@ use super::connection::{endpoint, is_refusal};
 use super::evictions::{EVICTIONS_FILE, EvictionWatch};
 use super::lock;
 use super::meter::ImportMeter;
+use super::redis::server::ServerInfo;
 use super::state::StateDirectory;
 use crate::net::resp_client::{Endpoint, ErrorReply, RespConnection, RespValue};
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::glob;
 use crate::topology::DATABASE_NUMBERS;
+use crate::workspace::WorkOptions;
 
 const RECORD_FILE: &str = "import.json";
 /// The name prefixes of an import's other files.
@@ -116,6 +118,27 @@ impl ImportJob {
 
     pub fn state(&self) -> &StateDirectory {
         self.state.as_ref().expect("a run that writes has a state directory")
+    }
+
+    /// Where to keep what does not fit in memory. For a cluster without `disk`, everything stays in memory unless the flags set a limit.
+    pub fn work_options(&self) -> Result<WorkOptions> {
+        let (flags, state) = (&self.args.work, &self.args.state);
+        let mut options = flags.options();
+        if flags.work_dir.is_none() && state.is_dir() {
+            options.parent.clone_from(state);
+        }
+        if flags.work_memory.is_none() && !self.target_has_disk()? {
+            options.memory_bytes = u64::MAX;
+        }
+        Ok(options)
+    }
+
+    /// A cluster that refuses to tell may have it.
+    fn target_has_disk(&self) -> Result<bool> {
+        match self.ask(0, &["INFO", "memory"]) {
+            Err(error) if is_refusal(&error) => Ok(true),
+            reply => Ok(ServerInfo::of(reply?)?.number("data_limit") > 0),
+        }
     }
 
     /// Resumes the state directory's import, or starts a new one.

@@ -15,6 +15,7 @@
 //!
 //! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and the
 //! [`Store`] that holds them) < `commands`, `blocking` < `apply`. `snapshot`, `migration` and `txn` (two-phase commit) also build on `store`.
+//! `stored` keeps keys on disk, for data that is larger than memory.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
 //! This module has no clocks, files or sockets. Memory limits are not enforced here either: the leader checks them before it proposes.
@@ -35,12 +36,13 @@ mod scripts;
 mod snapshot;
 mod state;
 mod store;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod value;
 
-pub use aof::{AofReplay, ForeignEffect, ReplayedKey, TooManyDatabases};
+pub use aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
 pub use apply::entry::{Entry, level_of, put_rejected};
 pub use apply::events::Recording;
 pub use apply::exactly_once::record_slot;
@@ -64,6 +66,8 @@ pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};
 pub use state::Keyspace;
 pub use store::Store;
+pub use store::address::Address;
+pub use store::cache_usage::CacheUsage;
 pub use store::full_key::{FullKey, OwnedKey};
 pub use store::garbage::Garbage;
 pub use store::holdings::{Holding, Holdings};
@@ -71,6 +75,10 @@ pub use store::limits::ValueLimits;
 pub use store::slot_set::SlotSet;
 pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
+pub use stored::{
+    BlockingError, Change, Checkpoint, Commit, Depth, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
+    ReadError, StoredEntry, TIERED_FROM, View,
+};
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, ForkedPrepare, ForkedRun, LockLedger, Prepared,
     ScratchKeyspace, SlotLock,

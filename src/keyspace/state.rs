@@ -16,6 +16,7 @@ use super::scripts::Scripts;
 use super::store::Store;
 use super::store::garbage::Garbage;
 use super::store::slot_data::SlotData;
+use super::stored::Tiering;
 use super::txn::LockLedger;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::DatabaseReport;
@@ -33,6 +34,7 @@ pub struct Keyspace {
     pub(super) scripts: Scripts,
     // Local to this replica.
     pub(super) eviction: Eviction,
+    pub(super) tiering: Tiering,
     pub(super) recorder: Recorder,
     pub(super) queue_news: QueueNews,
     pub(super) garbage: Garbage,
@@ -62,6 +64,7 @@ impl Keyspace {
             ledger: LockLedger::default(),
             scripts: Scripts::default(),
             eviction: Eviction::default(),
+            tiering: Tiering::default(),
             recorder: Recorder::default(),
             queue_news: QueueNews::default(),
             garbage: Garbage::default(),
@@ -102,7 +105,7 @@ impl Keyspace {
     }
 
     /// Slots with keys or fields expired at `clock`, most overdue first, each with a number of removals. The numbers total at most
-    /// `removals_max`. The leader logs a [`Sweep`](super::Entry::Sweep) for each slot.
+    /// `removals_max`. The leader logs a [`Sweep`](super::Entry::Sweep) for each slot. A tiered shard uses [`Self::find_due`] instead.
     pub fn due_sweeps(&self, clock: LogTime, removals_max: usize) -> Vec<(Slot, u32)> {
         let (mut left, mut sweeps) = (removals_max, Vec::new());
         for slot in self.due_slots(clock).filter(|slot| !self.is_locked(*slot)) {

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use crate::cluster_view::AUDIT;
-use crate::keyspace::{Applied, Entry, Frozen, Keyspace, Loader, Read, ReadAt, SlowLimit, Usage, level_of};
+use crate::keyspace::{Applied, BlockingError, Entry, Frozen, Keyspace, Loader, ReadError, SlowLimit, Usage, level_of};
 use crate::protocol::internal::control::{ControlReply, DatabaseReport};
-use crate::protocol::internal::coverage::SlotRuns;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::reports::verification::MarkId;
-use crate::protocol::resp::request::Args;
 use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, LogIndex, LogTime, ShardId, Slot, WriteId};
 
 /// The size of one snapshot chunk.
@@ -44,6 +42,8 @@ pub enum EntryOutcome {
     Mark(MarkId),
     /// Nothing was changed: the entry is to be applied on a fork.
     Slow,
+    /// Nothing was changed: the entry needs keys from disk.
+    Cold,
 }
 
 /// An unreadable snapshot or entry. The replica must stop.
@@ -55,18 +55,21 @@ pub enum MachineError {
     /// A snapshot that cannot be read.
     #[error("a snapshot cannot be read: {0}")]
     Snapshot(String),
+    /// A cold key could not be read. The state is incomplete, and must be discarded.
+    #[error(transparent)]
+    Read(#[from] ReadError),
 }
 
 impl Machine {
-    /// Applies one entry; the reply is appended to `out`.
+    /// Applies one entry; the reply is appended to `out`. Blocks if it needs cold keys.
     ///
     /// # Errors
     /// The entry cannot be decoded. Nothing was changed.
     pub fn apply(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<EntryOutcome, MachineError> {
-        self.apply_unless(data, |_, _| false, out)
+        self.apply_within(data, None, out)
     }
 
-    /// Like [`Self::apply`], but returns [`EntryOutcome::Slow`] for an entry that reaches the limit.
+    /// Like [`Self::apply`], but never blocks, and returns [`EntryOutcome::Slow`] for an entry that reaches the limit.
     ///
     /// # Errors
     /// The entry cannot be decoded. Nothing was changed.
@@ -76,14 +79,14 @@ impl Machine {
         limit: &SlowLimit,
         out: &mut Vec<u8>,
     ) -> Result<EntryOutcome, MachineError> {
-        self.apply_unless(data, |keyspace, entry| keyspace.is_slow(entry, limit), out)
+        self.apply_within(data, Some(limit), out)
     }
 
-    #[inline]
-    fn apply_unless(
+    #[inline(always)]
+    fn apply_within(
         &mut self,
         data: &[u8],
-        is_slow: impl FnOnce(&Keyspace, &Entry<'_>) -> bool,
+        limit: Option<&SlowLimit>,
         out: &mut Vec<u8>,
     ) -> Result<EntryOutcome, MachineError> {
         let unreadable = |e: &dyn std::fmt::Display| MachineError::Entry(e.to_string());
@@ -91,12 +94,26 @@ impl Machine {
             Self::Empty => Err(MachineError::Entry("there is no state to apply it to".to_owned())),
             Self::Data(keyspace) => {
                 let entry = Entry::decode(data).map_err(|e| unreadable(&e))?;
-                if is_slow(keyspace, &entry) {
-                    return Ok(EntryOutcome::Slow);
+                if let Some(limit) = limit {
+                    if keyspace.may_lack()
+                        && let Some(outcome) = lack_of(keyspace, &entry)
+                    {
+                        return Ok(outcome);
+                    }
+                    if keyspace.is_slow(&entry, limit) {
+                        return Ok(EntryOutcome::Slow);
+                    }
                 }
                 keyspace.rise(level_of(data[0]).map_err(|e| unreadable(&e))?);
                 let is_step = matches!(entry, Entry::Move { .. });
-                match keyspace.apply(&entry, out).map_err(|e| unreadable(&e))? {
+                let applied = match limit {
+                    Some(_) => keyspace.apply(&entry, out).map_err(|e| unreadable(&e))?,
+                    None => keyspace.apply_blocking(&entry, out).map_err(|error| match error {
+                        BlockingError::Entry(error) => unreadable(&error),
+                        BlockingError::Read(error) => error.into(),
+                    })?,
+                };
+                match applied {
                     Applied::Reply => Ok(EntryOutcome::Reply),
                     Applied::Repeated => Ok(EntryOutcome::Repeated),
                     Applied::NotOwner(slot) => Ok(EntryOutcome::NotOwner(slot)),
@@ -106,6 +123,7 @@ impl Machine {
                     Applied::Waits(id) => Ok(EntryOutcome::Waits(id)),
                     Applied::Forgotten => Ok(EntryOutcome::Refused(RefusalReason::Forgotten)),
                     Applied::Cancelled => Ok(EntryOutcome::Refused(RefusalReason::Cancelled)),
+                    Applied::Missed => Ok(EntryOutcome::Slow),
                 }
             }
             Self::Catalog(catalog) => {
@@ -126,15 +144,6 @@ impl Machine {
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         if let Self::Data(keyspace) = self {
             keyspace.prefetch(entries);
-        }
-    }
-
-    /// Executes a read on a data shard. `wanted` lists the slots that a request over all keys must cover.
-    pub fn read(&self, wanted: Option<&SlotRuns>, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Option<Read> {
-        match (self, wanted) {
-            (Self::Data(keyspace), None) => Some(keyspace.read(args, at, out)),
-            (Self::Data(keyspace), Some(wanted)) => Some(keyspace.read_covering(wanted, args, at, out)),
-            (Self::Empty | Self::Catalog(_), _) => None,
         }
     }
 
@@ -197,6 +206,13 @@ impl Machine {
             Self::Catalog(catalog) => Some(FrozenMachine::Catalog(Arc::clone(catalog))),
         }
     }
+}
+
+/// What has to happen before an entry can be applied, if anything.
+#[inline(never)]
+fn lack_of(keyspace: &mut Keyspace, entry: &Entry<'_>) -> Option<EntryOutcome> {
+    let needs = keyspace.needs(entry);
+    if needs.missing.is_empty() { needs.blocks.then_some(EntryOutcome::Slow) } else { Some(EntryOutcome::Cold) }
 }
 
 /// An in-memory snapshot at one log index, readable from another thread.

@@ -13,7 +13,7 @@
 //! | part | modules |
 //! | --- | --- |
 //! | core: the node | `supervisor` (node-wide decisions), `workers` (the tasks and their mailboxes), `pubsub` |
-//! | core: an engine | `engine` (some replicas), `replica`, `machine`, `reads` (ReadIndex), `txn` (two-phase commit), `migration`, `blocked`, `forks` (slow commands) |
+//! | core: an engine | `engine` (some replicas), `replica`, `machine`, `reads` (ReadIndex), `txn` (two-phase commit), `migration`, `blocked`, `forks` (slow commands), `tier` (data on disk) |
 //! | shell | `server` (threads, sockets, the log), `control` (the catalog and operators), `telemetry`, `data_dir` |
 //!
 //! An engine owns its replicas, so a request takes no lock. Tasks pass each other batches.
@@ -22,7 +22,6 @@ pub mod answers;
 mod audit;
 mod blocked;
 mod control;
-mod counter;
 pub mod data_dir;
 pub mod engine;
 pub mod forks;
@@ -37,6 +36,7 @@ pub mod server;
 pub mod spool;
 pub mod supervisor;
 pub mod telemetry;
+pub mod tier;
 pub mod txn;
 pub mod workers;
 

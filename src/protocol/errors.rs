@@ -76,6 +76,9 @@ pub const SWAPDB_FIRST: &str = "ERR invalid first DB index";
 pub const SWAPDB_SECOND: &str = "ERR invalid second DB index";
 /// The keys of a command that cannot be split are of several shards.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub const WORKING_SET: &str =
+    "OOM the values of this request exceed the working set limit; ask for fewer keys at a time";
+pub const UNREADABLE: &str = "ERR the data cannot be read from disk; see the node's log";
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// OBJECT IDLETIME under an LFU policy.
 pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. \
@@ -300,6 +303,14 @@ pub fn above_own_limit(own_limit_bytes: u64) -> String {
     format!(
         "ERR CONFIG SET failed (possibly related to argument 'maxmemory') - a node has a lower limit of its own, \
          {own_limit_bytes} bytes: change its --max-memory"
+    )
+}
+
+/// CONFIG SET of a `maxmemory` that a cluster with `disk` cannot have.
+pub fn outside_disk_limit(disk_bytes: u64) -> String {
+    format!(
+        "ERR CONFIG SET failed (possibly related to argument 'maxmemory') - with `disk` in shards.toml, it must be \
+         between 1 and {disk_bytes} bytes"
     )
 }
 

@@ -10,7 +10,7 @@ use crate::topology::{Database, ShardName};
 
 /// A whole (single-slot) database with this many keys gets a warning: migrating its slot causes a noticeable pause.
 const WHOLE_KEYS_MAX: u64 = 10_000_000;
-/// It also gets one if it uses 1/N of its leader's memory limit.
+/// It also gets one if it uses 1/N of its leader's limit on data.
 const WHOLE_MEMORY_PART: u64 = 4;
 
 /// A database that has keys.
@@ -35,7 +35,7 @@ impl DatabaseStatus {
         let mut all: BTreeMap<(u8, Database), Self> = BTreeMap::new();
         for shard in catalog.data_shards() {
             let Some((node, leader)) = gathered.leader(shard.id) else { continue };
-            let limit_bytes = gathered.report(node).map_or(0, |it| it.memory_limit_bytes);
+            let limit_bytes = gathered.report(node).map_or(0, |it| it.data_limit_bytes());
             for held in &leader.databases {
                 let (number, shard) = (held.database.number(), held.database.is_whole().then(|| shard.name.clone()));
                 let status = Self { number, shard, keys: 0, bytes: held.bytes, expiry_held: false, warning: None };

@@ -86,15 +86,19 @@ pub struct StoppedReplica {
     pub shard: ShardName,
     pub node: NodeName,
     reason: String,
+    /// Whether the reason is a damaged store.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
 }
 
 impl StoppedReplica {
     /// The replicas of a shard that reported a failure.
     pub fn of(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) -> Vec<Self> {
-        let stopped = reports.iter().filter_map(|(node, replica)| Some((*node, replica.failed.as_ref()?)));
-        stopped
-            .map(|(node, reason)| Self { shard: record.name.clone(), node: node.clone(), reason: reason.clone() })
-            .collect()
+        let stopped = reports.iter().filter_map(|(node, replica)| {
+            let (reason, damaged) = (replica.failed.clone()?, replica.activity.is_damaged);
+            Some(Self { shard: record.name.clone(), node: (*node).clone(), reason, damaged })
+        });
+        stopped.collect()
     }
 
     pub fn text(&self) -> String {

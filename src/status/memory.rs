@@ -1,12 +1,13 @@
-//! The memory limit and eviction section of `status`.
+//! The sections of `status` on the memory limit, eviction and data on disk.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
 use super::gather::Gathered;
-use crate::protocol::prose::{joined, size};
+use crate::protocol::prose::{count_of, joined, size};
 use crate::protocol::reports::memory::CgroupShare;
+use crate::protocol::reports::store::StoreReport;
 use crate::topology::NodeName;
 use crate::topology::config::MemoryConfig;
 
@@ -73,4 +74,17 @@ impl MemoryStatus {
         (self.set_by_client || self.config != MemoryConfig::default())
             .then(|| format!("memory: {}{origin}; {} keys evicted{idle}", self.config, self.evicted_keys))
     }
+}
+
+/// One line about the data of a node with `disk`.
+pub fn store_line(node: &NodeName, store: &StoreReport) -> String {
+    let full = if store.data_bytes > store.data_limit_bytes { " (full)" } else { "" };
+    let (data, limit, resident) = (size(store.data_bytes), size(store.data_limit_bytes), store.resident_percent());
+    let parts = [
+        Some(format!("data of {node}: {data} of {limit}{full}, {resident}% in memory")),
+        Some(format!("files {}, up to {}", size(store.file_bytes), count_of(store.runs as usize, "run"))),
+        store.counts.hit_percent().map(|percent| format!("hit rate {percent}%")),
+        store.counts.mean_fetch_us().map(|us| format!("fetches take {:.2} ms", us as f64 / 1e3)),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

@@ -73,6 +73,22 @@ impl StorageError {
         matches!(self, Self::Io { source, .. } if full.contains(&source.kind()))
     }
 
+    /// Whether something has run out that may come back: disk space, file descriptors, or compaction's lead.
+    pub fn is_shortage(&self) -> bool {
+        let passes = |source: &io::Error| {
+            source.kind() == io::ErrorKind::WouldBlock || matches!(source.raw_os_error(), Some(ENFILE | EMFILE))
+        };
+        self.is_out_of_space() || matches!(self, Self::Io { source, .. } if passes(source))
+    }
+
+    /// Whether data that was written cannot be read back.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => source.raw_os_error() == Some(EIO),
+            other => matches!(other, Self::Damaged { .. } | Self::Missing { .. }),
+        }
+    }
+
     /// Advice for the operator. Empty if the error message needs none.
     pub fn advice(&self) -> &'static str {
         match self {
@@ -96,6 +112,9 @@ impl StorageError {
 
 /// The errno of a failing disk, for which the standard library has no `ErrorKind`.
 const EIO: i32 = 5;
+/// The system or the process has no file descriptor left.
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
 
 fn at(offset: Option<u64>) -> String {
     offset.map(|offset| format!(" at byte {offset}")).unwrap_or_default()

@@ -5,6 +5,7 @@
 //! - [`log`]: one write-ahead log per node, shared by all its Raft groups, so that one sync serves them all;
 //! - [`snapshot`]: one file per group, which replaces a prefix of its log;
 //! - [`spool`]: log entries for followers that are far behind, never synced;
+//! - [`store`]: an ordered map that may be larger than memory;
 //! - [`identity`]: the data directory, its owner, and the facts that must be known first;
 //! - [`document`]: small JSON documents, replaced atomically;
 //! - [`parallel`]: spreads the reading at startup over threads;
@@ -13,7 +14,7 @@
 //!   [`text_file`] decodes passwords and keys.
 //!
 //! Invariants: nothing is reported as durable before its sync has returned. A failed write or sync of the log is fatal.
-//! Corruption is reported, never repaired by guessing. Out of scope: caches, background threads, compression, encryption.
+//! Corruption is reported, never repaired by guessing. Out of scope: background threads, compression, encryption.
 
 pub mod disk;
 pub mod document;
@@ -27,6 +28,7 @@ pub mod simulated;
 pub mod small_file;
 pub mod snapshot;
 pub mod spool;
+pub mod store;
 pub mod text_file;
 pub mod whole_file;
 

@@ -78,6 +78,11 @@ fn as_json(reply: &Reply) -> Json {
     }
 }
 
+/// The requests and replies that a sample has recorded.
+fn answers_of(sample: &Path) -> Vec<Json> {
+    serde_json::from_slice(&std::fs::read(sample.join("expected.json")).unwrap()).unwrap()
+}
+
 /// Asks everything that is written down.
 fn answers_are_as_written(connection: &mut redis::Connection, expected: &[Json]) {
     let mut all = redis::pipe();
@@ -139,8 +144,7 @@ fn stored_data_opens_and_answers_as_it_did() {
     // Each sample was made from the one before, and so owes its answers too.
     let mut expected = Vec::new();
     for sample in samples {
-        let written = std::fs::read(sample.join("expected.json")).unwrap();
-        expected.extend(serde_json::from_slice::<Vec<Json>>(&written).unwrap());
+        expected.extend(answers_of(&sample));
         opens_and_answers(&sample, &expected);
         // Format 1 had no backups.
         if !sample.ends_with("1") {
@@ -153,15 +157,22 @@ fn stored_data_opens_and_answers_as_it_did() {
 #[test]
 fn a_second_sample_of_format_2_opens_and_gives_its_own_answers() {
     let (sample, _ports) = (here().join("2-plain"), lock_ports());
-    let expected: Vec<Json> = serde_json::from_slice(&std::fs::read(sample.join("expected.json")).unwrap()).unwrap();
+    let expected = answers_of(&sample);
     assert!(!expected.is_empty());
+    opens_and_answers(&sample, &expected);
+}
+
+#[test]
+fn tiered_shards_open_and_answer_as_they_did() {
+    let (sample, _ports) = (here().join("3-disk"), lock_ports());
+    let expected = ["1", "2", "3", "3-disk"].map(|name| answers_of(&here().join(name))).concat();
     opens_and_answers(&sample, &expected);
 }
 
 #[test]
 fn samples_of_backup_format_2_restore() {
     let (sample, _ports) = (here().join("backup-2"), lock_ports());
-    let expected: Vec<Json> = serde_json::from_slice(&std::fs::read(sample.join("expected.json")).unwrap()).unwrap();
+    let expected = answers_of(&sample);
     for backup in [&["plain"][..], &["encrypted", "--key-file", "backup.key"]] {
         let dir = unpack(&sample, &[]);
         let run = |command: &[&str]| succeed(dir.path(), &[command, backup].concat());

@@ -1,10 +1,11 @@
-//! Tests of pure logic against models and known answers: the catalog, `shards.toml`, parsers, and the history checkers themselves.
+//! Tests of pure logic against models and known answers: the catalog, `shards.toml`, parsers, cold keys, and the history checkers.
 //!
 //! The simulation and the campaign include `checkers/` and `workers.rs` from here.
 
 mod catalog;
 mod catalog_edits;
 mod checkers;
+mod cold;
 mod known_bad;
 mod known_bad_random;
 mod memcached_parser;

@@ -5,6 +5,7 @@
 //!
 //! The seed is printed. `PONTOON_SEED` sets it, and `PONTOON_COMMANDS` the length of a run. `PONTOON_REDIS_SERVER` and
 //! `PONTOON_VALKEY_SERVER` name the programs. Hash fields that expire are compared with Valkey 9.1.
+//! With `PONTOON_DISK=1`, every key is dropped from memory between any two commands.
 
 #![allow(clippy::disallowed_methods, reason = "black-box tests live in real time and on a real disk")]
 
@@ -12,6 +13,14 @@
 mod memcached_requests;
 #[path = "../support/mod.rs"]
 mod support;
+
+/// A keyspace with a store.
+#[allow(dead_code, reason = "shared with the model tests")]
+#[path = "../model/cold"]
+mod cold {
+    pub mod disk;
+    pub mod replica;
+}
 
 mod across;
 mod atomic;

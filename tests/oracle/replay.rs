@@ -12,10 +12,12 @@ use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot, Spread};
 
 use crate::across::{carry_out, owner};
+use crate::cold::replica::{Habit, Replica, SEED};
+use crate::support::has_disk;
 use crate::twins;
 
 pub struct Replay {
-    keyspace: Keyspace,
+    replica: Replica,
     selection: Selection,
     /// Where requests over several shards are tried; none: there is one shard.
     bench: Option<ScratchKeyspace>,
@@ -31,11 +33,16 @@ pub fn wall_ms() -> u64 {
 
 impl Replay {
     pub fn new() -> Self {
-        let mut keyspace = Keyspace::new(0x5eed);
-        Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
-        keyspace.rise(Level::NEWEST);
+        let mut replica = if has_disk() {
+            Replica::new(Habit::Eager, 0)
+        } else {
+            Replica::of(Keyspace::new(SEED), Habit::Resident, 0)
+        };
+        Slot::all().for_each(|slot| replica.keyspace.own(slot, Epoch(1)));
+        replica.keyspace.rise(Level::NEWEST);
+        replica.keyspace.set_recording(Recording { events: false, changes: false });
         // Numbers 0 and 2 are spread.
-        Self { keyspace, selection: Spread(0b101).selection(0), bench: None, twin: None }
+        Self { replica, selection: Spread(0b101).selection(0), bench: None, twin: None }
     }
 
     pub fn over_shards() -> Self {
@@ -43,19 +50,32 @@ impl Replay {
     }
 
     pub fn with_twin(mut self) -> Self {
-        let mut twin = Self::new().keyspace;
-        [&mut self.keyspace, &mut twin]
+        let mut twin = Self::new().replica.keyspace;
+        [&mut self.replica.keyspace, &mut twin]
             .into_iter()
             .for_each(|it| it.set_recording(Recording { events: true, changes: true }));
         Self { twin: Some(twin), ..self }
     }
 
     pub fn compare_with_twin(&self) {
-        self.twin.iter().for_each(|twin| twins::compare_states(&self.keyspace, twin));
+        self.twin.iter().for_each(|twin| twins::compare_states(&self.replica.keyspace, twin));
+    }
+
+    fn is_cold(&self) -> bool {
+        self.replica.habit == Habit::Eager
+    }
+
+    /// Drops every key from memory, if keys are kept on disk.
+    fn cool(&mut self) {
+        if self.is_cold() {
+            self.replica.cool();
+            drop(self.replica.keyspace.take_garbage());
+        }
     }
 
     /// The reply to a request whose keys are in several shards; none: they are not, or it needs all keys.
     fn coordinate(&mut self, body: RequestBody<'_>, mut requests: &[u8], resp3: bool) -> Option<Vec<u8>> {
+        let is_cold = self.is_cold();
         let (bench, selection, mut spans, mut slots) = (self.bench.as_mut()?, self.selection, Vec::new(), Vec::new());
         while let Some(request) = next_request(&mut requests, &mut spans) {
             resolve(Args::new(request, &spans)).ok().filter(|spec| !spec.is_beyond_locks(selection.database))?;
@@ -69,10 +89,10 @@ impl Replay {
         };
         let start = ExecutionStart { body, is_transaction, selection, resp3, slots, seed: 1, date_us: 0 };
         let time = LogTime(wall_ms());
-        let reply = carry_out(&mut self.keyspace, bench, start.clone(), time, false);
+        let reply = carry_out(&mut self.replica.keyspace, bench, start.clone(), time, is_cold);
         if let Some(twin) = &mut self.twin {
             assert_eq!(carry_out(twin, bench, start, time, true), reply);
-            twins::compare_notices(&mut self.keyspace, twin);
+            twins::compare_notices(&mut self.replica.keyspace, twin);
         }
         Some(reply)
     }
@@ -84,6 +104,7 @@ impl Replay {
 
     /// The reply to one command; `logged`: even if it is a read.
     pub fn run(&mut self, command: &[Vec<u8>], resp3: bool, logged: bool) -> Vec<u8> {
+        self.cool();
         let (mut request, mut out) = (Vec::new(), Vec::new());
         write_array(&mut request, command.iter().map(Vec::as_slice));
         let mut spans = Vec::new();
@@ -106,13 +127,20 @@ impl Replay {
         }
         let at = ReadAt { clock: time, resp3, selection };
         loop {
-            match self.keyspace.read(Args::new(&request, &spans), at, &mut out) {
+            let read;
+            if self.is_cold() {
+                (read, out) = self.replica.read(Args::new(&request, &spans), at);
+            } else {
+                read = self.replica.keyspace.read(Args::new(&request, &spans), at, &mut out);
+            }
+            match read {
                 Read::Answered => {
                     self.twin.iter().for_each(|twin| twins::compare_read(twin, Args::new(&request, &spans), at, &out));
                     return out;
                 }
                 Read::Unsettled => drop(self.apply(Entry::Tick { time }, &mut out)),
                 Read::NoSource => unreachable!("calls carry their sources"),
+                Read::Missed => unreachable!("the replica fetches what a read misses"),
                 Read::NotOwner(slot) => panic!("slot {slot} is owned"),
             }
         }
@@ -120,6 +148,7 @@ impl Replay {
 
     /// The reply to a transaction.
     pub fn exec(&mut self, watched: &[(&[u8], u64)], commands: &[Vec<Vec<u8>>], resp3: bool) -> Vec<u8> {
+        self.cool();
         let (mut requests, mut body, mut out) = (Vec::new(), Vec::new(), Vec::new());
         commands.iter().for_each(|command| write_array(&mut requests, command.iter().map(Vec::as_slice)));
         let selection = self.selection;
@@ -136,18 +165,22 @@ impl Replay {
     /// The version of a key, at the clock.
     pub fn version_of(&mut self, key: &[u8]) -> u64 {
         self.apply(Entry::Tick { time: LogTime(wall_ms()) }, &mut Vec::new());
-        self.keyspace.version_of(self.selection.database, key).expect("every slot is owned")
+        if self.is_cold() {
+            // This fetches the key.
+            self.is_absent(key);
+        }
+        self.replica.keyspace.version_of(self.selection.database, key).expect("every slot is owned")
     }
 
     /// Lets commands raise their keyspace events.
     pub fn record_events(&mut self) {
-        self.keyspace.set_recording(Recording { events: true, changes: false });
+        self.replica.keyspace.set_recording(Recording { events: true, changes: false });
     }
 
     /// Channel and body of each message that a subscriber is sent for the events of these classes since the last call.
     pub fn take_events(&mut self, classes: &str) -> Vec<[Vec<u8>; 2]> {
         let mut messages = Vec::new();
-        self.keyspace.take_notices(|batch| {
+        self.replica.keyspace.take_notices(|batch| {
             for notice in notices(batch) {
                 if let Notice::Event { class, database, name, key } = notice
                     && class.is_among(classes)
@@ -169,11 +202,16 @@ impl Replay {
         let mut bytes = Vec::new();
         entry.encode(Level::FIRST, &mut bytes);
         let entry = Entry::decode(&bytes).expect("an entry of our own making");
-        let applied = self.keyspace.apply(&entry, out).expect("the entry is well formed");
+        let applied;
+        if self.is_cold() {
+            (applied, *out) = self.replica.apply(&entry);
+        } else {
+            applied = self.replica.keyspace.apply(&entry, out).expect("the entry is well formed");
+        }
         if let Some(twin) = &mut self.twin {
             let mut reply = Vec::new();
             assert_eq!((twins::apply_on_fork(twin, &entry, &mut reply), &reply), (applied, &*out), "{entry:?}");
-            twins::compare_notices(&mut self.keyspace, twin);
+            twins::compare_notices(&mut self.replica.keyspace, twin);
         }
         applied
     }

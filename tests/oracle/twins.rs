@@ -40,7 +40,7 @@ fn run(server: &RedisServer, replay: Replay, mix: &'static Mix) {
 /// Applies an entry to a fork, which then replaces the state.
 pub fn apply_on_fork(keyspace: &mut Keyspace, entry: &Entry<'_>, out: &mut Vec<u8>) -> Applied {
     let mut fork = keyspace.fork();
-    let applied = fork.apply(entry, out).expect("the entry is well formed");
+    let applied = fork.apply_blocking(entry, out).expect("the entry is well formed");
     keyspace.adopt(&mut fork);
     keyspace.drop_unrecorded();
     applied

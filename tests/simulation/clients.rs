@@ -4,7 +4,9 @@
 //! waits for all replies, and then pauses. It never retries a write. When its connection ends, the unanswered requests
 //! have unknown outcomes, and the client reconnects to any proxy as a new session.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use pontoon::protocol::errors;
 
 use super::checkers::history::{Level, NEVER, Outcome};
 use super::random::Random;
@@ -23,6 +25,8 @@ use super::world::{Due, World};
 const GRACE_US: u64 = 2_500_000;
 /// How many requests go out at once at most.
 const PIPELINE_MAX: u64 = 6;
+/// The number of the client whose connections a scenario drives itself.
+pub const SCRIPTED: usize = 6_000;
 
 #[derive(Clone, Debug)]
 pub struct Operation {
@@ -66,6 +70,8 @@ pub struct Clients {
     pub staff: Staff,
     pub takers: Takers,
     pub housekeepers: Housekeepers,
+    /// The unread input of each connection of [`SCRIPTED`].
+    pub scripted: BTreeMap<StreamId, Vec<u8>>,
     clients: Vec<Option<Connection>>,
     /// By id, from one on.
     pub operations: Vec<Operation>,
@@ -80,7 +86,7 @@ impl Clients {
     pub fn new(world: &mut World, count: usize, think_max_us: u64) -> Self {
         (0..count).for_each(|client| world.schedule(200_000, Due::Client { client }));
         Self {
-            keys: Keys::new(&mut world.random, &world.catalog),
+            keys: Keys::new(&mut world.random, &world.catalog, world.tiering.is_on),
             clients: (0..count).map(|_| None).collect(),
             operations: Vec::new(),
             sessions: 0,
@@ -89,6 +95,7 @@ impl Clients {
             staff: Staff::default(),
             takers: Takers::default(),
             housekeepers: Housekeepers::default(),
+            scripted: BTreeMap::new(),
             think_max_us,
             wanted: None,
             stopped: false,
@@ -209,7 +216,7 @@ impl Clients {
         let (request, replies) = if is_apart {
             cross_shard::requests(&action, key, (connection.level, session), &mut world.random)
         } else {
-            action.requests(&names, script.as_deref())
+            action.requests(key, &names, script.as_deref())
         };
         if std::mem::replace(&mut connection.database, database) != database {
             bytes.extend(command(&["SELECT", &database.to_string()]));
@@ -237,6 +244,10 @@ impl Clients {
 
     /// Handles input on a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
+        if client == SCRIPTED {
+            let Parcel::Bytes(bytes) = parcel else { panic!("a proxy closes a scenario's connection") };
+            return self.scripted.entry(stream).or_default().extend(bytes);
+        }
         if client >= housekeepers::FIRST {
             return self.housekeepers.hear(world, client, stream, parcel);
         }
@@ -289,6 +300,8 @@ impl Clients {
                 "at {} us: an unknown outcome before the deadline: {operation:?} {answer:?}",
                 world.now_us
             );
+            let is_unreadable = matches!(&answer, replies::Answer::Error(text) if text == errors::UNREADABLE);
+            assert!(!is_unreadable || world.tiering.has_failed_reads, "no store has failed: {operation:?} {answer:?}");
             let (action, key) = (&operation.action, &self.keys.all[operation.keys[0]]);
             let outcome = if key.is_apart {
                 cross_shard::outcome(action, key, answer)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use pontoon::node::data_dir::NodeDataError;
 use pontoon::node::reports;
+use pontoon::topology::config::MemoryConfig;
 use pontoon::topology::{
     Catalog, CatalogCommand, CatalogOutcome, Epoch, Level, LogIndex, ReplicaId, ShardId, Slot, SlotRange,
 };
@@ -29,6 +30,8 @@ pub struct Draft {
     version: u64,
     names: u64,
     has_databases: bool,
+    /// Only runs with `disk` have this in the file.
+    pub memory: Option<MemoryConfig>,
     shards: Vec<Wanted>,
     /// The shard that an edit changed and its previous nodes, for reverting the edit.
     regretted: Option<(String, Vec<usize>)>,
@@ -49,7 +52,14 @@ impl Draft {
             weight: 1,
         };
         let shards: Vec<Wanted> = shards.iter().enumerate().map(wanted).collect();
-        Self { version: 1, names: shards.len() as u64, has_databases: level > Level::FIRST, shards, regretted: None }
+        Self {
+            version: 1,
+            names: shards.len() as u64,
+            has_databases: level > Level::FIRST,
+            memory: None,
+            shards,
+            regretted: None,
+        }
     }
 
     /// The file.
@@ -66,6 +76,9 @@ impl Draft {
         }
         if self.has_databases {
             text += "[databases]\nspread = [0, 2]\n";
+        }
+        if let Some(MemoryConfig { limit_bytes, disk_bytes, policy }) = self.memory {
+            text += &format!("[memory]\nlimit = {limit_bytes}\ndisk = {disk_bytes}\npolicy = \"{}\"\n", policy.name());
         }
         text
     }
@@ -251,6 +264,9 @@ impl World {
         let member = &mut self.members[node];
         let running = member.running.as_mut().expect("it acts");
         let Some(catalog) = running.supervisor.catalog().cloned() else { return Ok(()) };
+        if running.supervisor.memory().has_disk() {
+            running.supervisor.memory().limit(member.memory_bytes);
+        }
         let is_kept = running.home.keep_catalog(&catalog).map_err(|e| e.to_string())?;
         if running.home.level() != running.supervisor.level() {
             running.supervisor.take_on(running.home.level());

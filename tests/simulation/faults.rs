@@ -35,6 +35,11 @@ pub enum Fault {
     TightMemory {
         node: usize,
     },
+    TightDisk,
+    /// Its stores are slow, or short of something.
+    BadStores {
+        node: usize,
+    },
     /// A node that loses power once its messages have arrived.
     Falls {
         node: usize,
@@ -287,9 +292,13 @@ pub fn undo(world: &mut World, fault: Fault) {
         Fault::SlowDisk { node } => world.members[node].sync_extra_us = 0,
         Fault::FullDisk { node } => world.members[node].disk.limit_bytes(None),
         Fault::TightMemory { node } => {
-            if let Some(running) = &world.members[node].running {
-                running.supervisor.memory().limit(0);
-            }
+            let memory = world.members[node].running.as_ref().map(|running| running.supervisor.memory());
+            memory.filter(|memory| !memory.has_disk()).into_iter().for_each(|memory| memory.limit(0));
+        }
+        Fault::TightDisk => world.widen_disk(),
+        Fault::BadStores { node } => {
+            world.members[node].stores.run_short(0);
+            world.members[node].fetch_extra_us = 0;
         }
         Fault::ProxyDown { proxy } if world.proxies[proxy].running.is_none() => world.start_proxy(proxy),
         Fault::ProxyDown { .. } => {}
@@ -310,12 +319,14 @@ pub fn heal(world: &mut World) {
     world.voter = None;
     world.join_all();
     undo(world, Fault::BadWeather);
+    undo(world, Fault::TightDisk);
     for node in 0..world.members.len() {
         world.members[node].disk.repair();
         // A shard whose one wanted replica is on a node with a wrong clock would not follow the file until this.
         world.members[node].clock.wall_offset_ms = 0;
         undo(world, Fault::SlowDisk { node });
         undo(world, Fault::FullDisk { node });
+        undo(world, Fault::BadStores { node });
         undo(world, Fault::Deaf { node });
         undo(world, Fault::Paused { node });
         for task in world.members[node].running.as_ref().map_or_else(Vec::new, |it| it.scheduler.stalled()) {
@@ -344,7 +355,7 @@ fn until(world: &mut World, low_us: u64, high_us: u64, fault: Fault) {
     world.schedule(long, Due::Undo(fault));
 }
 
-fn down(world: &mut World, node: usize, power: bool) {
+pub fn down(world: &mut World, node: usize, power: bool) {
     if world.members[node].running.is_some() {
         world.end(node, power);
         until(world, 50_000, 2_000_000, Fault::Down { node });
@@ -495,7 +506,12 @@ fn spoil_disk(world: &mut World, node: usize, kind: Kind) {
 fn tighten_memory(world: &mut World, node: usize) {
     if let Some(running) = &world.members[node].running {
         let memory = running.supervisor.memory();
-        memory.limit(memory.used_bytes() + 200);
+        let limit_bytes = memory.used_bytes() + 200;
+        if world.catalog.memory.config.has_disk() {
+            world.tighten_disk(limit_bytes);
+            return until(world, 100_000, 3_000_000, Fault::TightDisk);
+        }
+        memory.limit(limit_bytes);
         until(world, 100_000, 3_000_000, Fault::TightMemory { node });
     }
 }

@@ -10,6 +10,8 @@ use pontoon::topology::{Epoch, LogIndex, ReplicaId, ShardId, Slot, Term};
 
 use super::random::mixed;
 use super::scenarios::catch_up::SpoolRule;
+use super::tiering::store_of;
+use super::tiering::stores::INJECTED_DAMAGE;
 
 /// States are compared at one in this many indexes, the same on all replicas, because reading a whole state is slow.
 const COMPARED_ONE_IN: u64 = 4;
@@ -60,6 +62,8 @@ impl Invariants {
     /// Checks a replica after its turn. Returns a fingerprint of what it observed.
     pub fn observe(&mut self, node: usize, now_us: u64, replica: &Replica) -> u64 {
         assert!(replica.failure().is_none(), "node {node} at {now_us} us: replica stopped: {:?}", replica.failure());
+        let damage = store_of(replica).and_then(|store| store.damage());
+        assert!(damage.is_none_or(|it| it.contains(INJECTED_DAMAGE)), "node {node} at {now_us} us: {damage:?}");
         let (shard, term) = (replica.shard(), replica.group().term());
         if replica.group().leads() {
             let leader = *self.leaders.entry((shard, term)).or_insert(node);
@@ -80,7 +84,7 @@ impl Invariants {
             }
             self.compare_entries(node, before + 1..=applied, replica);
             assert!(
-                !replica.log().has_diverged(),
+                !replica.log().has_diverged() || damage.is_some(),
                 "node {node} at {now_us} us: scripts of shard {shard} ran differently"
             );
             let one_in = if self.watched_slots.is_some() { LARGE_COMPARED_ONE_IN } else { COMPARED_ONE_IN };

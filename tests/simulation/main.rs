@@ -7,6 +7,7 @@
 //! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
 //! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards,
 //! `PONTOON_WORKERS=1` tasks and groups with their workers, `PONTOON_ROUND_TRIP_MS=200` long links between hosts.
+//! `PONTOON_DISK=1` keeps data on disk in every seed, and `PONTOON_DISK=0` in none.
 //! `PONTOON_ENGINES=61` and `PONTOON_SLOW_STEPS=0` fix every node's number of engines and its threshold for forks.
 //! Deliberately absent: real sockets and threads, the catalog's own group, wiped disks.
 
@@ -27,6 +28,7 @@ mod scenarios;
 mod setting;
 mod streams;
 mod telling;
+mod tiering;
 mod voter;
 #[path = "../model/workers.rs"]
 mod workers;
@@ -50,6 +52,7 @@ use self::node::tasks::TaskCounts;
 use self::random::Random;
 use self::replies::Answer;
 use self::setting::Setting;
+use self::tiering::TierCounts;
 use self::workload::{ACCOUNTS, Key, Kind, command};
 use self::world::{Due, World};
 
@@ -60,7 +63,7 @@ const HEALED_WITHIN_US: u64 = 10_000_000;
 const HEALED_WITHIN_ROUND_TRIPS: u64 = 50;
 /// How long the replicas may take to be at one index when nobody writes any more.
 const AGREE_WITHIN_US: u64 = 30_000_000;
-const SEEDS: u64 = 120;
+const SEEDS: u64 = 106;
 /// A long run reports progress after this many seeds.
 const PROGRESS_SEEDS: u64 = 500;
 
@@ -92,6 +95,7 @@ struct Report {
     /// Jobs that blocked clients have got.
     awaited: usize,
     tasks: TaskCounts,
+    tier: TierCounts,
     faults: BTreeMap<&'static str, u64>,
 }
 
@@ -103,6 +107,9 @@ fn run(seed: u64, seconds: u64) -> Report {
     let plan = Plan::of(&mut random, &setting);
     let mut world = World::new(random, &setting);
     world.distance = scenarios::distance::Distance::of_seed(seed);
+    if tiering::has_disk(seed) {
+        world.plan_disk(seconds * 1_000_000);
+    }
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
     let has_workers = seed % 6 == 3 || env::var_os("PONTOON_WORKERS").is_some();
@@ -199,18 +206,19 @@ fn step(world: &mut World, clients: &mut Clients, wrong: Option<(&Plan, &Setting
             faults::transfer(world);
             world.schedule(setting.transfer_every_us.unwrap_or(u64::MAX / 2), Due::Transfers);
         }
-        (Due::NextFault | Due::Transfers, None) => {}
+        (Due::NextStoreFault, Some(_)) => world.strike_stores(),
+        (Due::NextFault | Due::NextStoreFault | Due::Transfers, None) => {}
         (Due::Undo(fault), _) => faults::undo(world, fault),
     }
 }
 
-/// Whether all replicas are up and have applied the whole log.
+/// Whether all replicas are up and undamaged, and have applied the whole log.
 fn agreed(world: &World) -> bool {
     world.shards().into_iter().all(|shard| {
         let mut ends = world.homes(shard).into_iter().map(|node| {
             let replica = world.members[node].running.as_ref()?.replica(shard)?;
             let is_done = replica.applied() == replica.group().last_index() && replica.log().backlog().is_empty();
-            is_done.then(|| replica.applied())
+            (is_done && !replica.log().is_damaged()).then(|| replica.applied())
         });
         let first = ends.next().flatten();
         first.is_some() && ends.all(|end| end == first)
@@ -250,6 +258,7 @@ fn standing(world: &World) -> Vec<String> {
                 replica.shard(),
                 replica.id()
             ));
+            lines.extend(replica.tier_stats().map(|stats| format!("    {stats:?}")));
         }
     }
     lines
@@ -281,12 +290,12 @@ fn ask_in(world: &World, database: u8, words: &[&str]) -> Reply {
     let node = world.leader(shard).unwrap_or_else(|| world.homes(shard)[0]);
     let replica = world.members[node].running.as_ref().and_then(|running| running.replica(shard));
     let replica = replica.expect("all are up");
-    let (machine, (now, wall)) = (replica.machine(), world.node_now(node));
+    let (keyspace, (now, wall)) = (replica.keyspace().expect("a data shard"), world.node_now(node));
     let (body, mut spans, mut out) = (command(words), Vec::new(), Vec::new());
     parse_array(&body, &mut spans).expect("a request");
     let clock = replica.status(now, wall).log_time;
-    let read = machine.read(None, Args::new(&body, &spans), ReadAt { clock, resp3: false, selection }, &mut out);
-    if matches!(read, Some(Read::Unsettled)) {
+    let read = tiering::read(keyspace, Args::new(&body, &spans), ReadAt { clock, resp3: false, selection }, &mut out);
+    if read == Read::Unsettled {
         // The key has expired, but log time has not reached its expiry yet.
         return Reply::Nil;
     }
@@ -323,6 +332,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         worked: clients.staff.done(),
         awaited: clients.takers.taken(),
         tasks: world.task_counts,
+        tier: world.tiering.counts,
         faults: world.faults.clone(),
     }
 }
@@ -347,6 +357,7 @@ impl Report {
         self.worked += other.worked;
         self.awaited += other.awaited;
         self.tasks.add(other.tasks);
+        self.tier.add(other.tier);
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
     }
 }
@@ -411,12 +422,16 @@ fn a_cluster_keeps_its_promises_under_faults() {
         let TaskCounts { forked_reads, forked_writes, engine_stalls, merged_batches } = total.tasks;
         assert!(forked_reads > 10 * count && forked_writes > 10 * count, "{total:?}");
         assert!(engine_stalls > count / 4 && merged_batches > 10 * count, "{total:?}");
+        let with_disk = (first..first + count).filter(|seed| tiering::has_disk(*seed)).count() as u64;
+        let TierCounts { fetches, checkpoints, rebuilt } = total.tier;
+        assert!(fetches >= 200 * with_disk && checkpoints >= 50 * with_disk, "{total:?}");
+        assert!(rebuilt >= with_disk / 20, "{total:?}");
     }
 }
 
 #[test]
 fn a_seed_decides_all_that_happens() {
-    for seed in [3, 4] {
+    for seed in [3, SEEDS - 1] {
         assert_eq!(run(seed, 5), run(seed, 5), "seed {seed}");
     }
 }

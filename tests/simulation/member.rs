@@ -22,6 +22,7 @@ use super::node::snapshots::Transfer;
 use super::node::sockets::Sockets;
 use super::random::Random;
 use super::setting::{Concurrency, Limits};
+use super::tiering::stores::Stores;
 
 const DATA: &str = "/data";
 
@@ -29,6 +30,7 @@ const DATA: &str = "/data";
 pub struct Member {
     pub name: NodeName,
     pub disk: SimulatedDisk,
+    pub stores: Stores,
     pub clock: MachineClock,
     /// Incremented each time the process ends. Events for an earlier life are dropped.
     pub life: u64,
@@ -42,6 +44,10 @@ pub struct Member {
     pub backlog: VecDeque<Happening>,
     /// Extra latency added to each sync.
     pub sync_extra_us: u64,
+    /// Extra latency added to each fetch of cold keys.
+    pub fetch_extra_us: u64,
+    /// Its own memory limit, which it gets once the cluster has `disk`.
+    pub memory_bytes: u64,
 }
 
 /// What a process has in memory.
@@ -112,9 +118,11 @@ impl Running {
 
 impl Member {
     pub fn new(number: usize, seed: u64) -> Self {
+        let disk = SimulatedDisk::new(seed);
         Self {
             name: NodeName::new(&format!("n{}", number + 1)),
-            disk: SimulatedDisk::new(seed),
+            stores: Stores::new(disk.disk(), seed),
+            disk,
             clock: MachineClock::new(),
             life: 0,
             evicted_before: 0,
@@ -123,6 +131,8 @@ impl Member {
             paused: false,
             backlog: VecDeque::new(),
             sync_extra_us: 0,
+            fetch_extra_us: 0,
+            memory_bytes: 0,
         }
     }
 
@@ -138,6 +148,7 @@ impl Member {
         };
         let (mut home, log) =
             NodeData::open_with(&self.disk.disk(), Path::new(DATA), &self.name, &entropy, log_options)?;
+        home.keep_stores_in(Arc::new(self.stores.clone()));
         let lease = random.per_mille(limits.leases_per_mille);
         if lease {
             home.keep_leases()?;
@@ -159,6 +170,8 @@ impl Member {
             spool_bytes: limits.spool_bytes,
             snapshot_bytes: 1 << 20,
             snapshot_entries: limits.snapshot_entries,
+            memory_bytes_max: if catalog.memory.config.has_disk() { self.memory_bytes } else { 0 },
+            slack_bytes: limits.slack_bytes,
             reads: ReadOptions { lease, ..ReadOptions::default() },
             ..EngineOptions::default()
         };

@@ -1,6 +1,7 @@
 //! Parses replies as clients do, from arbitrarily fragmented input.
 
 use super::checkers::history::Reply;
+use super::workload::PADDED_BYTES_MIN;
 
 /// A reply to a request: a value, or an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +23,8 @@ pub fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
             let length: usize = rest.parse().expect("a length");
             let text = bytes.get(used..used + length + 2)?;
             used += length + 2;
-            Reply::Text(text[..length].to_vec())
+            let padding = text.iter().take_while(|byte| length >= PADDED_BYTES_MIN && **byte == b'0').count();
+            Reply::Text(text[padding..length].to_vec())
         }
         "_" => Reply::Nil,
         "*" | ">" | "%" => {

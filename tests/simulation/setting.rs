@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pontoon::node::engine::EngineOptions;
+use pontoon::node::tier::SLACK_BYTES;
 use pontoon::node::workers::Engines;
 use pontoon::topology::{Catalog, ClusterId, Incarnation, Level, ShardsConfig, SlotRange};
 
@@ -30,6 +31,8 @@ pub struct Limits {
     pub transfer_us: u64,
     /// Whether tasks and forks may have to wait for a thread.
     pub delays_tasks: bool,
+    /// See [`EngineOptions::slack_bytes`].
+    pub slack_bytes: u64,
 }
 
 /// How one process divides its work. Every start picks again.
@@ -106,6 +109,7 @@ impl Setting {
                 spool_damage_per_mille: [0, 0, 30][random.below(3)],
                 transfer_us: [0, 0, 400_000][random.below(3)],
                 delays_tasks: true,
+                slack_bytes: SLACK_BYTES,
             },
             deadline_us: [1_500_000, 3_000_000, 10_000_000][random.below(3)],
             think_max_us: random.within(10_000, 80_000),
@@ -139,6 +143,7 @@ impl Setting {
                 spool_damage_per_mille: 0,
                 transfer_us: 0,
                 delays_tasks: true,
+                slack_bytes: SLACK_BYTES,
             },
             deadline_us: 3_000_000,
             think_max_us: 15_000,

@@ -3,6 +3,7 @@
 //! Every written value is unique, so each read shows which writes it has seen. After a fixed number of operations, a
 //! key is retired and replaced by another in the same slot.
 
+use pontoon::protocol::errors;
 use pontoon::topology::{Catalog, Spread};
 
 use super::checkers::append::Append;
@@ -20,6 +21,7 @@ use super::workloads::cross_shard;
 /// How many operations one key gets; fewer where the order of all must be searched for.
 const OPERATIONS_PER_KEY: usize = 150;
 const OPERATIONS_PER_REGISTER: usize = 80;
+pub const PADDED_BYTES_MIN: usize = 1_100;
 pub const ACCOUNTS: usize = 3;
 /// Of runs with databases: 0 and 2 are spread, and 1 is whole.
 pub const SPREAD: Spread = Spread(0b101);
@@ -95,6 +97,8 @@ pub struct Key {
     pub database: u8,
     /// Whether it has [parts in several slots](super::workloads::cross_shard).
     pub is_apart: bool,
+    /// Whether some of its values are [padded](padded).
+    pub has_large_values: bool,
 }
 
 pub struct Keys {
@@ -125,7 +129,7 @@ pub struct Wish {
 }
 
 impl Keys {
-    pub fn new(random: &mut Random, catalog: &Catalog) -> Self {
+    pub fn new(random: &mut Random, catalog: &Catalog, has_large_values: bool) -> Self {
         let (has_databases, is_cache) = (catalog.spread == SPREAD, catalog.memory.config.policy.evicts());
         let apart_per_mille = if has_databases { cross_shard::share_per_mille(random) } else { 0 };
         let key = |(place, (kind, tag))| {
@@ -138,7 +142,7 @@ impl Keys {
                 random.below(3) as u8
             };
             let is_apart = kind != Kind::Split && database != 1 && random.per_mille(apart_per_mille);
-            Key { kind, place, name: format!("{{{tag}}}0"), database, is_apart }
+            Key { kind, place, name: format!("{{{tag}}}0"), database, is_apart, has_large_values }
         };
         let all: Vec<Key> = tags().enumerate().map(key).collect();
         let current = (0..all.len()).map(|key| (key, 0)).collect();
@@ -168,7 +172,7 @@ impl Keys {
     /// The key that is used at a place now.
     fn take(&mut self, place: usize) -> usize {
         let (key, used) = self.current[place];
-        let Key { kind, ref name, database, is_apart, .. } = self.all[key];
+        let Key { kind, ref name, database, is_apart, has_large_values, .. } = self.all[key];
         let is_register = matches!(kind, Kind::Register | Kind::Split | Kind::Fleeting);
         if used < if is_register { OPERATIONS_PER_REGISTER } else { OPERATIONS_PER_KEY } {
             self.current[place].1 += 1;
@@ -177,7 +181,7 @@ impl Keys {
         let end = name.find('}').expect("a tag");
         let number: usize = name[end + 1..].parse().expect("a number");
         let name = format!("{}{}", &name[..=end], number + 1);
-        self.all.push(Key { kind, place, name, database, is_apart });
+        self.all.push(Key { kind, place, name, database, is_apart, has_large_values });
         self.current[place] = (self.all.len() - 1, 1);
         self.all.len() - 1
     }
@@ -279,8 +283,9 @@ impl Action {
     }
 
     /// The requests, and how many they are. One command that does not wait is given to `script`, if there is one.
-    pub fn requests(&self, names: &[&str], script: Option<&str>) -> (Vec<u8>, usize) {
+    pub fn requests(&self, key: &Key, names: &[&str], script: Option<&str>) -> (Vec<u8>, usize) {
         let name = names[0];
+        let text = |value: &u64| padded(*value, key);
         let one = |words: &[&str]| match script.filter(|_| self.waits_ms() == 0) {
             Some(script) => {
                 let eval = if self.is_write() { "EVAL" } else { "EVAL_RO" };
@@ -290,30 +295,28 @@ impl Action {
         };
         match self {
             Self::Register(Register::Set(value)) | Self::Cache { value, expires: false } => {
-                one(&["SET", name, &value.to_string()])
+                one(&["SET", name, &text(value)])
             }
-            Self::Register(Register::Exchange(value)) => one(&["GETSET", name, &value.to_string()]),
-            Self::Register(Register::SetIfAbsent(value)) => one(&["SET", name, &value.to_string(), "NX"]),
+            Self::Register(Register::Exchange(value)) => one(&["GETSET", name, &text(value)]),
+            Self::Register(Register::SetIfAbsent(value)) => one(&["SET", name, &text(value), "NX"]),
             Self::Register(Register::Delete) => one(&["DEL", name]),
             Self::Register(Register::Get) | Self::Counter(Counter::Read) => one(&["GET", name]),
             Self::Counter(Counter::Increment) => one(&["INCR", name]),
-            Self::Append(Append::Push(value)) | Self::Queue(Queue::Push(value)) => {
-                one(&["RPUSH", name, &value.to_string()])
-            }
+            Self::Append(Append::Push(value)) | Self::Queue(Queue::Push(value)) => one(&["RPUSH", name, &text(value)]),
             Self::Append(Append::Read) | Self::Queue(Queue::Read) => one(&["LRANGE", name, "0", "-1"]),
-            Self::Set(Set::Add(value)) => one(&["SADD", name, &value.to_string()]),
-            Self::Set(Set::Remove(value)) => one(&["SREM", name, &value.to_string()]),
+            Self::Set(Set::Add(value)) => one(&["SADD", name, &text(value)]),
+            Self::Set(Set::Remove(value)) => one(&["SREM", name, &text(value)]),
             Self::Set(Set::Read) => one(&["SMEMBERS", name]),
             Self::Bank(action) => transaction(name, action),
             Self::Queue(Queue::Take) => one(&["LPOP", name]),
             Self::WaitAndTake { ms } => one(&["BLPOP", name, &format!("{}.{:03}", ms / 1000, ms % 1000)]),
             Self::Fleeting { action: Fleeting::Get, .. } => one(&["GET", name]),
             Self::Fleeting { action: Fleeting::Set { value, .. }, ttl_ms } => {
-                one(&["SET", name, &value.to_string(), "PX", &ttl_ms.to_string()])
+                one(&["SET", name, &text(value), "PX", &ttl_ms.to_string()])
             }
-            Self::Cache { value, expires: true } => one(&["SET", name, &value.to_string(), "EX", "1000"]),
+            Self::Cache { value, expires: true } => one(&["SET", name, &text(value), "EX", "1000"]),
             Self::SetAll(value) => {
-                let value = value.to_string();
+                let value = text(value);
                 let pairs = names.iter().flat_map(|name| [*name, value.as_str()]);
                 one(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>())
             }
@@ -321,6 +324,14 @@ impl Action {
             Self::GetAll => one(&["MGET"].iter().chain(names).copied().collect::<Vec<_>>()),
         }
     }
+}
+
+/// A value as it is written. Leading zeros make some too large to be stored with their keys, and some take several parts.
+fn padded(value: u64, key: &Key) -> String {
+    let one_in = if matches!(key.kind, Kind::List | Kind::Set | Kind::Queue) { 32 } else { 2 };
+    let is_large = key.has_large_values && value.is_multiple_of(one_in);
+    let width = if is_large { PADDED_BYTES_MIN + (value % 3) as usize * 700 } else { 0 };
+    format!("{value:0width$}")
 }
 
 /// A script that runs the command in its arguments. Some are so long that their source gets its own log entry. Some
@@ -381,6 +392,7 @@ pub fn outcome(action: &Action, answer: Answer) -> Outcome {
         _ if rest.starts_with("the part of this request") => Outcome::Unknown,
         "TIMEOUT" if rest.starts_with("the outcome of this write is unknown") => Outcome::Unknown,
         "TIMEOUT" if !action.is_write() => Outcome::NotApplied,
+        _ if text == errors::UNREADABLE && !action.is_write() => Outcome::NotApplied,
         "UNAVAILABLE" | "OOM" | "EXECABORT" => Outcome::NotApplied,
         _ => panic!("{action:?} is answered by an error: {text}"),
     }

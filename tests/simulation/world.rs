@@ -17,6 +17,7 @@ use super::random::{Random, mixed};
 use super::scenarios::distance::Distance;
 use super::setting::{Limits, Setting};
 use super::streams::{Host, Parcel, Stream, StreamId};
+use super::tiering::Tiering;
 use super::voter::Voter;
 
 /// A scheduled event.
@@ -49,6 +50,7 @@ pub enum Due {
         operation: u64,
     },
     NextFault,
+    NextStoreFault,
     Transfers,
     Undo(Fault),
 }
@@ -118,6 +120,7 @@ pub struct World {
     /// A running hash of all that happened.
     pub trace: u64,
     pub task_counts: TaskCounts,
+    pub tiering: Tiering,
     /// Whether to print every event, for debugging one seed.
     pub tells: bool,
     /// The last status printed for each replica.
@@ -162,6 +165,7 @@ impl World {
             faults: BTreeMap::new(),
             trace: 0,
             task_counts: TaskCounts::default(),
+            tiering: Tiering::default(),
             tells: std::env::var_os("PONTOON_TELL").is_some(),
             told: BTreeMap::new(),
             trap: None,

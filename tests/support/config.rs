@@ -42,6 +42,8 @@ pub struct ConfigFile {
     pub nodes: Vec<usize>,
     pub shards: Vec<(&'static str, Vec<usize>)>,
     pub catalog: Option<Vec<usize>>,
+    /// The `[memory]` table, if any.
+    pub memory: &'static str,
 }
 
 impl ConfigFile {
@@ -51,7 +53,7 @@ impl ConfigFile {
         let addresses = text.lines().filter_map(|line| line.strip_prefix("addr = \"127.0.0.1:")?.strip_suffix('"'));
         let ports = addresses.map(|port| port.parse().unwrap()).collect();
         let shards = shards.iter().map(|(name, nodes)| (*name, nodes.to_vec())).collect();
-        Self { version: 1, ports, nodes: (1..=nodes).collect(), shards, catalog: None }
+        Self { version: 1, ports, nodes: (1..=nodes).collect(), shards, catalog: None, memory: "" }
     }
 
     /// Changes the file of the cluster, with a higher version.
@@ -79,7 +81,7 @@ impl ConfigFile {
         for (name, nodes) in &self.shards {
             writeln!(text, "[[shard]]\nname = \"{name}\"\nnodes = [{}]", list(nodes)).unwrap();
         }
-        text + NO_BALANCE
+        text + NO_BALANCE + self.memory
     }
 
     /// Waits until the cluster matches the file: exactly these members exist and vote, and no work is pending.

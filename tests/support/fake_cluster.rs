@@ -175,6 +175,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         memory_bytes: 0,
         memory_limit_bytes: 0,
         own_limits: None,
+        store: None,
         evicted_keys: 0,
         cpu: None,
         disk: Default::default(),

@@ -20,6 +20,7 @@ mod process;
 mod redis_server;
 pub mod resp;
 pub mod s3;
+mod stores;
 mod threads;
 mod wait;
 
@@ -30,8 +31,17 @@ pub use load::{check_all, under_load, while_counting, write_during};
 pub use machine::Alone;
 pub use process::{Process, pontoon, printed, program};
 pub use redis_server::RedisServer;
+pub use stores::{await_stored, files_below, store_bytes};
 pub use threads::thread_count;
 pub use wait::{PATIENCE, Stop, await_text, until, until_true, until_within};
+
+/// The part of `shards.toml` with which nearly all keys are cold.
+pub const TINY_MEMORY: &str = "[memory]\nlimit = \"4kb\"\ndisk = \"1gb\"\n";
+
+/// Whether the suites that have this switch keep their data on disk.
+pub fn has_disk() -> bool {
+    setting::<u8>("PONTOON_DISK").is_some_and(|is_on| is_on > 0)
+}
 
 /// A setting from the environment, such as `PONTOON_SEED`.
 pub fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {

@@ -58,6 +58,35 @@ fn memory_and_disks_that_are_full_or_slow_are_told_with_what_clients_feel() {
     scene.cluster.end();
 }
 
+/// Thrashing is judged over ten seconds, so it takes longer to appear than other problems.
+#[test]
+fn with_disk_a_node_that_thrashes_and_one_that_is_full_are_reported() {
+    let text = config_text(1, &free_ports(1), &[&[1]]) + "[memory]\nlimit = '2mb'\ndisk = '32mb'\n";
+    let mut cluster = Cluster::before_init(program(), 1, &text, &[]);
+    cluster.init();
+    cluster.start_proxy(&[]);
+    let (address, mut connection) = (cluster.proxies[0].address.clone(), cluster.connect());
+    let mut set = |key: usize| redis::cmd("SET").arg(key).arg(vec![b'v'; 20 << 10]).exec(&mut connection);
+    let mut gets = redis::pipe();
+    for key in 0..1000 {
+        set(key).unwrap();
+        gets.get(key);
+    }
+    let scene = Scene::of(cluster);
+    let thrashing = [("thrashing", "n1 is thrashing", "raise `maxmemory`")];
+    beside_client(&address, &gets, || {
+        let fault = Fault::delay(&scene.cluster.nodes["n1"], "pread64", 50);
+        scene.await_troubles(&thrashing, true);
+        drop(fault);
+    });
+    scene.await_troubles(&thrashing, false);
+
+    let error = (1000..2000).find_map(|key| set(key).err()).expect("`disk` is a limit");
+    assert_eq!(error.code(), Some("OOM"), "{error}");
+    scene.await_troubles(&[("memory-fills", "the `disk` allowance of n1 is full", "raise `disk`")], true);
+    scene.cluster.end();
+}
+
 /// Changes a value in the memory of a process, as a bad chip would.
 fn flip(process: &Process, value: &[u8]) {
     let memory = fs::File::options().read(true).write(true).open(format!("/proc/{}/mem", process.id())).unwrap();

@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::releases;
-use crate::support::{Cluster, Stop, config_text, connect, free_ports, printed, program, until, verify};
+use crate::support::{
+    Cluster, ConfigFile, Stop, await_stored, config_text, connect, free_ports, printed, program, until, verify,
+};
 
 /// What an operator's command prints, and whether it succeeded.
 fn run(cluster: &Cluster, args: &[&str]) -> (bool, String) {
@@ -107,13 +109,16 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
 }
 
 #[test]
-fn a_cluster_of_0_2_0_is_upgraded_under_load_without_a_client_error() {
+fn a_cluster_of_0_2_0_is_upgraded_and_gets_disk_under_load_without_a_client_error() {
     let old = releases::program_of("e7a16d7");
     let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[2, 3, 1]]);
     let mut cluster = Cluster::start_by(&old, 3, &text, &[]);
     program().clone_into(&mut cluster.program);
     cluster.start_proxy(&[]);
     let proxies: Vec<String> = cluster.proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    let value_of = |number: u32| format!("{number:04}").repeat(25_000);
+    let mut client = cluster.connect();
+    (0..100).for_each(|number| redis::cmd("SET").arg(number).arg(value_of(number)).exec(&mut client).unwrap());
     let work = |proxy: usize, stop: &AtomicBool| {
         let (mut client, list) = (connect(&proxies[proxy]), format!("list{proxy}"));
         let (counter, script) = (format!("count{proxy}"), "return redis.call('incr', KEYS[1])");
@@ -143,7 +148,14 @@ fn a_cluster_of_0_2_0_is_upgraded_under_load_without_a_client_error() {
             let (finished, text) = run(&cluster, &["upgrade", "--finish"]);
             if finished { Ok(()) } else { Err(text) }
         });
-        redis::cmd("RPUSH").arg("late").arg("job").exec(&mut cluster.connect()).unwrap();
+        let file = ConfigFile::of(&cluster, 3, &[("a", &[1, 2, 3]), ("b", &[2, 3, 1])]);
+        ConfigFile { memory: "[memory]\nlimit = '1mb'\ndisk = '1gb'\n", ..file }.save(&cluster);
+        await_stored(&cluster, 10_000_000);
+        let mut client = cluster.connect();
+        for number in 0..100 {
+            assert!(redis::cmd("GET").arg(number).query(&mut client) == Ok(value_of(number)), "key {number}");
+        }
+        redis::cmd("RPUSH").arg("late").arg("job").exec(&mut client).unwrap();
         assert_eq!(waiter.join().unwrap(), Ok(("late".to_owned(), "job".to_owned())));
     });
     cluster.end();

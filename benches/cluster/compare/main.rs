@@ -14,6 +14,8 @@
 //! PONTOON NUTCRACKER HAPROXY ETCD REDIS_SERVER PREDIXY    programs to take instead of the installed ones
 //! ```
 //!
+//! `cargo bench --bench compare -- disk` is a run of its own, for data larger than memory. `disk/mod.rs` has its parts and options.
+//!
 //! Rounds alternate between systems and ratios are computed within a round, so that background load affects all systems
 //! alike. The proxy, or the three nodes of a store, have CPU 0 to themselves. The load, the backend servers and
 //! Pontoon's own proxy share the others. CPU time comes from `/proc` and covers only the measured processes. Close
@@ -21,6 +23,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 
+mod disk;
 mod etcd;
 mod large_part;
 mod load;
@@ -31,6 +34,9 @@ mod poll;
 mod programs;
 mod proxies;
 mod proxy_part;
+#[allow(dead_code, reason = "shared with the tests")]
+#[path = "../../../tests/support/resp.rs"]
+mod resp;
 mod results;
 mod speech;
 mod store_part;
@@ -40,6 +46,7 @@ mod support;
 mod waits;
 
 use std::path::Path;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use load::Span;
@@ -140,8 +147,11 @@ impl Plan {
 
 type Part = fn(&Plan, &Cores, &Path, &mut Results) -> Result<(), String>;
 
-fn main() {
-    let words = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
+fn main() -> ExitCode {
+    let words: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
+    if words.first().is_some_and(|word| word == "disk") {
+        return disk::run(&words[1..]);
+    }
     let plan = Plan::of(words).unwrap_or_else(|why| {
         eprintln!("{why}");
         std::process::exit(2);
@@ -174,4 +184,5 @@ fn main() {
         results.print(title, bases);
     }
     println!("\n{} rounds, {:.0} s in all.", plan.rounds, began.elapsed().as_secs_f64());
+    ExitCode::SUCCESS
 }

@@ -1,4 +1,4 @@
-//! Locates the other systems: Debian packages by name, and three from PyPI, installed in a virtual environment under
+//! Locates the other systems: Debian packages by name, and those from PyPI and conda-forge, which are installed under
 //! `target`. An unavailable system is skipped with a message.
 
 use std::path::{Path, PathBuf};
@@ -22,6 +22,16 @@ pub fn installed(name: &str, package: &str) -> Result<String, String> {
     }
     let found = processes::find(name).map(|path| path.to_string_lossy().into_owned());
     found.ok_or_else(|| format!("no {name} here (Debian: {package}; or set {variable})"))
+}
+
+/// Like `installed`, but installs a missing program from conda-forge.
+pub fn from_conda(name: &str, package: &str) -> Result<String, String> {
+    installed(name, package).or_else(|_| {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/conda-install");
+        let output = Command::new(script).args([name, package]).output().map_err(|error| error.to_string())?;
+        let [dir, why] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).trim().to_owned());
+        if output.status.success() { Ok(format!("{dir}/{name}")) } else { Err(why) }
+    })
 }
 
 /// A program of a Python package, by its path below `site-packages` or `bin`.

@@ -8,11 +8,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::resp::Client;
-use crate::support::cluster::{binary, binary_before};
+use crate::support::cluster::{binary, binary_before, binary_of, binary_of_release};
 use crate::support::processes::{Running, free_port, free_ports, listens, wait};
 
 const COMMIT_BEFORE: &str = "9882649c";
-const COMMIT_OF_RELEASE: &str = "e7a16d7";
 
 /// How to run a node.
 #[derive(Clone)]
@@ -30,21 +29,11 @@ impl Program {
     }
 
     pub fn before() -> Self {
-        Self::earlier(std::env::var("BEFORE").ok().or_else(binary_before), COMMIT_BEFORE)
+        Self::at(&std::env::var("BEFORE").ok().or_else(binary_before).unwrap_or_else(|| binary_of(COMMIT_BEFORE)), None)
     }
 
     pub fn release() -> Self {
-        Self::earlier(std::env::var("RELEASE").ok(), COMMIT_OF_RELEASE)
-    }
-
-    fn earlier(given: Option<String>, commit: &str) -> Self {
-        let path = given.unwrap_or_else(|| {
-            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/build");
-            let output = Command::new(script).args(["--release", commit]).output().expect("bash is installed");
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-            String::from_utf8_lossy(&output.stdout).trim().to_owned()
-        });
-        Self::at(&path, None)
+        Self::at(&binary_of_release(), None)
     }
 
     fn at(path: &str, threads: Option<usize>) -> Self {

@@ -36,7 +36,6 @@ mod scaling;
 mod speech;
 #[path = "../../support/mod.rs"]
 mod support;
-mod table;
 mod threads;
 #[path = "../compare/waits.rs"]
 mod waits;
@@ -44,7 +43,7 @@ mod waits;
 use std::process::{Command, ExitCode};
 use std::time::Instant;
 
-use table::Table;
+use support::table::Table;
 
 type Part = fn(&mut Table);
 

@@ -1,31 +1,21 @@
 //! A node with one thread, compared with the program from before nodes had threads.
 
-use std::process::Command;
-
 use crate::deployment::{Deployment, Program, Shape};
 use crate::load::Span;
 use crate::requests::{self, CLIENTS, KEYS, OPS, for_ms, per_second};
 use crate::speech::Op;
-use crate::support::processes::wait;
-use crate::table::{Table, Target, alternate};
+use crate::support::callgrind;
+use crate::support::table::{Table, Target, alternate};
 
-const CALLGRIND: &[&str] = &[
-    "valgrind",
-    "--quiet",
-    "--tool=callgrind",
-    "--instr-atstart=no",
-    "--callgrind-out-file=counts",
-    "--vgdb-prefix=./vgdb",
-];
 const COUNTED_REQUESTS: u64 = 100 * 32;
 
 /// User-space instructions of the whole process. One client waits for each pipeline, so that the size of a batch does not depend on timing.
 pub fn instructions(table: &mut Table) {
     let deployments = [Program::with_threads(1), Program::before()].map(|mut program| {
-        program.wrapper = CALLGRIND;
+        program.wrapper = callgrind::WRAPPER;
         let deployment = Deployment::start(program, Shape::full(1, 1));
         requests::fill(deployment.proxy_port, KEYS);
-        tell_callgrind(&deployment, &["instrumentation", "on"]);
+        callgrind::instrument(&deployment.nodes[0]);
         deployment
     });
     for (op, name) in OPS {
@@ -41,33 +31,12 @@ fn instructions_per_request(deployment: &Deployment, op: Op) -> f64 {
     let run = |count| requests::random(deployment.proxy_port, op, 1, 32, Span::Requests(count)).answered;
     // This wakes the node, and finishes what the previous run left.
     run(5 * 32);
-    tell_callgrind(deployment, &["zero"]);
-    // The last pipeline is sent, and served, without being counted as answered.
-    let served = run(COUNTED_REQUESTS) + 32;
-    deployment.client().ask("GET barrier");
-    tell_callgrind(deployment, &["dump"]);
-    let mut total = None;
-    wait("callgrind's dump", || {
-        let files = std::fs::read_dir(deployment.dir()).expect("a directory").flatten();
-        for file in files.filter(|file| file.file_name().to_string_lossy().starts_with("counts.")) {
-            let text = std::fs::read_to_string(file.path()).unwrap_or_default();
-            let last = text.strip_suffix('\n').and_then(|text| text.trim_end().lines().next_back());
-            total = last.and_then(|line| line.strip_prefix("totals: ")?.parse::<f64>().ok());
-            if total.is_some() {
-                std::fs::remove_file(file.path()).expect("our file");
-                break;
-            }
-        }
-        total.is_some()
-    });
-    total.expect("it was waited for") / served as f64
-}
-
-fn tell_callgrind(deployment: &Deployment, words: &[&str]) {
-    let mut vgdb = Command::new("vgdb");
-    vgdb.args(["--vgdb-prefix=./vgdb", &format!("--pid={}", deployment.nodes[0].pid())]).args(words);
-    let output = vgdb.current_dir(deployment.dir()).output().expect("vgdb (Debian: valgrind) is installed");
-    assert!(output.status.success(), "vgdb: {output:?}");
+    callgrind::per_request(&deployment.nodes[0], || {
+        // The last pipeline is sent, and served, without being counted as answered.
+        let served = run(COUNTED_REQUESTS) + 32;
+        deployment.client().ask("GET barrier");
+        served
+    })
 }
 
 /// One shard on three nodes.

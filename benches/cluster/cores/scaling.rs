@@ -10,7 +10,7 @@ use crate::requests::{self, CLIENTS, KEYS, for_ms, per_second};
 use crate::resp::Client;
 use crate::speech::{Heard, Keys, Op, Picker, Resp, Speaker, Template, Work, blank_key};
 use crate::support::processes::{listens, wait};
-use crate::table::{Table, Target, alternate};
+use crate::support::table::{Table, Target, alternate};
 
 const SHARDS: usize = 8;
 /// So long that the proxy and the clients need under a tenth of the CPU time.

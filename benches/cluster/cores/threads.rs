@@ -8,7 +8,7 @@ use crate::deployment::{Deployment, Program, Shape};
 use crate::requests::{self, CLIENTS, KEYS, OPS, for_ms};
 use crate::setting;
 use crate::speech::Op;
-use crate::table::{Table, Target, alternate};
+use crate::support::table::{Table, Target, alternate};
 use crate::waits::Waits;
 
 const SHARDS: usize = 16;

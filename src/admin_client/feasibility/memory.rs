@@ -1,4 +1,4 @@
-//! Projects each node's memory usage under an edit. No I/O.
+//! Projects the size of each node's data under an edit, and compares it with the memory limit, or with `disk` if that is set. No I/O.
 //!
 //! Only what the edit makes worse counts. A node that is over its limit already, or will be when earlier moves finish, must not block the
 //! edit that relieves it, or one that does not concern it.
@@ -19,6 +19,7 @@ pub struct Excess {
     pub node: NodeName,
     bytes: u64,
     limit_bytes: u64,
+    has_disk: bool,
     /// Whether it exceeds the limit only until its old replicas have left.
     is_transient: bool,
     /// Whether the operator has asked for eviction to resolve this.
@@ -30,7 +31,8 @@ impl fmt::Display for Excess {
         let (node, bytes, limit) = (&self.node, size(self.bytes), size(self.limit_bytes));
         let when = if self.is_transient { " until its old replicas have left" } else { "" };
         let effect = if self.is_evicted { "keys would be evicted" } else { "writes would fail with OOM" };
-        write!(f, "node `{node}` would hold {bytes}{when}, and its memory limit is {limit}, so {effect}")
+        let name = if self.has_disk { "`disk`" } else { "memory" };
+        write!(f, "node `{node}` would hold {bytes}{when}, and its {name} limit is {limit}, so {effect}")
     }
 }
 
@@ -40,8 +42,7 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
     let policy = after.memory.config.policy;
     let excess = |node: &NodeName| {
         let own = own_limits(reports.iter().find(|report| report.node == *node), before);
-        let [old_limit, limit_bytes] =
-            [before, after].map(|catalog| own.limit_bytes(catalog.memory.config.limit_bytes));
+        let [old_limit, limit_bytes] = [before, after].map(|catalog| own.data_limit_bytes(catalog.memory.config));
         let [old, new] = [(before, &old_sizes), (after, &new_sizes)].map(|(catalog, sizes)| {
             let shards = catalog.data_shards().iter().filter(|shard| shard.replica_on(node).is_some());
             shards.map(|shard| sizes[&shard.id]).sum::<i64>().max(0).unsigned_abs()
@@ -58,6 +59,7 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
             node: node.clone(),
             bytes: if is_transient { peak } else { new },
             limit_bytes,
+            has_disk: after.memory.config.has_disk(),
             is_transient,
             // A volatile policy may find nothing to evict among the keys that arrive.
             is_evicted: policy.evicts() && !(grows && policy.is_volatile()),

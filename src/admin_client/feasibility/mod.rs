@@ -1,4 +1,4 @@
-//! Checks whether the cluster's data allows an edit: every node must have memory for what it gets, and no lost shard can move slots.
+//! Checks whether the cluster's data allows an edit: every node's limit must hold what it gets, and no lost shard can move slots.
 //!
 //! `pontoon plan` and `pontoon reshard` run these checks for their preview, and the catalog's leader runs them before it proposes a file.
 
@@ -45,10 +45,11 @@ pub struct Transition<'a> {
 }
 
 impl Transition<'_> {
-    /// Whether the edit moves data or changes the memory limit. Even removing that can lower a node's, to what its cgroup allows.
+    /// Whether the edit moves data or changes a limit. Even removing the memory limit can lower a node's, to what its cgroup allows.
     pub fn needs_check(self) -> bool {
         let Self { before, after, .. } = self;
-        let (old_limit, new_limit) = (before.memory.config.limit_bytes, after.memory.config.limit_bytes);
+        let [old_limit, new_limit] =
+            [before, after].map(|it| (it.memory.config.limit_bytes, it.memory.config.disk_bytes));
         before.targets != after.targets || before.data_shards() != after.data_shards() || old_limit != new_limit
     }
 

@@ -89,6 +89,20 @@ fn only_what_the_edit_makes_worse_counts() {
 }
 
 #[test]
+fn with_disk_the_data_is_compared_with_that_and_not_with_the_memory_limit() {
+    let memory = |disk: u64| format!("memory = {{ limit = 75, disk = {disk} }}");
+    let catalog = founded(&memory(1500), "a:1 b:2");
+    for (disk, shards, blocked) in [(1500, "a:1", 0), (1400, "a:1", 1), (800, "a:1 b:2", 0), (700, "a:1 b:2", 2)] {
+        let found = judge(&catalog, &file(2, &memory(disk), shards), &reports(&catalog, 50), &SlotUsages::new());
+        assert_eq!(found.hindrances.len(), blocked, "{disk} {shards}: {found:?}");
+        assert!(found.hindrances.iter().all(|it| it.reason.contains("its `disk` limit is")), "{found:?}");
+    }
+    let before = founded("memory.limit = 1000", "a:1 b:2");
+    let found = judge(&before, &file(2, &memory(800), "a:1 b:2"), &reports(&before, 0), &SlotUsages::new());
+    assert_eq!(found, Feasibility::default(), "the edit that sets `disk` may lower `limit` below the data");
+}
+
+#[test]
 fn while_older_releases_run_only_a_comment_confirms() {
     let catalog = Catalog { level: Level(1), ..founded("", "a:1 b:2") };
     for (head, blocked) in [("base = 1", 1), ("# confirm_over_limit = 2", 0)] {

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::{CLOCK_DISTANCE_MAX, Recorder, expiry, replace_manifest};
-use crate::backup::checkpoints::{Checkpoint, Checkpoints, SealedCheckpoint};
 use crate::backup::copier::{CopiedSnapshots, Copier};
 use crate::backup::manifest::{BackupSpan, FullCopy, LogEnds, Manifest};
+use crate::backup::restore_points::{RestorePoint, RestorePoints, SealedRestorePoint};
 use crate::backup::segment::{self, EntryRun, SegmentHead};
 use crate::backup::tail::{LogTail, TailEvent};
 use crate::backup::{Archive, BackupError};
@@ -57,8 +57,8 @@ struct Copying {
     next_shard: ShardId,
     /// The snapshots, with the time at which the last one was stored.
     states: Option<(CopiedSnapshots, Moment)>,
-    /// The checkpoints sealed since then that are complete up to that time: the copy's `settled`, its `floor`, and a restorable one.
-    checkpoints: Vec<Checkpoint>,
+    /// The restore points sealed since then that are complete up to that time: the copy's `settled`, its `floor`, and a restorable one.
+    points: Vec<RestorePoint>,
 }
 
 pub struct SpanRecording<'a> {
@@ -74,8 +74,8 @@ pub struct SpanRecording<'a> {
     news: mpsc::Receiver<(ShardId, TailEvent)>,
     /// The entries of the next segment.
     runs: Vec<u8>,
-    checkpoints: Checkpoints,
-    sealed: Option<SealedCheckpoint>,
+    points: RestorePoints,
+    sealed: Option<SealedRestorePoint>,
     copier: JoinSet<Result<CopiedSnapshots, BackupError>>,
     copying: Option<Copying>,
     /// Bytes of segments since the last full copy began.
@@ -97,7 +97,7 @@ impl<'a> SpanRecording<'a> {
             sender,
             news,
             runs: Vec::new(),
-            checkpoints: Checkpoints::after(manifest.spans.last().map_or(0, |span| span.until_ms)),
+            points: RestorePoints::after(manifest.spans.last().map_or(0, |span| span.until_ms)),
             sealed: None,
             copier: JoinSet::new(),
             copying: None,
@@ -225,11 +225,11 @@ impl<'a> SpanRecording<'a> {
     fn seal(&mut self, now: Moment) {
         let Some(complete) = self.logs.values().map(|log| log.complete).min().flatten() else { return };
         let wall = self.recorder.cluster.clock.wall();
-        let Some(sealed) = self.checkpoints.advance(&self.ends, complete, now, wall) else { return };
-        if let Some(Copying { states: Some((_, stored)), checkpoints, .. }) = &mut self.copying
+        let Some(sealed) = self.points.advance(&self.ends, complete, now, wall) else { return };
+        if let Some(Copying { states: Some((_, stored)), points, .. }) = &mut self.copying
             && sealed.complete >= *stored
         {
-            checkpoints.push(sealed.checkpoint.clone());
+            points.push(sealed.point.clone());
         }
         self.sealed = Some(sealed);
     }
@@ -264,8 +264,7 @@ impl<'a> SpanRecording<'a> {
     fn is_outdated(&self, now: Moment) -> bool {
         let Recorder { cluster, options, reporter, losses, .. } = self.recorder;
         let behind_ms = self.manifest.open_span().zip(self.sealed.as_ref());
-        let behind_ms =
-            behind_ms.map_or(0, |(span, sealed)| sealed.checkpoint.complete_ms.saturating_sub(span.until_ms));
+        let behind_ms = behind_ms.map_or(0, |(span, sealed)| sealed.point.complete_ms.saturating_sub(span.until_ms));
         *losses.borrow() != self.manifest.lost
             || self.manifest.config.as_ref() != Some(&cluster.catalog().config_text)
             || self.is_caught_up(now) && (reporter.is_stalled() || Duration::from_millis(behind_ms / 2) > options.every)
@@ -286,8 +285,7 @@ impl<'a> SpanRecording<'a> {
         self.manifest.open_span().and_then(|span| span.copies.last()).filter(|_| options.follows).is_none_or(|last| {
             !self.manifest.lost.spares(last)
                 || self.recorder.reporter.has_failed_copy()
-                || Duration::from_millis(sealed.checkpoint.noted_ms.saturating_sub(last.first_ms()))
-                    >= options.full_every
+                || Duration::from_millis(sealed.point.noted_ms.saturating_sub(last.first_ms())) >= options.full_every
                 || self.logged_bytes > REPLAYED_BYTES_MIN.max(4 * last.bytes())
         })
     }
@@ -298,21 +296,21 @@ impl<'a> SpanRecording<'a> {
         let (cluster, archive, bytes_per_second) = (cluster.clone(), self.recorder.archive(), options.bytes_per_second);
         let positions = self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect();
         self.copier.spawn(Copier { cluster, archive, first_segment, bytes_per_second }.run(positions));
-        self.copying = Some(Copying { first_segment, next_shard, states: None, checkpoints: Vec::new() });
+        self.copying = Some(Copying { first_segment, next_shard, states: None, points: Vec::new() });
         self.logged_bytes = 0;
     }
 
     fn take_finished_copy(&mut self) -> Option<FullCopy> {
-        let Copying { first_segment, next_shard, states, checkpoints } =
-            self.copying.take_if(|copying| copying.checkpoints.len() >= 3)?;
-        let (states, mut checkpoints) = (states?.0.states, checkpoints.into_iter());
-        Some(FullCopy { first_segment, next_shard, states, settled: checkpoints.next()?, floor: checkpoints.next()? })
+        let Copying { first_segment, next_shard, states, points } =
+            self.copying.take_if(|copying| copying.points.len() >= 3)?;
+        let (states, mut points) = (states?.0.states, points.into_iter());
+        Some(FullCopy { first_segment, next_shard, states, settled: points.next()?, floor: points.next()? })
     }
 
     /// Stores a segment, and then a manifest that names it and the full copy that it completes, if any.
     async fn store(&mut self, copy: Option<FullCopy>) -> Result<(), BackupError> {
-        let written_ms = self.checkpoints.date_ms(self.recorder.cluster.clock.wall());
-        let sealed = self.sealed.as_ref().map(|sealed| sealed.checkpoint.clone());
+        let written_ms = self.points.date_ms(self.recorder.cluster.clock.wall());
+        let sealed = self.sealed.as_ref().map(|sealed| sealed.point.clone());
         let until_ms = sealed.as_ref().map_or(0, |sealed| sealed.complete_ms);
         let bytes = segment::encode(&SegmentHead { written_ms, sealed }, &std::mem::take(&mut self.runs));
         self.logged_bytes += bytes.len() as u64;

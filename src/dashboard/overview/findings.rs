@@ -71,8 +71,9 @@ fn full(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let has_no_memory = |shard: &ShardHealth<'_>| {
         shard.leader.and_then(|it| facts.insights.get(it)).is_some_and(|it| it.vitals.is_memory_full)
     };
+    let memory = if facts.has_disk() { "`disk` allowance is" } else { "memory is" };
     let by_disks = data_shards(facts, ShardHealth::is_full).map(|shards| (shards, "disks are"));
-    let (shards, what) = by_disks.or_else(|| Some((data_shards(facts, has_no_memory)?, "memory is")))?;
+    let (shards, what) = by_disks.or_else(|| Some((data_shards(facts, has_no_memory)?, memory)))?;
     Some(Finding::new(
         Severity::Critical,
         "FULL",
@@ -139,6 +140,7 @@ pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     }
     by_trouble(troubles, TroubleKind::ShardLost, "LOST")
         .or_else(|| by_trouble(troubles, TroubleKind::ReplicasDiffer, "IN DANGER"))
+        .or_else(|| by_trouble(troubles, TroubleKind::StoreDamaged, "IN DANGER"))
         .or_else(|| unseen(facts))
         .or_else(|| thinned(facts))
         .or_else(|| by_trouble(troubles, TroubleKind::BackupFails, "BACKUP FAILS"))

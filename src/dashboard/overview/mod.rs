@@ -25,6 +25,7 @@ use serde_json::value::RawValue;
 
 use crate::protocol::prose::{count_of, joined, named, size};
 use crate::protocol::reports::cpu::ReplicaCpu;
+use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::vitals::ProxyState;
 use crate::status::gather::{Gathered, Insights};
 use crate::status::progress::MoveStatus;
@@ -130,6 +131,7 @@ pub struct ProcessLine {
     state: String,
     work: String,
     memory: String,
+    store: Option<StoreReport>,
     disk_free: String,
     threads: String,
     longest_turn: String,
@@ -175,6 +177,10 @@ impl<'a> ClusterFacts<'a> {
             }
         }
         facts
+    }
+
+    fn has_disk(&self) -> bool {
+        self.gathered.reports().any(|report| report.store.is_some())
     }
 
     /// The single failures that would stop a shard or the catalog and are not reported as problems, each with its remedy.
@@ -310,6 +316,7 @@ fn process_lines(facts: &ClusterFacts<'_>) -> Vec<ProcessLine> {
             state: summary.problem.clone().unwrap_or_else(|| format!("up for {}", age(report.up_ms))),
             work: format!("leads {} of {}", report.leaders.leading.len(), count_of(shards, "shard")),
             memory: size(report.memory_bytes) + &limit.map_or_else(String::new, |limit| format!(" of {}", size(limit))),
+            store: report.store,
             disk_free: report.disk.free_bytes.map(size).unwrap_or_default(),
             threads: report.cpu.as_ref().map(|cpu| cpu.threads.to_string()).unwrap_or_default(),
             longest_turn: report.cpu.as_ref().map(|cpu| latency(cpu.longest_turn_us)).unwrap_or_default(),

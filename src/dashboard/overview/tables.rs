@@ -74,7 +74,9 @@ impl TextTable {
 impl Overview {
     /// All tables. Shards and processes are limited to those whose name contains `find`, plus the shards on the node of that name.
     pub fn tables(&self, find: &str) -> Vec<TextTable> {
-        let mut tables = vec![shards(&self.shards, find), processes(&self.processes, find)];
+        let has_disk = self.processes.iter().any(|line| line.store.is_some());
+        let mut tables = vec![shards(&self.shards, find, has_disk), processes(&self.processes, find)];
+        tables.extend(has_disk.then(|| stores(&self.processes, find)));
         if let Some(load) = &self.load {
             tables.extend([hot_keys(load), big_keys(load, self.lacks_shards), commands(load)]);
             tables.extend((!load.users.is_empty()).then(|| users(load)));
@@ -149,7 +151,7 @@ fn rate_cells(rates: Option<Rates>) -> [String; 4] {
     })
 }
 
-fn shards(lines: &[ShardLine], find: &str) -> TextTable {
+fn shards(lines: &[ShardLine], find: &str, has_disk: bool) -> TextTable {
     let is_on = |line: &ShardLine| line.replicas.split(", ").any(|replica| replica.split(' ').next() == Some(find));
     let mut found: Vec<&ShardLine> = lines.iter().filter(|line| line.name.contains(find) || is_on(line)).collect();
     found.sort_by_key(|line| line.name != find);
@@ -189,7 +191,7 @@ fn shards(lines: &[ShardLine], find: &str) -> TextTable {
         "#p99",
         "#errors/s",
         "#keys",
-        "#memory",
+        if has_disk { "#data" } else { "#memory" },
         "#CPU",
         "#slow commands",
     ];
@@ -207,6 +209,7 @@ fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
             state,
             work,
             memory,
+            store: _,
             disk_free,
             threads,
             longest_turn,
@@ -231,6 +234,24 @@ fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
     ];
     TextTable::new(("processes", "Processes"), columns, found.iter().take(SHARDS_SHOWN).map(row))
         .of_all(found.len(), find)
+}
+
+fn stores(lines: &[ProcessLine], find: &str) -> TextTable {
+    let found = || lines.iter().filter(|line| line.name.contains(find)).filter_map(|line| Some((line, line.store?)));
+    let rows = found().take(SHARDS_SHOWN).map(|(line, store)| {
+        let cells = [
+            line.name.clone(),
+            format!("{} of {}", size(store.data_bytes), size(store.data_limit_bytes)),
+            format!("{}%", store.resident_percent()),
+            store.counts.hit_percent().map_or_else(|| "-".to_owned(), |percent| format!("{percent}%")),
+            store.counts.mean_fetch_us().map_or_else(|| "-".to_owned(), latency),
+            size(store.file_bytes),
+            grouped(store.runs),
+        ];
+        (if store.is_thrashing || store.is_behind { Severity::Warning } else { Severity::Fine }, cells)
+    });
+    let columns = ["node", "#data", "#in memory", "#hit rate", "#fetch time", "#files", "#runs"];
+    TextTable::new(("stores", "Data on disk"), columns, rows).of_all(found().count(), find)
 }
 
 /// The first rows of a table whose rows have no severity.

@@ -5,6 +5,7 @@ use super::*;
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::cpu::{CpuLimit, CpuReport, EngineStall};
 use crate::protocol::reports::measures::{HotKey, LoadReport, Tally};
+use crate::protocol::reports::store::ReadCounts;
 use crate::protocol::reports::vitals::{ConditionReport, EventReport, TroubleKind};
 use crate::status::gather::{Insight, NodeAnswer};
 use crate::status::report::tests::{answered, catalog, dead};
@@ -247,6 +248,45 @@ fn a_stalled_engine_is_a_trouble_and_the_tables_show_the_use_of_cpus() {
         Some(ReplicaCpu { cpu_percent: 93, slow_reads: 1200, slow_writes: 34 });
     let parts = ["shard s1 is not responding on n2 (for 7 s)", "alerts/shard-stalls", "93%", "1,234", " 16 ", "340 ms"];
     assert_has(&lines(&gathered, &insights(&["n1"], |_, _| ())), &parts);
+}
+
+/// A cluster whose nodes have ten times as much data as memory, and in which the report of n1 is changed.
+fn with_disk(change: impl Fn(&mut StoreReport)) -> Gathered {
+    let mut gathered = cluster(1, &["n1", "n2", "n3"]);
+    for answer in &mut gathered.answers {
+        let report = answer.report.as_mut().unwrap();
+        (report.memory_bytes, report.memory_limit_bytes) = (1100, 1024);
+        let counts = ReadCounts { hits: 1, misses: 3, fetches: 4, fetch_us: 8000 };
+        let (data_bytes, data_limit_bytes) = (10_240, 20_480);
+        let store =
+            StoreReport { data_bytes, data_limit_bytes, resident_bytes: 1100, counts, ..StoreReport::default() };
+        report.store = Some(store);
+    }
+    change(gathered.answers[0].report.as_mut().unwrap().store.as_mut().unwrap());
+    gathered
+}
+
+#[test]
+fn data_that_exceeds_memory_is_no_problem_with_disk_unless_the_stores_are_full_or_overloaded() {
+    let (none, healthy) = (Insights::new(), with_disk(|_| ()));
+    assert_eq!(kinds(&healthy, &none), [""; 0]);
+    let tables = overview(&healthy, &none, &mut Onsets::default(), NOW_MS).tables("");
+    assert_eq!(tables[2].rows[0].1, ["n1", "10.0 KiB of 20.0 KiB", "10%", "25%", "2.0 ms", "0 bytes", "0"]);
+    let full = ["the `disk` allowance of n1 is full, 30.0 KiB of 20.0 KiB", "raise `disk`", "alerts/memory-fills"];
+    assert_has(&lines(&with_disk(|store| store.data_bytes *= 3), &none), &full);
+    let overloaded = with_disk(|store| (store.is_behind, store.is_thrashing) = (true, true));
+    assert_eq!(kinds(&overloaded, &none), ["store-behind n1", "thrashing n1"]);
+    assert_has(&lines(&overloaded, &none), &["75% of its requests wait for the disk, and a fetch takes 2.0 ms"]);
+}
+
+#[test]
+fn a_damaged_store_is_not_reported_as_a_difference() {
+    let mut gathered = with_disk(|_| ());
+    let replica = replica_of_a(&mut gathered, 1);
+    (replica.failed, replica.activity.is_damaged) = (Some("it is damaged".to_owned()), true);
+    let text = lines(&gathered, &Insights::new());
+    assert_has(&text, &["DATA     IN DANGER", "check the disk of n2", "alerts/store-damaged"]);
+    assert!(!text.contains("replicas-differ"), "{text}");
 }
 
 #[test]

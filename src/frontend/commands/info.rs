@@ -179,6 +179,17 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("mem_fragmentation_ratio", "1.00");
     lines.put("mem_allocator", "libc");
     lines.put("lazyfree_pending_objects", 0);
+    if let Some(store) = server_stats.memory.store {
+        lines.put_bytes("data_size", store.data_bytes);
+        lines.put_bytes("data_limit", store.data_limit_bytes);
+        lines.put("data_resident_perc", format_args!("{}%", store.resident_percent()));
+        lines.put_bytes("store_file_size", store.file_bytes);
+        lines.put("store_runs", store.runs);
+        lines.put("store_hits", store.counts.hits);
+        lines.put("store_misses", store.counts.misses);
+        lines.put("store_fetches", store.counts.fetches);
+        lines.put("store_fetch_usec", store.counts.fetch_us);
+    }
 }
 
 /// Nothing is ever pending, because every acknowledged write is already in a majority's logs. Redis servers report their own AOF state.

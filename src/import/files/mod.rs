@@ -2,6 +2,7 @@
 //!
 //! The files are read twice. The first pass only validates them, so a corrupt file changes nothing. The second delivers keys, never
 //! commands: those are [executed locally](AofReplay) on the keys that they name. All other keys of an RDB are streamed, not held in memory.
+//! The replayed keys go to a [`Workspace`] when they exceed its memory.
 
 mod aof;
 mod compressed;
@@ -9,7 +10,6 @@ mod manifest;
 pub mod stored;
 pub mod text;
 
-use std::collections::HashSet;
 use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 
@@ -22,6 +22,7 @@ use super::source::{KeySink, KeySource, SourceKey};
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader, begins_as_rdb};
 use crate::keyspace::{AofReplay, ReplayedKey};
 use crate::protocol::resp::request::Args;
+use crate::workspace::{SpillingSet, WorkOptions, Workspace};
 use aof::{TornEnd, read_commands};
 use compressed::FileContent;
 use stored::{StoredFile, StoredTally};
@@ -37,7 +38,8 @@ pub struct RedisFiles<'a> {
     files: Vec<StoredFile>,
     hash: u128,
     /// Hashes of the key names that commands use, or `None` if they may use any key.
-    named: Option<HashSet<u64>>,
+    named: Option<SpillingSet>,
+    work: WorkOptions,
     has_commands: bool,
     /// Set if the file is only a part of an AOF.
     missing_parts: Option<String>,
@@ -54,8 +56,8 @@ enum Found<'a> {
 impl<'a> RedisFiles<'a> {
     /// Opens the files, and validates them by reading them to the end.
     pub fn check(job: &'a ImportJob, path: &Path) -> Result<Self> {
-        let files = open(job, path)?;
-        let (mut named, mut has_commands) = (Some(HashSet::new()), false);
+        let (files, work) = (open(job, path)?, job.work_options()?);
+        let (mut named, mut has_commands, mut hashes) = (Some(SpillingSet::new(&work)), false, Vec::new());
         let (tally, total) = (StoredTally::default(), files.iter().map(|file| file.bytes).sum());
         job.meter.enter(0, ImportPhase::Checking);
         let mut count = 0;
@@ -67,25 +69,29 @@ impl<'a> RedisFiles<'a> {
             let is_told = match (found, &mut named) {
                 (Found::Command(_, args), Some(named)) => {
                     has_commands = true;
-                    AofReplay::names_in(args, |name| _ = named.insert(xxh3_64(name)))
+                    let is_told = AofReplay::names_in(args, |name| hashes.push(xxh3_64(name)));
+                    hashes.drain(..).try_for_each(|hash| named.insert(hash).map(drop))?;
+                    is_told
                 }
                 _ => true,
             };
             named.take_if(|_| !is_told);
             Ok(())
         })?;
-        Ok(Self { job, files, hash: tally.hash(), named, has_commands, missing_parts: missing_parts(path) })
+        Ok(Self { job, files, hash: tally.hash(), named, work, has_commands, missing_parts: missing_parts(path) })
     }
 
     /// Whether a command may use this key, so that it must be held until the commands have run.
-    fn is_named(&self, name: &[u8]) -> bool {
-        self.named.as_ref().is_none_or(|named| !named.is_empty() && named.contains(&xxh3_64(name)))
+    fn is_named(&self, name: &[u8]) -> Result<bool> {
+        let Some(named) = &self.named else { return Ok(true) };
+        Ok(!named.is_empty() && named.contains(xxh3_64(name))?)
     }
 }
 
 impl KeySource for RedisFiles<'_> {
     fn read(&mut self, _: Option<&str>, to: &mut dyn KeySink) -> Result<()> {
         let (now, tally) = (self.job.clock.wall(), StoredTally::default());
+        let mut workspace = Workspace::new(&self.work);
         let (mut replay, mut expired, mut count) = (AofReplay::new(now), 0_u64, 0);
         let mut hand_over = |to: &mut dyn KeySink, RdbKey { database, name, expire_at_ms, payload }| {
             expired += u64::from(expire_at_ms.is_some_and(|at| at <= now.get()) && self.job.wants(database, &name));
@@ -101,9 +107,9 @@ impl KeySource for RedisFiles<'_> {
             }
             match found {
                 Found::Command(database, args) => replay.execute(database, args)?,
-                Found::Item(RdbItem::Key(key)) if self.is_named(&key.name) => replay.load(&key)?,
+                Found::Item(RdbItem::Key(key)) if self.is_named(&key.name)? => replay.load(&key)?,
                 Found::Item(RdbItem::Key(key)) => hand_over(to, key)?,
-                Found::Item(RdbItem::Untaken { database, name, reason }) if self.is_named(&name) => {
+                Found::Item(RdbItem::Untaken { database, name, reason }) if self.is_named(&name)? => {
                     replay.spoil(database, &name, &reason.to_string())?;
                 }
                 Found::Item(RdbItem::Untaken { database, name, reason }) => {
@@ -115,17 +121,22 @@ impl KeySource for RedisFiles<'_> {
                 Found::Item(RdbItem::Aux { .. }) => {}
                 Found::Item(RdbItem::Note(note)) | Found::TornEnd(note) => to.left_out(0, None, &note)?,
             }
+            if workspace.is_full(replay.keyspaces()) {
+                workspace.spill(replay.keyspaces_mut())?;
+            }
             Ok(())
         })?;
         ensure!(tally.hash() == self.hash, "{} was changed while it was read", self.files[0].name);
-        let total = bytes + work(replay.key_count());
-        for (done, key) in (1..).zip(replay.keys()) {
+        let (total, mut done) = (bytes + work(replay.key_count()), 0);
+        replay.visit_keys(|key| {
             match key {
                 ReplayedKey::Whole(key) => hand_over(to, key)?,
                 ReplayedKey::Spoiled(database, name, reason) => to.left_out(database, Some(name), &reason)?,
             }
+            done += 1;
             to.progress(bytes + work(done), total);
-        }
+            anyhow::Ok(())
+        })?;
         replay.libraries().iter().try_for_each(|code| to.library(code))?;
         replay.notes().chain(self.missing_parts.as_deref()).try_for_each(|note| to.left_out(0, None, note))?;
         if expired > 0 {

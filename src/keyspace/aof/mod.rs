@@ -5,6 +5,8 @@
 //!
 //! A key that could not be loaded, or on which a command failed, is *spoiled*: its value becomes a marker that holds the reason. The marker
 //! is renamed, moved, overwritten and deleted like any value, and keys derived from it are spoiled too.
+//!
+//! The keyspaces are tiered, so the caller may move their records to a store between two commands. All methods then block on its reads.
 
 mod foreign;
 #[cfg(test)]
@@ -19,8 +21,9 @@ use super::rdb::file::RdbKey;
 use super::rdb::{ValueContents, decode_libraries, dump};
 use super::store::record::{ExpireAt, Record};
 use super::store::slot_time::SlotTime;
+use super::stored::{BlockingError, Depth, ReadError, Reader};
 use super::value::{Collection, Stream, StreamId, Value};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{KeyWriter, Keyspace};
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
@@ -62,10 +65,15 @@ pub enum ReplayedKey<'a> {
     Spoiled(u32, &'a [u8], String),
 }
 
-/// The AOF uses an implausible number of databases.
+/// Why a replay cannot continue.
 #[derive(Debug, thiserror::Error)]
-#[error("it uses more than {DATABASES_MAX} databases")]
-pub struct TooManyDatabases;
+pub enum AofError {
+    /// The AOF uses an implausible number of databases.
+    #[error("it uses more than {DATABASES_MAX} databases")]
+    TooManyDatabases,
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
 
 impl AofReplay {
     pub fn new(now: LogTime) -> Self {
@@ -86,15 +94,15 @@ impl AofReplay {
         !matches!(spec.name, "flushall" | "flushdb" | "swapdb" | "sort" | "eval" | "evalsha")
     }
 
-    pub fn load(&mut self, key: &RdbKey) -> Result<(), TooManyDatabases> {
+    pub fn load(&mut self, key: &RdbKey) -> Result<(), AofError> {
         let value = ValueContents::of_payload(&key.payload);
         let value = value.map_or_else(|error| marker(&error.to_string()), ValueContents::into_value);
         self.put(key.database, &key.name, value, key.expire_at_ms.and_then(ExpireAt::new))
     }
 
     /// Marks a key's value as unknown. An earlier reason is kept.
-    pub fn spoil(&mut self, database: u32, name: &[u8], reason: &str) -> Result<(), TooManyDatabases> {
-        if self.reason(database, name).is_some() { Ok(()) } else { self.put(database, name, marker(reason), None) }
+    pub fn spoil(&mut self, database: u32, name: &[u8], reason: &str) -> Result<(), AofError> {
+        if self.reason(database, name)?.is_some() { Ok(()) } else { self.put(database, name, marker(reason), None) }
     }
 
     pub fn load_library(&mut self, code: &[u8]) {
@@ -107,12 +115,12 @@ impl AofReplay {
     }
 
     /// Executes a command other than `SELECT`, `MULTI` and `EXEC`.
-    pub fn execute(&mut self, database: u32, args: Args<'_>) -> Result<(), TooManyDatabases> {
+    pub fn execute(&mut self, database: u32, args: Args<'_>) -> Result<(), AofError> {
         let Ok(spec) = resolve(args) else { return self.unknown(database, args) };
         for name in spec.key_positions(args).map(|at| args.get(at)) {
             if !self.perhaps_created.is_empty()
                 && self.perhaps_created.contains(&xxh3_64(name))
-                && !self.has(database, name)
+                && !self.has(database, name)?
             {
                 self.spoil(database, name, PERHAPS_CREATED)?;
             }
@@ -133,17 +141,31 @@ impl AofReplay {
         Ok(())
     }
 
-    /// All keys, in a deterministic order.
-    pub fn keys(&self) -> impl Iterator<Item = ReplayedKey<'_>> {
-        self.records().map(|(database, record)| match reason_of(&record.value) {
-            Some(reason) => ReplayedKey::Spoiled(database, record.key.as_bytes(), reason),
-            None => ReplayedKey::Whole(RdbKey {
-                database,
-                name: record.key.as_bytes().to_vec(),
-                expire_at_ms: record.expire_at.map(ExpireAt::get),
-                payload: dump(&record.value, SlotTime::default()),
-            }),
+    /// Visits all keys, in an order that does not depend on which are cold.
+    pub fn visit_keys<E: From<ReadError>>(
+        &self,
+        mut visit: impl FnMut(ReplayedKey<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.visit_records(Depth::Value, |database, record| {
+            visit(match reason_of(&record.value) {
+                Some(reason) => ReplayedKey::Spoiled(database, record.key.as_bytes(), reason),
+                None => ReplayedKey::Whole(RdbKey {
+                    database,
+                    name: record.key.as_bytes().to_vec(),
+                    expire_at_ms: record.expire_at.map(ExpireAt::get),
+                    payload: dump(&record.value, SlotTime::default()),
+                }),
+            })
         })
+    }
+
+    pub fn keyspaces(&self) -> impl Iterator<Item = &Keyspace> {
+        self.databases.values()
+    }
+
+    /// For checkpoints, and for dropping records.
+    pub fn keyspaces_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+        self.databases.values_mut()
     }
 
     pub fn key_count(&self) -> u64 {
@@ -152,7 +174,7 @@ impl AofReplay {
 
     /// The sources of the libraries.
     pub fn libraries(&mut self) -> Vec<Vec<u8>> {
-        apply(&mut self.registry, self.now, &request_of(&[b"FUNCTION", b"DUMP"]), &mut self.reply);
+        self.function(&request_of(&[b"FUNCTION", b"DUMP"]));
         let payload = self.reply.splitn(2, |byte| *byte == b'\n').nth(1).and_then(|rest| rest.strip_suffix(b"\r\n"));
         let sources = decode_libraries(payload.expect("a string"), usize::MAX).expect("what was just dumped");
         sources.into_iter().map(Vec::from).collect()
@@ -169,62 +191,93 @@ impl AofReplay {
         }
     }
 
-    fn open(&mut self, database: u32) -> Result<&mut Keyspace, TooManyDatabases> {
+    fn open(&mut self, database: u32) -> Result<&mut Keyspace, AofError> {
         if self.databases.len() >= DATABASES_MAX && !self.databases.contains_key(&database) {
-            return Err(TooManyDatabases);
+            return Err(AofError::TooManyDatabases);
         }
         Ok(self.databases.entry(database).or_insert_with(|| {
             let (mut keyspace, home) = (Keyspace::new(0), DATABASE.slot(b""));
             keyspace.rise(Level::NEWEST);
+            keyspace.store.set_tiered();
             keyspace.own(home, Epoch(1));
             keyspace.with_keys(DATABASE, |keyspace| keyspace.set_hold(&[home], Some(0)));
             keyspace
         }))
     }
 
-    fn put(&mut self, database: u32, name: &[u8], value: Value, at: Option<ExpireAt>) -> Result<(), TooManyDatabases> {
-        self.open(database).map(|keyspace| keyspace.with_keys(DATABASE, |keyspace| keyspace.put(name, value, at)))
+    /// Fetches a key, and calls `run` on its database.
+    fn with_key<R>(
+        &mut self,
+        database: u32,
+        name: &[u8],
+        run: impl FnOnce(&mut KeyWriter<'_>) -> R,
+    ) -> Result<R, AofError> {
+        let keyspace = self.open(database)?;
+        if keyspace.has_cold_keys() {
+            let (reader, position) = (Reader::new(keyspace.view()), keyspace.position(name));
+            keyspace.store.change(DATABASE.slot(b""), DATABASE, |data| {
+                reader.fetch_into(data.table_mut(DATABASE), position, Depth::Value)
+            });
+            reader.check()?;
+        }
+        let result = keyspace.with_keys(DATABASE, run);
+        drop(keyspace.take_garbage());
+        Ok(result)
     }
 
-    fn has(&mut self, database: u32, name: &[u8]) -> bool {
-        let keyspace = self.databases.get_mut(&database);
-        keyspace.is_some_and(|keyspace| keyspace.with_keys(DATABASE, |keyspace| keyspace.peek(name).is_some()))
+    fn put(&mut self, database: u32, name: &[u8], value: Value, at: Option<ExpireAt>) -> Result<(), AofError> {
+        self.with_key(database, name, |keys| keys.put(name, value, at))
+    }
+
+    fn has(&mut self, database: u32, name: &[u8]) -> Result<bool, AofError> {
+        Ok(self.databases.contains_key(&database) && self.with_key(database, name, |keys| keys.peek(name).is_some())?)
     }
 
     /// The keys of all databases whose names pass a test.
-    fn find(&self, test: impl Fn(&[u8]) -> bool) -> Vec<(u32, Vec<u8>)> {
-        let names = self.records().map(|(database, record)| (database, record.key.as_bytes()));
-        names.filter(|(_, name)| test(name)).map(|(database, name)| (database, name.to_vec())).collect()
+    fn find(&self, test: impl Fn(&[u8]) -> bool) -> Result<Vec<(u32, Vec<u8>)>, ReadError> {
+        let mut found = Vec::new();
+        self.visit_records(Depth::Head, |database, record| {
+            let name = record.key.as_bytes();
+            found.extend(test(name).then(|| (database, name.to_vec())));
+            Ok::<(), ReadError>(())
+        })?;
+        Ok(found)
     }
 
-    fn records(&self) -> impl Iterator<Item = (u32, &Record)> {
-        self.databases.iter().flat_map(|(&database, keyspace)| {
-            let records = keyspace.slot(DATABASE.slot(b"")).into_iter().flat_map(|data| data.records());
-            records.map(move |(_, record)| (database, record))
-        })
+    fn visit_records<E: From<ReadError>>(
+        &self,
+        depth: Depth,
+        mut visit: impl FnMut(u32, &Record) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for (&database, keyspace) in &self.databases {
+            let (reader, data) = (Reader::new(keyspace.view()), keyspace.slot(DATABASE.slot(b"")));
+            for (_, record) in data.into_iter().flat_map(|data| reader.records_of(data, depth)) {
+                visit(database, &record)?;
+            }
+            reader.check()?;
+        }
+        Ok(())
     }
 
     /// Why a key is spoiled, if it is.
-    fn reason(&mut self, database: u32, name: &[u8]) -> Option<String> {
-        self.databases.get_mut(&database)?.with_keys(DATABASE, |keyspace| reason_of(&keyspace.peek(name)?.value))
+    fn reason(&mut self, database: u32, name: &[u8]) -> Result<Option<String>, AofError> {
+        if !self.databases.contains_key(&database) {
+            return Ok(None);
+        }
+        self.with_key(database, name, |keys| reason_of(&keys.peek(name)?.value))
     }
 
     /// Applies a request. If it fails, the keys that it was to change are spoiled.
-    fn write(
-        &mut self,
-        database: u32,
-        spec: &CommandSpec,
-        args: Args<'_>,
-        request: &[u8],
-    ) -> Result<(), TooManyDatabases> {
+    fn write(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>, request: &[u8]) -> Result<(), AofError> {
         let (now, mut reply) = (self.now, std::mem::take(&mut self.reply));
-        let error = apply(self.open(database)?, now, request, &mut reply);
+        let error = apply(self.open(database)?, now, request, &mut reply)?;
         self.reply = reply;
         error.map_or(Ok(()), |error| self.fail(database, spec, args, &error))
     }
 
-    fn fail(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>, error: &str) -> Result<(), TooManyDatabases> {
-        let inherited = spec.key_positions(args).find_map(|at| self.reason(database, args.get(at)));
+    fn fail(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>, error: &str) -> Result<(), AofError> {
+        let inherited =
+            spec.key_positions(args).find_map(|at| self.reason(database, args.get(at)).transpose()).transpose()?;
         let reason = inherited.unwrap_or_else(|| format!("{} of the AOF failed: {error}", spec.name.to_uppercase()));
         let mut keys = spec.key_positions(args);
         while let Some((at, flags)) = keys.next_with_flags() {
@@ -240,7 +293,7 @@ impl AofReplay {
     }
 
     /// Handles a command of a module or a newer server, by spoiling every key that it may have changed.
-    fn unknown(&mut self, database: u32, args: Args<'_>) -> Result<(), TooManyDatabases> {
+    fn unknown(&mut self, database: u32, args: Args<'_>) -> Result<(), AofError> {
         if let Some(count) = foreign::msetex_keys(args) {
             return self.set_many(database, args, count);
         }
@@ -249,16 +302,17 @@ impl AofReplay {
         match ForeignEffect::of(args) {
             ForeignEffect::Keys(names) => return names.iter().try_for_each(|name| self.spoil(database, name, &reason)),
             ForeignEffect::FlushSlots(slots) => {
-                for (database, name) in self.find(|name| slots.iter().any(|it| it.contains(&redis_cluster_slot(name))))
+                for (database, name) in
+                    self.find(|name| slots.iter().any(|it| it.contains(&redis_cluster_slot(name))))?
                 {
-                    self.open(database)?.with_keys(DATABASE, |keyspace| _ = keyspace.remove(&name));
+                    self.with_key(database, &name, |keys| _ = keys.remove(&name))?;
                 }
                 return Ok(());
             }
             ForeignEffect::AnyArgument => {
                 for (at, name) in args.from(1).enumerate() {
                     // A module's first argument is nearly always a key, so it is reported by name even if it is new.
-                    if self.has(database, name) || at == 0 && foreign::module_of(args).is_some() {
+                    if self.has(database, name)? || at == 0 && foreign::module_of(args).is_some() {
                         self.spoil(database, name, &reason)?;
                     } else {
                         self.perhaps_created.insert(xxh3_64(name));
@@ -266,7 +320,7 @@ impl AofReplay {
                 }
             }
             ForeignEffect::AnyKey => {
-                self.find(|_| true).iter().try_for_each(|(database, name)| self.spoil(*database, name, &reason))?;
+                self.find(|_| true)?.iter().try_for_each(|(database, name)| self.spoil(*database, name, &reason))?;
             }
             ForeignEffect::Metadata => {}
         }
@@ -275,12 +329,14 @@ impl AofReplay {
     }
 
     /// Executes `MSETEX` as one `SET` for each key. A server logs it only if its `NX` or `XX` held, so the keys are spoiled otherwise.
-    fn set_many(&mut self, database: u32, args: Args<'_>, count: usize) -> Result<(), TooManyDatabases> {
+    fn set_many(&mut self, database: u32, args: Args<'_>, count: usize) -> Result<(), AofError> {
         let (keys, options) = ((2..2 + 2 * count).step_by(2), args.from(2 + 2 * count));
         let has_option = |word| (2 + 2 * count..args.len()).any(|at| args.is(at, word));
-        if keys.clone().any(|at| has_option(if self.has(database, args.get(at)) { "NX" } else { "XX" })) {
-            let reason = "MSETEX of the AOF failed: its condition does not hold";
-            return keys.clone().try_for_each(|at| self.spoil(database, args.get(at), reason));
+        for at in keys.clone() {
+            if has_option(if self.has(database, args.get(at))? { "NX" } else { "XX" }) {
+                let reason = "MSETEX of the AOF failed: its condition does not hold";
+                return keys.clone().try_for_each(|at| self.spoil(database, args.get(at), reason));
+            }
         }
         // A key may be named twice.
         let options = options.filter(|word| !word.eq_ignore_ascii_case(b"NX"));
@@ -296,13 +352,14 @@ impl AofReplay {
     }
 
     fn function(&mut self, request: &[u8]) {
-        if let Some(error) = apply(&mut self.registry, self.now, request, &mut self.reply) {
+        let applied = apply(&mut self.registry, self.now, request, &mut self.reply);
+        if let Some(error) = applied.expect("the registry has no cold keys") {
             self.note(format!("a library of functions: {error}"));
         }
     }
 
     /// Runs a script. Before Redis 5, an AOF contains scripts rather than their effects.
-    fn evaluate(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>) -> Result<(), TooManyDatabases> {
+    fn evaluate(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>) -> Result<(), AofError> {
         let sha = if spec.name == "eval" {
             Some(Sha::of(args.get(1))).inspect(|_| self.load_script(args.get(1)))
         } else {
@@ -323,40 +380,46 @@ impl AofReplay {
     }
 
     /// `MOVE` and `COPY`, which may go from one keyspace to another.
-    fn transfer(&mut self, database: u32, command: CommandId, args: Args<'_>) -> Result<(), TooManyDatabases> {
+    fn transfer(&mut self, database: u32, command: CommandId, args: Args<'_>) -> Result<(), AofError> {
         let is_move = command == CommandId::Move;
         let option = |word| (3..args.len()).rfind(|at| args.is(*at, word));
         let number = if is_move { Some(args.get(2)) } else { option("db").and_then(|at| args.from(at + 1).next()) };
         let target = number.and_then(parse_i64).and_then(|number| u32::try_from(number).ok()).unwrap_or(database);
         let (from, to) = (args.get(1), args.get(if is_move { 1 } else { 2 }));
-        if option("replace").is_none() && self.has(target, to) {
+        if option("replace").is_none() && self.has(target, to)? {
             return Ok(());
         }
-        let found = self.open(database)?.with_keys(DATABASE, |keyspace| {
+        let found = self.with_key(database, from, |keyspace| {
             let found = keyspace.peek(from).map(|record| (record.value.clone(), record.expire_at));
             if is_move {
                 keyspace.remove(from);
             }
             found
-        });
+        })?;
         found.map_or(Ok(()), |(value, expire_at)| self.put(target, to, value, expire_at))
     }
 }
 
 /// Applies a request, and returns its error reply, if any.
-fn apply(keyspace: &mut Keyspace, time: LogTime, request: &[u8], reply: &mut Vec<u8>) -> Option<String> {
+fn apply(
+    keyspace: &mut Keyspace,
+    time: LogTime,
+    request: &[u8],
+    reply: &mut Vec<u8>,
+) -> Result<Option<String>, ReadError> {
     reply.clear();
     let (seen, selection) = (u64::MAX, SELECTION);
-    let applied =
-        keyspace.apply(&Entry::Write { time, seed: 0, resp3: false, identity: None, seen, selection, request }, reply);
+    let entry = Entry::Write { time, seed: 0, resp3: false, identity: None, seen, selection, request };
+    let applied = keyspace.apply_blocking(&entry, reply);
     drop(keyspace.take_garbage());
-    match reply.split_first() {
-        Some((b'-', text)) => {
+    Ok(match (applied, reply.split_first()) {
+        (Err(BlockingError::Read(error)), _) => return Err(error),
+        (_, Some((b'-', text))) => {
             Some(String::from_utf8_lossy(&text[..text.len().min(REASON_BYTES_MAX)]).trim_end().to_owned())
         }
-        Some(_) if applied.is_ok() => None,
+        (Ok(_), Some(_)) => None,
         _ => Some("it cannot be executed".to_owned()),
-    }
+    })
 }
 
 fn marker(reason: &str) -> Value {

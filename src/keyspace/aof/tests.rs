@@ -20,7 +20,7 @@ fn replayed(lines: &[&str]) -> AofReplay {
 }
 
 fn keys_after(lines: &[&str]) -> Vec<String> {
-    let line = |key| match key {
+    let line = |key: ReplayedKey<'_>| match key {
         ReplayedKey::Whole(RdbKey { database, name, expire_at_ms, payload }) => {
             let expiry = expire_at_ms.map_or(String::new(), |ms| format!("@{ms}"));
             format!("{database} {}{expiry}: {}", name.escape_ascii(), describe(&load(&payload).unwrap()))
@@ -28,7 +28,12 @@ fn keys_after(lines: &[&str]) -> Vec<String> {
         ReplayedKey::Spoiled(database, name, reason) => format!("{database} {}! {reason}", name.escape_ascii()),
     };
     let replay = replayed(lines);
-    let mut keys: Vec<String> = replay.keys().map(line).chain(replay.notes().map(str::to_owned)).collect();
+    let mut keys: Vec<String> = replay.notes().map(str::to_owned).collect();
+    let visited = replay.visit_keys(|key| {
+        keys.push(line(key));
+        Ok::<(), ReadError>(())
+    });
+    visited.unwrap();
     keys.sort();
     keys
 }

@@ -27,6 +27,7 @@ use super::error::EntryError;
 use super::random::Random;
 use super::store::full_key::FullKey;
 use super::store::slot_time::ShardClock;
+use super::stored::{Depth, TIERED_FROM};
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
@@ -58,6 +59,8 @@ pub enum Applied {
     Forgotten,
     /// A blocking command whose client was presumed disconnected. It consumed nothing.
     Cancelled,
+    /// A script used a cold key, and was undone. Pass the entry to [`Keyspace::apply_blocking`] on a fork, before any other entry.
+    Missed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +73,8 @@ pub enum Read {
     Unsettled,
     /// It calls a script whose source is not here; nothing was appended.
     NoSource,
+    /// A script used a cold key; nothing was appended. Pass the read to [`Keyspace::read_blocking`] on a fork.
+    Missed,
 }
 
 /// The context of a read: the clock and the client's settings.
@@ -96,7 +101,7 @@ impl Store {
 }
 
 impl Keyspace {
-    /// Applies one entry and appends the reply to `out`. An error stops the replica.
+    /// Applies one entry and appends the reply to `out`. An error stops the replica. It must have all that it [needs](Self::needs).
     pub fn apply(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, EntryError> {
         if let Entry::Queue { time, step } = entry {
             self.store.pause_leases_until(step, *time, &self.ledger);
@@ -229,7 +234,18 @@ impl Apply<'_> {
                 Ok(Applied::Nothing)
             }
             Entry::Sweep { slot, keys_max, .. } => {
-                self.keys().sweep(slot, keys_max);
+                if !self.is_tiered() {
+                    self.keys().sweep(slot, keys_max);
+                }
+                Ok(Applied::Nothing)
+            }
+            Entry::Tier { .. } => {
+                self.state.rise(TIERED_FROM);
+                self.state.store.set_tiered();
+                Ok(Applied::Nothing)
+            }
+            Entry::Expire { addresses, .. } => {
+                self.apply_expire(addresses);
                 Ok(Applied::Nothing)
             }
             Entry::Write { seed, resp3, identity, request, .. } => {
@@ -297,6 +313,10 @@ impl Apply<'_> {
                 return Applied::Reply;
             }
         };
+        // The keys of a pattern depend on the commands before this one. If a read fails, the whole fork is discarded.
+        if self.reader().may_block() && !self.state.fetch_for(args, self.scope.selection, Depth::Head) {
+            return Applied::Missed;
+        }
         self.apply_command(spec, args, seed, resp3, out)
     }
 
@@ -314,8 +334,7 @@ impl Apply<'_> {
             return Applied::NotOwner(slot);
         }
         if spec.route == Route::Script {
-            self.apply_scripting(spec, args, seed, resp3, out);
-            return Applied::Reply;
+            return self.apply_scripting(spec, args, seed, resp3, out);
         }
         let mut reply = ReplyWriter::within(out, resp3, reply_end);
         if !spec.is_write() {

@@ -28,7 +28,7 @@ impl Store {
     pub fn reach<'a>(&self, args: Args<'a>, database: Database) -> Option<Reach<'a>> {
         use CommandId as C;
         let spec = resolve(args).ok()?;
-        let bytes_of = |key: &[u8]| self.record(FullKey::new(database, key)).map_or(0, Record::bytes);
+        let bytes_of = |key: &[u8]| self.resident(FullKey::new(database, key)).map_or(0, Record::bytes);
         let (place, bytes) = match spec.id {
             C::SetBit => (1, bits::reach_of_setbit(args, self.limits())?),
             C::BitField => (1, bits::reach_of_bitfield(args, self.limits())?),
@@ -38,7 +38,7 @@ impl Store {
                 (1, Some(end).filter(|end| patch > 0 && *end <= u64::from(self.limits().value_bytes_max))?)
             }
             C::BitOp => {
-                let length = |key: &[u8]| Some(text_of(self.record(FullKey::new(database, key))?).ok()?.len() as u64);
+                let length = |key: &[u8]| Some(text_of(self.resident(FullKey::new(database, key))?).ok()?.len() as u64);
                 (2, args.from(3).filter_map(length).max()?)
             }
             C::Copy => (2, bytes_of(args.get(1))),

@@ -40,6 +40,7 @@ impl Store {
         let home = FullKey::new(database, b"");
         let expired_until_ms = self.time_of(Some(home), self.log_time()).now_ms;
         let table = self.slot(home.slot()).and_then(|data| data.table(database)).cloned().unwrap_or_default();
+        assert!(table.has_all_values(), "a database was copied before it was fetched");
         Contents { origin: self.origin_of(home), table, expired_until_ms }
     }
 }

@@ -69,10 +69,9 @@ impl Apply<'_> {
             });
         };
         if has_scripts {
-            self.with_scripts(true, out, apply_all)
-        } else {
-            apply_all(self, out)
+            return self.with_scripts(true, out, apply_all);
         }
+        apply_all(self, out);
         Applied::Reply
     }
 

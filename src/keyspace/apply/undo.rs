@@ -3,7 +3,8 @@
 //! While the journal is open, the `KeyWriter` saves each key's record before its first change. Collections are copy-on-write, so
 //! this costs only as much as is changed. A long string would be copied whole, so only its modified bytes are saved.
 //!
-//! Versions are restored too, so `WATCH` does not notice. A migrating slot resends the affected keys.
+//! Versions are restored too, so `WATCH` does not notice. A migrating slot resends the affected keys, unless the entry will be run
+//! again: that attempt leaves no trace, because other replicas have not made it (docs/internals/disk.md, D2).
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,6 +20,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::record::{ExpireAt, Key, Record};
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::stored::Depth;
 use crate::keyspace::value::Value;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::resp::request::Args;
@@ -59,6 +61,17 @@ struct Counters {
     last_removal: u64,
     /// Where the slot has `removals`: the version of the key if it is absent.
     absent: Option<u64>,
+    /// Whether `removals` lists the key's bucket.
+    is_listed: bool,
+}
+
+/// How a journal ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Keep,
+    Undo,
+    /// Undoes the changes exactly. The caller restores the state of migrations.
+    Erase,
 }
 
 #[derive(Debug)]
@@ -171,14 +184,16 @@ impl Journal {
     fn keep(&mut self, store: &Store, key: FullKey<'_>, before: Before) {
         let data = store.slot(key.slot()).expect("ownership is checked before anything changes");
         let absent = data.removals.as_ref().map(|removals| removals.version(store.position(key.bytes)));
-        let counters = Counters { version: data.version(), last_removal: data.last_removal_version(), absent };
+        let is_listed = data.removals.as_ref().is_some_and(|removals| removals.lists(store.position(key.bytes)));
+        let counters =
+            Counters { version: data.version(), last_removal: data.last_removal_version(), absent, is_listed };
         self.steps.push(Kept::Key { database: key.database, key: Key::new(key.bytes), counters, before });
     }
 
-    /// Closes the journal, rolling its changes back if `undoes` is set.
-    pub fn close(&mut self, undoes: bool, store: &mut Store, moves: &mut Moves, garbage: &mut Garbage) {
+    pub fn close(&mut self, outcome: Outcome, store: &mut Store, moves: &mut Moves, garbage: &mut Garbage) {
         self.is_open = false;
-        let mut rollback = Rollback { store, moves, garbage };
+        let (undoes, erases) = (outcome != Outcome::Keep, outcome == Outcome::Erase);
+        let mut rollback = Rollback { store, moves, garbage, erases };
         while let Some(step) = self.steps.pop() {
             match step {
                 Kept::Key { database, key, counters, before } if undoes => {
@@ -199,6 +214,7 @@ struct Rollback<'a> {
     store: &'a mut Store,
     moves: &'a mut Moves,
     garbage: &'a mut Garbage,
+    erases: bool,
 }
 
 impl Rollback<'_> {
@@ -227,6 +243,7 @@ impl Rollback<'_> {
             record.into_iter().for_each(|record| data.table_mut(key.database).add(record));
             data.set_versions(counters.version, counters.last_removal);
             match (&mut data.removals, counters.absent) {
+                (Some(removals), Some(_)) if self.erases && !counters.is_listed => removals.forget(position),
                 (Some(removals), Some(version)) => removals.note(position, version),
                 (removals, _) => *removals = None,
             }
@@ -235,8 +252,8 @@ impl Rollback<'_> {
     }
 
     fn undo_flush(&mut self, slot: Slot, data: Arc<SlotData>) {
-        if self.moves.is_tracking(slot) {
-            for (database, record) in data.records() {
+        if self.moves.is_tracking(slot) && !self.erases {
+            for (database, record) in self.store.reader().records_of(&data, Depth::Head) {
                 self.moves.note_replaced(slot, FullKey::new(database, record.key.as_bytes()), self.garbage);
             }
         }

@@ -110,6 +110,12 @@ impl BlockedClients {
         self.waiting.awaits(key, awaited)
     }
 
+    /// Forgets the keys that an undone attempt has made ready.
+    pub fn clear_ready(&mut self) {
+        self.ready.clear();
+        self.ready_set.clear();
+    }
+
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }

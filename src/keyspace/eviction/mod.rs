@@ -15,18 +15,17 @@ mod tests;
 use std::cell::RefCell;
 
 use super::apply::events::EventClass;
+use super::store::address::{ADDRESS_BYTES, Address};
 use super::store::full_key::FullKey;
 use super::store::holdings::Holding;
-use super::store::record::{HashPosition, Record};
-use super::store::table::at_or_after;
+use super::store::record::Record;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
-use crate::topology::{Database, EvictionPolicy, Slot};
+use crate::topology::{Database, EvictionPolicy};
 
 pub use last_access::{LastAccess, Stamp};
 pub use sampling::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 
-const ADDRESS_BYTES: usize = 7;
 const VICTIM_BYTES: usize = ADDRESS_BYTES + 8;
 
 /// A replica's local eviction state. Not replicated.
@@ -44,30 +43,6 @@ pub struct Eviction {
     evicted: Option<Holding>,
 }
 
-/// A compact, almost always unique reference to a key: `u16 slot | u8 database | u32 position`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Address {
-    slot: Slot,
-    database: Database,
-    position: HashPosition,
-}
-
-impl Address {
-    fn encode(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.slot.number().to_le_bytes());
-        out.push(self.database.byte());
-        out.extend_from_slice(&self.position.0.to_le_bytes());
-    }
-
-    /// The address that `bytes` start with, and the rest.
-    fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
-        let (&[low, high, database, position @ ..], rest) = bytes.split_first_chunk::<ADDRESS_BYTES>()?;
-        let slot = Slot::new(u16::from_le_bytes([low, high]))?;
-        let database = Database::from_byte(database)?;
-        Some((Self { slot, database, position: HashPosition(u32::from_le_bytes(position)) }, rest))
-    }
-}
-
 /// A key chosen for eviction: its address, then `u64 version`. Versions are unique within a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Victim {
@@ -76,6 +51,10 @@ pub struct Victim {
 }
 
 impl Victim {
+    pub const fn address(&self) -> Address {
+        self.address
+    }
+
     /// Appends it to the victims of an [entry](super::Entry::Evict).
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.address.encode(out);
@@ -109,11 +88,10 @@ impl Eviction {
 }
 
 impl Store {
-    /// The records at an address; none if the slot is not served here.
-    fn records_at(&self, Address { slot, database, position }: Address) -> impl Iterator<Item = &Record> {
+    /// The resident records at an address; none if the slot is not served here.
+    pub(super) fn records_at(&self, Address { slot, database, position }: Address) -> impl Iterator<Item = &Record> {
         let table = self.slot(slot).and_then(|data| data.table(database));
-        let from = table.into_iter().flat_map(move |table| table.records().range_from(at_or_after(position)));
-        from.take_while(move |record| record.position == position)
+        table.into_iter().flat_map(move |table| table.records_at(position))
     }
 }
 

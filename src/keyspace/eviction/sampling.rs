@@ -8,6 +8,7 @@ use super::{Address, Eviction, Victim};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Table, at_or_after};
+use crate::keyspace::stored::Depth;
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, LogTime, Slot};
@@ -18,6 +19,8 @@ pub const SAMPLES_PER_VICTIM: u64 = 8;
 pub const SAMPLES_MIN: u64 = 32;
 /// The maximum average number of keys per cell.
 const CELL_KEYS: u64 = 4;
+/// The same on disk, where each cell costs a read.
+const COLD_CELL_KEYS: u64 = 32;
 /// Cells are rebuilt when one in this many keys has been added or removed, or after `CELLS_AGE_MAX_MS`.
 const CHANGED_ONE_IN: u64 = 16;
 const CELLS_AGE_MAX_MS: u64 = 1000;
@@ -28,22 +31,12 @@ const STRIDE_PART: f64 = 0.618_033_988_749_895;
 
 /// A key that may be evicted.
 #[derive(Clone, Copy, Debug)]
-pub struct SampledKey<'a> {
+pub struct SampledKey {
     /// The eviction rank: the lowest is evicted first. Ranks are comparable across shards.
     pub worth: u64,
-    address: Address,
-    record: &'a Record,
-}
-
-impl SampledKey<'_> {
     /// The bytes that evicting it frees.
-    pub fn bytes(&self) -> u64 {
-        self.record.bytes()
-    }
-
-    fn victim(&self) -> Victim {
-        Victim { address: self.address, version: self.record.version }
-    }
+    pub bytes: u64,
+    victim: Victim,
 }
 
 /// The cells, and the cursor.
@@ -90,12 +83,18 @@ impl Sampler {
         self.cells == 0 || changed >= keys / CHANGED_ONE_IN || clock.0.abs_diff(self.cut.0.0) > CELLS_AGE_MAX_MS
     }
 
-    fn cut(&mut self, tables: impl Iterator<Item = (Slot, Database, u64)>, cut: (LogTime, u64), random: &mut Random) {
+    fn cut(
+        &mut self,
+        tables: impl Iterator<Item = (Slot, Database, u64)>,
+        cut: (LogTime, u64),
+        cell_keys: u64,
+        random: &mut Random,
+    ) {
         self.firsts.clear();
         (self.cells, self.cut, self.evicted_keys) = (0, cut, 0);
         for (slot, database, keys) in tables.filter(|(_, database, keys)| *keys > 0 && *database != Database::HIDDEN) {
             self.firsts.push((self.cells, slot, database));
-            self.cells += keys.div_ceil(CELL_KEYS);
+            self.cells += keys.div_ceil(cell_keys);
         }
         self.cursor = random.next() >> 1;
         self.stride = (self.cells as f64 * STRIDE_PART) as u64;
@@ -135,13 +134,19 @@ impl Eviction {
 }
 
 impl Store {
-    fn visit<'a>(&'a self, cell: Cell, data: &'a SlotData, is_volatile: bool, each: impl FnMut(&'a Record)) {
+    fn visit(&self, cell: Cell, data: &SlotData, is_volatile: bool, mut each: impl FnMut(&Record)) {
         // Tasks and locks are not cache data, so they are never evicted.
         let may_go = |record: &&Record| {
             (!is_volatile || record.expire_at.is_some())
                 && !matches!(record.value, super::super::value::Value::Queue(_))
         };
         let Some(table) = data.table(cell.database) else { return };
+        let positions = cell.range(1 << u32::BITS);
+        if !table.is_complete() && self.reader().may_block() {
+            let from = self.reader().records_from(table, HashPosition(positions.start as u32), Depth::Head);
+            let within = from.take_while(|record| u64::from(record.position.0) < positions.end);
+            return within.filter(|record| may_go(&&**record)).for_each(|record| each(&record));
+        }
         let (records, expiries) = (table.records(), table.expiries());
         if is_volatile && expiries.len() < records.len() / SPARSE_ONE_IN {
             let ranks = cell.range(expiries.len() as u64);
@@ -149,7 +154,6 @@ impl Store {
             let found = indexed.flat_map(|&(_, position)| self.records_at(cell.address(position)));
             return found.filter(may_go).for_each(each);
         }
-        let positions = cell.range(1 << u32::BITS);
         let from = records.range_from(at_or_after(HashPosition(positions.start as u32)));
         from.take_while(|record| u64::from(record.position.0) < positions.end).filter(may_go).for_each(each);
     }
@@ -170,15 +174,15 @@ impl Keyspace {
         }
         sample.sort_unstable_by_key(|candidate| candidate.worth);
         let mut freed = 0;
-        let is_needed = |candidate: &&SampledKey<'_>| {
-            freed += candidate.bytes();
-            freed - candidate.bytes() < bytes
+        let is_needed = |candidate: &&SampledKey| {
+            freed += candidate.bytes;
+            freed - candidate.bytes < bytes
         };
-        sample.iter().take_while(is_needed).map(SampledKey::victim).collect()
+        sample.iter().take_while(is_needed).map(|it| it.victim).collect()
     }
 
     /// Samples about the fraction `part` of the keys that the policy may evict.
-    pub fn sample(&self, part: f64, clock: LogTime, random: &mut Random) -> Vec<SampledKey<'_>> {
+    pub fn sample(&self, part: f64, clock: LogTime, random: &mut Random) -> Vec<SampledKey> {
         let mut is_volatile = self.eviction.policy.is_volatile();
         if planted::is(Bug::PersistentEvicted) {
             is_volatile = false;
@@ -189,7 +193,8 @@ impl Keyspace {
             let slots = self.occupied().iter().filter_map(|slot| Some((slot, self.slot(slot)?)));
             let tables = slots
                 .flat_map(|(slot, data)| data.tables().map(move |(database, table)| (slot, database, count(table))));
-            sampler.cut(tables, (clock, keys), random);
+            let cell_keys = if self.reader().may_block() { COLD_CELL_KEYS } else { CELL_KEYS };
+            sampler.cut(tables, (clock, keys), cell_keys, random);
         }
         // Round stochastically, so that a small shard gets its fair share of a sample across many shards.
         let cells = (sampler.cells as f64 * part + random.next() as f64 / u64::MAX as f64) as u64;
@@ -200,8 +205,8 @@ impl Keyspace {
             self.visit(cell, data, is_volatile, |record| {
                 sample.push(SampledKey {
                     worth: self.eviction.worth(record, data, clock, random),
-                    address: cell.address(record.position),
-                    record,
+                    bytes: record.bytes(),
+                    victim: Victim { address: cell.address(record.position), version: record.version },
                 });
             });
         }

@@ -5,6 +5,7 @@ use super::super::value::{Text, Value};
 use super::super::{Entry, Random};
 use super::*;
 use crate::topology::EvictionPolicy::*;
+use crate::topology::Slot;
 use crate::topology::{Level, LogTime};
 
 const NOW_MS: u64 = 1_800_000_000_000;

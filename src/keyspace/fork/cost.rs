@@ -133,7 +133,7 @@ pub fn of_contents(store: &Store, database: Database, spec: &CommandSpec, args: 
 
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let command = Command { store, database, spec, args };
-    let find = |key: &[u8]| Stream::of(&store.record(FullKey::new(database, key))?.value);
+    let find = |key: &[u8]| Stream::of(&store.resident(FullKey::new(database, key))?.value);
     let work = match Cost::of(spec) {
         Cost::Constant => None,
         Cost::Edits => store.reach(args, database).map(|reach| of_bytes((reach.bytes - reach.present_bytes) as usize)),
@@ -173,7 +173,7 @@ struct Command<'a> {
 
 impl<'a> Command<'a> {
     fn value(self, at: usize) -> Option<&'a Value> {
-        Some(&self.store.record(FullKey::new(self.database, self.args.from(at).next()?))?.value)
+        Some(&self.store.resident(FullKey::new(self.database, self.args.from(at).next()?))?.value)
     }
 
     fn values(self) -> impl Iterator<Item = Option<&'a Value>> {

@@ -258,7 +258,7 @@ impl<'a> Estimate<'a> {
                 });
             }
             Operation::Lend { database, key, bytes_max } => {
-                let bytes = store.record(FullKey::new(database, key)).map_or(0, |record| record.bytes());
+                let bytes = store.resident(FullKey::new(database, key)).map_or(0, |record| record.bytes());
                 self.add(bytes.min(bytes_max.into()) / ITEM_STEPS);
             }
             Operation::Put { value, .. } => self.add(value.len() as u64),

@@ -16,7 +16,7 @@ use super::apply::events::Recorder;
 use super::commands::tasks::QueueNews;
 use super::store::garbage::Garbage;
 use crate::keyspace::Keyspace;
-use crate::protocol::command::resolve;
+use crate::protocol::command::{Route, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::{Selection, Slot};
 
@@ -31,6 +31,7 @@ impl Keyspace {
             ledger: self.ledger.clone(),
             scripts: self.scripts.fork(),
             eviction: self.eviction.fork(),
+            tiering: self.tiering.fork(),
             // A client may subscribe while the entry runs.
             recorder: Recorder::of_everything(),
             queue_news: QueueNews::default(),
@@ -57,6 +58,7 @@ impl Keyspace {
             garbage,
             time_jump_ms,
             eviction: _,
+            tiering: _,
             buffers: _,
         } = fork;
         std::mem::swap(&mut self.store, store);
@@ -73,6 +75,9 @@ impl Keyspace {
 
     /// A copy on which a read gets the reply that it would get here. Pass its [reads](Self::take_reads) to [`Self::adopt_reads`].
     pub fn fork_for_read(&self, args: Args<'_>, selection: Selection) -> Self {
+        if resolve(args).is_ok_and(|spec| spec.route == Route::Script) {
+            return self.fork_for_script(args);
+        }
         let names_all_keys = |spec: &&crate::protocol::command::CommandSpec| {
             let has_patterns = spec.is_sort() && (2..args.len()).any(|at| args.is(at, "by") || args.is(at, "get"));
             spec.key_positions(args).next().is_some() && !has_patterns && spec.queue.is_none()
@@ -82,6 +87,14 @@ impl Keyspace {
         }
         let mut fork = Self { store: self.store.fork(), ledger: self.ledger.clone(), ..Self::new(self.seed()) };
         fork.track_reads_for(self);
+        fork
+    }
+
+    /// A script may use any key, and its source may be in this replica's cache only.
+    fn fork_for_script(&self, args: Args<'_>) -> Self {
+        let mut fork = self.fork();
+        fork.track_reads_for(self);
+        fork.take_source_from(self, args);
         fork
     }
 

@@ -165,7 +165,7 @@ impl Keyspace {
             for change in exported.changed.after(None).take(keys_max.saturating_sub(sum.keys as usize)) {
                 sum.keys += 1;
                 let key = change.key();
-                let whole = self.record(key).map_or(0, crate::keyspace::store::record::Record::bytes);
+                let whole = self.resident(key).map_or(0, crate::keyspace::store::record::Record::bytes);
                 let patch = change.base.as_ref().map_or(u64::MAX, |_| change.patch_bytes);
                 sum.bytes += key.bytes.len() as u64 + whole.min(patch);
             }

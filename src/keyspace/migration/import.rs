@@ -16,6 +16,7 @@ use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::stored::{Depth, Reader};
 use crate::keyspace::{Keyspace, Store};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::topology::{Database, Epoch, Level, LogTime, MoveId, Slot, SlotEpoch};
@@ -56,10 +57,8 @@ impl ImportSlot {
         rest.set_versions(0, 0);
         // A whole database may have millions of keys, so sum over the smaller side.
         self.digest = match self.data.table(database).filter(|table| table.sums().keys < rest.keys()) {
-            Some(gone) => {
-                gone.records().iter().map(|it| record_digest(database, it)).fold(self.digest, u64::wrapping_sub)
-            }
-            None => rest.records().map(|(database, it)| record_digest(database, it)).fold(0, u64::wrapping_add),
+            Some(gone) => self.digest.wrapping_sub(gone.digest(database)),
+            None => rest.tables().map(|(database, table)| table.digest(database)).fold(0, u64::wrapping_add),
         };
         std::mem::replace(&mut self.data, Arc::new(rest))
     }
@@ -137,6 +136,11 @@ impl Import {
         self.slots.values().map(|slot| slot.data.keys()).sum()
     }
 
+    /// Whether all staged keys and values are in memory.
+    pub fn has_all_values(&self) -> bool {
+        self.slots.values().flat_map(|slot| slot.data.tables()).all(|(_, table)| table.has_all_values())
+    }
+
     /// The memory usage of the staged data.
     pub fn bytes(&self) -> u64 {
         let half = self.half.as_ref().map_or(0, |half| half.value.heap_bytes());
@@ -152,6 +156,7 @@ const OF_ANOTHER_MOVE: Fault = "a slot of another move";
 struct Staging<'a> {
     import: &'a mut Import,
     reply_cache: &'a mut ReplyCache,
+    reader: &'a Reader,
     seed: u64,
     now_ms: u64,
     garbage: &'a mut Garbage,
@@ -183,7 +188,8 @@ impl Staging<'_> {
                 }
                 PieceItem::Patch { base, head } => {
                     let slot = self.slot_of(head.key)?;
-                    let before = self.take_staged(slot, head.key)?.filter(|record| record.version == base);
+                    let before =
+                        self.take_staged(slot, head.key, Depth::Value)?.filter(|record| record.version == base);
                     let before = before.ok_or("a patch of a value that is not here")?;
                     let value = PartialValue::Patched(Patcher::new(before.into_value(), head.form, head.size));
                     self.continue_value(PartialKey::of(slot, &head, value), &mut items)?;
@@ -194,7 +200,7 @@ impl Staging<'_> {
                 }
                 PieceItem::Removed(key) => {
                     let slot = self.slot.ok_or(OF_ANOTHER_MOVE)?;
-                    let removed = self.take_staged(slot, key)?;
+                    let removed = self.take_staged(slot, key, Depth::Head)?;
                     removed.into_iter().for_each(|record| self.garbage.discard(record.into_value()));
                 }
                 PieceItem::Reset(database) => {
@@ -230,10 +236,26 @@ impl Staging<'_> {
         self.slot.filter(|slot| key.slot() == *slot).ok_or("a key of another slot")
     }
 
-    /// Removes and returns a key's staged record.
-    fn take_staged(&mut self, slot: Slot, key: FullKey<'_>) -> Result<Option<Record>, Fault> {
-        let position = HashPosition::of_key(key.bytes, self.seed);
+    /// The staged slot, with a key's position in memory. Blocks if that was cold.
+    fn fetched(
+        &mut self,
+        slot: Slot,
+        key: FullKey<'_>,
+        depth: Depth,
+    ) -> Result<(&mut ImportSlot, HashPosition), Fault> {
+        let (position, reader) = (HashPosition::of_key(key.bytes, self.seed), self.reader);
         let imported = self.imported(Some(slot))?;
+        if reader.may_block()
+            && !reader.fetch_into(Arc::make_mut(&mut imported.data).table_mut(key.database), position, depth)
+        {
+            return Err("a staged key that cannot be read");
+        }
+        Ok((imported, position))
+    }
+
+    /// Removes and returns a key's staged record.
+    fn take_staged(&mut self, slot: Slot, key: FullKey<'_>, depth: Depth) -> Result<Option<Record>, Fault> {
+        let (imported, position) = self.fetched(slot, key, depth)?;
         let taken = Arc::make_mut(&mut imported.data).table_mut(key.database).remove(position, key.bytes);
         imported.digest = imported.digest.wrapping_sub(taken.as_ref().map_or(0, |it| record_digest(key.database, it)));
         Ok(taken)
@@ -257,8 +279,8 @@ impl Staging<'_> {
         expire_at: Option<ExpireAt>,
         value: Value,
     ) -> Result<(), Fault> {
-        let (position, now_ms) = (HashPosition::of_key(key.bytes, self.seed), self.now_ms);
-        let imported = self.imported(Some(slot))?;
+        let now_ms = self.now_ms;
+        let (imported, position) = self.fetched(slot, key, Depth::Head)?;
         let record = Record::new(position, key.bytes, value, expire_at, version);
         record.touch(now_ms);
         imported.version_max = imported.version_max.max(version);
@@ -321,7 +343,8 @@ impl Moves {
         }
         import.next += 1;
         import.cursor = cursor.to_vec();
-        let result = Staging { import, reply_cache, garbage, seed, now_ms, slot: None }.take(body);
+        let result =
+            Staging { import, reply_cache, reader: store.reader(), garbage, seed, now_ms, slot: None }.take(body);
         if result.is_err() {
             self.drop_imports(garbage, |import| import.id == id);
         }

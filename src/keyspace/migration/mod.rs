@@ -48,6 +48,7 @@ use super::store::full_key::FullKey;
 use crate::keyspace::{Keyspace, Store};
 
 use super::store::garbage::Garbage;
+use super::store::slot_data::SlotData;
 use super::store::slot_set::SlotSet;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::ImportState;
@@ -59,6 +60,7 @@ use export::ExportedSlot;
 pub use export::{DataSize, Export, ExportPhase};
 pub use import::Import;
 pub use past::Past;
+pub use piece::record_digest;
 pub use reader::{BadCursor, ExportReader, Next, Piece};
 pub use step::{ExportEndHow, KIND_FIRST, KIND_LAST, Step};
 
@@ -128,6 +130,25 @@ impl Moves {
     pub fn shift_frozen(&mut self, by_ms: i64) {
         let frozen = self.exported.values_mut().filter_map(|exported| exported.frozen.as_mut());
         frozen.for_each(|data| Arc::make_mut(data).shift_ms += by_ms);
+    }
+
+    /// The data of the frozen and the staged slots.
+    pub fn in_transit(&self) -> impl Iterator<Item = (Slot, &SlotData)> {
+        let frozen = self.exported.iter().filter_map(|(slot, exported)| Some((*slot, exported.frozen.as_deref()?)));
+        let staged = self.imports.values().flat_map(|import| &import.slots);
+        frozen.chain(staged.map(|(slot, staged)| (*slot, &*staged.data)))
+    }
+
+    pub fn data_in_transit(&self, slot: Slot) -> Option<&SlotData> {
+        let frozen = self.exported.get(&slot).and_then(|exported| exported.frozen.as_deref());
+        frozen.or_else(|| self.imports.values().find_map(|import| Some(&*import.slots.get(&slot)?.data)))
+    }
+
+    /// Only for changes of residency: the keys of a frozen slot never change.
+    pub fn data_in_transit_mut(&mut self, slot: Slot) -> Option<&mut SlotData> {
+        let frozen = self.exported.get_mut(&slot).and_then(|exported| exported.frozen.as_mut());
+        let staged = self.imports.values_mut().find_map(|import| Some(&mut import.slots.get_mut(&slot)?.data));
+        frozen.or(staged).map(Arc::make_mut)
     }
 
     fn past_of(&mut self, slot: Slot) -> &mut Past {

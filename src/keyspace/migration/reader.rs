@@ -11,6 +11,8 @@
 //!
 //! The cursor lets a new leader resume after any piece. Only the digests are recomputed.
 
+use std::borrow::Cow;
+
 use super::super::value::{PatchPlace, StreamPlace, Value};
 use super::Moves;
 use super::changes::{Base, Change};
@@ -22,11 +24,12 @@ use crate::keyspace::fields::{Fault, Fields, KeyHead, put_numbers};
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::stored::Depth;
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::protocol::wire::Wire;
-use crate::topology::{Level, LogTime, SessionId, Slot, WriteId};
+use crate::topology::{Database, Level, LogTime, SessionId, Slot, WriteId};
 
 /// The maximum number of keys, replies or sessions that one call visits.
 const VISITS_MAX: usize = 16_384;
@@ -243,7 +246,8 @@ impl Moves {
         let Some(data) = exported.frozen.as_deref().or_else(|| store.slot(slot)) else { return true };
         if let Some(sent) = half.take() {
             let key = after.as_ref().map(OwnedKey::as_key).unwrap_or_default();
-            let then = RoundStart::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key);
+            let record = store.record_in(data, key);
+            let then = RoundStart::of(exported, record.as_deref(), key);
             let base = exported.sent.find(key).and_then(|change| change.base.as_deref());
             *half = if let RoundStart::Held(head, value) = then { writer.more(sent, head, value, base) } else { None };
             if half.is_some() {
@@ -264,7 +268,8 @@ impl Moves {
             }
             let key = change.key();
             *after = Some(key.into());
-            match RoundStart::of(exported, data.find(HashPosition::of_key(key.bytes, store.seed()), key), key) {
+            let record = store.record_in(data, key);
+            match RoundStart::of(exported, record.as_deref(), key) {
                 RoundStart::Changed => {}
                 RoundStart::Nothing => {
                     writer.slot(slot);
@@ -342,6 +347,26 @@ impl BlockedClients {
 }
 
 impl Store {
+    fn record_in<'a>(&self, data: &'a SlotData, key: FullKey<'_>) -> Option<Cow<'a, Record>> {
+        self.reader().find(data.table(key.database)?, self.position(key.bytes), key.bytes)
+    }
+
+    fn records_after<'a>(
+        &'a self,
+        data: &'a SlotData,
+        after: Option<FullKey<'_>>,
+        depth: Depth,
+    ) -> impl Iterator<Item = (Database, Cow<'a, Record>)> {
+        let after = after.map(|key| (key.database, self.position(key.bytes), key.bytes));
+        let tables = data.tables().filter(move |(database, _)| after.is_none_or(|after| *database >= after.0));
+        tables.flat_map(move |(database, table)| {
+            let from = after.filter(|after| after.0 == database).map_or(HashPosition(0), |after| after.1);
+            let is_sent =
+                move |record: &Cow<'_, Record>| Some((database, record.position, record.key.as_bytes())) <= after;
+            self.reader().records_from(table, from, depth).skip_while(is_sent).map(move |record| (database, record))
+        })
+    }
+
     fn read_records(
         &self,
         slot: Slot,
@@ -352,23 +377,27 @@ impl Store {
     ) -> bool {
         let mut last = None;
         let mut is_over = true;
-        for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), self.seed()) {
+        // Heads, so that a large value is read only if this piece has room for it.
+        for (database, record) in self.records_after(data, after.as_ref().map(OwnedKey::as_key), Depth::Head) {
             if !writer.go_on() {
                 is_over = false;
                 break;
             }
-            last = Some(key);
-            if let RoundStart::Held(head, value) = RoundStart::of(exported, Some(record), key) {
+            let key = FullKey::new(database, record.key.as_bytes());
+            let whole = if record.value.is_head() { self.record_in(data, key) } else { Some(Cow::Borrowed(&*record)) };
+            if let RoundStart::Held(head, value) = RoundStart::of(exported, whole.as_deref(), key) {
                 writer.slot(slot);
                 *half = writer.whole(head, value);
             }
+            drop(whole);
+            last = Some((database, record));
             if half.is_some() {
                 is_over = false;
                 break;
             }
         }
-        if let Some(last) = last {
-            *after = Some(last.into());
+        if let Some((database, record)) = last {
+            *after = Some(FullKey::new(database, record.key.as_bytes()).into());
         }
         is_over
     }
@@ -376,7 +405,7 @@ impl Store {
 
 impl Keyspace {
     /// Reads the next piece of an export, of about `bytes_max` bytes. Returns `None` if there is no such export, or if the reader's round
-    /// has not started on this replica.
+    /// has not started on this replica. If keys may be cold, use [`Self::read_export_blocking`].
     pub fn read_export(&self, number: u64, reader: &mut ExportReader, bytes_max: usize) -> Option<Piece> {
         let export = self.export(number)?;
         if reader.round > export.round {
@@ -396,7 +425,7 @@ impl Keyspace {
                 Place::Seals => {
                     let frozen: Vec<(Slot, &SlotData)> =
                         self.moves.frozen(export).map(|(slot, data)| (slot, &**data)).collect();
-                    if reader.read_seals(&frozen, self.seed(), &mut writer) {
+                    if reader.read_seals(&frozen, self, &mut writer) {
                         if self.level() >= FORGOTTEN_LAST_FROM {
                             piece::put_forgotten(&mut writer.out, self.reply_cache.forgotten_until());
                         }
@@ -428,22 +457,12 @@ impl Keyspace {
     }
 }
 
-fn records_after<'a>(
-    data: &'a SlotData,
-    after: Option<FullKey<'_>>,
-    seed: u64,
-) -> impl Iterator<Item = (FullKey<'a>, &'a Record)> {
-    let after = after.map(|key| (key.database, HashPosition::of_key(key.bytes, seed), key.bytes));
-    data.tables().flat_map(move |(database, table)| {
-        // Treat an equal key as smaller, so that the range starts after it.
-        let order = move |record: &Record| {
-            Some((database, record.position, record.key.as_bytes())).cmp(&after).then(std::cmp::Ordering::Less)
-        };
-        table.records().range_from(order).map(move |record| (FullKey::new(database, record.key.as_bytes()), record))
-    })
-}
-
 impl ExportReader {
+    /// The key whose value the last piece left unfinished, if any.
+    pub(in crate::keyspace) fn unfinished_key(&self) -> Option<FullKey<'_>> {
+        if let Place::Keys { after: Some(key), half: Some(_), .. } = &self.place { Some(key.as_key()) } else { None }
+    }
+
     /// Resumes from a cursor. An empty cursor means the beginning.
     pub fn resume(cursor: &[u8]) -> Result<Self, BadCursor> {
         if cursor.is_empty() { Ok(Self::default()) } else { Self::read(cursor).map_err(|_| BadCursor) }
@@ -508,19 +527,24 @@ impl ExportReader {
     }
 
     /// Computes the slots' seals incrementally, and returns whether all are done.
-    fn read_seals(&mut self, frozen: &[(Slot, &SlotData)], seed: u64, writer: &mut PieceWriter) -> bool {
+    fn read_seals(&mut self, frozen: &[(Slot, &SlotData)], store: &Store, writer: &mut PieceWriter) -> bool {
         while let Some((_, data)) = frozen.get(self.seals.len()) {
             let (after, mut sum) = std::mem::take(&mut self.sum);
-            let mut last = None;
-            for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), seed) {
-                if writer.visits >= VISITS_MAX {
-                    let last = last.map(OwnedKey::from);
-                    self.sum = (last.or_else(|| after.clone()), sum);
-                    return false;
+            // A stored table keeps its digest, so cold keys are not read.
+            if data.tables().any(|(_, table)| table.is_stored()) {
+                sum = data.tables().map(|(database, table)| table.digest(database)).fold(0, u64::wrapping_add);
+            } else {
+                let mut last: Option<(Database, Cow<'_, Record>)> = None;
+                for (database, record) in store.records_after(data, after.as_ref().map(OwnedKey::as_key), Depth::Head) {
+                    if writer.visits >= VISITS_MAX {
+                        let last = last.map(|(database, it)| OwnedKey::from(FullKey::new(database, it.key.as_bytes())));
+                        self.sum = (last.or_else(|| after.clone()), sum);
+                        return false;
+                    }
+                    writer.visits += 1;
+                    sum = record_digest(database, &record).wrapping_add(sum);
+                    last = Some((database, record));
                 }
-                writer.visits += 1;
-                sum = record_digest(key.database, record).wrapping_add(sum);
-                last = Some(key);
             }
             let (version, last_removal_version) = (data.version(), data.last_removal_version());
             self.seals.push(SlotSeal { version, last_removal_version, digest: sum });

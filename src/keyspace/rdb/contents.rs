@@ -66,7 +66,7 @@ impl ValueContents {
                 sum(set.iter().map(|(member, score)| digest_of([member, &(score + 0.0).to_le_bytes()])))
             }
             Value::Stream(stream) => digest_of_stream(stream),
-            Value::Queue(_) => unreachable!("no payload is a queue"),
+            Value::Queue(_) | Value::Head(_) => unreachable!("no payload is a queue or a head"),
         }
     }
 
@@ -74,7 +74,7 @@ impl ValueContents {
     pub fn rebuild<E>(&self, name: &[u8], piece_bytes: usize, send: &mut SendCommand<'_, E>) -> Result<(), E> {
         match &self.0 {
             Value::String(text) => text.with_bytes(|bytes| send(&[b"SET", name, bytes])),
-            Value::Queue(_) => unreachable!("no payload is a queue"),
+            Value::Queue(_) | Value::Head(_) => unreachable!("no payload is a queue or a head"),
             Value::List(list) => in_pieces([b"RPUSH", name], list.iter().map(|element| [element]), piece_bytes, send),
             Value::Set(set) => in_pieces([b"SADD", name], set.iter().map(|member| [member]), piece_bytes, send),
             Value::SortedSet(set) => {

@@ -11,7 +11,7 @@ use super::write::{write_length, write_object, write_plain_hash, write_string};
 use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, form, functions};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::store::table::at_or_after;
+use crate::keyspace::stored::Depth;
 use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan};
 use crate::topology::{Database, Slot};
 
@@ -95,7 +95,8 @@ impl RdbCursor {
         self.counts
     }
 
-    /// Returns the next piece of at most `bytes_max` bytes. An empty piece marks the end.
+    /// Returns the next piece of at most `bytes_max` bytes. An empty piece marks the end, which counts only if
+    /// [`Frozen::check_reads`] succeeds.
     pub fn piece(&mut self, state: &Frozen, bytes_max: usize) -> Vec<u8> {
         if self.written.len() - self.handed < bytes_max {
             self.written = self.written.split_off(std::mem::take(&mut self.handed));
@@ -120,14 +121,14 @@ impl RdbCursor {
             for (database, table) in tables {
                 let start = if (slot, database) == (from.0, from.1) { from.2 } else { HashPosition(0) };
                 let (time, mut last) = (data.time(database, state.log_time(), state.header.clock.distance_ms), None);
-                for record in table.records().range_from(at_or_after(start)) {
+                for record in state.reader.records_from(table, start, Depth::Value) {
                     // Keys that share a position stay together, since the cursor cannot tell them apart.
                     if self.written.len() >= bytes && last != Some(record.position) {
                         return Some((slot, database, record.position));
                     }
                     last = Some(record.position);
                     if !record.is_expired(time.now_ms) {
-                        self.write_record(database, record, time);
+                        self.write_record(database, &record, time);
                     }
                 }
             }

@@ -45,7 +45,7 @@ pub fn describe(value: &Value) -> String {
             .collect(),
         Value::SortedSet(set) => set.iter().map(|(member, score)| format!("{}={score}", word(member))).collect(),
         Value::Stream(stream) => vec![stream.length().to_string()],
-        Value::Queue(_) => unreachable!("no payload is a queue"),
+        Value::Queue(_) | Value::Head(_) => unreachable!("no payload is a queue or a head"),
     };
     words.sort();
     format!("{} {}", value.type_name(), words.join(" "))

@@ -55,6 +55,7 @@ pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> 
             form::STREAM_2
         }
         Value::Queue(_) => unreachable!("a queue has no form, and callers leave it out"),
+        Value::Head(_) => crate::keyspace::value::Head::not_fetched(),
     }
 }
 

@@ -15,6 +15,7 @@ use super::convert::{error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
 use super::work::{self, CommandPrices, PricedCommand};
+use crate::keyspace::stored::{Depth, Needs};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
@@ -27,7 +28,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
 use crate::protocol::{REDIS_VERSION, errors, glob};
-use crate::topology::Level;
+use crate::topology::{Level, Selection};
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
@@ -42,6 +43,8 @@ pub enum StateAccess<'a> {
     Logged(Apply<'a>),
     /// It runs on one replica, as a read.
     Reading(&'a Keyspace),
+    /// It runs as a read on a fork, and fetches the cold keys that it uses.
+    Fetching(&'a mut Keyspace),
     /// It runs at the coordinator of a cross-shard transaction, and its keys are in the participants' locked slots.
     Remote(&'a Keyspace, &'a mut RemoteCall<'a>),
 }
@@ -50,10 +53,33 @@ pub enum StateAccess<'a> {
 pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> Option<u64> + 'a;
 
 impl StateAccess<'_> {
-    const fn keyspace(&self) -> &Keyspace {
+    pub const fn keyspace(&self) -> &Keyspace {
         match self {
+            Self::Fetching(keyspace) => keyspace,
             Self::Logged(apply) => apply.state,
             Self::Reading(keyspace) | Self::Remote(keyspace, _) => keyspace,
+        }
+    }
+
+    /// Lends the access to one read-only run.
+    pub const fn for_read(&mut self) -> StateAccess<'_> {
+        match self {
+            Self::Fetching(keyspace) => StateAccess::Fetching(keyspace),
+            other => StateAccess::Reading(other.keyspace()),
+        }
+    }
+
+    /// Whether a command has all its keys in memory, after fetching them if blocking is allowed.
+    #[inline(never)]
+    fn fetch_for(&mut self, args: Args<'_>, selection: Selection) -> bool {
+        match self {
+            Self::Logged(apply) => apply.state.fetch_for(args, selection, Depth::Value),
+            Self::Fetching(keyspace) => keyspace.fetch_for(args, selection, Depth::Value),
+            Self::Reading(keyspace) | Self::Remote(keyspace, _) => {
+                let mut needs = Needs::default();
+                needs.add_command(keyspace, args, selection, Depth::Value);
+                needs.is_ready()
+            }
         }
     }
 }
@@ -166,7 +192,7 @@ impl<'a> ScriptHost<'a> {
     pub const fn reply_end(&self) -> usize {
         match &self.state {
             StateAccess::Logged(apply) => apply.scope.reply_end,
-            StateAccess::Reading(_) | StateAccess::Remote(..) => usize::MAX,
+            StateAccess::Reading(_) | StateAccess::Fetching(_) | StateAccess::Remote(..) => usize::MAX,
         }
     }
 
@@ -357,6 +383,10 @@ impl<'a> ScriptHost<'a> {
         if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all(self.seen()) {
             return Err(self.halt(lua, ScriptStop::AllKeys));
         }
+        if keyspace.has_cold_keys() && !uncaught(|| self.state.fetch_for(args, self.at.selection)) {
+            return Err(self.halt(lua, ScriptStop::Missed));
+        }
+        let keyspace = self.keyspace();
         let (level, bytes_before, kept_before) = (keyspace.level(), keyspace.usage().bytes, self.undo_steps());
         let command = PricedCommand { database, spec, args };
         lua.charge(self.prices.before(self.state.keyspace(), command))?;
@@ -392,7 +422,7 @@ impl<'a> ScriptHost<'a> {
         }
         match &mut self.state {
             StateAccess::Remote(_, shards) => shards(spec, args, at, out).ok_or(ScriptStop::Waits),
-            StateAccess::Logged(_) | StateAccess::Reading(_) => Err(ScriptStop::Fault),
+            StateAccess::Logged(_) | StateAccess::Reading(_) | StateAccess::Fetching(_) => Err(ScriptStop::Fault),
         }
     }
 
@@ -408,10 +438,11 @@ impl<'a> ScriptHost<'a> {
                 if let Applied::NotOwner(slot) = applied { Some(slot) } else { None }
             }
             StateAccess::Remote(..) => return Err(ScriptStop::Fault),
-            StateAccess::Reading(keyspace) => {
-                match keyspace.read_command(spec, args, at, true, MEMORY_BYTES_MAX, out) {
+            reading @ (StateAccess::Reading(_) | StateAccess::Fetching(_)) => {
+                match reading.keyspace().read_command(spec, args, at, true, MEMORY_BYTES_MAX, out) {
                     Read::NotOwner(slot) => Some(slot),
                     Read::Unsettled => return Err(ScriptStop::Unsettled),
+                    Read::Missed => return Err(ScriptStop::Missed),
                     Read::Answered | Read::NoSource => None,
                 }
             }

@@ -47,7 +47,8 @@ use self::pins::PinnedSources;
 use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
 use self::work::WORK_PRICED_FROM;
-use super::apply::{Read, ReadAt};
+use super::apply::undo::Outcome;
+use super::apply::{Applied, Read, ReadAt};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::Bytecode;
 use crate::planted::{self, Bug};
@@ -78,6 +79,8 @@ pub enum ScriptStop {
     NeedsLocks,
     /// In a cross-shard transaction, it called a command whose reply has not arrived.
     Waits,
+    /// It used a key that is not in memory, and must be rerun on a fork. No client sees this.
+    Missed,
 }
 
 impl ScriptStop {
@@ -89,7 +92,7 @@ impl ScriptStop {
             Self::AllKeys => {
                 "ERR Script used a command over all keys of a database that is spread over several shards; it has changed nothing"
             }
-            Self::ForeignKey | Self::Elsewhere(_) | Self::Unsettled | Self::NeedsLocks | Self::Waits => {
+            Self::ForeignKey | Self::Elsewhere(_) | Self::Unsettled | Self::NeedsLocks | Self::Waits | Self::Missed => {
                 errors::NON_LOCAL_KEY
             }
         }
@@ -264,29 +267,27 @@ impl Keyspace {
         let read = if spec.keys.is_empty() {
             self.registry().read(spec, args, &mut ReplyWriter::new(out, at.resp3)).map(|()| Read::Answered)
         } else {
-            self.read_call(args, at, out)
+            read_call(StateAccess::Reading(self), args, at, out)
         };
         read.inspect_err(|error| error.write(out)).unwrap_or(Read::Answered)
     }
 
-    fn read_call(&self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Result<Read, ScriptError> {
-        let head = CallHead { read_only: true, ..CallHead::of(args).ok_or(NO_SCRIPT)? };
-        let known = if head.source.is_none() { self.source_for(&head) } else { None };
-        let Some(source) = head.source.or(known.as_deref()) else { return Ok(Read::NoSource) };
-        let (mut budget, start, seed) = (Budget::default(), out.len(), self.draw() ^ at.clock.get());
-        let ran = self.scripts.load(&head, (source, true), self.level(), &mut budget)?.and_then(|code| {
-            let host = ScriptHost::new(StateAccess::Reading(self), head, at, seed, self.scripts.buffers.take());
-            run(host, &code, args, &mut budget.left(head.steps_max()), out)
-        });
-        self.scripts.keys_read.take().put_before(start, out);
-        if let Err(stop) = ran {
-            out.truncate(start);
-            if stop == ScriptStop::Unsettled {
-                return Ok(Read::Unsettled);
-            }
-            stop.write(out);
+    /// Reruns a read-only call that has [missed](Read::Missed), on a keyspace that may block.
+    pub(super) fn read_call_fetching(&mut self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
+        let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
+        read_call(StateAccess::Fetching(self), args, at, out)
+            .inspect_err(|error| error.write(out))
+            .unwrap_or(Read::Answered)
+    }
+
+    /// Caches the source of a call, if `other` has it.
+    pub(super) fn take_source_from(&self, other: &Self, args: Args<'_>) {
+        if let Some(head) = CallHead::of(args).filter(|head| head.source.is_none())
+            && let Some(source) = other.source_for(&head)
+        {
+            // The call reports a source that does not compile.
+            _ = self.scripts.code_of(&head, &source);
         }
-        Ok(Read::Answered)
     }
 
     /// Runs a call without accessing local keys. `shards` appends each command's reply, or reports that it is not yet available.
@@ -316,22 +317,66 @@ impl Keyspace {
     }
 }
 
+fn read_call(mut state: StateAccess<'_>, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Result<Read, ScriptError> {
+    let (head, keyspace) = (CallHead { read_only: true, ..CallHead::of(args).ok_or(NO_SCRIPT)? }, state.keyspace());
+    let known = if head.source.is_none() { keyspace.source_for(&head) } else { None };
+    let Some(source) = head.source.or(known.as_deref()) else { return Ok(Read::NoSource) };
+    let (mut budget, start, seed) = (Budget::default(), out.len(), keyspace.draw() ^ at.clock.get());
+    let loaded = keyspace.scripts.load(&head, (source, true), keyspace.level(), &mut budget)?;
+    let ran = loaded.and_then(|code| {
+        let buffers = state.keyspace().scripts.buffers.take();
+        run(
+            ScriptHost::new(state.for_read(), head, at, seed, buffers),
+            &code,
+            args,
+            &mut budget.left(head.steps_max()),
+            out,
+        )
+    });
+    state.keyspace().scripts.keys_read.take().put_before(start, out);
+    let Err(stop) = ran else { return Ok(Read::Answered) };
+    out.truncate(start);
+    match stop {
+        ScriptStop::Unsettled => return Ok(Read::Unsettled),
+        ScriptStop::Missed => return Ok(Read::Missed),
+        _ => stop.write(out),
+    }
+    Ok(Read::Answered)
+}
+
 impl Apply<'_> {
     /// Executes an entry that contains scripts, under one budget. If a script is stopped, the entry is rolled back and replies with that
-    /// error.
+    /// error. If it has missed a key, the attempt is erased (docs/internals/disk.md, D2).
     pub(super) fn with_scripts(
         &mut self,
         is_transaction: bool,
         out: &mut Vec<u8>,
         carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
-    ) {
+    ) -> Applied {
         let (start, noticed) = (out.len(), self.recorder.batch().len());
+        let numbers_before = (self.scripts.state.sum, self.scripts.state.last_time_us);
+        let moves_before = (self.view().is_some() && self.exports().next().is_some()).then(|| self.moves.clone());
         self.entry.journal.open();
         carry_out(self, out);
         let stop = std::mem::take(&mut self.entry.budget).stop;
-        let Keyspace { store, moves, garbage, .. } = &mut *self.state;
-        self.entry.journal.close(stop.is_some(), store, moves, garbage);
-        self.scripts.keys_read.take().put_before(start, out);
+        let outcome = match stop {
+            None => Outcome::Keep,
+            Some(ScriptStop::Missed) => Outcome::Erase,
+            Some(_) => Outcome::Undo,
+        };
+        let Keyspace { store, moves, garbage, scripts, blocking, recorder, .. } = &mut *self.state;
+        self.entry.journal.close(outcome, store, moves, garbage);
+        scripts.keys_read.take().put_before(start, out);
+        if outcome == Outcome::Erase {
+            out.truncate(start);
+            recorder.truncate(noticed);
+            blocking.clear_ready();
+            (scripts.state.sum, scripts.state.last_time_us) = numbers_before;
+            if let Some(before) = moves_before.filter(|_| !planted::is(Bug::MissedAttemptTraced)) {
+                *moves = before;
+            }
+            return Applied::Missed;
+        }
         if let Some(stop) = stop {
             out.truncate(start);
             out.shrink_to(start * 2);
@@ -343,6 +388,7 @@ impl Apply<'_> {
             }
         }
         self.state.scripts.state.sum = xxh3_64_with_seed(&out[start..], self.scripts.state.sum);
+        Applied::Reply
     }
 
     /// Applies a call, or a request to the registry, whose slots are served here.
@@ -354,7 +400,7 @@ impl Apply<'_> {
         seed: u64,
         resp3: bool,
         out: &mut Vec<u8>,
-    ) {
+    ) -> Applied {
         let is_queued = self.entry.journal.is_open();
         let carry_out = |apply: &mut Self, out: &mut Vec<u8>| {
             let done = if spec.keys.is_empty() {
@@ -372,7 +418,11 @@ impl Apply<'_> {
             };
             done.unwrap_or_else(|error| error.write(out));
         };
-        if is_queued { carry_out(self, out) } else { self.with_scripts(false, out, carry_out) }
+        if !is_queued {
+            return self.with_scripts(false, out, carry_out);
+        }
+        carry_out(self, out);
+        Applied::Reply
     }
 
     fn apply_call(
@@ -427,7 +477,7 @@ fn run(
     scripts.read_nothing.set(!host.has_read);
     scripts.buffers.replace(buffers);
     scripts.count(|counts| {
-        counts.runs += u64::from(ran != Err(ScriptStop::Waits));
+        counts.runs += u64::from(!matches!(ran, Err(ScriptStop::Waits | ScriptStop::Missed)));
         counts.steps += RUN_STEPS + before - *steps_left;
         counts.over_budget += u64::from(matches!(ran, Err(ScriptStop::Steps | ScriptStop::Memory)));
         counts.foreign_keys += u64::from(matches!(ran, Err(ScriptStop::ForeignKey | ScriptStop::AllKeys)));

@@ -10,7 +10,7 @@ use super::super::scripts::ScriptStateLoader;
 use super::super::value::{Value, ValueBuilder};
 use super::{
     CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER,
-    KIND_MOVES, KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
+    KIND_MOVES, KIND_SCRIPTS, KIND_SLOT, KIND_TABLE, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
 use crate::keyspace::Keyspace;
 use crate::keyspace::fields::{Fault, Fields, KeyHead};
@@ -19,6 +19,9 @@ use crate::keyspace::store::full_key::OwnedKey;
 use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
 use crate::keyspace::store::removals::LastRemovals;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::table::{Table, TableSummary};
+use crate::keyspace::stored::Commit;
+use crate::keyspace::stored::ingest::Ingest;
 use crate::keyspace::txn::LedgerLoader;
 use crate::topology::{Database, Level, Slot};
 
@@ -31,6 +34,11 @@ pub struct Loader {
     offset: u64,
     checksum: u64,
     stage: Stage,
+    /// The tables so far, if this is the root of a checkpoint.
+    summaries: Option<Vec<TableSummary>>,
+    may_store: bool,
+    /// Takes the records, once the header has shown that they are to be stored.
+    ingest: Option<Ingest>,
 }
 
 #[derive(Debug, Default)]
@@ -91,6 +99,32 @@ impl Loader {
         Self::default()
     }
 
+    /// A loader that keeps the keys of a tiered shard out of memory. Commit all its [batches](Self::take_batch) to an empty store, and
+    /// then take a checkpoint of the finished keyspace. It cannot be used before that.
+    pub fn storing() -> Self {
+        Self { may_store: true, ..Self::default() }
+    }
+
+    /// Whether the snapshot has turned out to be of a tiered shard.
+    pub const fn is_storing(&self) -> bool {
+        self.ingest.is_some()
+    }
+
+    /// The keys since the last batch, if they count for more than `bytes`.
+    pub fn take_batch(&mut self, bytes: u64) -> Option<Commit> {
+        self.ingest.as_mut()?.take_batch(bytes)
+    }
+
+    /// A loader for the root of a checkpoint, whose tables are all cold.
+    pub(in crate::keyspace) fn of_root() -> Self {
+        Self { summaries: Some(Vec::new()), ..Self::default() }
+    }
+
+    pub(in crate::keyspace) fn finish_root(mut self) -> Result<(Keyspace, Vec<TableSummary>), SnapshotError> {
+        let summaries = self.summaries.take().unwrap_or_default();
+        Ok((self.finish()?, summaries))
+    }
+
     /// Consumes the next bytes. The loader is unusable after an error.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         self.rest.extend_from_slice(piece);
@@ -118,7 +152,7 @@ impl Loader {
     fn record_length(&self, bytes: &[u8]) -> Result<Option<usize>, SnapshotError> {
         let Some(head) = bytes.first_chunk::<RECORD_HEAD_BYTES>() else { return Ok(None) };
         let payload = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        if payload > PAYLOAD_BYTES_MAX || !(KIND_HEADER..=KIND_LEDGER).contains(&head[0]) {
+        if payload > PAYLOAD_BYTES_MAX || !(KIND_HEADER..=KIND_TABLE).contains(&head[0]) {
             return Err(self.damaged("not a record header"));
         }
         let length = RECORD_HEAD_BYTES + payload + CHECKSUM_BYTES;
@@ -142,16 +176,23 @@ impl Loader {
 
     fn take_record(&mut self, kind: u8, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
         match (&mut self.stage, kind) {
-            (Stage::Header, KIND_HEADER) => self.stage = Stage::Slots(Box::new(header(payload)?)),
+            (Stage::Header, KIND_HEADER) => {
+                let loading = header(payload)?;
+                self.ingest = (self.may_store && loading.keyspace.is_tiered()).then(Ingest::default);
+                self.stage = Stage::Slots(Box::new(loading));
+            }
             (Stage::Slots(loading), KIND_BLOCKED) => loading.blocked(payload)?,
             (Stage::Slots(loading), KIND_MOVES) => loading.moves(payload)?,
             (Stage::Slots(loading), KIND_SCRIPTS) => loading.scripts.push(payload.rest())?,
             (Stage::Slots(loading), KIND_LEDGER) => loading.ledger.push(payload.rest())?,
-            (Stage::Slots(loading), KIND_SLOT) => loading.begin_slot(payload)?,
-            (Stage::Slots(loading), KIND_KEYS) => loading.keys(payload)?,
-            (Stage::Slots(loading), KIND_VALUE) => loading.value_rest(payload)?,
+            (Stage::Slots(loading), KIND_SLOT) => loading.begin_slot(payload, &mut self.ingest)?,
+            (Stage::Slots(loading), KIND_KEYS) => loading.keys(payload, &mut self.ingest)?,
+            (Stage::Slots(loading), KIND_VALUE) => loading.value_rest(payload, &mut self.ingest)?,
+            (Stage::Slots(loading), KIND_TABLE) => {
+                self.summaries.as_mut().ok_or("a table without its keys")?.push(loading.table(payload)?);
+            }
             (Stage::Slots(loading), KIND_END) => {
-                let keyspace = loading.end(payload.get()?)?;
+                let keyspace = loading.end(payload.get()?, &mut self.ingest)?;
                 self.stage = Stage::Ended(Box::new(keyspace));
             }
             _ => return Err("a record out of sequence".into()),
@@ -182,6 +223,7 @@ fn header(payload: &mut Fields<'_>) -> Result<Loading, LoadFault> {
         let [level] = payload.array()?;
         header.level = Level(level);
         header.clock.distance_ms = payload.get()?;
+        header.is_tiered = !payload.0.is_empty() && payload.get::<bool>()?;
     }
     if header.level > Level::NEWEST {
         return Err("a level that this release does not know".into());
@@ -219,9 +261,9 @@ impl Loading {
         Ok(())
     }
 
-    fn begin_slot(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
+    fn begin_slot(&mut self, payload: &mut Fields<'_>, ingest: &mut Option<Ingest>) -> Result<(), LoadFault> {
         self.end_before()?;
-        self.end_slot()?;
+        self.end_slot(ingest)?;
         let slot: Slot = payload.get()?;
         self.slots_missing = self.slots_missing.checked_sub(1).ok_or("more slots than announced")?;
         let (epoch, version, last_removal) = (payload.get()?, payload.get()?, payload.get()?);
@@ -253,8 +295,9 @@ impl Loading {
         Ok(())
     }
 
-    fn end_slot(&mut self) -> Result<(), LoadFault> {
+    fn end_slot(&mut self, ingest: &mut Option<Ingest>) -> Result<(), LoadFault> {
         let Some(mut loading) = self.slot.take() else { return Ok(()) };
+        ingest.iter_mut().for_each(|ingest| ingest.end_table(&mut loading.data));
         loading.data.fit();
         if loading.keys_missing > 0 || loading.unfinished.is_some() {
             return Err(LoadFault::Slot(loading.slot, "fewer keys than announced"));
@@ -266,26 +309,35 @@ impl Loading {
         Ok(())
     }
 
-    fn keys(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
+    fn keys(&mut self, payload: &mut Fields<'_>, ingest: &mut Option<Ingest>) -> Result<(), LoadFault> {
         let seed = self.keyspace.seed();
         let loading = self.slot.as_mut().filter(|slot| slot.unfinished.is_none()).ok_or("keys without a slot")?;
         while !payload.0.is_empty() {
             loading.keys_missing = loading.keys_missing.checked_sub(1).ok_or("more keys than announced")?;
-            loading.key(payload, seed)?;
+            loading.key(payload, seed, ingest)?;
         }
         Ok(())
     }
 
-    fn value_rest(&mut self, payload: &mut Fields<'_>) -> Result<(), LoadFault> {
+    fn table(&mut self, payload: &mut Fields<'_>) -> Result<TableSummary, LoadFault> {
+        let loading = self.slot.as_mut().ok_or("a table without a slot")?;
+        let summary = TableSummary::read(loading.slot, payload)?;
+        let table = Table::cold(summary);
+        loading.keys_missing = loading.keys_missing.checked_sub(table.sums().keys).ok_or("more keys than announced")?;
+        *loading.data.table_mut(summary.id.database) = table;
+        Ok(summary)
+    }
+
+    fn value_rest(&mut self, payload: &mut Fields<'_>, ingest: &mut Option<Ingest>) -> Result<(), LoadFault> {
         let loading = self.slot.as_mut().ok_or("a value without a slot")?;
         let mut unfinished = loading.unfinished.take().ok_or("more of a value than announced")?;
         payload.0 = unfinished.value.push(payload.0)?;
-        loading.add(unfinished)
+        loading.add(unfinished, ingest)
     }
 
-    fn end(&mut self, keys: u64) -> Result<Keyspace, LoadFault> {
+    fn end(&mut self, keys: u64, ingest: &mut Option<Ingest>) -> Result<Keyspace, LoadFault> {
         self.end_before()?;
-        self.end_slot()?;
+        self.end_slot(ingest)?;
         if self.slots_missing > 0 || !self.aside.is_empty() || self.keyspace.usage().keys != keys {
             return Err("fewer slots or keys than announced".into());
         }
@@ -297,7 +349,7 @@ impl Loading {
 
 impl LoadingSlot {
     /// Reads the next key, and as much of its value as this record contains.
-    fn key(&mut self, payload: &mut Fields<'_>, seed: u64) -> Result<(), LoadFault> {
+    fn key(&mut self, payload: &mut Fields<'_>, seed: u64, ingest: &mut Option<Ingest>) -> Result<(), LoadFault> {
         let KeyHead { form, version, expire_at, key, size } = KeyHead::read(payload)?;
         if key.slot() != self.slot {
             return Err(LoadFault::Slot(self.slot, "a key of another slot"));
@@ -307,15 +359,15 @@ impl LoadingSlot {
         if let Some((value, rest)) = Value::from_short_stream(form, size, payload.0) {
             payload.0 = rest;
             let value = value.map_err(|what| LoadFault::Slot(self.slot, what))?;
-            return self.load(key.database, Record::new(position, key.bytes, value, expire_at, version));
+            return self.load(key.database, Record::new(position, key.bytes, value, expire_at, version), ingest);
         }
         let mut value = ValueBuilder::new(form, size)?;
         payload.0 = value.push(payload.0)?;
-        self.add(Unfinished { position, key: key.into(), version, expire_at, value })
+        self.add(Unfinished { position, key: key.into(), version, expire_at, value }, ingest)
     }
 
     /// Adds a key if its value is complete, and otherwise keeps it for the next record.
-    fn add(&mut self, unfinished: Unfinished) -> Result<(), LoadFault> {
+    fn add(&mut self, unfinished: Unfinished, ingest: &mut Option<Ingest>) -> Result<(), LoadFault> {
         if !unfinished.value.is_complete() {
             self.unfinished = Some(unfinished);
             return Ok(());
@@ -323,14 +375,17 @@ impl LoadingSlot {
         let Unfinished { position, key, version, expire_at, value } = unfinished;
         let value = value.finish().map_err(|what| LoadFault::Slot(self.slot, what))?;
         let key = key.as_key();
-        self.load(key.database, Record::new(position, key.bytes, value, expire_at, version))
+        self.load(key.database, Record::new(position, key.bytes, value, expire_at, version), ingest)
     }
 
-    fn load(&mut self, database: Database, record: Record) -> Result<(), LoadFault> {
+    fn load(&mut self, database: Database, record: Record, ingest: &mut Option<Ingest>) -> Result<(), LoadFault> {
         let fault = |what| LoadFault::Slot(self.slot, what);
         // A slot that is being imported gets its version last.
         if record.version > self.data.version() && !matches!(self.aside, Some(Aside::Staged(..))) {
             return Err(fault("a key is newer than the slot"));
+        }
+        if let Some(ingest) = ingest {
+            return ingest.add((self.slot, &mut self.data), database, record).map_err(fault);
         }
         let table = self.data.table_mut(database);
         if table.records().last().is_some_and(|last| last.order(record.position, record.key.as_bytes()).is_ge()) {

@@ -5,7 +5,7 @@
 //!
 //! | record | payload |
 //! | --- | --- |
-//! | header | magic, `u16 format version`, `u64 seed`, `u64 log time`, `u32 key limit`, `u32 value limit`, `u32 slots`; from version 6 on `u8 level`, `i64 distance of the wall clock` |
+//! | header | magic, `u16 format version`, `u64 seed`, `u64 log time`, `u32 key limit`, `u32 value limit`, `u32 slots`; from version 6 on `u8 level`, `i64 distance of the wall clock`, and `u8` 1 if the shard is tiered |
 //! | slot | `u16 slot`, `u64 epoch`, `u64 version`, `u64 last removal version`, `u64 keys`, `u8` 1 if it is not served, plus 2 if its lease time lags; from version 6 on `i64 shift`, `u32 held databases`, `u32 holder`, perhaps `i64 lag`, and to the end what is known of `removals`, if anything |
 //! | keys | keys of the slot, by database and then in hash order: `u8 form`, `u64 version`, `u64 expiry or 0`, key (`full_key`), `u64 value size`, value (`value::codec`) |
 //! | value | the continuation of the previous record's unfinished value |
@@ -13,6 +13,7 @@
 //! | moves | bytes of the stream of migration state (`migration::codec`); before the first slot |
 //! | scripts | bytes of the stream of `scripts::state`; from version 6 on |
 //! | ledger | bytes of the stream of locks and decisions (`txn::codec`); from version 6 on |
+//! | table | only in the root of a checkpoint, in place of keys and values: the summary of one table (`stored::layout`) |
 //! | end | `u64 keys of all slots` |
 //!
 //! Served slots come first, in order. The data of in-transit slots ("aside") follows, in the order of the migration state. A slot is
@@ -34,6 +35,7 @@ use super::scripts::ScriptItems;
 use super::store::StoreHeader;
 use super::store::slot_data::SlotData;
 use super::store::totals::Usage;
+use super::stored::{ReadError, Reader};
 use super::txn::LedgerItems;
 use crate::keyspace::Keyspace;
 use crate::planted::{self, Bug};
@@ -62,6 +64,7 @@ const KIND_BLOCKED: u8 = 6;
 const KIND_MOVES: u8 = 7;
 const KIND_SCRIPTS: u8 = 8;
 const KIND_LEDGER: u8 = 9;
+const KIND_TABLE: u8 = 10;
 /// `u8 kind | u32 payload length`.
 const RECORD_HEAD_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 8;
@@ -80,6 +83,8 @@ pub struct Frozen {
     moves: Box<MovesPieces>,
     pub(super) scripts: Box<ItemPieces<ScriptItems>>,
     pub(super) ledger: Box<ItemPieces<LedgerItems>>,
+    /// Reads the cold keys, and blocks to do so.
+    pub(super) reader: Reader,
 }
 
 impl Keyspace {
@@ -101,6 +106,7 @@ impl Keyspace {
             moves: Box::new(self.moves.clone().pieces()),
             scripts: Box::new(self.scripts.state.freeze()),
             ledger: Box::new(self.ledger.freeze()),
+            reader: Reader::new(self.view()),
         }
     }
 }
@@ -128,9 +134,49 @@ impl Frozen {
         self.slots[slot.index()].as_deref()
     }
 
-    /// Lazily serializes the snapshot in pieces of about `piece_bytes` each.
+    /// The data of the served slots, then that of the slots in transit.
+    pub(super) fn held_data(&self) -> impl Iterator<Item = &SlotData> {
+        self.slots.iter().flatten().map(|data| &**data)
+    }
+
+    /// Releases the records that are also on disk. Otherwise a long reader would keep all that the cache drops meanwhile.
+    pub fn release_clean_records(&mut self) {
+        for data in self.slots.iter_mut().flatten().filter(|_| self.reader.may_block()) {
+            let stored = data.tables().filter_map(|(database, table)| Some((database, table.without_clean_records()?)));
+            for (database, table) in Vec::from_iter(stored) {
+                *Arc::make_mut(data).table_mut(database) = table;
+            }
+        }
+    }
+
+    /// Whether some keys may have to be read from disk.
+    pub const fn is_on_disk(&self) -> bool {
+        self.reader.may_block()
+    }
+
+    /// Fails if a cold key could not be read, by this state or a clone. Digests and exports made from it are then incomplete.
+    pub fn check_reads(&self) -> Result<(), ReadError> {
+        self.reader.check()
+    }
+
+    /// A counter that rises while this state or a clone reads cold keys.
+    pub fn reads(&self) -> u64 {
+        self.reader.reads()
+    }
+
+    /// Ends any digest or export of this state or a clone at its next cold key.
+    pub fn cancel_reads(&self) {
+        self.reader.cancel();
+    }
+
+    /// Lazily serializes the snapshot in pieces of about `piece_bytes` each. Blocks if keys are cold.
     pub fn pieces(self, piece_bytes: usize) -> Pieces {
-        Pieces::new(self, piece_bytes.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX))
+        Pieces::new(self, piece_bytes.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX), false)
+    }
+
+    /// Serializes the root of a checkpoint that has just begun.
+    pub(super) fn root(self) -> Pieces {
+        Pieces::new(self, PIECE_BYTES_MAX, true)
     }
 }
 

@@ -2,12 +2,18 @@
 //!
 //! Each slot is carried over as one handle, so all its contents are restored without being listed here. Per-shard state is dropped: blocked
 //! clients, cached replies, migrations and locks belong to connections and leaders that no longer exist.
+//!
+//! Cold keys stay in the stores of the old shards. A new shard reads each slot through the view of the shard that it came from.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::keyspace::Keyspace;
+use bytes::Bytes;
+
+use crate::keyspace::store::address::TableId;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_time::ShardClock;
+use crate::keyspace::{Entry, Keyspace, ReadError, StoredEntry, View};
 use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Epoch, Level, LogTime, ShardId, Slot};
@@ -20,6 +26,8 @@ pub const VERSIONS_SKIPPED: u64 = 1 << 32;
 pub struct RestoredSlot {
     pub slot: Slot,
     data: Arc<SlotData>,
+    /// Where its cold keys are.
+    view: Option<Arc<dyn View>>,
     /// How far the wall clock was ahead of its shard's log time.
     distance_ms: i64,
     /// The wall-clock time at the restore point.
@@ -47,6 +55,31 @@ impl RestoredSlot {
     }
 }
 
+/// The views of several stores as one. No range spans two tables, so each call goes to one store.
+#[derive(Debug)]
+struct SlotViews(BTreeMap<Slot, Arc<dyn View>>);
+
+impl SlotViews {
+    fn of(&self, key: &[u8]) -> &dyn View {
+        let view = TableId::of_key(key).and_then(|table| self.0.get(&table.slot));
+        &**view.expect("only stored tables are read, and their slots have views")
+    }
+}
+
+impl View for SlotViews {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        self.of(key).get(key)
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], count: usize) -> Result<Vec<StoredEntry>, ReadError> {
+        self.of(from).range(from, to, count)
+    }
+
+    fn is_surely_absent(&self, key: &[u8]) -> bool {
+        self.of(key).is_surely_absent(key)
+    }
+}
+
 impl Keyspace {
     /// Whether the shard has given up all its slots and will never accept any again.
     pub fn is_drained(&self) -> bool {
@@ -65,11 +98,16 @@ impl Keyspace {
         self.moves.last_number() >= number && self.export(number).is_none_or(|export| export.is_frozen())
     }
 
-    /// Applies a write set and releases its lock.
-    pub fn end_lock(&mut self, lock: u64, work: &[u8]) {
-        let step = TxnStep::Finish { lock, work }.encoded();
-        let ended = self.with_context(|apply, _| apply.apply_cross_shard(&step, &mut Vec::new()));
-        ended.expect("a step that was just encoded is understood");
+    /// Applies a write set and releases its lock. Blocks if keys are cold.
+    pub fn end_lock(&mut self, lock: u64, work: &[u8]) -> Result<(), ReadError> {
+        let step = &TxnStep::Finish { lock, work }.encoded();
+        let entry = Entry::CrossShard { time: self.log_time(), step };
+        self.with_reader(|it| {
+            if it.fetch_all(|it| it.needs(&entry)) {
+                let ended = it.with_context(|apply, _| apply.apply_cross_shard(step, &mut Vec::new()));
+                ended.expect("a step that was just encoded is understood");
+            }
+        })
     }
 
     /// The slots that the shard owns or has frozen.
@@ -83,11 +121,15 @@ impl Keyspace {
             (slot, Arc::new(data))
         });
         let slots = owned.map(|(slot, data)| (slot, Arc::clone(data))).chain(frozen);
-        slots.map(|(slot, data)| RestoredSlot { slot, data, distance_ms, date_ms }).collect()
+        slots
+            .map(|(slot, data)| RestoredSlot { slot, data, view: self.view().cloned(), distance_ms, date_ms })
+            .collect()
     }
 
     /// Builds a new shard from these slots and epochs at wall-clock time `wall`. Expiries keep their absolute times, and all leases end.
     /// `seed` must be the old cluster's, because keys are stored in hash order.
+    ///
+    /// It is not tiered, whatever the old shards were. If it has cold keys, it is only good for taking a snapshot.
     pub fn of_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
         // The time of a slot never goes back, and is never ahead of log time.
         let date_ms = slots.iter().map(|(slot, _)| slot.date_ms).fold(wall.get(), u64::max);
@@ -97,10 +139,14 @@ impl Keyspace {
         keyspace
             .store
             .set_clock(ShardClock { time: LogTime(date_ms.saturating_add_signed(ahead_ms)), distance_ms: -ahead_ms });
+        let views = BTreeMap::from_iter(slots.iter().filter_map(|(it, _)| Some((it.slot, it.view.clone()?))));
+        if !views.is_empty() {
+            keyspace.store.replace_view(Some(Arc::new(SlotViews(views))));
+        }
         for (restored, epoch) in slots {
             let shift_ms = restored.ahead_ms() - ahead_ms;
             let mut data = Arc::unwrap_or_clone(restored.data);
-            // Clear import holds: a resumed import would miss everything between the backup and its own checkpoint.
+            // Clear import holds: a resumed import would miss everything between the backup and its own saved position.
             (data.epoch, data.shift_ms, data.holds) = (epoch, shift_ms, Default::default());
             data.set_versions(data.version() + VERSIONS_SKIPPED, data.last_removal_version());
             keyspace.store.install(restored.slot, data);
@@ -108,5 +154,10 @@ impl Keyspace {
         }
         keyspace.store.end_leases();
         keyspace
+    }
+
+    /// Makes a new shard tiered from its first snapshot on.
+    pub fn begin_tiered(&mut self) {
+        self.store.set_tiered();
     }
 }

@@ -1,28 +1,43 @@
 //! Serializes a frozen keyspace lazily, one piece at a time.
 
+use std::sync::Arc;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::value::StreamPlace;
 use super::{
     FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER, KIND_MOVES,
-    KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
+    KIND_SCRIPTS, KIND_SLOT, KIND_TABLE, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
-use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::fields::KeyHead;
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::Record;
+use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::table::Table;
+use crate::keyspace::stored::{Depth, ReadError, Reader};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, SLOT_COUNT, Slot};
 
-/// The pieces of a snapshot. Each is one or more whole records of the stream.
+/// The pieces of a snapshot. Each is one or more whole records of the stream. If a cold key cannot be read, they end before the
+/// end record, so that no loader accepts them.
 #[derive(Debug)]
 pub struct Pieces {
     frozen: Frozen,
     piece_bytes: usize,
     checksum: u64,
     at: Place,
+    is_root: bool,
+    source: Option<Source>,
+}
+
+/// The slot whose keys are being written.
+#[derive(Debug)]
+struct Source {
+    data: Arc<SlotData>,
+    reader: Reader,
+    /// The current chunk of a table that is partly on disk. Empty for any other table, whose own chunks are used.
+    fetched: Vec<Record>,
 }
 
 /// What to write next.
@@ -53,8 +68,13 @@ struct RecordPlace {
 }
 
 impl Pieces {
-    pub(super) const fn new(frozen: Frozen, piece_bytes: usize) -> Self {
-        Self { frozen, piece_bytes, checksum: 0, at: Place::Header }
+    pub(super) const fn new(frozen: Frozen, piece_bytes: usize, is_root: bool) -> Self {
+        Self { frozen, piece_bytes, checksum: 0, at: Place::Header, is_root, source: None }
+    }
+
+    /// Tells why the pieces have ended early, if they have.
+    pub fn check_reads(&self) -> Result<(), ReadError> {
+        self.frozen.check_reads()
     }
 
     /// Appends the next record of the stream.
@@ -71,12 +91,13 @@ impl Pieces {
             Place::Ledger => self.items(piece, KIND_LEDGER, Place::Slot(0), |it, room, out| it.ledger.write(room, out)),
             Place::Slot(from) => self.slot(piece, from),
             Place::Record(place, value) => {
-                let data = self.frozen.slots[place.slot].clone().expect("only slots that are there get records");
+                let mut source = self.source.take().expect("records follow the header of their slot");
                 let room = self.piece_bytes.saturating_sub(piece.len());
                 match value {
-                    Some(from) => self.value_rest(piece, &data, place, from, room),
-                    None => self.keys(piece, &data, place, room),
+                    Some(from) => self.value_rest(piece, &mut source, place, from, room),
+                    None => self.keys(piece, &mut source, place, room),
                 }
+                self.source = Some(source);
             }
             Place::End => {
                 let keys = self.frozen.usage.keys;
@@ -88,7 +109,10 @@ impl Pieces {
     }
 
     fn header(&mut self, piece: &mut Vec<u8>) {
-        let StoreHeader { seed, clock, level, limits } = self.frozen.header;
+        if !self.is_root {
+            self.frozen.release_clean_records();
+        }
+        let StoreHeader { seed, clock, level, limits, is_tiered } = self.frozen.header;
         let slots = self.frozen.slots.iter().flatten().count() as u32;
         let format = if level.is_first() { FORMAT_FIRST } else { FORMAT_LEVELS };
         self.record(piece, KIND_HEADER, |out| {
@@ -102,6 +126,7 @@ impl Pieces {
             if format == FORMAT_LEVELS {
                 out.push(level.0);
                 clock.distance_ms.put(out);
+                out.extend(is_tiered.then_some(1));
             }
         });
         self.at = Place::Blocked;
@@ -125,6 +150,7 @@ impl Pieces {
 
     fn slot(&mut self, piece: &mut Vec<u8>, from: usize) {
         // Release each slot once it is serialized, so that later writes to it need not copy.
+        self.source = None;
         if let Some(written) = from.checked_sub(1) {
             self.frozen.slots[written] = None;
         }
@@ -151,18 +177,26 @@ impl Pieces {
             }
             data.removals.iter().for_each(|removals| removals.put(out));
         });
-        self.at = first_after(&data, slot, None);
+        if self.is_root {
+            for summary in data.tables().filter_map(|(_, table)| table.summary()) {
+                self.record(piece, KIND_TABLE, |out| summary.put(out));
+            }
+            self.at = Place::Slot(slot + 1);
+            return;
+        }
+        let source = self.source.insert(Source { data, reader: self.frozen.reader.clone(), fetched: Vec::new() });
+        self.at = source.first_after(slot, None);
     }
 
     /// Writes as many keys as fit, and at least one. The last value may be left unfinished.
-    fn keys(&mut self, piece: &mut Vec<u8>, data: &SlotData, mut place: RecordPlace, room: usize) {
+    fn keys(&mut self, piece: &mut Vec<u8>, source: &mut Source, mut place: RecordPlace, room: usize) {
         let mut next = Place::Done;
         self.record(piece, KIND_KEYS, |out| {
             let start = out.len();
             loop {
                 let room = room.saturating_sub(out.len() - start);
-                let rest = write_key(out, place.database, place.record(data), room);
-                next = place.next(data, rest);
+                let rest = write_key(out, place.database, source.record(place), room);
+                next = source.next(place, rest);
                 match next {
                     Place::Record(after, None) if out.len() - start < room => place = after,
                     _ => return,
@@ -172,10 +206,17 @@ impl Pieces {
         self.at = next;
     }
 
-    fn value_rest(&mut self, piece: &mut Vec<u8>, data: &SlotData, place: RecordPlace, from: StreamPlace, room: usize) {
+    fn value_rest(
+        &mut self,
+        piece: &mut Vec<u8>,
+        source: &mut Source,
+        place: RecordPlace,
+        from: StreamPlace,
+        room: usize,
+    ) {
         let mut rest = None;
-        self.record(piece, KIND_VALUE, |out| rest = place.record(data).value.write_stream(from, room, out));
-        self.at = place.next(data, rest);
+        self.record(piece, KIND_VALUE, |out| rest = source.record(place).value.write_stream(from, room, out));
+        self.at = source.next(place, rest);
     }
 
     /// Appends one record whose payload `fill` writes, and its checksum.
@@ -198,39 +239,56 @@ impl Iterator for Pieces {
         while piece.len() < self.piece_bytes && !matches!(self.at, Place::Done) {
             self.step(&mut piece);
         }
-        (!piece.is_empty()).then_some(piece)
+        (!piece.is_empty() && self.check_reads().is_ok()).then_some(piece)
     }
 }
 
-impl RecordPlace {
-    fn records(self, data: &SlotData) -> &ChunkMap<Record> {
-        data.table(self.database).expect("only tables that are there get places").records()
+impl Source {
+    fn table(&self, place: RecordPlace) -> &Table {
+        self.data.table(place.database).expect("only tables that are there get places")
     }
 
-    fn record(self, data: &SlotData) -> &Record {
-        &self.records(data).chunks()[self.chunk][self.item]
+    fn chunk(&self, place: RecordPlace) -> &[Record] {
+        if self.fetched.is_empty() { &self.table(place).records().chunks()[place.chunk] } else { &self.fetched }
+    }
+
+    fn record(&self, place: RecordPlace) -> &Record {
+        &self.chunk(place)[place.item]
     }
 
     /// What follows: the `rest` of this record's value, the next record, or the next slot.
-    fn next(self, data: &SlotData, rest: Option<StreamPlace>) -> Place {
-        let chunks = self.records(data).chunks();
+    fn next(&mut self, place: RecordPlace, rest: Option<StreamPlace>) -> Place {
         if rest.is_some() {
-            Place::Record(self, rest)
-        } else if self.item + 1 < chunks[self.chunk].len() {
-            Place::Record(Self { item: self.item + 1, ..self }, None)
-        } else if self.chunk + 1 < chunks.len() {
-            Place::Record(Self { chunk: self.chunk + 1, item: 0, ..self }, None)
-        } else {
-            first_after(data, self.slot, Some(self.database))
+            return Place::Record(place, rest);
         }
+        if place.item + 1 < self.chunk(place).len() {
+            return Place::Record(RecordPlace { item: place.item + 1, ..place }, None);
+        }
+        let has_more = match self.fetched.last().map(|last| last.position.next()) {
+            Some(next) => next.is_some_and(|from| self.fetch(place, from)),
+            None => place.chunk + 1 < self.table(place).records().chunks().len(),
+        };
+        if has_more {
+            return Place::Record(RecordPlace { chunk: place.chunk + 1, item: 0, ..place }, None);
+        }
+        self.first_after(place.slot, Some(place.database))
     }
-}
 
-/// The slot's first record after the database `written`, or else the next slot.
-fn first_after(data: &SlotData, slot: usize, written: Option<Database>) -> Place {
-    match data.tables().find(|(database, _)| Some(*database) > written) {
-        Some((database, _)) => Place::Record(RecordPlace { slot, database, chunk: 0, item: 0 }, None),
-        None => Place::Slot(slot + 1),
+    /// The slot's first record after the database `written`, or else the next slot.
+    fn first_after(&mut self, slot: usize, written: Option<Database>) -> Place {
+        self.fetched.clear();
+        let next = self.data.tables().map(|(database, _)| database).find(|database| Some(*database) > written);
+        let Some(place) = next.map(|database| RecordPlace { slot, database, chunk: 0, item: 0 }) else {
+            return Place::Slot(slot + 1);
+        };
+        let has_records = self.table(place).has_all_values() || self.fetch(place, HashPosition(0));
+        if has_records { Place::Record(place, None) } else { Place::Done }
+    }
+
+    /// Reads the next chunk, and returns whether there was one.
+    fn fetch(&mut self, place: RecordPlace, from: HashPosition) -> bool {
+        self.fetched = self.reader.chunk(self.table(place), from, Depth::Value);
+        !self.fetched.is_empty()
     }
 }
 

@@ -9,6 +9,7 @@ use super::record::Record;
 use super::slot_data::SlotData;
 use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::Frozen;
+use crate::keyspace::stored::{Depth, Reader};
 use crate::keyspace::value::{StreamPlace, Value};
 use crate::protocol::reports::verification::{KeyDigest, SlotDigest, SlotKeys, StateDigest};
 use crate::topology::{Database, LogIndex, Slot};
@@ -23,9 +24,9 @@ impl Keyspace {
         self.owned().iter().filter_map(digest_of).collect()
     }
 
-    /// The digest of a slot, if it is owned.
+    /// The digest of a slot, if it is owned. Blocks if keys are cold, and leaves out those that cannot be read.
     pub fn slot_digest(&self, slot: Slot) -> Option<u64> {
-        self.slot(slot).map(|data| self.with_waiters(slot, digest_of_slot(data)))
+        self.slot(slot).map(|data| self.with_waiters(slot, digest_of_slot(data, &Reader::new(self.view()))))
     }
 
     /// Mixes the slot's blocked clients, if any, into the digest.
@@ -41,7 +42,8 @@ impl Keyspace {
 }
 
 impl Frozen {
-    /// The digests of the whole state, which is at log position `index`. Reads every key, so run it on a background thread.
+    /// The digests of the whole state, which is at log position `index`. Reads every key, so run it on a background thread, and
+    /// then [check the reads](Self::check_reads).
     pub fn digest(&self, index: LogIndex) -> StateDigest {
         let owned = || Slot::all().filter_map(|slot| Some((slot, self.slot(slot)?)));
         let mut ownership = Xxh3::new();
@@ -62,14 +64,21 @@ impl Frozen {
             bytes: usage.bytes,
             expiring: usage.expires,
             remembered: digest_of_remembered(self),
-            slots: owned().map(|(slot, data)| SlotDigest { slot, digest: digest_of_slot(data) }).collect(),
+            slots: owned()
+                .map(|(slot, data)| SlotDigest { slot, digest: digest_of_slot(data, &self.reader) })
+                .collect(),
         }
     }
 
     /// Digests of up to `keys_max` keys of a slot, skipping the first `from` in hash order. `None` if the slot is not owned.
     pub fn slot_keys(&self, slot: Slot, from: u64, keys_max: usize) -> Option<SlotKeys> {
         let data = self.slot(slot)?;
-        let keys: Vec<KeyDigest> = data.records().skip(from as usize).take(keys_max).map(digest_of_key).collect();
+        let heads = self.reader.records_of(data, Depth::Head).skip(from as usize).take(keys_max);
+        let keys = heads.filter_map(|(database, head)| {
+            let record = self.reader.find(data.table(database)?, head.position, head.key.as_bytes())?;
+            Some(digest_of_key(database, &record))
+        });
+        let keys: Vec<KeyDigest> = keys.collect();
         let next = from + keys.len() as u64;
         Some(SlotKeys {
             version: data.version(),
@@ -101,10 +110,10 @@ fn add_moves(hash: &mut Xxh3, frozen: &Frozen) {
         hash.update(&piece);
         piece.clear();
     }
-    frozen.aside().for_each(|data| hash.update(&digest_of_slot(data).to_le_bytes()));
+    frozen.aside().for_each(|data| hash.update(&digest_of_slot(data, &frozen.reader).to_le_bytes()));
 }
 
-fn digest_of_key((database, record): (Database, &Record)) -> KeyDigest {
+fn digest_of_key(database: Database, record: &Record) -> KeyDigest {
     let mut hash = Xxh3::new();
     add_value(&mut hash, &record.value, &mut Vec::new());
     let key = record.key.as_bytes().escape_ascii();
@@ -117,7 +126,7 @@ fn digest_of_key((database, record): (Database, &Record)) -> KeyDigest {
     }
 }
 
-fn digest_of_slot(data: &SlotData) -> u64 {
+fn digest_of_slot(data: &SlotData, reader: &Reader) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(&data.version().to_le_bytes());
     hash.update(&data.last_removal_version().to_le_bytes());
@@ -131,7 +140,9 @@ fn digest_of_slot(data: &SlotData) -> u64 {
         hash.update(&data.lease_lag_ms.to_be_bytes());
     }
     let mut piece = Vec::new();
-    data.records().for_each(|(database, record)| add_record(&mut hash, database, record, &mut piece));
+    for (database, record) in reader.records_of(data, Depth::Value) {
+        add_record(&mut hash, database, &record, &mut piece);
+    }
     hash.digest()
 }
 

@@ -30,6 +30,10 @@ impl Holdings {
         self.0.iter().map(|holding| holding.bytes).sum()
     }
 
+    pub const fn set(&mut self, value_type: ValueType, holding: Holding) {
+        self.0[value_type as usize] = holding;
+    }
+
     pub const fn add(&mut self, value_type: ValueType, bytes: u64) {
         let holding = &mut self.0[value_type as usize];
         holding.keys += 1;

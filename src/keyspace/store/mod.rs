@@ -5,7 +5,9 @@
 //!
 //! Invariant: `totals` always matches `slots`.
 
+pub(super) mod address;
 mod big_keys;
+pub(super) mod cache_usage;
 mod digest;
 pub(super) mod full_key;
 pub(super) mod garbage;
@@ -19,11 +21,14 @@ pub(super) mod slot_time;
 pub(super) mod table;
 pub(super) mod totals;
 
+use std::ops::{AddAssign, SubAssign};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::stored::{Reader, View};
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};
+use cache_usage::CacheUsage;
 use full_key::FullKey;
 use limits::ValueLimits;
 use record::{HashPosition, Record};
@@ -40,6 +45,12 @@ pub struct Store {
     totals: Totals,
     /// Counts the calls of `draw`. Not replicated.
     draws: AtomicU64,
+    /// The sum over all slots, if the shard is tiered.
+    cache: CacheUsage,
+    /// Holds the cold keys. `None` until the first checkpoint has finished.
+    view: Option<Arc<dyn View>>,
+    /// May block only while a fork runs a request with blocking reads.
+    reader: Reader,
 }
 
 /// The replicated state that holds for all slots of a store.
@@ -50,25 +61,44 @@ pub(super) struct StoreHeader {
     pub clock: ShardClock,
     pub level: Level,
     pub limits: ValueLimits,
+    /// Whether replicas may keep keys on disk. Apply depends on this flag, and never on what is resident.
+    pub is_tiered: bool,
 }
 
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
         let (clock, limits) = Default::default();
-        let header = StoreHeader { seed, clock, level: Level::FIRST, limits };
-        Self { header, slots: vec![None; SLOT_COUNT].into(), totals: Totals::default(), draws: AtomicU64::new(0) }
+        let header = StoreHeader { seed, clock, level: Level::FIRST, limits, is_tiered: false };
+        Self {
+            header,
+            slots: vec![None; SLOT_COUNT].into(),
+            totals: Totals::default(),
+            draws: AtomicU64::new(0),
+            cache: CacheUsage::default(),
+            view: None,
+            reader: Reader::default(),
+        }
     }
 
     /// A copy that shares all slots.
     pub(super) fn fork(&self) -> Self {
         let (slots, totals) = (self.slots.clone(), self.totals.clone());
-        Self { header: self.header, slots, totals, draws: AtomicU64::new(self.draw()) }
+        Self {
+            header: self.header,
+            slots,
+            totals,
+            draws: AtomicU64::new(self.draw()),
+            cache: self.cache,
+            view: self.view.clone(),
+            reader: Reader::default(),
+        }
     }
 
     /// Makes a store without slots a copy of these slots of another.
     pub(super) fn share(&mut self, other: &Self, slots: impl Iterator<Item = Slot>) {
         self.set_header(other.header);
         self.draws = AtomicU64::new(other.draw());
+        self.view.clone_from(&other.view);
         for slot in slots {
             if let Some(data) = other.slots[slot.index()].as_ref().filter(|_| !self.has(slot)) {
                 self.install(slot, Arc::clone(data));
@@ -92,6 +122,46 @@ impl Store {
 
     pub(super) fn rise(&mut self, level: Level) {
         self.header.level = self.header.level.max(level);
+    }
+
+    /// Whether an [`Entry::Tier`](super::Entry::Tier) has been applied.
+    pub const fn is_tiered(&self) -> bool {
+        self.header.is_tiered
+    }
+
+    pub(super) fn set_tiered(&mut self) {
+        if !std::mem::replace(&mut self.header.is_tiered, true) {
+            self.slots.iter().flatten().for_each(|data| self.cache += data.cache_usage());
+        }
+    }
+
+    /// Whether any key or value of a served slot is only on disk.
+    #[inline]
+    pub const fn has_cold_keys(&self) -> bool {
+        self.cache.disk_only_bytes > 0
+    }
+
+    /// Zero unless the shard is tiered.
+    pub(super) const fn served_cache_usage(&self) -> CacheUsage {
+        self.cache
+    }
+
+    /// Where the cold keys are.
+    #[inline]
+    pub const fn view(&self) -> Option<&Arc<dyn View>> {
+        self.view.as_ref()
+    }
+
+    pub(super) const fn replace_view(&mut self, view: Option<Arc<dyn View>>) -> Option<Arc<dyn View>> {
+        std::mem::replace(&mut self.view, view)
+    }
+
+    pub(super) const fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    pub(super) fn set_reader(&mut self, reader: Reader) {
+        self.reader = reader;
     }
 
     /// The epoch under which the slot is owned, if it is.
@@ -148,9 +218,9 @@ impl Store {
         self.slot(slot).map(SlotData::version)
     }
 
-    /// How many items a key holds, if it is there.
+    /// How many items a key holds, if it is in memory.
     pub fn items_of(&self, database: Database, key: &[u8]) -> Option<u64> {
-        self.live(FullKey::new(database, key), self.log_time()).map(|record| record.value.stream_size())
+        self.live_resident(FullKey::new(database, key), self.log_time()).map(|record| record.value.stream_size())
     }
 
     pub(super) fn slot(&self, slot: Slot) -> Option<&SlotData> {
@@ -187,7 +257,17 @@ impl Store {
         self.totals.timers.iter().take_while(move |(at, _)| at.get() <= clock.get()).map(|(_, slot)| *slot)
     }
 
-    /// The record of a key, expired or not.
+    /// The record of a key if it is in memory, for estimates and for keys that are never dropped.
+    pub(super) fn resident(&self, key: FullKey<'_>) -> Option<&Record> {
+        self.slot(key.slot())?.table(key.database)?.resident(self.position(key.bytes), key.bytes)
+    }
+
+    /// Like [`Self::resident`], unless the key is expired when log time is `clock`.
+    pub(super) fn live_resident(&self, key: FullKey<'_>, clock: LogTime) -> Option<&Record> {
+        self.resident(key).filter(|record| !record.is_expired(self.time_of(Some(key), clock).now_ms))
+    }
+
+    /// The record of a key, expired or not. It must have been fetched.
     pub(super) fn record(&self, key: FullKey<'_>) -> Option<&Record> {
         let slot = key.slot();
         if !self.totals.occupied.contains(slot) {
@@ -216,6 +296,9 @@ impl Store {
     pub(super) fn take_out(&mut self, slot: Slot) -> Option<Arc<SlotData>> {
         let data = self.slots[slot.index()].take()?;
         self.totals.take(slot, &data);
+        if self.is_tiered() {
+            self.cache -= data.cache_usage();
+        }
         self.totals.owned.set(slot, false);
         Some(data)
     }
@@ -239,6 +322,9 @@ impl Store {
         let data = data.into();
         debug_assert!(self.slots[slot.index()].is_none(), "a slot's data is taken out before other data comes in");
         self.totals.add(slot, &data);
+        if self.is_tiered() {
+            self.cache += data.cache_usage();
+        }
         self.totals.has_shifts |= data.shift_ms != 0;
         self.totals.owned.set(slot, true);
         self.slots[slot.index()] = Some(data);
@@ -266,7 +352,13 @@ impl Store {
         let data = self.slots[slot.index()].as_mut().expect("ownership is checked before anything changes");
         let data = Arc::make_mut(data);
         let (before, was_due) = (data.sums(database), data.next_expiry());
+        if self.header.is_tiered {
+            data.count_table(database, &mut self.cache, CacheUsage::sub_assign);
+        }
         let result = change(data);
+        if self.header.is_tiered {
+            data.count_table(database, &mut self.cache, CacheUsage::add_assign);
+        }
         let after = data.sums(database);
         self.totals.exchange(slot, database, &before, &after);
         if (before.keys == 0) != (after.keys == 0) {

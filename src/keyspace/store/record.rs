@@ -62,6 +62,10 @@ impl HashPosition {
     pub fn of_key(key: &[u8], seed: u64) -> Self {
         Self((xxh3_64_with_seed(key, seed) >> 32) as u32)
     }
+
+    pub fn next(self) -> Option<Self> {
+        self.0.checked_add(1).map(Self)
+    }
 }
 
 /// When a key expires, in milliseconds of its slot's time.

@@ -35,6 +35,16 @@ impl LastRemovals {
         self.set(bucket_of(position), version);
     }
 
+    /// Whether the bucket of a key has a version of its own.
+    pub fn lists(&self, position: HashPosition) -> bool {
+        self.buckets.find(|(other, _)| other.cmp(&bucket_of(position))).is_some()
+    }
+
+    /// Returns the bucket of a key to the floor.
+    pub fn forget(&mut self, position: HashPosition) {
+        self.buckets.remove(|(other, _)| other.cmp(&bucket_of(position)));
+    }
+
     /// Appends `u64 floor`, then `u16 bucket | u64 version` for each.
     pub fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.floor.to_le_bytes());

@@ -5,6 +5,7 @@
 //! Invariants: `version` is at least every record's version and `last_removal_version`; `others` is sorted by database. An empty table is
 //! equivalent to a missing one.
 
+use super::cache_usage::CacheUsage;
 use super::full_key::FullKey;
 use super::record::{ExpireAt, HashPosition, Key, Record};
 use super::removals::LastRemovals;
@@ -148,13 +149,37 @@ impl SlotData {
         self.tables.of(database)
     }
 
-    /// The tables that have records, in the order of their databases.
+    /// The tables that have keys, in the order of their databases.
     pub fn tables(&self) -> impl Iterator<Item = (Database, &Table)> {
-        let others = self.tables.others.iter().map(|(database, table)| (*database, table));
-        std::iter::once((Database::FIRST, &self.tables.first)).chain(others).filter(|(_, table)| table.sums().keys > 0)
+        self.all_tables().filter(|(_, table)| table.sums().keys > 0)
     }
 
-    /// All records: by database, then in hash order.
+    /// The tables, including empty ones.
+    pub fn all_tables(&self) -> impl Iterator<Item = (Database, &Table)> {
+        let others = self.tables.others.iter().map(|(database, table)| (*database, table));
+        std::iter::once((Database::FIRST, &self.tables.first)).chain(others)
+    }
+
+    pub fn cache_usage(&self) -> CacheUsage {
+        let mut usage = CacheUsage::default();
+        self.all_tables().for_each(|(_, table)| usage += table.cache_usage());
+        usage
+    }
+
+    /// Adds one table to a sum, or subtracts it. Not inlined, so that it costs shards without a disk nothing.
+    #[inline(never)]
+    pub fn count_table(
+        &self,
+        database: Database,
+        sum: &mut CacheUsage,
+        operation: impl Fn(&mut CacheUsage, CacheUsage),
+    ) {
+        if let Some((_, table)) = self.all_tables().find(|(other, _)| *other == database) {
+            operation(sum, table.cache_usage());
+        }
+    }
+
+    /// The resident records: by database, then in hash order.
     pub fn records(&self) -> impl Iterator<Item = (Database, &Record)> {
         self.tables().flat_map(|(database, table)| table.records().iter().map(move |record| (database, record)))
     }
@@ -229,6 +254,7 @@ impl SlotData {
         change: impl FnOnce(&mut Value) -> (Changed, R),
     ) -> Option<R> {
         let edited = self.tables.of(key.database).edit(position, key.bytes, change, |record, change| {
+            debug_assert!(!record.value.is_head(), "a head is never changed in place");
             record.touch(now_ms);
             let (changed, result) = change(&mut record.value);
             if changed == Changed::Yes {
@@ -243,6 +269,7 @@ impl SlotData {
     /// Sets or clears an expiry. Returns whether the key exists.
     pub fn set_expiry(&mut self, position: HashPosition, key: FullKey<'_>, expire_at: Option<ExpireAt>) -> bool {
         let edited = self.tables.of(key.database).edit(position, key.bytes, expire_at, |record, expire_at| {
+            debug_assert!(!record.value.is_head(), "a head is never changed in place");
             self.version += 1;
             (record.expire_at, record.version) = (expire_at, self.version);
         });
@@ -270,6 +297,7 @@ impl SlotData {
     /// Replaces the records of a database in one change. Those of `table` must have the version after the current one, or an earlier one.
     pub fn replace_table(&mut self, database: Database, table: Table, expired_until_ms: u64) {
         let old = std::mem::replace(self.tables.of(database), table);
+        assert!(old.is_complete(), "a table was replaced before it was fetched");
         self.version += 1;
         for record in old.records().iter() {
             let removal = if record.is_expired(expired_until_ms) { Removal::Expiry } else { Removal::Write };

@@ -196,6 +196,8 @@ pub struct ForkedRun {
 impl ForkedRun {
     pub fn run(&mut self) {
         self.replies = self.execution.run(&self.keyspace, &|slot| self.owners[slot.index()]);
+        // Releasing a view may block, so it is not left to the engine (D14).
+        self.keyspace.store.replace_view(None);
     }
 
     /// Gives back the execution, and returns the result of its [run](Execution::run).

@@ -37,6 +37,7 @@ pub use codec::{LedgerItems, LedgerLoader};
 pub use execution::{Execution, ExecutionStart, ForkedRun};
 pub use group::AwaitedKeys;
 pub use part::AttemptPart;
+pub(super) use scratch::take_if_present;
 pub use scratch::{ForkedPrepare, Prepared, ScratchKeyspace};
 
 use super::apply::Applied;

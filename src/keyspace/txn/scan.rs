@@ -3,6 +3,8 @@
 //! The part that holds the cursor's slot scans first. Most pages end within its slots, and are complete. Otherwise every part lists its
 //! next keys with their cursors, and the coordinator merges these lists until `COUNT` is used up.
 
+use std::borrow::Cow;
+
 use super::commands::{PendingReply, TxnCall};
 use super::parts::{Asked, Halt, Purpose};
 use crate::keyspace::Store;
@@ -11,7 +13,7 @@ use crate::keyspace::commands::element_scan::{ScanOptions, begin_page};
 use crate::keyspace::commands::keys::scan_number;
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::{HashPosition, Record};
-use crate::keyspace::store::table::at_or_after;
+use crate::keyspace::stored::Depth;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, ScannedKey};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -122,7 +124,7 @@ impl Store {
             }
             meter::charge(meter::ITEM_STEPS)?;
             (visited, weight, last) = (visited + 1, weight + 1, Some(cursor));
-            let key = (is_live && matches(record)).then(|| record.key.as_bytes());
+            let key = (is_live && matches(&record)).then(|| record.key.as_bytes());
             if key.is_some() || u64::from(weight) >= stride {
                 ScannedKey { cursor, weight: std::mem::take(&mut weight), key }.put(keys);
             }
@@ -133,7 +135,12 @@ impl Store {
     }
 
     /// The records from the cursor `from` on, which is in the slot `first`. Each comes with its cursor, and whether it is unexpired.
-    fn records_from(&self, database: Database, first: Slot, from: u64) -> impl Iterator<Item = (u64, &Record, bool)> {
+    fn records_from(
+        &self,
+        database: Database,
+        first: Slot,
+        from: u64,
+    ) -> impl Iterator<Item = (u64, Cow<'_, Record>, bool)> {
         let occupied = self.occupied();
         let slots = std::iter::successors(occupied.next_in(first.index()), |slot| occupied.next_in(slot.index() + 1));
         let tables = slots.filter_map(move |slot| {
@@ -142,9 +149,10 @@ impl Store {
         });
         tables.flat_map(move |(slot, table, now_ms)| {
             let start = HashPosition(from.saturating_sub(slot.cursor()) as u32);
-            let records = table.records().range_from(at_or_after(start));
-            records
-                .map(move |record| (slot.cursor() | u64::from(record.position.0), record, !record.is_expired(now_ms)))
+            self.reader().records_from(table, start, Depth::Head).map(move |record| {
+                let (cursor, is_live) = (slot.cursor() | u64::from(record.position.0), !record.is_expired(now_ms));
+                (cursor, record, is_live)
+            })
         })
     }
 }

@@ -10,7 +10,9 @@ use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_time::ShardClock;
+use crate::keyspace::stored::Reader;
 use crate::keyspace::{Apply, Keyspace, Store};
+use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::internal::txn::{
     CollectCursor, Directive, Operation, OperationAnswer, PREDICTION_FROM, PrepareReport, TRAVEL_BYTES_MAX,
@@ -117,13 +119,14 @@ impl Apply<'_> {
 
 impl ScratchKeyspace {
     /// Prepares operations on copied slots of `state`, appends an answer for each, and returns their number. It may stop after the first.
+    /// Blocks if keys are cold.
     pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
         let mut progress = Progress::default();
         self.go_on(&mut progress, state, trial, (operations, None), answers);
         progress.count
     }
 
-    /// Like [`Self::try_all`], up to the first operation that takes at least `slow_steps`.
+    /// Like [`Self::try_all`], up to the first operation that takes at least `slow_steps` or uses a cold key.
     ///
     /// # Errors
     /// The rest of the work, which has taken `trial` and `answers` with it until it is [finished](ForkedPrepare::finish).
@@ -163,6 +166,11 @@ impl ScratchKeyspace {
         let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
         scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
         scratch.track_reads_for(state);
+        // Locked slots do not change, so the current view has their cold keys however old the copy is.
+        if !planted::is(Bug::ScratchKeepsView) || scratch.view().is_none() {
+            scratch.store.replace_view(state.view().cloned());
+        }
+        scratch.store.set_reader(Reader::new(scratch.view().filter(|_| slow_steps.is_none())));
         trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
         *is_paced |= state.level() >= PREDICTION_FROM;
         let (mut answer, mut spans, mut slow) = (Vec::new(), Vec::new(), None);
@@ -175,10 +183,13 @@ impl ScratchKeyspace {
             if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
                 *steps += trial.follow(directive, state, scratch, answers);
             } else if let Some(operation) = Operation::take(&mut rest) {
-                if slow_steps.is_some_and(|most| scratch.is_slow_operation(operation, most, &mut spans)) {
+                let is_ready = !scratch.has_cold_keys()
+                    || scratch.fetch_all(|it| it.gather(|needs, it| needs.add_operation(it, operation)));
+                if slow_steps.is_some_and(|most| !is_ready || scratch.is_slow_operation(operation, most, &mut spans)) {
                     slow = Some(from);
                     break;
                 }
+                trial.refusal = trial.refusal.or((!is_ready).then_some(OperationAnswer::NoRoom));
                 // A buffer of its own, so that the size limit does not depend on the other answers of the piece.
                 answer.clear();
                 let out = if *is_paced { &mut answer } else { &mut *answers };
@@ -193,6 +204,10 @@ impl ScratchKeyspace {
         }
         scratch.take_reads().into_iter().for_each(|reads| state.adopt_reads(&reads));
         trial.slots = scratch.vacate();
+        scratch.store.set_reader(Reader::default());
+        if !planted::is(Bug::ScratchKeepsView) {
+            scratch.store.replace_view(None);
+        }
         slow
     }
 }
@@ -218,6 +233,11 @@ pub struct ForkedPrepare {
 }
 
 impl ForkedPrepare {
+    /// The operations that it has yet to run.
+    pub fn operations(&self) -> &[u8] {
+        &self.operations
+    }
+
     pub fn run(&mut self) {
         let (Some(state), operations) = (self.state.take(), std::mem::take(&mut self.operations)) else { return };
         let Self { progress, trial, answers, .. } = self;
@@ -234,7 +254,7 @@ impl ForkedPrepare {
 }
 
 /// Takes a `T` from a stream that may continue with something else.
-pub(super) fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
+pub fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
     let mut after = *rest;
     T::take(&mut after).inspect(|_| *rest = after)
 }
@@ -250,12 +270,18 @@ impl Prepared {
     ) -> u32 {
         let before = scratch.usage().bytes.cast_signed();
         let refusal = self.refusal.or((self.grown_bytes > self.room_bytes).then_some(OperationAnswer::NoRoom));
+        let start = answers.len();
         let prepare = || {
             scratch.with_context(|apply, spans| {
                 apply.prepare_metered(operation, steps_max, &mut self.streak, spans, answers)
             })
         };
-        let prepared = refusal.map_or_else(prepare, Err);
+        let mut prepared = refusal.map_or_else(prepare, Err);
+        // An answer that lacks a key must not reach the coordinator, which aborts on this refusal.
+        if scratch.reader().check().is_err() {
+            answers.truncate(start);
+            prepared = Err(OperationAnswer::NoRoom);
+        }
         self.refusal = prepared.err();
         self.refusal.iter().for_each(|refusal| refusal.put(answers));
         // An operation that was cut short may have left half of its changes.
@@ -303,12 +329,19 @@ impl Prepared {
         }
     }
 
-    /// A value as it was when the lock was taken.
+    /// A value as it was when the lock was taken. It only serves guesses, so a cold one counts as too long.
     fn fetch(&self, state: &Store, key: FullKey<'_>, bytes_max: usize) -> Option<Result<Vec<u8>, u64>> {
+        if !state.slot(key.slot())?.table(key.database)?.knows(state.position(key.bytes)) {
+            return Some(Err(bytes_max as u64 + 1));
+        }
         let record = state.live(key, self.moment.time)?;
         // Spares serializing the start of a value that is far too large.
         let bytes = record.value.heap_bytes();
-        Some(if bytes > 8 * bytes_max { Err(bytes as u64) } else { state.lend(key, record, bytes_max) })
+        Some(if bytes > 8 * bytes_max || record.value.is_head() {
+            Err(bytes as u64)
+        } else {
+            state.lend(key, record, bytes_max)
+        })
     }
 
     fn collect(

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use super::{
-    Collection, Encoding, Hash, HashEncoding, ItemOrder, List, ListEncoding, Queue, Set, SetEncoding, SortedSet,
+    Collection, Encoding, Hash, HashEncoding, Head, ItemOrder, List, ListEncoding, Queue, Set, SetEncoding, SortedSet,
     SortedSetEncoding, Stream, Text, Value,
 };
 use crate::keyspace::store::record::ExpireAt;
@@ -71,6 +71,7 @@ impl Value {
             Self::SortedSet(set) => FORM_SORTED_SET | set.encoding() as u8,
             Self::Stream(_) => FORM_STREAM,
             Self::Queue(_) => FORM_QUEUE,
+            Self::Head(head) => head.form,
         }
     }
 
@@ -139,6 +140,7 @@ impl Value {
             Self::SortedSet(set) => set.len() as u64,
             Self::Stream(stream) => stream.len() as u64,
             Self::Queue(queue) => queue.len() as u64,
+            Self::Head(head) => head.size,
         }
     }
 
@@ -160,6 +162,7 @@ impl Value {
                 let mut rows = queue.tree().iter_from(from.item);
                 !rows.all(|row| writer.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1), row.part(2)]))
             }
+            Self::Head(_) => Head::not_fetched(),
         };
         unfinished.then_some(writer.place)
     }
@@ -169,6 +172,7 @@ impl Value {
     pub(super) fn insert_item(&mut self, at: usize, bytes: &[u8]) -> Result<Option<usize>, &'static str> {
         let (length, is_new) = match self {
             Self::String(_) => return Err("an item of a string"),
+            Self::Head(_) => Head::not_fetched(),
             Self::List(list) => {
                 let Some(([element], length)) = item(bytes) else { return Ok(None) };
                 Arc::make_mut(list).insert(at, element);

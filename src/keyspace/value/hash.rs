@@ -264,6 +264,12 @@ impl Hash {
         })
     }
 
+    /// When the last field expires, if all of them do.
+    pub fn gone_at(&self) -> Option<ExpireAt> {
+        let expiries = self.expiries.as_ref().filter(|expiries| expiries.len() == self.len())?;
+        ExpireAt::new(expiries.last()?.prefix())
+    }
+
     /// Whether a field expires after `after_ms` and at or before `until_ms`.
     pub fn expires_between(&self, after_ms: u64, until_ms: u64) -> bool {
         let Some(expiries) = &self.expiries else { return false };

@@ -11,6 +11,7 @@
 
 mod codec;
 mod hash;
+mod head;
 mod list;
 mod order;
 mod patch;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 
 pub use codec::{StreamPlace, ValueBuilder};
 pub use hash::{Field, FieldExpiry, Hash, HashEncoding};
+pub use head::Head;
 pub use list::{End, List, ListEncoding};
 pub use order::ItemOrder;
 pub use patch::PatchPlace;
@@ -52,6 +54,8 @@ pub enum Value {
     Stream(Arc<Stream>),
     /// Tasks that workers take, or the members of a group.
     Queue(Arc<Queue>),
+    /// Stands in for a large value that is on disk.
+    Head(Box<Head>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +131,10 @@ collection!(Stream);
 collection!(Queue);
 
 impl Value {
+    pub const fn is_head(&self) -> bool {
+        matches!(self, Self::Head(_))
+    }
+
     pub fn heap_bytes(&self) -> usize {
         match self {
             Self::String(text) => text.heap_bytes(),
@@ -136,6 +144,7 @@ impl Value {
             Self::SortedSet(set) => set.heap_bytes() as usize,
             Self::Stream(stream) => stream.heap_bytes() as usize,
             Self::Queue(queue) => queue.heap_bytes() as usize,
+            Self::Head(head) => head.heap_bytes as usize,
         }
     }
 
@@ -161,6 +170,7 @@ impl Value {
             Self::SortedSet(_) => ValueType::SortedSet,
             Self::Stream(_) => ValueType::Stream,
             Self::Queue(_) => ValueType::Queue,
+            Self::Head(head) => head.value_type(),
         }
     }
 
@@ -182,6 +192,7 @@ impl Value {
             Self::SortedSet(set) => set.encoding().name(),
             Self::Stream(_) => "stream",
             Self::Queue(_) => "queue",
+            Self::Head(_) => Head::not_fetched(),
         }
     }
 
@@ -196,7 +207,11 @@ impl Value {
 
     /// When the first of its fields expires, if any does.
     pub fn next_field_expiry(&self) -> Option<ExpireAt> {
-        if let Self::Hash(hash) = self { hash.next_expiry() } else { None }
+        match self {
+            Self::Hash(hash) => hash.next_expiry(),
+            Self::Head(head) => head.next_field_expiry,
+            _ => None,
+        }
     }
 
     /// Whether a field of it expires after `after_ms` and at or before `until_ms`.
@@ -215,7 +230,11 @@ impl Value {
 
     /// Whether it is a hash whose fields have all expired at `now_ms`.
     pub fn is_gone(&self, now_ms: u64) -> bool {
-        if let Self::Hash(hash) = self { hash.is_gone(now_ms) } else { false }
+        match self {
+            Self::Hash(hash) => hash.is_gone(now_ms),
+            Self::Head(head) => head.gone_at.is_some_and(|at| at.get() <= now_ms),
+            _ => false,
+        }
     }
 }
 

@@ -163,6 +163,7 @@ impl Patcher {
         let at = self.at;
         match &mut self.value {
             Value::String(_) => {}
+            Value::Head(_) => super::Head::not_fetched(),
             Value::List(list) => Arc::make_mut(list).remove_range(at..at + count),
             Value::Stream(stream) => Arc::make_mut(stream).remove_items(at..at + count),
             Value::Queue(queue) => Arc::make_mut(queue).remove_items(at..at + count),

@@ -11,6 +11,7 @@ use crate::node::data_dir::NodeDataError;
 use crate::node::replica::Replica;
 use crate::node::server::dial::{self, Reached};
 use crate::node::server::{Node, SharedNode, handshake};
+use crate::node::tier::ReplicaFiles;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, PeerRole};
 use crate::protocol::internal::frame::{Assembler, Heartbeat, Kind, split_frame, split_numbered};
 use crate::topology::{Catalog, CatalogOutcome, Incarnation, LogIndex, NodeName, ReplicaId, ShardId};
@@ -186,10 +187,22 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
             }
         }
     }
-    if all_came && let Err(error) = node.data.forget_births() {
-        tracing::warn!("cannot remove the snapshots sent by a restore: {error}");
+    if all_came {
+        forget_births(node);
     }
     (first_of, all_came)
+}
+
+/// Removes what a restore has sent, apart from the stores that replicas have taken over.
+fn forget_births(node: &Node) {
+    match node.data.forget_births() {
+        Ok(shards) if shards.is_empty() => {}
+        Ok(shards) => {
+            let files = node.data.snapshots();
+            tokio::task::spawn_blocking(move || shards.into_iter().for_each(|shard| files.remove_unused_stores(shard)));
+        }
+        Err(error) => tracing::warn!("cannot remove the snapshots sent by a restore: {error}"),
+    }
 }
 
 /// Campaigns until there is a leader, because the other members may not exist yet.

@@ -29,6 +29,7 @@ pub fn answer(node: &mut Node, id: MarkId, question: ExportRequest, to: Requeste
         }
         ExportRequest::Next(shard) => match node.marks.next_piece(shard, id, now) {
             None => send(to, Err(NOT_KEPT), &[]),
+            Some(NextPiece::Unreadable) => send(to, Err("its stored data cannot be read: see its log"), &[]),
             Some(NextPiece::Pending) => send(to, Ok(ExportAnswer::Pending), &[]),
             Some(NextPiece::End(counts)) => send(to, Ok(ExportAnswer::End(counts)), &[]),
             Some(NextPiece::Bytes(piece)) => send(to, Ok(ExportAnswer::Piece), &piece),

@@ -1,9 +1,9 @@
 //! In-memory snapshots at marks, for `pontoon verify` and exports. They are retained while an operator reads them, and are read on a
 //! background thread.
 //!
-//! A replica that applies a mark freezes its state, which is cheap. Reading keys and freeing a snapshot happen on another thread, one
-//! job at a time. A snapshot makes writes copy what they change (copy-on-write), so it is released when the operator is done, or has
-//! not returned for `KEPT`.
+//! A replica that applies a mark freezes its state, which is cheap. Reading keys and freeing a snapshot happen on other threads. A digest
+//! of cold keys takes minutes, so digests have a queue of their own. A snapshot makes writes copy what they change (copy-on-write), so it
+//! is released when the operator is done, or has not returned for `KEPT`.
 //!
 //! Invariant: at most `KEPT_PER_SHARD_MAX` snapshots are retained per shard. The least recently used is evicted first.
 
@@ -45,6 +45,8 @@ struct Kept {
     index: LogIndex,
     since: Moment,
     state: Arc<Frozen>,
+    /// Whether `state` still has records that are also on disk. A digest would keep them in memory.
+    is_releasing: bool,
     /// `Some` once the digests have been requested, and holds the reply once they are computed.
     json: Option<Option<Arc<[u8]>>>,
     reading: Reading,
@@ -68,35 +70,76 @@ pub enum NextPiece {
     /// Bytes of the file.
     Bytes(Vec<u8>),
     End(ExportCounts),
+    /// A key could not be read from disk.
+    Unreadable,
 }
 
 enum Work {
-    Digest { shard: ShardId, id: MarkId, index: LogIndex, state: Arc<Frozen> },
-    List { state: Arc<Frozen>, slot: Slot, from: u64, to: Requester },
-    Export { shard: ShardId, id: MarkId, state: Arc<Frozen>, cursor: Box<RdbCursor> },
-    Free(Box<Kept>),
+    /// Makes a copy without the records that are on disk.
+    Release {
+        shard: ShardId,
+        id: MarkId,
+        state: Arc<Frozen>,
+    },
+    Digest {
+        shard: ShardId,
+        id: MarkId,
+        index: LogIndex,
+        state: Arc<Frozen>,
+    },
+    List {
+        state: Arc<Frozen>,
+        slot: Slot,
+        from: u64,
+        to: Requester,
+    },
+    Export {
+        shard: ShardId,
+        id: MarkId,
+        state: Arc<Frozen>,
+        cursor: Box<RdbCursor>,
+    },
+    Free(Arc<Frozen>),
 }
 
 enum Done {
+    Released { shard: ShardId, id: MarkId, state: Arc<Frozen> },
     Digested { shard: ShardId, id: MarkId, json: Arc<[u8]> },
     Exported { shard: ShardId, id: MarkId, cursor: Box<RdbCursor>, piece: Vec<u8> },
     Nothing,
 }
 
-/// A node's snapshots at marks, and the queue of jobs on them.
+/// A node's snapshots at marks, and the jobs on them.
 #[derive(Default)]
 pub struct Marks {
     kept: Vec<Kept>,
-    work: VecDeque<Work>,
-    working: bool,
+    digests: Jobs,
+    others: Jobs,
+}
+
+/// Jobs that run one at a time.
+#[derive(Default)]
+struct Jobs {
+    waiting: VecDeque<Work>,
+    is_running: bool,
+}
+
+impl Jobs {
+    /// The next job. `None` ends the worker.
+    fn next(&mut self) -> Option<Work> {
+        let work = self.waiting.pop_front();
+        self.is_running = work.is_some();
+        work
+    }
 }
 
 impl Marks {
     /// Retains a replica's snapshot at a mark.
     pub fn keep(&mut self, shard: ShardId, marked: Marked, now: Moment) {
         let Marked { id, index, state } = marked;
-        let (state, reading) = (Arc::new(state), Reading::Nothing);
-        self.kept.push(Kept { shard, id, index, since: now, state, json: None, reading });
+        let (is_releasing, state, reading) = (state.is_on_disk(), Arc::new(state), Reading::Nothing);
+        self.others.waiting.extend(is_releasing.then(|| Work::Release { shard, id, state: Arc::clone(&state) }));
+        self.kept.push(Kept { shard, id, index, since: now, state, is_releasing, json: None, reading });
         let of_shard = || self.kept.iter().enumerate().filter(|(_, kept)| kept.shard == shard);
         if of_shard().count() > KEPT_PER_SHARD_MAX
             && let Some((oldest, _)) = of_shard().min_by_key(|(_, kept)| kept.since)
@@ -106,13 +149,27 @@ impl Marks {
     }
 
     /// The reply with the digests. `None` if the mark is not retained, and `Some(None)` while they are being computed.
-    pub fn digests(&mut self, shard: ShardId, id: MarkId) -> Option<Option<Arc<[u8]>>> {
+    pub fn digests(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Option<Arc<[u8]>>> {
         let kept = find(&mut self.kept, shard, id)?;
+        kept.since = now;
+        if kept.is_releasing {
+            return Some(None);
+        }
         let json = kept.json.get_or_insert_with(|| {
-            self.work.push_back(Work::Digest { shard, id, index: kept.index, state: Arc::clone(&kept.state) });
+            self.digests.waiting.push_back(Work::Digest {
+                shard,
+                id,
+                index: kept.index,
+                state: Arc::clone(&kept.state),
+            });
             None
         });
         Some(json.clone())
+    }
+
+    /// A counter that changes while any job reads cold keys.
+    fn reads(&self) -> u64 {
+        self.kept.iter().map(|kept| kept.state.reads()).sum()
     }
 
     /// Starts exporting a snapshot from its beginning. `None` if the mark is not retained, or a piece is being encoded.
@@ -128,13 +185,19 @@ impl Marks {
         kept.since = now;
         let (cursor, next) = match std::mem::take(&mut kept.reading) {
             Reading::Nothing => return None,
+            Reading::Ready(..) if kept.state.check_reads().is_err() => return Some(NextPiece::Unreadable),
             Reading::Ready(cursor, piece) if piece.is_empty() => return Some(NextPiece::End(cursor.counts())),
             Reading::Ready(cursor, piece) => (Some(cursor), NextPiece::Bytes(piece)),
             Reading::Begun(plan) => (Some(Box::new(RdbCursor::new(&kept.state, plan))), NextPiece::Pending),
             Reading::Working => (None, NextPiece::Pending),
         };
         kept.reading = Reading::Working;
-        self.work.extend(cursor.map(|cursor| Work::Export { shard, id, state: Arc::clone(&kept.state), cursor }));
+        self.others.waiting.extend(cursor.map(|cursor| Work::Export {
+            shard,
+            id,
+            state: Arc::clone(&kept.state),
+            cursor,
+        }));
         Some(next)
     }
 
@@ -149,7 +212,7 @@ impl Marks {
     /// Queues a reply with the keys of a slot.
     pub fn list(&mut self, shard: ShardId, id: MarkId, slot: Slot, from: u64, to: Requester) {
         match find(&mut self.kept, shard, id).map(|kept| Arc::clone(&kept.state)) {
-            Some(state) => self.work.push_back(Work::List { state, slot, from, to }),
+            Some(state) => self.others.waiting.push_back(Work::List { state, slot, from, to }),
             None => to.reply(&ControlReply::Error("the snapshot for this mark has been discarded".to_owned())),
         }
     }
@@ -169,14 +232,8 @@ impl Marks {
 
     fn free(&mut self, position: usize) {
         let kept = self.kept.remove(position);
-        self.work.push_back(Work::Free(Box::new(kept)));
-    }
-
-    /// The next job. `None` ends the worker.
-    fn next(&mut self) -> Option<Work> {
-        let work = self.work.pop_front();
-        self.working = work.is_some();
-        work
+        kept.state.cancel_reads();
+        self.others.waiting.push_back(Work::Free(kept.state));
     }
 
     fn done(&mut self, done: Done) {
@@ -191,6 +248,13 @@ impl Marks {
                     kept.reading = Reading::Ready(cursor, piece);
                 }
             }
+            Done::Released { shard, id, mut state } => {
+                if let Some(kept) = find(&mut self.kept, shard, id) {
+                    std::mem::swap(&mut kept.state, &mut state);
+                    kept.is_releasing = false;
+                }
+                self.others.waiting.push_back(Work::Free(state));
+            }
             Done::Nothing => {}
         }
     }
@@ -204,24 +268,34 @@ impl Work {
     /// Runs the job, on a background thread.
     fn run(self) -> Done {
         match self {
+            Self::Release { shard, id, state } => {
+                let mut state = Arc::unwrap_or_clone(state);
+                state.release_clean_records();
+                Done::Released { shard, id, state: Arc::new(state) }
+            }
             Self::Digest { shard, id, index, state } => {
                 let digests = MarkDigests::Ready(Box::new(state.digest(index)));
-                Done::Digested { shard, id, json: json(&ControlReply::Digests(digests)).into() }
+                Done::Digested { shard, id, json: json(&checked(&state, ControlReply::Digests(digests))).into() }
             }
             Self::List { state, slot, from, to } => {
-                to.reply(&ControlReply::SlotKeys(state.slot_keys(slot, from, LISTED_KEYS_MAX)));
+                to.reply(&checked(&state, ControlReply::SlotKeys(state.slot_keys(slot, from, LISTED_KEYS_MAX))));
                 Done::Nothing
             }
             Self::Export { shard, id, state, mut cursor } => {
                 let piece = cursor.piece(&state, PIECE_BYTES);
                 Done::Exported { shard, id, cursor, piece }
             }
-            Self::Free(kept) => {
-                drop(kept);
+            Self::Free(state) => {
+                drop(state);
                 Done::Nothing
             }
         }
     }
+}
+
+/// The reply, unless a key was missing from it because it could not be read.
+fn checked(state: &Frozen, reply: ControlReply) -> ControlReply {
+    state.check_reads().map_or_else(|error| ControlReply::Error(error.to_string()), |()| reply)
 }
 
 /// Answers a request for the digests of the mark at `index`.
@@ -245,19 +319,26 @@ pub async fn send_digests(shared: SharedNode, (shard, id): (ShardId, MarkId), in
     }
     let node = &mut *shared.borrow_mut();
     node.wake.notify_one();
-    match node.marks.digests(shard, id) {
+    let pending = |reads| ControlReply::Digests(MarkDigests::Pending { applied, reads });
+    match node.marks.digests(shard, id, node.clock.now()) {
         Some(Some(json)) => to.send(Kind::ControlReply, &json),
+        Some(None) => to.reply(&pending(node.marks.reads())),
         None if applied >= index => to.reply(&ControlReply::Digests(MarkDigests::Passed)),
-        Some(None) | None => to.reply(&ControlReply::Digests(MarkDigests::Pending { applied })),
+        None => to.reply(&pending(0)),
     }
 }
 
-/// Starts the worker if there are jobs and it is not running.
+/// Starts a worker for each queue that has jobs and no worker.
 pub fn work(node: &mut Node, shared: &SharedNode) {
-    if std::mem::replace(&mut node.marks.working, true) {
+    work_on(node, shared, |marks| &mut marks.digests);
+    work_on(node, shared, |marks| &mut marks.others);
+}
+
+fn work_on(node: &mut Node, shared: &SharedNode, jobs: fn(&mut Marks) -> &mut Jobs) {
+    if jobs(&mut node.marks).is_running {
         return;
     }
-    let Some(mut work) = node.marks.next() else { return };
+    let Some(mut work) = jobs(&mut node.marks).next() else { return };
     let shared = Rc::clone(shared);
     spawn_local(async move {
         loop {
@@ -267,7 +348,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
                 Some(done) => node.marks.done(done),
                 None => tracing::error!("cannot read a marked snapshot: its thread failed to start or exited"),
             }
-            match node.marks.next() {
+            match jobs(&mut node.marks).next() {
                 Some(next) => work = next,
                 None => return,
             }

@@ -16,7 +16,7 @@ pub(super) mod upgrade;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tokio::task::spawn_local;
+use tokio::task::{spawn_blocking, spawn_local};
 
 use super::data_dir::NodeDataError;
 use super::server::{Node, SharedNode};
@@ -146,7 +146,7 @@ fn dispatch(node: &mut Node, shared: &SharedNode, from: Requester, request: Cont
         }
         ControlRequest::SlotUsage { shard } => from.reply_in(node, shard, move |it| slot_usage(&it, shard)),
         ControlRequest::ReleaseLocks { shard, coordinator } => {
-            from.reply_in(node, shard, move |it| release_locks(it, shard, coordinator));
+            from.reply_later(shared, async move |shared| release_locks(shared, shard, coordinator).await);
         }
         ControlRequest::Register { name, incarnation, disk_lost } => {
             let ticket = from.ticket(node);
@@ -225,23 +225,22 @@ fn slot_usage(scope: &Scope<'_>, shard: ShardId) -> ControlReply {
     ControlReply::SlotUsage(held.map(|(slot, size)| SlotUsage { slot, keys: size.keys, bytes: size.bytes }).collect())
 }
 
-fn release_locks(
-    Scope { engine, answers, now, wall, .. }: Scope<'_>,
-    shard: ShardId,
-    coordinator: ShardId,
-) -> ControlReply {
+async fn release_locks(shared: &SharedNode, shard: ShardId, coordinator: ShardId) -> ControlReply {
     /// Maximum keys reported per slot.
     const KEYS_MAX: usize = 20;
-    let released = engine.release_locks((shard, coordinator), now, wall, answers);
-    let Some((slots, state)) =
-        released.zip(engine.replica(shard).and_then(|replica| Some(replica.keyspace()?.freeze())))
-    else {
+    let released = shared.borrow().call(shard, move |Scope { engine, answers, now, wall, .. }| {
+        let slots = engine.release_locks((shard, coordinator), now, wall, answers)?;
+        Some((slots, engine.replica(shard)?.keyspace()?.freeze()))
+    });
+    let Some((slots, state)) = released.await.flatten() else {
         return ControlReply::Error("it does not lead the shard now".to_owned());
     };
     tracing::warn!(%shard, %coordinator, slots = slots.len(), "an operator is releasing locks without applying their writes");
-    let with_keys = |slot| {
+    let with_keys = move |slot| {
         let SlotKeys { keys, next, .. } = state.slot_keys(slot, 0, KEYS_MAX)?;
         Some(ReleasedSlot { slot, keys: keys.into_iter().map(|it| it.key).collect(), has_more: next.is_some() })
     };
-    ControlReply::Released(slots.into_iter().filter_map(with_keys).collect())
+    // The keys may be on disk.
+    let listed = spawn_blocking(move || slots.into_iter().filter_map(with_keys).collect()).await;
+    listed.map_or_else(|error| ControlReply::Error(error.to_string()), ControlReply::Released)
 }

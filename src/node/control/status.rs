@@ -8,6 +8,7 @@ use crate::node::members;
 use crate::node::replica::Replica;
 use crate::node::server::{Node, SharedNode};
 use crate::node::telemetry::cpu::{self, ReplicaLoad};
+use crate::node::telemetry::store;
 use crate::node::telemetry::survey::Survey;
 use crate::node::workers::Scope;
 use crate::protocol::internal::control::{
@@ -46,9 +47,10 @@ pub async fn report(shared: &SharedNode) -> NodeReport {
         revision: node.supervisor.revision(),
         version: catalog.map_or(0, |c| c.version),
         replicas,
-        memory_bytes: node.supervisor.memory().used_bytes(),
-        memory_limit_bytes: node.supervisor.memory().limit_bytes(),
+        memory_bytes: store::memory_used_bytes(&node.supervisor),
+        memory_limit_bytes: node.supervisor.memory().resident_limit_bytes(),
         own_limits: Some(node.supervisor.memory().own_limits()),
+        store: store::totals(&node.supervisor).map(|totals| node.vitals.stores.complete(totals)),
         evicted_keys: node.supervisor.memory().report().evicted_keys,
         cpu: Some(cpu::report(&node.supervisor)),
         disk: DiskReport {
@@ -103,7 +105,8 @@ fn of_replica(
     /// Maximum queues reported per shard.
     const QUEUES_MAX: usize = 1000;
     const DIFFERS: &str = "scripts ran differently there than on the leader, so it is receiving the leader's snapshot";
-    let status = replica.status(now, wall);
+    const DAMAGED: &str = "its data on disk is damaged, so it needs a snapshot from a healthy replica";
+    let (status, is_damaged) = (replica.status(now, wall), replica.log().is_damaged());
     let record = catalog.and_then(|c| c.shard(replica.shard()));
     let usage = replica.machine().usage();
     let types = usage.by_type.iter().filter(|(_, held)| held.keys > 0);
@@ -129,6 +132,7 @@ fn of_replica(
             queues: replica.queue_reports(now, wall, QUEUES_MAX),
             scripts: keyspace.scripts_report(),
             backup_until_ms,
+            is_damaged,
             catch_up: record.and_then(|record| replica.catch_up_report(record)),
             cpu: Some(ReplicaCpu {
                 cpu_percent: 0,
@@ -143,7 +147,7 @@ fn of_replica(
         failed: replica
             .failure()
             .map(str::to_owned)
-            .or_else(|| replica.log().has_diverged().then(|| DIFFERS.to_owned())),
+            .or_else(|| replica.log().has_diverged().then(|| if is_damaged { DAMAGED } else { DIFFERS }.to_owned())),
         orphan: status.orphan,
         moves: catalog.map_or_else(Vec::new, |catalog| replica.moves(catalog, now)),
     }

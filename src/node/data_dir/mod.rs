@@ -6,35 +6,42 @@
 
 mod births;
 mod removal;
+mod snapshots;
+mod stores;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::engine::{LEAST_BYTES, OldCopy, TICK};
-use super::machine::{Machine, MachineError, MachineLoader};
+use super::engine::{OldCopy, TICK};
+use super::machine::{Machine, MachineError};
 use super::replica::Replica;
+use super::tier::{Budget, ReplicaFiles, ReplicaStore};
 use crate::consensus::{Group, GroupOptions, HardState, LogEntry, RestoreError, Restored, SnapshotPoint};
 use crate::keyspace::Keyspace;
 use crate::net::Entropy;
+use crate::protocol::reports::memory::OwnLimits;
+use crate::storage::store::StoreFactory;
+use crate::storage::store::lsm::LsmFactory;
 use crate::storage::{
-    DataDir, DirectoryIdentity, Disk, LogOptions, RecoveredGroup, Reserve, SegmentLog, SnapshotReader, SnapshotWriter,
-    SpoolDir, StorageError, parallel,
-    snapshot::{self, Replaced},
+    DataDir, DirectoryIdentity, Disk, LogOptions, RecoveredGroup, Reserve, SegmentLog, SpoolDir, StorageError, snapshot,
 };
 use crate::topology::{
     Catalog, ClusterId, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardRecord, Slot, Term,
 };
 
-/// Free space that an incoming snapshot leaves for the log, whose segments are short on a nearly full disk. With less, the node's other
-/// replicas would fall behind for the duration of the transfer.
-const LEFT_BYTES: u64 = LEAST_BYTES + (4 << 20);
+use snapshots::Loaded;
+use stores::StoreDir;
+
+pub use births::BirthWriter;
+pub use snapshots::{ReceiveError, Receiver, SnapshotDir};
+
 const CATALOG_DOCUMENT: &str = "catalog";
 /// Written when the directory is found to be a stale copy, because other nodes may have forgotten that by the next start.
 const OLD_COPY_DOCUMENT: &str = "old-copy";
 const LEASES_DOCUMENT: &str = "leases";
 const SPOOL_DIR: &str = "spool";
+const STORES_DIR: &str = "stores";
 
 /// Why a node cannot start, or a replica cannot be created or recovered.
 #[derive(Debug, thiserror::Error)]
@@ -117,6 +124,9 @@ pub struct NodeData {
     dir: DataDir,
     /// The length of a segment of the log.
     segment_bytes: u64,
+    stores: Arc<StoreDir>,
+    /// The memory limit that was set for this node alone, or zero.
+    own_limit_bytes: u64,
     boot_nonce: u64,
     keeps_leases: bool,
     /// Whether leaders relied on leases from this node before it started.
@@ -134,23 +144,6 @@ pub struct NodeData {
     /// State for queues that keep working without a majority.
     pub(super) orphans: super::control::orphans::Orphans,
 }
-
-/// A handle to the snapshots of a node, for other threads.
-#[derive(Clone, Debug)]
-pub struct SnapshotDir {
-    disk: Disk,
-    dir: PathBuf,
-    segment_bytes: u64,
-}
-
-#[derive(serde::Serialize, serde::Deserialize)]
-struct Description {
-    replica: ReplicaId,
-    point: SnapshotPoint,
-}
-
-/// A loaded snapshot, and its length on disk.
-type Loaded = (Description, Machine, u64);
 
 impl NodeData {
     /// Opens or creates the directory of the node `name`, and its log.
@@ -200,6 +193,8 @@ impl NodeData {
             Self {
                 dir,
                 segment_bytes,
+                stores: StoreDir::new(Arc::new(LsmFactory::default()), path.join(STORES_DIR)),
+                own_limit_bytes: 0,
                 boot_nonce,
                 keeps_leases: false,
                 kept_leases,
@@ -214,6 +209,22 @@ impl NodeData {
             },
             log,
         ))
+    }
+
+    /// Keeps stores somewhere other than in the real file system. Call this before restoring any replica.
+    pub fn keep_stores_in(&mut self, factory: Arc<dyn StoreFactory>) {
+        self.stores = StoreDir::new(factory, self.dir.path().join(STORES_DIR));
+    }
+
+    /// Sets the memory limit of this node alone, from which the stores' cache is sized if it is below the cluster's.
+    pub const fn limit_memory(&mut self, own_limit_bytes: u64) {
+        self.own_limit_bytes = own_limit_bytes;
+    }
+
+    /// Sizes the stores' cache by the cluster's memory limit. It has no effect once a store has been opened.
+    pub fn size_cache(&self, limit_bytes: u64) {
+        let limits = OwnLimits { set_bytes: self.own_limit_bytes, cgroup: None };
+        self.stores.size_cache(Budget::cache_bytes(limits.limit_bytes(limit_bytes)));
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {
@@ -259,7 +270,8 @@ impl NodeData {
     /// The snapshots, for another thread.
     pub fn snapshots(&self) -> SnapshotDir {
         let (disk, dir) = (self.dir.disk().clone(), self.dir.snapshot_dir());
-        SnapshotDir { disk, dir, segment_bytes: self.segment_bytes }
+        let (stores, naming_dirs) = (Arc::clone(&self.stores), [self.births_dir(), dir.clone()]);
+        SnapshotDir { disk, dir, segment_bytes: self.segment_bytes, stores, naming_dirs, birth_of: None }
     }
 
     /// The spools, for another thread.
@@ -304,6 +316,7 @@ impl NodeData {
     /// # Errors
     /// A disk error, or the catalog belongs to another cluster.
     pub fn keep_catalog(&mut self, catalog: &Catalog) -> Result<bool, NodeDataError> {
+        self.size_cache(catalog.memory.config.limit_bytes);
         while self.kept_revision < catalog.revision {
             match self.write_catalog(catalog) {
                 Ok(()) => self.kept_revision = catalog.revision,
@@ -329,6 +342,7 @@ impl NodeData {
     /// Recovers all replicas in the directory. Loads their snapshots on `threads` threads. Fails if one is corrupt or lost.
     pub fn restore_all(&mut self, catalog: Option<&Catalog>, threads: usize) -> Result<Vec<Replica>, NodeDataError> {
         let name = self.dir.identity().node.clone();
+        catalog.into_iter().for_each(|catalog| self.size_cache(catalog.memory.config.limit_bytes));
         let mut found = Vec::new();
         let known = catalog.into_iter().flat_map(|c| c.replicas_on(&name)).map(|(s, r)| (s.id, r.id, s.place(r.id)));
         let mut known: Vec<_> = known.collect();
@@ -346,6 +360,7 @@ impl NodeData {
                 Err(error) => return Err(error),
             }
         }
+        self.stores.list()?.into_iter().for_each(|(shard, _)| self.snapshots().remove_unused_stores(shard));
         Ok(found)
     }
 
@@ -400,6 +415,7 @@ impl NodeData {
             NodeDataError::Restore { dir, shard, error }
         })?;
         let mut replica = Replica::new(shard, id, group, machine, snapshot_bytes);
+        replica.tier_mut().set_files(Arc::new(self.snapshots()));
         if needs_reset {
             replica.log_mut().require_reset();
         }
@@ -467,14 +483,20 @@ impl NodeData {
         &mut self,
         (shard, id, place): (ShardId, ReplicaId, usize),
         point: SnapshotPoint,
-        machine: Machine,
+        mut machine: Machine,
     ) -> Result<Replica, NodeDataError> {
-        if let Some(state) = machine.freeze() {
+        let mut stored_bytes = 0;
+        if let Machine::Data(keyspace) = &mut machine
+            && let Some(store) = ReplicaStore::of(keyspace).cloned()
+        {
+            self.snapshots().adopt((shard, id), &point, keyspace, &store)?.remove()?;
+            stored_bytes = store.usage().bytes;
+        } else if let Some(state) = machine.freeze() {
             let (_, replaced) = self.snapshots().write(shard, id, &point, state.pieces())?;
             replaced.remove()?;
         }
         self.dir.mark_bootstrapped(shard, id)?;
-        self.revive((shard, id, place), point, machine, RecoveredGroup::default(), 0)
+        self.revive((shard, id, place), point, machine, RecoveredGroup::default(), stored_bytes)
     }
 
     /// Creates a replica that joins a shard, and is empty until the leader sends a snapshot. Recovers the replica if it already exists.
@@ -507,77 +529,6 @@ impl NodeData {
             committed_bytes_max: 8 << 20,
             boot_nonce: self.boot_nonce,
         }
-    }
-}
-
-impl SnapshotDir {
-    /// Writes a snapshot at `point`. Returns its size, and the snapshots that it replaces.
-    pub fn write(
-        &self,
-        shard: ShardId,
-        id: ReplicaId,
-        point: &SnapshotPoint,
-        pieces: impl Iterator<Item = Vec<u8>>,
-    ) -> Result<(u64, Replaced), StorageError> {
-        let mut writer = self.writer(shard, id, point)?;
-        for piece in pieces {
-            writer.push(&piece)?;
-        }
-        writer.finish()
-    }
-
-    /// Removes the snapshots of a destroyed replica. Large files are removed slowly. Can be retried after a disk error.
-    pub fn remove_all(&self, shard: ShardId) -> Result<(), StorageError> {
-        snapshot::remove_all(&self.disk, &self.dir, shard.0)
-    }
-
-    /// Starts writing a snapshot that another node sends. It leaves space for the log's next segment, so that the node's other
-    /// shards keep working.
-    pub fn receiver(
-        &self,
-        shard: ShardId,
-        id: ReplicaId,
-        point: &SnapshotPoint,
-    ) -> Result<SnapshotWriter, StorageError> {
-        let mut writer = self.writer(shard, id, point)?;
-        writer.leave_free(self.segment_bytes.min(LEFT_BYTES));
-        Ok(writer)
-    }
-
-    /// Starts writing a snapshot at `point`.
-    pub fn writer(&self, shard: ShardId, id: ReplicaId, point: &SnapshotPoint) -> Result<SnapshotWriter, StorageError> {
-        let description = Description { replica: id, point: point.clone() };
-        let json = serde_json::to_vec(&description).expect("a description is plain data");
-        SnapshotWriter::create(&self.disk, &self.dir, shard.0, point.index.0, point.term.0, &json)
-    }
-
-    /// Loads snapshots in parallel, and returns them in the order of `shards`. The largest go first, so that no thread starts a long
-    /// load when the others are almost done.
-    fn read_all(&self, shards: &[ShardId], threads: usize) -> Vec<Result<Option<Loaded>, NodeDataError>> {
-        let mut order: Vec<_> = shards.iter().enumerate().collect();
-        // A file that cannot be examined is reported when it is read.
-        if threads > 1
-            && let Ok(sizes) = snapshot::sizes(&self.disk, &self.dir)
-        {
-            order.sort_by_key(|(_, shard)| Reverse(sizes.get(&shard.0).copied()));
-        }
-        let mut loaded = parallel::map(threads, order.into_iter(), |(at, shard)| (at, self.read(*shard)));
-        loaded.sort_unstable_by_key(|(at, _)| *at);
-        loaded.into_iter().map(|(_, loaded)| loaded).collect()
-    }
-
-    fn read(&self, shard: ShardId) -> Result<Option<Loaded>, NodeDataError> {
-        let Some(mut reader) = SnapshotReader::open_newest(&self.disk, &self.dir, shard.0)? else { return Ok(None) };
-        let path = reader.path().to_path_buf();
-        let state = |error| NodeDataError::State { path: path.clone(), shard, error };
-        let description = serde_json::from_slice(reader.description())
-            .map_err(|e| state(MachineError::Snapshot(format!("its description: {e}"))))?;
-        let mut loader = MachineLoader::new(shard);
-        while let Some(piece) = reader.next_piece()? {
-            loader.push(&piece).map_err(state)?;
-        }
-        let machine = loader.finish().map_err(state)?;
-        Ok(Some((description, machine, reader.file_bytes())))
     }
 }
 

@@ -139,6 +139,55 @@ fn any_number_of_threads_restores_the_same_replicas_and_reports_the_same_error()
     }
 }
 
+#[test]
+fn a_restored_store_survives_restarts_until_its_replica_takes_it_over() {
+    use crate::keyspace::Entry;
+    use crate::topology::{Epoch, LogTime, Selection};
+
+    let file = "version = 1\n[[node]]\nname = 'n1'\naddr = '127.0.0.1:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+    let mut catalog = Catalog::found(ClusterId(7), 1, &ShardsConfig::parse(file, "test").unwrap(), &BTreeMap::new());
+    catalog.restored_from = Some(ClusterId(6));
+    let (shard, dir) = (&catalog.data_shards()[0], tempfile::tempdir().unwrap());
+    let mut state = Keyspace::new(catalog.seed);
+    state.own(Slot::of_key(b"k"), Epoch(1));
+    let (time, request) = (LogTime(1), &crate::protocol::resp::request::request_of(&[b"SET", b"k", b"v"]));
+    let (seen, selection) = (u64::MAX, Selection::DEFAULT);
+    let write = Entry::Write { time, seed: 0, resp3: false, identity: None, seen, selection, request };
+    [Entry::Tier { time }, write].iter().for_each(|entry| _ = state.apply(entry, &mut Vec::new()).unwrap());
+    let start = |catalog| {
+        let (mut data, log) =
+            NodeData::open(&Disk::system(), dir.path(), &NodeName::new("n1"), &Entropy::seeded(1)).unwrap();
+        let replicas = data.restore_all(catalog, 1).unwrap();
+        (data, log, replicas)
+    };
+    let send = |data: &NodeData, cluster| {
+        let mut writer = BirthWriter::new(&data.births(cluster), shard.id, true).unwrap();
+        state.freeze().pieces(0).for_each(|piece| writer.push(&piece).unwrap());
+        writer
+    };
+
+    let (mut data, log, _) = start(None);
+    drop(send(&data, catalog.cluster));
+    assert_eq!(data.stores.list().unwrap(), [], "an interrupted restore leaves nothing");
+    send(&data, ClusterId(5)).finish().unwrap();
+    let error = data.give_birth(&catalog, shard, shard.replicas[0].id).map(drop).unwrap_err();
+    assert!(matches!(error, NodeDataError::Lost { .. }), "{error}");
+    send(&data, catalog.cluster).finish().unwrap();
+    assert_eq!(data.stores.list().unwrap().len(), 1);
+    drop((data, log));
+
+    let (mut data, log, _) = start(None);
+    data.keep_catalog(&catalog).unwrap();
+    let born = data.give_birth(&catalog, shard, shard.replicas[0].id).unwrap();
+    assert_eq!(data.forget_births().unwrap(), [shard.id]);
+    drop((born, data, log));
+
+    let (_data, _log, replicas) = start(Some(&catalog));
+    let keyspace = replicas[0].keyspace().unwrap();
+    assert!(keyspace.has_cold_keys() && replicas[0].group().votes());
+    assert_eq!(keyspace.digest(), state.digest());
+}
+
 fn destroy(data: &mut NodeData, shard: ShardId) -> Result<(), NodeDataError> {
     data.snapshots().remove_all(shard)?;
     data.end_removal(shard)

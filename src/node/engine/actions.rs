@@ -6,7 +6,9 @@ use crate::keyspace::Garbage;
 use crate::node::forks::ForkJob;
 use crate::node::machine::{FrozenMachine, Machine, Marked};
 use crate::node::spool::SpoolJob;
+use crate::node::tier::TierJob;
 use crate::protocol::internal::frame::Kind;
+use crate::storage::StorageError;
 use crate::topology::{NodeName, ReplicaId, ShardId};
 
 /// Work that the engine delegates to its worker.
@@ -47,12 +49,16 @@ pub enum NodeAction {
     LogForgotten(ShardId),
     /// The node's data directory was rolled back, and the node must exit.
     OldCopy(OldCopy),
+    /// A write has failed, and the node must exit.
+    Failed(StorageError),
 }
 
 /// Work for a thread that may block.
 pub enum Job {
     /// Run a slow command, then call [`fork_done`](super::Engine::fork_done).
     Fork(ForkJob),
+    /// Read or write a store, then call [`tier_done`](super::Engine::tier_done).
+    Tier(TierJob),
     Free(Garbage),
     /// Free a state machine that was replaced or not needed.
     Discard(Machine),

@@ -214,15 +214,22 @@ impl Engine {
                 // The only shard that can evict needs no comparison.
                 return vec![EvictionSample { worth: 0, bytes: 1, shard }];
             };
+            if keyspace.has_cold_keys() {
+                // A fair sample would have to be read from disk, so such shards evict in proportion to their sizes.
+                let (Holding { keys, bytes }, random) = (keyspace.evictable(), &mut self.random);
+                let count = (keys as f64 * part + random.next() as f64 / u64::MAX as f64) as u64;
+                samples.extend((0..count).map(|_| EvictionSample { worth: random.next(), bytes: bytes / keys, shard }));
+                continue;
+            }
             let mut sample = keyspace.sample(part, clock, &mut self.random);
             sample.sort_unstable_by_key(|candidate| candidate.worth);
             // Skip the victims that the existing target will already evict.
             let mut owed = replica.share().target_bytes() as f64 * part;
             let stays = sample.into_iter().skip_while(|candidate| {
-                owed -= candidate.bytes() as f64;
+                owed -= candidate.bytes as f64;
                 owed >= 0.0
             });
-            samples.extend(stays.map(|it| EvictionSample { worth: it.worth, bytes: it.bytes(), shard }));
+            samples.extend(stays.map(|it| EvictionSample { worth: it.worth, bytes: it.bytes, shard }));
         }
         samples
     }

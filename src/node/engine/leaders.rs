@@ -78,9 +78,9 @@ impl Engine {
         let catalog = self.catalog.as_deref();
         let is_evicted = |node: &NodeName| catalog.and_then(|c| c.nodes.get(node)).is_some_and(|record| record.evicted);
         let (is_far, evicted) = (self.conditions.better_clocks.is_some(), is_evicted(&self.node));
-        let hangs = self.conditions.disk_hangs;
         for replica in self.replicas.values_mut() {
             replica.sample_pulse(now);
+            let hangs = self.conditions.disk_hangs || replica.hangs(now);
             // The catalog has no log time, so it is exempt from the clock check below.
             let lacks_room = replica.room().is_elsewhere;
             let is_unfit = hangs || self.stops || lacks_room || replica.log().has_diverged();
@@ -104,6 +104,8 @@ impl Engine {
                     (HandOver::Stop, "this node is shutting down")
                 } else if hangs {
                     (HandOver::Disk, "this node's disk hangs")
+                } else if replica.log().is_damaged() {
+                    (HandOver::Disk, "its stored data is damaged")
                 } else if replica.log().has_diverged() {
                     (HandOver::Divergence, "scripts ran differently here")
                 } else if lacks_room {
@@ -121,6 +123,9 @@ impl Engine {
     pub fn stop_leading(&mut self, now: Moment) {
         self.stops = true;
         self.place_leaders(now);
+        // The next start then has next to nothing to replay.
+        let tiered: Vec<ShardId> = self.replicas().filter(|replica| replica.is_tiered()).map(Replica::shard).collect();
+        tiered.into_iter().for_each(|shard| self.snapshot(shard));
         self.mark_all();
         self.actions.push(EngineAction::StatusChanged);
     }

@@ -1,5 +1,7 @@
 //! Memory accounting against the node's limit ([`OwnLimits::limit_bytes`]), which all its replicas share.
 //!
+//! With `disk`, that setting is the limit here, and [`Budget`](crate::node::tier::Budget) decides what stays in memory.
+//!
 //! An engine sees its own changes at once. It adds them to the node's totals after each turn and each `STEP_BYTES`, so that engines
 //! cannot each admit the last free megabyte (C7).
 //!
@@ -24,8 +26,8 @@ use std::sync::{Arc, Mutex};
 
 use super::eviction::Weight;
 use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
-use crate::node::counter::Counter;
 use crate::node::lock;
+use crate::node::workers::counter::Counter;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{Flag, resolve};
 use crate::protocol::internal::request_body::RequestBody;
@@ -64,6 +66,8 @@ struct OfNode {
     settings: Mutex<Settings>,
     /// The effective limit and the policy, for reading without the lock.
     limit_bytes: AtomicU64,
+    resident_limit_bytes: AtomicU64,
+    has_disk: AtomicBool,
     evicts: AtomicBool,
     is_volatile: AtomicBool,
     /// The sum over all engines.
@@ -144,7 +148,10 @@ impl Memory {
         let changes = edit(&mut settings);
         if changes {
             let config = settings.cluster.config;
-            let limit = settings.own_limits().limit_bytes(config.limit_bytes);
+            let resident = settings.own_limits().limit_bytes(config.limit_bytes);
+            let limit = if config.disk_bytes > 0 { config.disk_bytes } else { resident };
+            node.resident_limit_bytes.store(resident, Relaxed);
+            node.has_disk.store(config.disk_bytes > 0, Relaxed);
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
             node.limit_bytes.store(limit, Relaxed);
             node.evicts.store(config.policy.evicts(), Relaxed);
@@ -172,7 +179,15 @@ impl Memory {
         let MemoryRecord { config, changed, .. } = settings.cluster;
         let OwnLimits { set_bytes: own_limit_bytes, cgroup } = settings.own_limits();
         let evicted_keys = self.0.node.evicted_keys.load(Relaxed);
-        MemoryReport { used_bytes: self.used_bytes(), own_limit_bytes, cgroup, config, changed, evicted_keys }
+        MemoryReport {
+            used_bytes: self.used_bytes(),
+            own_limit_bytes,
+            cgroup,
+            config,
+            changed,
+            evicted_keys,
+            store: None,
+        }
     }
 
     /// Counts keys evicted by a leader on this node.
@@ -210,9 +225,19 @@ impl Memory {
             || (node.is_volatile.load(Relaxed) && above(self.used_bytes()) > risked)
     }
 
-    /// The effective limit, or zero if there is none.
+    /// The effective limit on data, or zero if there is none.
     pub fn limit_bytes(&self) -> u64 {
         self.0.node.limit_bytes.load(Relaxed)
+    }
+
+    /// The limit on what is in memory, or zero if there is none.
+    pub fn resident_limit_bytes(&self) -> u64 {
+        self.0.node.resident_limit_bytes.load(Relaxed)
+    }
+
+    /// Whether data beyond that is kept on disk.
+    pub fn has_disk(&self) -> bool {
+        self.0.node.has_disk.load(Relaxed)
     }
 
     fn data_bytes(&self) -> u64 {
@@ -241,7 +266,9 @@ impl Memory {
 
     /// How much may be added until it is full.
     pub fn room_bytes(&self) -> u64 {
-        if self.limit_bytes() == 0 { u64::MAX } else { self.limit_bytes().saturating_sub(self.kept_bytes()) }
+        let room =
+            if self.limit_bytes() == 0 { u64::MAX } else { self.limit_bytes().saturating_sub(self.kept_bytes()) };
+        if self.has_disk() { room.min(self.resident_limit_bytes()) } else { room }
     }
 
     /// What cannot be evicted.

@@ -15,7 +15,7 @@ mod activity;
 mod admission;
 mod disk_space;
 mod eviction;
-mod forks;
+mod jobs;
 mod leaders;
 pub mod long;
 pub mod memory;
@@ -41,6 +41,7 @@ use super::answers::{Answers, Ticket};
 use super::members;
 use super::migration::{Bucket, Waits};
 use super::replica::{REMOVALS_MAX, Replica, Shared, Tick, Turn, TurnBuffers};
+use super::tier::Budget;
 use crate::consensus::{GroupActions, Message, PendingMessages, snapshot_point};
 use crate::keyspace::{Keyspace, Random};
 use crate::net::Moment;
@@ -108,6 +109,7 @@ pub struct Engine {
     /// Messages between shards whose leaders are both here.
     local_messages: VecDeque<(Kind, Vec<u8>)>,
     memory: Memory,
+    budget: Budget,
     eviction: eviction::Eviction,
     batch: WriteBatch,
     /// Requests received since the last batch was taken.
@@ -154,6 +156,7 @@ impl Engine {
             ticked: None,
             local_messages: VecDeque::new(),
             memory: resources.memory.for_engine(),
+            budget: resources.budget.clone(),
             eviction: eviction::Eviction::default(),
             batch: WriteBatch::default(),
             requests: 0,
@@ -175,8 +178,12 @@ impl Engine {
     /// Adds a replica. Its state machine and its Raft group must be at the same index.
     pub fn add_replica(&mut self, mut replica: Replica) {
         let shard = replica.shard();
-        let shared =
-            Shared { memory: self.memory.clone(), waits: self.waits.clone(), script_pace: self.script_pace.clone() };
+        let shared = Shared {
+            memory: self.memory.clone(),
+            budget: self.budget.clone(),
+            waits: self.waits.clone(),
+            script_pace: self.script_pace.clone(),
+        };
         replica.log_mut().adopt_level(self.level);
         replica.attach(shared, &self.options, self.random.next());
         replica.set_round_trip(self.conditions.round_trip);
@@ -340,6 +347,7 @@ impl Engine {
         let removals_max = REMOVALS_MAX / sweepers.clamp(1, REMOVALS_MAX);
         let (checks, probes, reconciles) = (due(CHECK_TICKS), due(probe_ticks), due(MEMBERS_TICKS));
         let (catalog, per_thread) = (self.catalog.as_deref(), self.per_thread(self.replicas.len()));
+        let has_disk = self.memory.has_disk();
         let mut sender = RaftSender { peers: &mut self.peers, homes: &self.homes, level: self.level };
         for replica in self.replicas.values_mut() {
             let mut turn = self.buffers.turn(now, wall, answers);
@@ -355,13 +363,11 @@ impl Engine {
                 home.is_some_and(|home| *home == self.node || self.lease_keepers.contains(home))
             };
             let leases = self.options.reads.lease && replica.group().members().voters.iter().all(keeps);
-            replica.tick(&Tick { catalog, spool_bytes, leases, checks, removals_max, probes }, &mut turn);
+            replica.tick(&Tick { catalog, spool_bytes, leases, checks, removals_max, probes, has_disk }, &mut turn);
             if let Some(catalog) = catalog.filter(|_| reconciles) {
                 members::reconcile((replica.shard(), replica.id()), replica.group_mut(), catalog);
             }
-            let is_idle = !probes
-                && replica.is_idle(catalog)
-                && !replica.snapshots().is_due(&self.options, replica.share().accounted_bytes(), per_thread);
+            let is_idle = !probes && replica.is_idle(catalog) && !replica.is_snapshot_due(&self.options, per_thread);
             if !(is_idle && sender.send_heartbeats(replica, self.options.window_bytes_max)) {
                 replica.schedule(&mut self.dirty);
             }
@@ -502,8 +508,11 @@ impl Engine {
         replica.group_mut().compact(self.options.window_bytes_max);
         self.start_spool_jobs(&mut replica);
         self.start_forks(&mut replica);
+        if replica.is_tiered() {
+            replica.drive_tier(&mut self.actions, &turn);
+        }
         let per_thread = self.per_thread(self.replicas.len() + 1);
-        let snapshot = replica.snapshots().is_due(&self.options, replica.share().accounted_bytes(), per_thread);
+        let snapshot = replica.is_snapshot_due(&self.options, per_thread);
         let more = replica.has_unproposed();
         if replica.reads().may_read_ahead(replica.log()) {
             self.asking.push(shard);
@@ -530,6 +539,10 @@ impl Engine {
         }
         if let Some(first) = group_actions.entries.first() {
             replica.overwritten(first.index, first.term);
+        }
+        if replica.is_tiered() {
+            let commands = group_actions.entries.iter().filter(|entry| entry.kind == 0 && !entry.data.is_empty());
+            commands.for_each(|entry| replica.fetch_for_appended(entry.index, &entry.data));
         }
         let has_entries = !group_actions.entries.is_empty();
         for entry in group_actions.entries.drain(..) {

@@ -6,6 +6,7 @@ use super::TICK;
 use crate::keyspace::SLOW_STEPS;
 use crate::node::migration::MoveOptions;
 use crate::node::replica::ReadOptions;
+use crate::node::tier::SLACK_BYTES;
 
 /// The most ticks between two ReadIndex probes for staleness.
 const PROBE_TICKS_MAX: u64 = 40;
@@ -35,6 +36,8 @@ pub struct EngineOptions {
     pub moves: MoveOptions,
     /// A command that is estimated at this many steps or more runs on a fork. With zero, all do that can.
     pub slow_steps: u64,
+    /// With data on disk: the least of the thresholds that derive from the memory limit (`node/tier/budget.rs`).
+    pub slack_bytes: u64,
 }
 
 impl EngineOptions {
@@ -59,6 +62,7 @@ impl Default for EngineOptions {
             clock_off_max: CLOCK_OFF_MAX,
             moves: MoveOptions::default(),
             slow_steps: SLOW_STEPS,
+            slack_bytes: SLACK_BYTES,
         }
     }
 }

@@ -10,12 +10,15 @@ use super::memory::Memory;
 use super::script_pace::NodeScriptPace;
 use super::snapshots::SnapshotPermits;
 use crate::node::migration::Bucket;
+use crate::node::tier::Budget;
 use crate::topology::NodeName;
 
 /// The limits that hold for a whole node. Clones share the same state.
 #[derive(Clone)]
 pub struct Resources {
     pub memory: Memory,
+    /// The memory of the replicas that keep data on disk.
+    pub budget: Budget,
     /// The rate limiter for outgoing slot migrations.
     pub moves: Bucket,
     pub scripts: NodeScriptPace,
@@ -25,8 +28,10 @@ pub struct Resources {
 
 impl Resources {
     pub fn new(options: &EngineOptions) -> Self {
+        let memory = Memory::new(options.memory_bytes_max);
         Self {
-            memory: Memory::new(options.memory_bytes_max),
+            budget: Budget::new(memory.clone(), options.slack_bytes),
+            memory,
             moves: Bucket::new(options.moves.bytes_per_second),
             scripts: NodeScriptPace::new(options.threads),
             snapshots: SnapshotPermits::default(),

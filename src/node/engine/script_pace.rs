@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use super::TICK;
-use crate::node::counter::Counter;
+use crate::node::workers::counter::Counter;
 
 /// The budget per tick, after which no script starts. It allows thousands of typical scripts, and takes 80 ms at worst.
 const TICK_STEPS: u64 = 4_000_000;

@@ -18,6 +18,8 @@ use crate::topology::{LogIndex, NodeName, ReplicaId, ShardId};
 
 /// After a snapshot ran out of disk space, none is written or received for that shard for this many ticks.
 const PAUSE_TICKS: u64 = 400;
+/// The pause after a checkpoint that failed. It is short, because writers may be waiting for the next one.
+const CHECKPOINT_PAUSE_TICKS: u64 = 40;
 
 /// Rewritten entries never grow a batch beyond this size, which is half of its capacity.
 const LOGGED_AGAIN_BYTES_MAX: usize = 512 << 20;
@@ -163,6 +165,22 @@ impl Engine {
         if self.replicas.get(&shard).is_some_and(|replica| written >= Some(&replica.applied())) {
             return self.log_again(shard);
         }
+        if let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.is_tiered()) {
+            // A checkpoint needs no permit: memory waits for it, and it writes only what has changed.
+            let was_pausing = replica.log().backlog().is_pausing();
+            if replica.begin_checkpoint() {
+                self.snapshots.pauses.remove(&shard);
+                self.snapshots.writing.push(shard);
+                if let Some(point) = replica.log().state_point().filter(|_| planted::is(Bug::CompactedBeforeCheckpoint))
+                {
+                    self.batch.compact(shard.0, point.index.0, point.term.0);
+                }
+                replica.schedule(&mut self.dirty);
+            } else if was_pausing && !replica.log().backlog().is_pausing() {
+                replica.schedule(&mut self.dirty);
+            }
+            return;
+        }
         self.snapshots.due.push_back(shard);
         self.snapshots.permits.request(shard);
         self.write_next_snapshot();
@@ -253,7 +271,8 @@ impl Engine {
 
     /// Called when writing a snapshot failed for lack of space. It can be retried after a pause.
     pub fn snapshot_failed(&mut self, shard: ShardId) {
-        self.found_no_room(shard);
+        let is_checkpoint = self.replica(shard).is_some_and(Replica::is_tiered);
+        self.found_no_room(shard, if is_checkpoint { CHECKPOINT_PAUSE_TICKS } else { PAUSE_TICKS });
         self.release_permit(shard);
         self.write_next_snapshot();
     }
@@ -261,13 +280,13 @@ impl Engine {
     /// Cancels a transfer accepted by [`begin_receiving`](Self::begin_receiving) that ran out of disk space, and pauses further ones.
     pub fn no_room_to_receive(&mut self, shard: ShardId) {
         self.stop_receiving(shard);
-        self.found_no_room(shard);
+        self.found_no_room(shard, PAUSE_TICKS);
     }
 
-    fn found_no_room(&mut self, shard: ShardId) {
+    fn found_no_room(&mut self, shard: ShardId, pause_ticks: u64) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.counts_mut().snapshots_failed += 1;
-            self.snapshots.pauses.insert(shard, self.ticks + PAUSE_TICKS);
+            self.snapshots.pauses.insert(shard, self.ticks + pause_ticks);
         }
     }
 
@@ -280,9 +299,8 @@ impl Engine {
                 self.release_permit(shard);
                 continue;
             };
-            // A replica that is receiving a snapshot is about to have a newer one on disk. A skipped snapshot comes due again.
-            let is_fit =
-                !replica.snapshots().is_receiving() && replica.failure().is_none() && !replica.log().has_diverged();
+            // A skipped snapshot comes due again. A shard that has become tiered meanwhile takes a checkpoint instead.
+            let is_fit = replica.is_fit() && !replica.is_tiered();
             let (mut point, mut is_within_entry) =
                 (replica.log().state_point(), replica.log().backlog().is_within_entry());
             if planted::is(Bug::SnapshotBesideBacklog) {

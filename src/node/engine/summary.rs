@@ -3,6 +3,7 @@
 use super::{Engine, EngineAction, Extent};
 use crate::net::Moment;
 use crate::node::replica::Replica;
+use crate::node::tier::TierStats;
 use crate::protocol::internal::frame::ReplicaStatus;
 use crate::protocol::reports::verification::Verdict;
 use crate::topology::{LogTime, NodeName, ReplicaId};
@@ -28,6 +29,8 @@ pub struct ReplicaSummary {
     pub bytes: u64,
     /// Whether it has stopped, or was found to differ from the other replicas.
     pub differs: bool,
+    /// `None` unless the shard is tiered.
+    pub tier: Option<TierStats>,
     /// An upper bound on the size of its next snapshot.
     pub snapshot_bytes: u64,
     /// The disk space that such a snapshot would reclaim.
@@ -45,6 +48,7 @@ impl Engine {
         let mut note_peer = |id| self.homes.position(id).into_iter().for_each(|position| is_peer[position] = true);
         for replica in self.replicas() {
             summary.replicas.push(summarize(replica, now, wall));
+            summary.may_stop &= !replica.tier().is_checkpointing();
             let group = replica.group();
             if group.leads_surely() {
                 summary.acknowledged.extend(super::old_copy::acknowledged(replica));
@@ -72,12 +76,13 @@ fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
     let (disk_bytes, counts) = (replica.snapshots().disk_bytes(), replica.counts());
     let snapshot_bytes = disk_bytes.min(replica.machine().bytes());
     let usage = replica.machine().usage();
-    let is_broken = replica.failure().is_some() || replica.log().has_diverged();
+    let is_broken = replica.failure().is_some() || replica.log().has_diverged() && !replica.log().is_damaged();
     ReplicaSummary {
         status: replica.status(now, wall),
         keys: usage.keys,
         bytes: usage.bytes,
         differs: is_broken || counts.last_verdict == Some(Verdict::Different),
+        tier: replica.tier_stats(),
         snapshot_bytes,
         reclaimable_bytes: disk_bytes - snapshot_bytes,
         work_us: counts.reads + counts.writes + counts.apply_time.as_micros() as u64,

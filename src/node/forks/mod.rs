@@ -13,14 +13,13 @@ mod reads;
 use bytes::Bytes;
 
 pub(super) use queue::ForkQueue;
-pub(super) use reads::{ForkedRead, Line, ParkedRequest, SlowReads, parse_read};
+pub(super) use reads::{ForkedRead, Line, ParkedRequest, ReadResult, SlowReads, parse_read};
 
 use super::machine::{EntryOutcome, Machine, MachineError};
 use super::txn::TxnFork;
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::topology::{LogIndex, ShardId};
-use reads::ReadResult;
 
 /// Work to do on another thread.
 pub struct ForkJob {

@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::keyspace::{Garbage, ReadAt};
+use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::machine::Machine;
 use crate::node::reads::{Stream, WaitingRead, stream_of};
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
@@ -44,8 +43,9 @@ pub struct ForkedRead {
     pub deadline: Moment,
     pub body: Vec<u8>,
     pub covers: bool,
+    pub after_writes: bool,
     pub at: ReadAt,
-    pub state: Machine,
+    pub state: Box<Keyspace>,
     /// The log index of that state.
     pub index: LogIndex,
 }
@@ -53,23 +53,31 @@ pub struct ForkedRead {
 pub struct ReadResult {
     pub ticket: Ticket,
     pub index: LogIndex,
+    pub after_writes: bool,
+    pub outcome: Result<Read, ReadError>,
     pub reply: Vec<u8>,
+    /// Whether it was a script that read no key.
+    pub has_read_nothing: bool,
     /// The keys that it has used, for eviction.
     pub accesses: Option<Vec<u8>>,
 }
 
 impl ForkedRead {
-    pub(super) fn run(self) -> ReadResult {
-        let (mut spans, mut reply) = (Vec::new(), Vec::new());
+    pub(super) fn run(mut self) -> ReadResult {
+        let Self { ticket, index, after_writes, at, .. } = self;
+        let (mut spans, mut reply, mut outcome) = (Vec::new(), Vec::new(), Ok(Read::Answered));
         if let Some((wanted, args)) = parse_read(&self.body, self.covers, &mut spans) {
-            self.state.read(wanted.as_ref(), args, self.at, &mut reply);
+            outcome = match wanted {
+                None => self.state.read_blocking(args, at, &mut reply),
+                Some(wanted) => self.state.read_covering_blocking(&wanted, args, at, &mut reply),
+            };
         }
-        let accesses = if let Machine::Data(keyspace) = &self.state { keyspace.take_reads() } else { None };
-        ReadResult { ticket: self.ticket, index: self.index, reply, accesses }
+        let (accesses, has_read_nothing) = (self.state.take_reads(), self.state.take_read_nothing());
+        ReadResult { ticket, index, after_writes, outcome, reply, has_read_nothing, accesses }
     }
 }
 
-/// A request that arrived while an earlier read of its client was on a fork.
+/// A request that waits for cold keys, or for an earlier request of its client.
 pub struct ParkedRequest {
     pub head: RequestHead,
     pub body: Vec<u8>,
@@ -77,6 +85,13 @@ pub struct ParkedRequest {
     pub deadline: Moment,
     /// The random bits of the turn in which it arrived.
     pub seed: u64,
+}
+
+impl ParkedRequest {
+    /// The request as it continues.
+    pub fn renewed(self, now: Moment) -> Self {
+        Self { deadline: renewed(self.ticket, self.deadline, now), ..self }
+    }
 }
 
 /// What waits behind one forked read.
@@ -98,7 +113,7 @@ impl Line {
     pub fn pop_parked(&mut self, now: Moment) -> Option<ParkedRequest> {
         let request = self.parked.pop_front()?;
         self.parked_bytes -= request.body.len();
-        Some(ParkedRequest { deadline: renewed(request.ticket, request.deadline, now), ..request })
+        Some(request.renewed(now))
     }
 
     fn into_tickets(self) -> impl Iterator<Item = Ticket> {

@@ -99,7 +99,7 @@ pub fn decided(action: &MoveAction) {
         MoveAction::Log(Step::ImportFinish { .. }) => reached(Point::FinishProposed),
         MoveAction::Log(Step::ExportEnd { how: ExportEndHow::Gone, .. }) => reached(Point::GoneProposed),
         MoveAction::Log(Step::ExportEnd { how: ExportEndHow::Undo, .. }) => reached(Point::UndoProposed),
-        MoveAction::Log(_) => {}
+        MoveAction::Log(_) | MoveAction::Read(_) => {}
         MoveAction::Send { message, .. } => match MoveMessage::decode(message).map(|message| message.body) {
             Ok(MoveBody::Start { .. }) => reached(Point::StartSent),
             Ok(MoveBody::Piece { .. }) => reached(Point::PieceSent),

@@ -40,7 +40,7 @@ use crate::topology::{MoveId, ReplicaId, ShardId};
 pub use pace::Bucket;
 pub use pending::{PendingRequest, PendingRequests};
 pub use progress::TransferStats;
-pub use source::{Moved, Source, SourceContext};
+pub use source::{ExportPieces, ExportPosition, Moved, Source, SourceContext};
 pub use target::{MoveTarget, TargetContext};
 pub use waits::Waits;
 
@@ -67,6 +67,8 @@ impl Default for MoveOptions {
 pub enum MoveAction {
     /// Propose this step to the replica's own shard.
     Log(Step<'static>),
+    /// Read the next pieces from disk, and pass them to [`Source::take_pieces`].
+    Read(Box<ExportPosition>),
     /// Send this to a replica of another shard.
     Send {
         to: ReplicaId,

@@ -123,7 +123,7 @@ impl Replica {
 
     /// The numbers of pending writes and reads.
     pub fn waiting(&self) -> (usize, usize) {
-        (self.writes.len() + self.proposals.waiting(), self.reads.count())
+        (self.writes.len() + self.proposals.waiting(), self.reads.count() + self.tier.parking.len())
     }
 
     pub fn blocked(&self) -> usize {
@@ -250,7 +250,8 @@ impl Replica {
 
     /// On a leader: proposes a round of evictions if one is due. Returns whether it did.
     pub fn evict(&mut self, now: Moment, wall: LogTime, random: &mut Random) -> bool {
-        self.share.evict(&self.log, &mut self.proposals, self.writes.throttle().is_holding(), (now, wall), random)
+        let is_throttled = self.writes.throttle().is_holding();
+        self.share.evict(&self.log, &mut self.proposals, is_throttled, (now, wall), (random, &mut self.tier.victims))
     }
 
     /// On a leader: logs the results of orphaned tasks. Returns, for each, whether it needs no further work.

@@ -1,5 +1,5 @@
 //! The backlog of committed entries that builds up when scripts exhaust their [time](ScriptPace) budget, or behind a
-//! [fork](crate::node::forks).
+//! [fork](crate::node::forks), or while keys are fetched from [disk](crate::node::tier).
 //!
 //! The entry that has to wait holds up everything behind it in its shard's log. The Raft group counts these entries as applied, although
 //! the state machine has not applied them.
@@ -11,17 +11,21 @@
 //! - No more scripts are proposed, if scripts have caused it.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::consensus::Committed;
 use crate::keyspace::{SlowLimit, unpack};
+use crate::net::Moment;
 use crate::node::engine::script_pace::ScriptPace;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Term};
 
 /// A replica with more than this behind the first entry of its backlog accepts no more entries.
 const BYTES_MAX: usize = 64 << 20;
+/// A follower that has waited so long for its disk leaves reads to the leader.
+const DISK_WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// Committed entries that have not been applied yet.
 #[derive(Debug, Default)]
@@ -33,6 +37,10 @@ pub struct Backlog {
     /// The index and part of the first entry, while it is being applied on a fork.
     on_fork: Option<(LogIndex, u32)>,
     is_behind_scripts: bool,
+    /// Since when the backlog has existed, if it has waited for the disk.
+    cold_since: Option<Moment>,
+    /// The last index and part whose keys have been fetched ahead.
+    prefetched: (LogIndex, usize),
     /// How many parts of the first entry have been applied.
     parts_applied: usize,
     bytes: usize,
@@ -92,7 +100,37 @@ impl Backlog {
         self.is_behind_scripts = is_behind;
     }
 
-    /// Adds entries behind a backlog that is not empty.
+    pub(super) fn note_cold(&mut self, now: Moment) {
+        self.cold_since = self.cold_since.or(Some(now)).filter(|_| !self.is_empty());
+    }
+
+    #[inline]
+    pub(super) fn is_stuck_on_disk(&self, now: Moment) -> bool {
+        self.cold_since.is_some_and(|since| now.since(since) >= DISK_WAIT_MAX)
+    }
+
+    /// The first part, and those among the next `most` that no earlier call has returned.
+    pub(super) fn parts_to_fetch_for(&mut self, most: usize) -> Vec<(LogIndex, Bytes)> {
+        let parts =
+            self.entries.iter().flat_map(|entry| unpack(&entry.data).enumerate().map(move |part| (entry, part)));
+        let mut found = Vec::new();
+        for (entry, (number, data)) in parts.skip(self.parts_applied).take(most) {
+            if let Ok(data) = data
+                && !data.is_empty()
+                && (found.is_empty() || (entry.index, number) > self.prefetched)
+            {
+                self.prefetched = self.prefetched.max((entry.index, number));
+                found.push((entry.index, entry.data.slice_ref(data)));
+            }
+        }
+        found
+    }
+
+    pub const fn is_pausing(&self) -> bool {
+        self.pauses
+    }
+
+    /// Adds entries to the backlog.
     pub(super) fn append(&mut self, committed: &mut Vec<Committed>) {
         self.bytes += bytes_of(committed);
         self.entries.append(committed);
@@ -166,7 +204,7 @@ impl Backlog {
             committed.drain(..done.len());
             (self.entries, self.parts_applied) = (std::mem::take(committed), part as usize);
         } else if let Some(last) = committed.last() {
-            (self.bytes, self.applied_term) = (0, Some(last.term));
+            (self.bytes, self.applied_term, self.cold_since) = (0, Some(last.term), None);
         }
         committed.clear();
     }

@@ -114,6 +114,8 @@ pub struct ReplicaCounts {
     pub writes_slowed: u64,
     /// Times that script execution was found to have diverged from the leader's.
     pub divergences: u64,
+    /// Times that its store was found to be damaged.
+    pub damages: u64,
     pub reads: u64,
     pub writes: u64,
     /// Reads, and prepares of cross-shard transactions, that ran on forks.

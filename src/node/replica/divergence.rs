@@ -16,7 +16,7 @@ use crate::topology::{LogIndex, Term};
 /// The interval between comparisons while scripts are running.
 const PERIOD: Duration = Duration::from_millis(500);
 /// If a diverged leader finds no successor in this time, its state is the only one left and becomes authoritative.
-const LEADS_MAX: Duration = Duration::from_secs(5);
+pub const LEADS_MAX: Duration = Duration::from_secs(5);
 
 /// A replica's state for checksum comparisons.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,9 +7,10 @@ use std::collections::VecDeque;
 
 use super::proposals::Proposals;
 use super::{AppliedLog, ReplicaCounts};
-use crate::keyspace::{Entry, Random};
+use crate::keyspace::{Entry, Random, Victim};
 use crate::net::Moment;
 use crate::node::engine::memory::Memory;
+use crate::node::tier::Search;
 use crate::topology::{LogIndex, LogTime};
 
 /// Keys per round, in addition to those that offset new keys. Choosing them takes about a millisecond.
@@ -130,14 +131,15 @@ impl MemoryShare {
         }
     }
 
-    /// On a leader: proposes a round if there is an eviction target and the previous round is applied. Returns whether it did.
+    /// On a leader: proposes a round if there is an eviction target and the previous round is applied. Returns whether it did, or has
+    /// begun to look for victims on disk.
     pub(super) fn evict(
         &mut self,
         log: &AppliedLog,
         proposals: &mut Proposals,
         is_throttled: bool,
         (now, wall): (Moment, LogTime),
-        random: &mut Random,
+        (random, on_disk): (&mut Random, &mut Search<(u64, u64), Vec<Victim>>),
     ) -> bool {
         if !log.accepts_proposals() {
             self.asked_bytes = 0;
@@ -146,13 +148,20 @@ impl MemoryShare {
         let bytes = self.target_bytes.max(self.asked_bytes);
         // The group may have refused the last round, or it may be among proposals that are held back.
         let logged = if is_throttled { self.until } else { log.group().last_index() };
+        if bytes == 0 {
+            on_disk.take();
+        }
         if bytes == 0 || log.state_index() < self.until.min(logged) {
             return false;
         }
         let Some(keyspace) = log.keyspace() else { return false };
         let (time, keys) = (log.clock_at(now, wall), keyspace.evictable().keys);
         let keys_max = (ROUND_KEYS_MIN + keys.saturating_sub(self.keys_left)).min(ROUND_KEYS_MAX);
-        let chosen = keyspace.choose_victims(bytes, keys_max, time, random);
+        let chosen = match on_disk.take() {
+            Some(chosen) => chosen,
+            None if keyspace.has_cold_keys() => return !log.is_damaged() && on_disk.want((bytes, keys_max)),
+            None => keyspace.choose_victims(bytes, keys_max, time, random),
+        };
         (self.asked_bytes, self.keys_left) = (0, keys.saturating_sub(chosen.len() as u64));
         if chosen.is_empty() {
             return false;

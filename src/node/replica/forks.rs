@@ -4,12 +4,15 @@
 use std::time::Duration;
 
 use super::{Context, Incoming, Replica, Turn};
+use crate::keyspace::Read;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::EngineAction;
-use crate::node::forks::{ForkDone, ForkedRead, Line, Outcome, ParkedRequest};
+use crate::node::forks::{ForkDone, ForkedRead, Line, Outcome, ParkedRequest, ReadResult};
 use crate::protocol::deadlines;
+use crate::protocol::errors;
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::LogIndex;
 
 /// Even on one CPU, one client's slow read should not have to wait for another's.
@@ -80,15 +83,15 @@ impl Replica {
             Some(Outcome::Read(read)) => {
                 let Some(line) = self.reads.slow_mut().finish(&read.ticket) else { return };
                 (self.counts.reads, self.counts.slow_reads) = (self.counts.reads + 1, self.counts.slow_reads + 1);
-                if let Some((keyspace, accesses)) = self.log.keyspace().zip(read.accesses) {
-                    keyspace.adopt_reads(&accesses);
+                if let Some((keyspace, accesses)) = self.log.keyspace().zip(read.accesses.as_deref()) {
+                    keyspace.adopt_reads(accesses);
                 }
                 // If replies are produced faster than their connection sends them, no more may be started.
                 if !turn.answers.takes_read(read.ticket) {
                     let shares_connection = |it: &ForkedRead| it.ticket.connection == read.ticket.connection;
                     self.reads.refuse_unstarted(shares_connection, RefusalReason::Backpressure, context!(self, turn));
                 }
-                turn.answers.reply(read.ticket, read.index, &read.reply);
+                self.answer_forked(&read, turn);
                 self.release_line(&read.ticket, line, turn);
                 if read.reply.len() > FREED_BYTES_MAX {
                     self.forks.discard(read.reply);
@@ -97,6 +100,7 @@ impl Replica {
             Some(Outcome::Write(mut write)) => {
                 self.finish_forked(&mut write, turn);
                 self.forks.discard(write);
+                self.catch_up_tier(turn);
                 self.alarms.catch_up(&mut self.log, &mut self.proposals, turn);
             }
             Some(Outcome::Txn(fork)) => {
@@ -104,6 +108,42 @@ impl Replica {
                 self.txn.fork_done(fork).into_iter().for_each(|abandoned| self.forks.discard(abandoned));
             }
             None => {}
+        }
+    }
+
+    /// Only a read of cold keys can end without a reply.
+    fn answer_forked(&mut self, read: &ReadResult, turn: &mut Turn<'_>) {
+        match read.outcome {
+            Ok(Read::Answered) => {
+                if read.has_read_nothing {
+                    turn.answers.read_nothing(read.ticket);
+                }
+                return turn.answers.reply(read.ticket, read.index, &read.reply);
+            }
+            // Its client's later writes may have been applied, so it must not be retried (in order, R1).
+            _ if read.after_writes => {
+                turn.scratch.clear();
+                ReplyWriter::new(turn.scratch, false).error(errors::UNREADABLE);
+                return turn.answers.reply(read.ticket, read.index, turn.scratch);
+            }
+            Ok(Read::Unsettled) => context!(self, turn).refuse(read.ticket, RefusalReason::ExpiryUnsettled),
+            Ok(Read::NoSource) => context!(self, turn).refuse(read.ticket, RefusalReason::NoSource),
+            Ok(Read::NotOwner(_) | Read::Missed) => context!(self, turn).refuse(read.ticket, RefusalReason::Behind),
+            Err(_) => {
+                self.follow_damage(turn.now);
+                self.report_unreadable(read.ticket, true, turn);
+            }
+        }
+    }
+
+    /// Why a request that was parked cannot continue, if so.
+    pub(super) fn reason_to_refuse_parked(&self, request: &Incoming<'_>, turn: &Turn<'_>) -> Option<RefusalReason> {
+        if turn.answers.is_refused(request.ticket) {
+            Some(RefusalReason::Superseded)
+        } else if !self.log.is_readable() {
+            Some(RefusalReason::Loading)
+        } else {
+            (request.deadline <= turn.now).then_some(RefusalReason::DeadlinePassed)
         }
     }
 
@@ -121,15 +161,12 @@ impl Replica {
         self.reads.resume_ready(line.take_ready(turn.now), &mut self.migration, context!(self, turn));
         while !self.reads.slow().precedes(answered) {
             let Some(ParkedRequest { head, body, ticket, deadline, seed }) = line.pop_parked(turn.now) else { return };
-            if turn.answers.is_refused(ticket) {
-                context!(self, turn).refuse(ticket, RefusalReason::Superseded);
-            } else if !self.log.is_readable() {
-                context!(self, turn).refuse(ticket, RefusalReason::Loading);
-            } else if deadline <= turn.now {
-                context!(self, turn).refuse(ticket, RefusalReason::DeadlinePassed);
+            let request = Incoming { head: &head, body: &body, ticket, deadline };
+            if let Some(reason) = self.reason_to_refuse_parked(&request, turn) {
+                context!(self, turn).refuse(ticket, reason);
             } else {
                 turn.seed = seed;
-                self.admit(&Incoming { head: &head, body: &body, ticket, deadline }, turn);
+                self.admit(&request, turn);
             }
         }
         self.reads.slow_mut().park_again(answered, line);

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::backlog::Backlog;
-use super::divergence::Divergence;
+use super::divergence::{Divergence, LEADS_MAX};
 use super::timing::ShardClock;
 use super::{Part, ReplicaCounts, Turn};
 use crate::consensus::{Group, HardState, SnapshotPoint};
@@ -15,7 +15,7 @@ use crate::node::machine::{EntryOutcome, Machine};
 use crate::node::pubsub::LogProgress;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::FeedPosition;
-use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId};
+use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
 
 /// A Raft group with its state machine. All other parts of a replica read it.
 pub struct AppliedLog {
@@ -28,6 +28,8 @@ pub struct AppliedLog {
     level: Level,
     clock: ShardClock,
     divergence: Divergence,
+    /// When its store was found to be damaged.
+    damaged: Option<Moment>,
     failure: Option<String>,
     /// The Raft hard state last written to the log.
     written: Option<HardState>,
@@ -48,6 +50,7 @@ impl AppliedLog {
             level: Level::FIRST,
             clock: ShardClock::default(),
             divergence: Divergence::default(),
+            damaged: None,
             failure: None,
             written: None,
             unwritten: None,
@@ -206,9 +209,29 @@ impl AppliedLog {
         self.failure = Some(reason);
     }
 
-    /// Whether scripts ran differently here than on the leader.
+    /// Whether the state has to be replaced with the leader's: scripts ran differently here, or its store is damaged.
     pub const fn has_diverged(&self) -> bool {
-        self.divergence.is_found()
+        self.divergence.is_found() || self.is_damaged()
+    }
+
+    pub const fn is_damaged(&self) -> bool {
+        self.damaged.is_some()
+    }
+
+    pub(super) const fn note_damage(&mut self, now: Moment) {
+        self.damaged = Some(now);
+    }
+
+    /// Whether this replica leads although it is damaged, because no other has taken over.
+    pub(super) fn is_last_resort(&self, now: Moment) -> bool {
+        let is_alone = self.group.members().voters.len() == 1;
+        self.is_leading() && self.damaged.is_some_and(|since| is_alone || now.since(since) >= LEADS_MAX)
+    }
+
+    /// Only for a planted bug: the position before the backlog, even within a pack.
+    pub(super) fn point_before_backlog(&self) -> SnapshotPoint {
+        let term = self.group.term_at(self.applied()).unwrap_or_default();
+        SnapshotPoint { index: self.applied(), term, members: self.group.members().clone() }
     }
 
     /// Whether divergence allows reading the state. A leader's may always be read, even if it differs from an earlier leader's.
@@ -255,13 +278,18 @@ impl AppliedLog {
         match self.machine.apply_unless_slow(data, self.backlog.steps(), turn.scratch) {
             Ok(EntryOutcome::Nothing) => self.compare_sums(data, part, counts, turn.now),
             Ok(EntryOutcome::Moved) => {
-                self.clock.follow_jump(&mut self.machine, part.term, turn);
+                self.follow_time_jump(part.term, turn);
                 return EntryOutcome::Moved;
             }
             Ok(outcome) => return outcome,
             Err(error) => self.fail(format!("index {}: {error}", part.index)),
         }
         EntryOutcome::Nothing
+    }
+
+    /// Called after a migration step of `term`, which may have made log time jump.
+    pub(super) fn follow_time_jump(&mut self, term: Term, turn: &Turn<'_>) {
+        self.clock.follow_jump(&mut self.machine, term, turn);
     }
 
     fn compare_sums(&mut self, data: &[u8], part: &Part<'_>, counts: &mut ReplicaCounts, now: Moment) {
@@ -325,7 +353,7 @@ impl AppliedLog {
             None => self.fail(format!("a snapshot at index {index} was accepted without its data")),
         }
         self.backlog.clear();
-        self.divergence = Divergence::default();
+        (self.divergence, self.damaged) = (Divergence::default(), None);
         snapshot.map(|machine| std::mem::replace(&mut self.machine, machine))
     }
 

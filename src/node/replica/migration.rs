@@ -14,8 +14,8 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::machine::Machine;
 use crate::node::migration::{
-    Bucket, MoveAction, MoveOptions, MoveTarget, Moved, PendingRequest, PendingRequests, Source, SourceContext,
-    TargetContext, failpoints,
+    Bucket, ExportPieces, ExportPosition, MoveAction, MoveOptions, MoveTarget, Moved, PendingRequest, PendingRequests,
+    Source, SourceContext, TargetContext, failpoints,
 };
 use crate::node::txn::TwoPhaseCommit;
 use crate::planted::{self, Bug};
@@ -50,6 +50,8 @@ pub struct Migration {
     /// The cached size of unserved data, the step count when it was computed, and the number of queries since.
     aside: (u64, u64, u32),
     actions: Vec<MoveAction>,
+    /// Where pieces have to be read from disk.
+    wanted_pieces: Vec<ExportPosition>,
 }
 
 /// An outgoing message with its recipient.
@@ -96,6 +98,14 @@ impl Migration {
         self.source.forget();
         self.target.forget();
         self.closing = None;
+    }
+
+    pub(super) fn take_wanted_pieces(&mut self) -> Vec<ExportPosition> {
+        std::mem::take(&mut self.wanted_pieces)
+    }
+
+    pub(super) fn take_pieces(&mut self, position: &ExportPosition, pieces: ExportPieces) {
+        self.source.take_pieces(position, pieces);
     }
 
     /// Totals of the data moved away while this replica led.
@@ -349,6 +359,7 @@ impl Migration {
                     log_step(step, cx)
                 }
                 MoveAction::Log(_) => {}
+                MoveAction::Read(position) => self.wanted_pieces.push(*position),
             }
         }
         messages

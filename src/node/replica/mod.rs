@@ -1,6 +1,6 @@
 //! One replica: a Raft group, its state machine, and the requests that wait for them.
 //!
-//! [`Replica`] only coordinates its parts, here and in `apply`, `forks`, `stops` and `txn`; `access` is what the rest of the node sees of them. Each part
+//! [`Replica`] only coordinates its parts, here and in `apply`, `forks`, `tier` and `txn`; `access` is what the rest of the node sees of them. Each part
 //! owns its state. Its methods take a `Context`, to read the log, propose entries and answer requests, and name any other part that they
 //! need.
 //!
@@ -39,8 +39,8 @@ mod migration;
 mod proposals;
 mod reading;
 mod snapshots;
-mod stops;
 mod sweeping;
+mod tier;
 mod timing;
 mod txn;
 mod waking;
@@ -59,6 +59,7 @@ use super::engine::script_pace::ScriptPace;
 use super::forks::ForkQueue;
 use super::machine::Machine;
 use super::migration::{Bucket, Waits};
+use super::tier::{Budget, Tier};
 use super::txn::TwoPhaseCommit;
 use crate::consensus::Group;
 use crate::keyspace::Entry;
@@ -69,11 +70,11 @@ use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, ReplicaId, ShardId, Term};
 use apply::Part;
+use apply::stops::Stops;
 use backlog::Backlog;
 use backups::Backups;
 use forks::ForkDelay;
 use proposals::EntryWaiter;
-use stops::Stops;
 use sweeping::Sweeping;
 use waking::Alarms;
 use writing::Admission;
@@ -92,6 +93,7 @@ pub use sweeping::REMOVALS_MAX;
 /// What the replicas of a node share.
 pub(super) struct Shared {
     pub memory: Memory,
+    pub budget: Budget,
     pub waits: Waits,
     pub script_pace: ScriptPace,
 }
@@ -109,6 +111,8 @@ pub(super) struct Tick<'a> {
     pub removals_max: usize,
     /// Whether to measure the replica's staleness.
     pub probes: bool,
+    /// Whether the cluster keeps data on disk.
+    pub has_disk: bool,
 }
 
 pub struct Replica {
@@ -121,6 +125,7 @@ pub struct Replica {
     forks: ForkQueue,
     delay: ForkDelay,
     stops: Stops,
+    tier: Box<Tier>,
     migration: Migration,
     blocked: Blocked,
     alarms: Alarms,
@@ -147,6 +152,7 @@ impl Replica {
             forks: ForkQueue::default(),
             delay: ForkDelay::default(),
             stops: Stops::default(),
+            tier: Box::new(Tier::new((shard, id))),
             migration: Migration::default(),
             blocked: Blocked::default(),
             alarms: Alarms::default(),
@@ -169,6 +175,7 @@ impl Replica {
         let threads = options.threads.max(forks::THREADS_MIN);
         self.forks = ForkQueue::new(first_context, threads);
         self.reads.configure(options.reads, threads, first_context);
+        self.tier.attach(shared.budget, first_context);
         self.migration.configure(options.moves);
         self.migration.refresh(&self.log);
         self.follow_policy();
@@ -197,10 +204,18 @@ impl Replica {
         }
         let deadline = turn.now + Duration::from_millis(u64::from(head.remaining_ms));
         let request = Incoming { head, body, ticket, deadline };
-        if self.reads.slow().precedes(&ticket) {
-            return self.park(&request, turn);
+        if !self.is_tiered() || self.passes_tier(&request, turn) {
+            self.enter(&request, turn);
         }
-        self.admit(&request, turn);
+    }
+
+    /// Continues with a request whose keys are in memory.
+    #[inline(always)]
+    fn enter(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) {
+        if self.reads.slow().precedes(&request.ticket) {
+            return self.park(request, turn);
+        }
+        self.admit(request, turn);
     }
 
     #[inline(always)]
@@ -225,7 +240,8 @@ impl Replica {
         if !self.log.accepts_proposals() {
             return context!(self, turn).refuse(request.ticket, RefusalReason::NotLeader);
         }
-        if self.is_full() {
+        let is_tiered = self.is_tiered();
+        if self.is_full() || is_tiered && self.tier_refuses_writes() {
             return context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
         }
         match kind {
@@ -239,6 +255,12 @@ impl Replica {
                 self.release_returning(turn)
             }
             _ => {}
+        }
+        if is_tiered
+            && self.tier.parking.take_oversized(&request.ticket)
+            && writing::reject_if_sure(request, kind, context!(self, turn))
+        {
+            return;
         }
         self.admission.write(request, kind, &mut self.migration, &mut self.blocked, &self.alarms, context!(self, turn));
     }
@@ -301,6 +323,7 @@ impl Replica {
             sweeping,
             share,
             stops,
+            tier,
             // A turn does nothing for these unless entries are applied.
             admission: _,
             alarms: _,
@@ -322,6 +345,7 @@ impl Replica {
             && blocked.is_idle(log)
             && sweeping.is_idle()
             && stops.first().is_none()
+            && (!self.is_tiered() || tier.is_idle())
             && catalog.is_some_and(|catalog| migration.is_idle(log, catalog))
             && share.accounted_bytes() == log.machine().bytes()
     }
@@ -334,6 +358,9 @@ impl Replica {
     /// Submits what arrived since the last turn to the Raft group: the writes as one batch, then the ReadIndex request for `strong` reads,
     /// which may go to [fewer followers](crate::consensus::Group::read_index).
     pub fn propose(&mut self, spares: bool, turn: &mut Turn<'_>) {
+        if !self.tier.parking.is_empty() {
+            self.release_parked(turn);
+        }
         if self.log.is_leading() {
             self.follow_proxies(turn);
         }
@@ -395,7 +422,7 @@ impl Replica {
     /// Called once per turn, after the committed entries were applied: continues active expiry, and answers the reads that are ready.
     pub fn after_apply(&mut self, turn: &mut Turn<'_>) {
         if !self.is_full() {
-            self.sweeping.resume(context!(self, turn));
+            self.sweeping.resume(&mut self.tier.expired, context!(self, turn));
         }
         self.account();
         self.log.backlog().steps().renew();
@@ -433,6 +460,9 @@ impl Replica {
         self.reads.tick(self.log.group(), tick.leases, turn.now, turn.wall);
         self.writes.pace_writers(tick.spool_bytes, &self.log, turn.now);
         self.tick_forks(turn.now);
+        if tick.has_disk || self.is_tiered() {
+            self.tick_tier(tick, turn);
+        }
         if tick.checks {
             self.follow_time(tick.removals_max, turn);
             if let Some(entry) = self.log.check_divergence(turn) {
@@ -453,7 +483,7 @@ impl Replica {
         if let Some(catalog) = tick.catalog {
             self.tick_cross_shard(catalog, turn);
         }
-        if tick.checks {
+        if tick.checks || self.log.backlog().is_stuck_on_disk(turn.now) {
             self.reads.hand_back(context!(self, turn));
         }
         if tick.probes || self.reads.is_starting() {
@@ -472,7 +502,7 @@ impl Replica {
         let time = cx.clock();
         timing::log_offset(time, cx);
         timing::tick_if_idle(keyspace, time, cx);
-        self.sweeping.begin(removals_max, cx);
+        self.sweeping.begin(removals_max, &mut self.tier.expired, cx);
         if keyspace.has_old_answers(time) {
             cx.propose_tick(time);
         }
@@ -502,6 +532,7 @@ impl Replica {
     pub fn dissolve(&mut self, turn: &mut Turn<'_>) {
         self.abandon(RefusalReason::NoReplica, turn);
         self.share.account(0);
+        self.tier.leave(turn.now);
     }
 
     /// Refuses all pending requests, giving reads this `reason`. Writes that were already proposed may still take effect.
@@ -512,6 +543,7 @@ impl Replica {
         self.writes.abandon(context!(self, turn));
         self.refuse_proposals(RefusalReason::NotLeader, turn);
         self.reads.abandon(reason, context!(self, turn));
+        self.refuse_parked(|_| true, reason, turn);
     }
 }
 

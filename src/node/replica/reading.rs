@@ -17,7 +17,6 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::TICK;
 use crate::node::forks::{ForkedRead, SlowReads, parse_read};
-use crate::node::machine::Machine;
 use crate::node::reads::lease::Lease;
 use crate::node::reads::{Ahead, Reads, Stream, WaitingRead, stream_of};
 use crate::planted::{self, Bug};
@@ -60,6 +59,7 @@ struct ReadRequest<'a> {
     resp3: bool,
     selection: Selection,
     covers: bool,
+    after_writes: bool,
     at: Option<SlotEpoch>,
     ticket: Ticket,
     deadline: Moment,
@@ -159,6 +159,9 @@ impl ReadPath {
             ReadLevel::Strong if cx.log.group().leader().is_none() => {
                 return cx.refuse(ticket, RefusalReason::Behind);
             }
+            ReadLevel::Strong if !leads && cx.log.backlog().is_stuck_on_disk(cx.turn.now) => {
+                return cx.refuse(ticket, RefusalReason::Behind);
+            }
             ReadLevel::Strong if self.has_lease(head.floor, cx.log, cx.turn.now) => {
                 cx.counts.lease_reads += 1;
                 false
@@ -180,7 +183,16 @@ impl ReadPath {
             ReadLevel::Session | ReadLevel::Any => return cx.refuse(ticket, RefusalReason::Behind),
         };
         if !wait {
-            let asked = ReadRequest { body, resp3: head.resp3, selection, covers, at: known(head), ticket, deadline };
+            let asked = ReadRequest {
+                body,
+                resp3: head.resp3,
+                selection,
+                covers,
+                after_writes,
+                at: known(head),
+                ticket,
+                deadline,
+            };
             if self.deferred.contains(&stream_of(&ticket)) {
                 return self.defer(asked, cx);
             }
@@ -266,7 +278,7 @@ impl ReadPath {
             }
             Ok(Read::Unsettled) => return refuse_read(ticket, RefusalReason::ExpiryUnsettled, cx),
             Ok(Read::NoSource) => return refuse_read(ticket, RefusalReason::NoSource, cx),
-            Err(NotRead::Slow) => return self.fork(asked, at, cx),
+            Ok(Read::Missed) | Err(NotRead::Slow) => return self.fork(asked, at, cx),
             Err(NotRead::Impossible) => return refuse_read(ticket, RefusalReason::NoReplica, cx),
         }
         true
@@ -275,7 +287,7 @@ impl ReadPath {
     /// Queues a slow read with a fork of the current state. Returns `false` if it was refused.
     #[cold]
     fn fork(&mut self, asked: ReadRequest<'_>, at: ReadAt, cx: &mut Context<'_, '_>) -> bool {
-        let ReadRequest { body, covers, ticket, deadline, .. } = asked;
+        let ReadRequest { body, covers, after_writes, ticket, deadline, .. } = asked;
         // The rest of the entry may send invalidations ahead of the reply. A level-1 proxy would take the reply to include those changes.
         let is_ambiguous = ticket.is_of_proxy() && cx.log.level().is_first() && cx.log.backlog().is_within_entry();
         if self.slow.is_full() || is_ambiguous {
@@ -289,8 +301,8 @@ impl ReadPath {
         let Some(state) = parsed.map(|(keyspace, (_, args))| keyspace.fork_for_read(args, at.selection)) else {
             return refuse_read(ticket, RefusalReason::NoReplica, cx);
         };
-        let (state, index) = (Machine::Data(Box::new(state)), cx.log.state_index());
-        self.slow.add(ForkedRead { ticket, deadline, body: body.to_vec(), covers, at, state, index });
+        let (state, index) = (Box::new(state), cx.log.state_index());
+        self.slow.add(ForkedRead { ticket, deadline, body: body.to_vec(), covers, after_writes, at, state, index });
         true
     }
 
@@ -312,16 +324,20 @@ impl ReadPath {
         let slow_steps = cx.log.backlog().steps().slow_steps();
         self.slow.precedes(&read.ticket)
             || self.slow.is_full()
-                && cx
-                    .log
-                    .keyspace()
-                    .zip(parse_read(&read.request, read.covers, cx.turn.spans))
-                    .is_some_and(|(keyspace, (_, args))| keyspace.is_slow_read(args, at, slow_steps))
+                && cx.log.keyspace().zip(parse_read(&read.request, read.covers, cx.turn.spans)).is_some_and(
+                    |(keyspace, (_, args))| {
+                        // A script finds out only as it runs.
+                        let may_miss = keyspace.has_cold_keys() && is_read_call(&read.request);
+                        may_miss
+                            || keyspace.is_cold_read(args, at.selection)
+                            || keyspace.is_slow_read(args, at, slow_steps)
+                    },
+                )
     }
 
     /// Queues a read behind the entries that are about to be proposed.
     fn defer(&mut self, asked: ReadRequest<'_>, cx: &mut Context<'_, '_>) {
-        let ReadRequest { body, resp3, selection, covers, at, ticket, deadline } = asked;
+        let ReadRequest { body, resp3, selection, covers, at, ticket, deadline, .. } = asked;
         let (request, floor, came) = (body.to_vec(), cx.log.applied(), cx.turn.now);
         let (after_writes, sources) = (true, pin_source(body, cx).unwrap_or_default());
         let read =
@@ -406,6 +422,7 @@ impl ReadPath {
                 resp3: read.resp3,
                 selection: read.selection,
                 covers: read.covers,
+                after_writes: read.after_writes,
                 at: read.at,
                 ticket: read.ticket,
                 deadline: read.deadline,
@@ -488,6 +505,7 @@ impl ReadPath {
             return;
         }
         let (now, timeout) = (cx.turn.now, FOLLOWER_TIMEOUT + self.round_trip() * 2);
+        let timeout = if cx.log.backlog().is_stuck_on_disk(now) { Duration::ZERO } else { timeout };
         let refused = self.refuse_where(|read| now.since(read.came) >= timeout, RefusalReason::Behind, cx);
         self.refuse_behind(&refused, cx);
     }
@@ -548,6 +566,14 @@ impl ReadPath {
 
     pub(super) const fn round_trip(&self) -> Duration {
         self.waiting.round_trip
+    }
+
+    /// A time by which all reads had arrived that have been answered by now, or have waited for `longest`.
+    pub(super) fn answered_until(&self, longest: Duration, now: Moment) -> Moment {
+        if self.waiting.is_empty() && self.after_proposals.is_empty() {
+            return now;
+        }
+        self.fresh.unwrap_or_default().max(Moment::default() + now.since(Moment::default()).saturating_sub(longest))
     }
 
     /// Whether the replica is still starting: it has not yet applied an index that ReadIndex confirmed, so its staleness is unknown.
@@ -644,6 +670,9 @@ fn execute(
     let slow_steps = log.backlog().steps().slow_steps();
     log.take_read_nothing();
     let read = match wanted {
+        _ if keyspace.is_cold_read(args, at.selection) => {
+            keyspace.foreign_slot_of(args, at.selection).map(Read::NotOwner)
+        }
         None => keyspace.read_unless_slow(args, at, slow_steps, out),
         Some(_) if keyspace.is_slow_read(args, at, slow_steps) => None,
         Some(wanted) => Some(keyspace.read_covering(&wanted, args, at, out)),

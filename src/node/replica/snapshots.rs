@@ -86,6 +86,11 @@ impl ReplicaSnapshots {
         self.is_receiving
     }
 
+    /// Whether a received snapshot is about to replace the state.
+    pub const fn is_staged(&self) -> bool {
+        self.staged.is_some()
+    }
+
     /// Marks the start or the end of a transfer from another node.
     pub const fn set_receiving(&mut self, is_receiving: bool) {
         self.is_receiving = is_receiving;

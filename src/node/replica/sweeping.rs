@@ -4,7 +4,8 @@
 //! work per 100 ms is bounded, to leave CPU time for requests.
 
 use super::Context;
-use crate::keyspace::Entry;
+use crate::keyspace::{Address, Entry};
+use crate::node::tier::Search;
 use crate::topology::LogIndex;
 
 /// Roughly how many keys and fields all shards of a node together remove per batch. That takes half a millisecond.
@@ -39,22 +40,40 @@ impl Sweeping {
     }
 
     /// On a leader: refills the batch budget and starts removing expired data.
-    pub fn begin(&mut self, removals_max: usize, cx: &mut Context<'_, '_>) {
+    pub fn begin(&mut self, removals_max: usize, on_disk: &mut Search<usize, Vec<Address>>, cx: &mut Context<'_, '_>) {
         (self.batches, self.removals_max) = (BATCHES_MAX, removals_max);
-        self.resume(cx);
+        self.resume(on_disk, cx);
     }
 
     /// On a leader: logs the next batch, if the previous one is applied and expired data remains.
-    pub fn resume(&mut self, cx: &mut Context<'_, '_>) {
+    pub fn resume(&mut self, on_disk: &mut Search<usize, Vec<Address>>, cx: &mut Context<'_, '_>) {
         if self.batches == 0 || self.is_proposed || cx.log.state_index() < self.until {
             return;
         }
         let Some(keyspace) = cx.log.led_keyspace() else { return };
         let (time, level) = (cx.clock(), cx.log.entry_level());
+        if keyspace.is_tiered() {
+            let is_due = keyspace.next_expiry().is_some_and(|at| at <= time) && !cx.log.is_damaged();
+            let Some(due) = on_disk.take().or_else(|| (!is_due).then(Vec::new)) else {
+                on_disk.want(self.removals_max);
+                return;
+            };
+            let mut addresses = Vec::new();
+            due.iter().for_each(|address| address.encode(&mut addresses));
+            if self.count_batch(!due.is_empty()) {
+                cx.proposals.pack(&Entry::Expire { time, addresses: &addresses }, level, |_| None);
+            }
+            return;
+        }
         let due = keyspace.due_sweeps(time, self.removals_max);
-        (self.batches, self.is_proposed) = (if due.is_empty() { 0 } else { self.batches - 1 }, !due.is_empty());
+        self.count_batch(!due.is_empty());
         for (slot, keys_max) in due {
             cx.proposals.pack(&Entry::Sweep { time, slot, keys_max }, level, |_| None);
         }
+    }
+
+    const fn count_batch(&mut self, has_any: bool) -> bool {
+        (self.batches, self.is_proposed) = (if has_any { self.batches - 1 } else { 0 }, has_any);
+        has_any
     }
 }

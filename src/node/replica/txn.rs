@@ -154,7 +154,10 @@ impl Replica {
                     self.migration.redirect_or_hold(ticket, slot, deadline, context!(self, turn))
                 }
                 TxnAction::Resume(requests) => requests.into_iter().for_each(|held| self.resume(held, turn)),
-                TxnAction::Fork(fork) => self.forks.add_txn(fork),
+                TxnAction::Fork(fork) => {
+                    self.fetch_for_prepare(fork.operations(), turn.now);
+                    self.forks.add_txn(fork);
+                }
                 TxnAction::Delayed => self.delay.note(turn.now),
                 TxnAction::Discard(garbage) => self.forks.discard(garbage),
             }

@@ -220,6 +220,7 @@ impl Node {
             NodeAction::Marked { shard, marked } => self.marks.keep(shard, marked, now),
             NodeAction::Meet(_) => self.catalog_changed.notify_one(),
             NodeAction::LogForgotten(shard) => removal::finish(self, shared, shard),
+            NodeAction::Failed(error) => self.fail(format!("{error}{}", error.advice())),
             NodeAction::OldCopy(found) => {
                 let error = self.data.give_up_old_copy(found);
                 self.fail(error.to_string());

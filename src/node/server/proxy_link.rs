@@ -161,7 +161,7 @@ pub fn take_memory(
 ) -> Result<(), FrameError> {
     let (number, json) = split_numbered(payload)?;
     let change: Option<MemoryChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
-    let report = supervisor.memory().report();
+    let report = crate::node::telemetry::store::memory_report(supervisor);
     if let Some(change) = change.filter(|change| change.config != report.config && !supervisor.level().is_first()) {
         let scope = supervisor.catalog_scope(now, wall);
         scope.engine.catalog_commands(&[CatalogCommand::SetMemory { change }], &[], now, wall, scope.answers);

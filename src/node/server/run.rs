@@ -271,6 +271,7 @@ async fn open(
     let record = record.ok_or_else(|| NodeError::UnknownName(name.clone()))?;
     let (clock, entropy) = (Clock::system(), Entropy::system());
     let (mut data, log) = open_data(options, &entropy).await?;
+    data.limit_memory(options.engine.memory_bytes_max);
     let catalog = data.catalog()?;
     check_access(options, catalog.as_ref())?;
     let (listener, listens) = match options.listen {

@@ -2,8 +2,8 @@
 //!
 //! A snapshot uses its own connection: first `u64 shard | Raft message`, then the pieces, then an empty piece and
 //! `u64 count of pieces | u32 CRC-32 of all`. The receiver responds once all of it is on disk. Only then does its group see the Raft
-//! message, so an acknowledged snapshot is durable. The sender always reads from memory, never from disk, and adds a checksum, so
-//! corruption on its disk or in transit does not spread.
+//! message, so an acknowledged snapshot is durable. The sender reads from memory, or from a store that checks all that it returns, and
+//! adds a checksum. So corruption on its disk or in transit does not spread.
 
 use std::io;
 use std::rc::Rc;
@@ -20,8 +20,8 @@ use super::{Node, SharedNode, handshake};
 use crate::admin_client::operator::Target;
 use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
 use crate::net::tls::Stream;
-use crate::node::data_dir::SnapshotDir;
-use crate::node::machine::{FrozenMachine, Machine, MachineLoader};
+use crate::node::data_dir::{ReceiveError, SnapshotDir};
+use crate::node::machine::{FrozenMachine, Machine};
 use crate::protocol::internal::control::PeerRole;
 use crate::protocol::internal::frame::{Kind, put_message, split_frame};
 use crate::storage::StorageError;
@@ -216,7 +216,7 @@ async fn stream_in(
             replaced
         }
         // The replica continues with its current state, and the node with its other shards.
-        Err(NotKept::Disk(error)) if error.is_out_of_space() => {
+        Err(NotKept::Disk(error)) if error.is_shortage() => {
             tracing::error!(%shard, "a received snapshot cannot be stored until disk space is freed: {error}");
             node.engines().post(shard, move |it| it.engine.no_room_to_receive(shard));
             return Err(io::Error::other("its disk is full"));
@@ -242,6 +242,15 @@ enum NotKept {
     /// This node could not write it.
     #[error("{0}")]
     Disk(#[from] StorageError),
+}
+
+impl From<ReceiveError> for NotKept {
+    fn from(error: ReceiveError) -> Self {
+        match error {
+            ReceiveError::Malformed(error) => io::Error::other(error).into(),
+            ReceiveError::Storage(error) => error.into(),
+        }
+    }
 }
 
 async fn keep_stream(
@@ -283,7 +292,7 @@ async fn feed(stream: &Stream, unread: &mut Vec<u8>, pieces: mpsc::Sender<Vec<u8
     }
 }
 
-/// Writes the pieces to disk and loads them into memory, on its own thread. The file gets its final name only if the checksum matches.
+/// Stores the pieces, on its own thread. The snapshot takes effect only if the checksum matches.
 fn keep_pieces(
     snapshots: &SnapshotDir,
     shard: ShardId,
@@ -291,26 +300,20 @@ fn keep_pieces(
     point: &SnapshotPoint,
     mut pieces: mpsc::Receiver<Vec<u8>>,
 ) -> Result<(Machine, u64, Replaced), NotKept> {
-    let mut loader = MachineLoader::new(shard);
-    let mut writer = snapshots.receiver(shard, id, point)?;
-    let (mut bytes, mut sum) = (0, PieceSum::default());
+    let (mut receiver, mut sum) = (snapshots.receiver(shard, id, point)?, PieceSum::default());
     loop {
         let piece = pieces.blocking_recv().ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         if piece.is_empty() {
             break;
         }
-        bytes += piece.len() as u64;
         sum.add(&piece);
-        loader.push(&piece).map_err(io::Error::other)?;
-        writer.push(&piece)?;
+        receiver.push(&piece)?;
     }
     let expected = pieces.blocking_recv().ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
     if expected != sum.encode() {
         return Err(io::Error::other("it was damaged in transit: its checksum does not match").into());
     }
-    let state = loader.finish().map_err(io::Error::other)?;
-    let (_, replaced) = writer.finish()?;
-    Ok((state, bytes, replaced))
+    Ok(receiver.finish()?)
 }
 
 /// The next frame of a connection that has a task of its own.

@@ -5,6 +5,7 @@ pub(super) mod measures;
 pub mod metrics;
 mod on_demand;
 pub mod readiness;
+pub(super) mod store;
 pub(super) mod survey;
 pub(super) mod vitals;
 

@@ -48,6 +48,11 @@ impl TxnFork {
         matches!(self.step, ForkedStep::Prepare { .. })
     }
 
+    /// What a participant is about to prepare. Empty for a coordinator's run.
+    pub fn operations(&self) -> &[u8] {
+        if let ForkedStep::Prepare { prepare, .. } = &self.step { prepare.operations() } else { &[] }
+    }
+
     #[must_use]
     pub fn run(mut self) -> Self {
         match &mut self.step {

@@ -130,6 +130,10 @@ fn offered(keyspace: &Keyspace, selection: Selection, clock: LogTime, read: &[u8
         return usize::MAX;
     }
     let args = Args::new(read, &spans);
+    // The next attempt fetches the key.
+    if keyspace.is_cold_read(args, selection) {
+        return usize::MAX;
+    }
     if args.is(0, "exists") && args.len() == 2 && keyspace.owns(selection.database.slot(args.get(1))).is_some() {
         return keyspace.items_of(selection.database, args.get(1)).map_or(0, |items| items.max(1) as usize);
     }

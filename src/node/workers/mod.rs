@@ -9,6 +9,7 @@
 
 mod admission;
 mod batches;
+pub(super) mod counter;
 mod engines;
 mod feeds;
 mod group_commit;
@@ -75,11 +76,15 @@ pub struct EngineReport {
 
 impl Job {
     /// Does the work, and posts its result, if any, to its engine.
-    pub fn run(self, engines: &Engines) {
+    pub fn run(self, engines: &Engines, now: impl Fn() -> Moment) {
         match self {
             Self::Fork(fork) => {
                 let done = fork.run();
                 engines.post(done.shard(), |it| it.engine.fork_done(done, it.now, it.wall, it.answers));
+            }
+            Self::Tier(job) => {
+                let done = job.run(now);
+                engines.post(done.shard(), |it| it.engine.tier_done(done, it.now));
             }
             Self::Free(garbage) => drop(garbage),
             Self::Discard(state) => drop(state),

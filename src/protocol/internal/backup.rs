@@ -42,6 +42,8 @@ wire_enum! {
         Put { bytes: &'a [u8] } = 4,
         /// Ends the upload and gives its CRC-32. The node responds once the snapshot is on disk.
         End { checksum: u32 } = 5,
+        /// Like `Birth`, for a tiered shard. The node stores its keys as they arrive, and sizes its cache by the cluster's memory limit.
+        TieredBirth { cluster: ClusterId, shard: ShardId, limit_bytes: u64 } = 6,
     }
 }
 

@@ -290,6 +290,9 @@ pub struct NodeReport {
     /// What determines that limit besides the cluster's. Releases before 0.3.0 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_limits: Option<crate::protocol::reports::memory::OwnLimits>,
+    /// Present with `disk`. The memory above is then only the resident part of its data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<crate::protocol::reports::store::StoreReport>,
     /// Keys that its leaders evicted since it started.
     #[serde(default)]
     pub evicted_keys: u64,
@@ -324,6 +327,18 @@ pub struct NodeReport {
     /// Its secrets, its certificate and its links.
     #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
     pub tls: TlsReport,
+}
+
+impl NodeReport {
+    /// The size of its data, in memory or not.
+    pub fn data_bytes(&self) -> u64 {
+        self.store.map_or(self.memory_bytes, |store| store.data_bytes)
+    }
+
+    /// The size at which it evicts keys or refuses writes: `disk`, or else its memory limit. Zero means no limit.
+    pub fn data_limit_bytes(&self) -> u64 {
+        self.store.map_or(self.memory_limit_bytes, |store| store.data_limit_bytes)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -488,6 +503,9 @@ pub struct ActivityReport {
     pub catch_up: Option<crate::protocol::reports::catch_up::CatchUpReport>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<crate::protocol::reports::cpu::ReplicaCpu>,
+    /// Whether its store is damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
 }
 
 /// A replica, as its node sees it.

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::store::StoreReport;
 use crate::protocol::prose::size;
 use crate::topology::Revision;
 use crate::topology::config::MemoryConfig;
@@ -28,6 +29,9 @@ pub struct MemoryReport {
     pub changed: Revision,
     /// Keys that its leaders evicted since it started.
     pub evicted_keys: u64,
+    /// Present with `disk`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreReport>,
 }
 
 impl MemoryReport {
@@ -46,6 +50,7 @@ impl MemoryReport {
             own_limit_bytes: lower_limit(self.own_limit_bytes, other.own_limit_bytes),
             cgroup: self.cgroup.into_iter().chain(other.cgroup).min_by_key(|share| share.bytes()),
             evicted_keys: self.evicted_keys.saturating_add(other.evicted_keys),
+            store: self.store.into_iter().chain(other.store).reduce(StoreReport::merge),
             ..if other.changed > self.changed { other } else { self }
         }
     }
@@ -65,6 +70,11 @@ impl OwnLimits {
     /// The share that determines the limit, if one does. Any configured limit wins.
     pub fn deciding_share(self, cluster_bytes: u64) -> Option<CgroupShare> {
         self.cgroup.filter(|_| self.set_bytes == 0 && cluster_bytes == 0)
+    }
+
+    /// The limit on the size of the node's data under these settings, or zero for no limit.
+    pub fn data_limit_bytes(self, config: MemoryConfig) -> u64 {
+        if config.has_disk() { config.disk_bytes } else { self.limit_bytes(config.limit_bytes) }
     }
 
     /// The effective limit under this limit of the cluster, or zero for no limit.

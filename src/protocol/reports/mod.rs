@@ -7,6 +7,7 @@ pub mod key_counts;
 pub mod measures;
 pub mod memory;
 pub mod queues;
+pub mod store;
 pub mod tls;
 pub mod transactions;
 pub mod users;

@@ -28,6 +28,9 @@ pub enum MarkDigests {
     Pending {
         /// The last position that it applied.
         applied: LogIndex,
+        /// A counter that changes while its node reads cold keys, for this mark or for one ahead of it.
+        #[serde(default)]
+        reads: u64,
     },
     /// The replica is past the mark and has no digests for it: it installed a later snapshot, was still starting, or has discarded the
     /// result. A new mark is needed.

@@ -20,6 +20,8 @@ pub enum TroubleKind {
     ShardWithoutLeader,
     /// A comparison found differences, or a replica stopped.
     ReplicasDiffer,
+    /// A replica cannot read the data that it keeps on disk.
+    StoreDamaged,
     /// A node or a proxy does not answer.
     ProcessGone,
     /// More than 1% of requests fail because of the cluster.
@@ -30,12 +32,16 @@ pub enum TroubleKind {
     BackupFails,
     /// A disk is nearly full, or will be within a day.
     DiskFills,
-    /// Memory is near its limit, or soon will be.
+    /// The data is near the memory limit or `disk`, or soon will be.
     MemoryFills,
     /// An engine does not respond, so its replicas serve nothing.
     ShardStalls,
     /// A disk syncs slowly, which delays every write.
     SlowDisk,
+    /// Writes wait for checkpoints or compaction.
+    StoreBehind,
+    /// Most requests wait for keys that are on disk.
+    Thrashing,
     /// The 99th percentile latency is high.
     SlowAnswers,
     /// A shard needs more than the one CPU that it can use, while others are idle.
@@ -55,10 +61,11 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 19] = [
+    pub const ALL: [(Self, &'static str); 22] = [
         (Self::ShardLost, "shard-lost"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
         (Self::ReplicasDiffer, "replicas-differ"),
+        (Self::StoreDamaged, "store-damaged"),
         (Self::ProcessGone, "process-gone"),
         (Self::RequestsFail, "requests-fail"),
         (Self::OneFailureLeft, "one-failure-left"),
@@ -67,6 +74,8 @@ impl TroubleKind {
         (Self::MemoryFills, "memory-fills"),
         (Self::ShardStalls, "shard-stalls"),
         (Self::SlowDisk, "slow-disk"),
+        (Self::StoreBehind, "store-behind"),
+        (Self::Thrashing, "thrashing"),
         (Self::SlowAnswers, "slow-answers"),
         (Self::CpuLimit, "cpu-limit"),
         (Self::ClockOff, "clock-off"),
@@ -110,7 +119,7 @@ pub struct VitalsReport {
     pub slow_sync_ms: Option<u64>,
     /// The forecast time until the disk is nearly full, if that is soon.
     pub disk_full_in_ms: Option<u64>,
-    /// The forecast time until the memory limit is reached, if that is soon.
+    /// The forecast time until the memory limit, or `disk` if it is set, is reached, if that is soon.
     pub memory_full_in_ms: Option<u64>,
     /// Whether it is above that limit, and has nothing to evict.
     pub is_memory_full: bool,

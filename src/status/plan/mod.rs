@@ -4,6 +4,7 @@
 //! and marked with `about`.
 
 pub mod access;
+mod disk;
 pub mod edit;
 
 use std::collections::BTreeMap;
@@ -36,7 +37,10 @@ pub struct PlanEstimate {
     /// Hosts that would have several replicas of a shard.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub crowded_hosts: Vec<String>,
-    /// Nodes that would exceed their memory limit without blocking the edit.
+    /// Whether the edit sets `disk` for the first time.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    turns_disk_on: bool,
+    /// Nodes that would exceed their limit without blocking the edit, and nodes and shards that do not suit `disk`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     memory_warnings: Vec<String>,
     /// Whether the edit waits because a node lacks memory.
@@ -107,6 +111,8 @@ impl PlanEstimate {
             parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < ACROSS_FROM),
             users: UsersPlan::default(),
             access: None,
+            turns_disk_on: plan.memory.is_some_and(|config| config.has_disk())
+                && gathered.catalog.as_ref().is_some_and(|catalog| !catalog.memory.config.has_disk()),
             memory_warnings: Vec::new(),
             lacks_memory: false,
             crowded_hosts: Vec::new(),
@@ -179,6 +185,12 @@ impl PlanEstimate {
             line(format!("{} of 16384 slots move, {about}{}{least}", plan.slots(), self.total.text()));
         }
         plan.memory.iter().for_each(|config| line(format!("memory changes: {config}")));
+        if self.turns_disk_on {
+            line(
+                "`disk` is turned on, which cannot be undone: each replica writes its data to a store while it serves"
+                    .to_owned(),
+            );
+        }
         self.stalls.iter().for_each(|hindrance| line(format!("stalled: {hindrance}")));
         let warnings = self.memory_warnings.iter().chain(&self.databases).chain(&self.crowded_hosts);
         warnings.for_each(|warning| line(format!("warning: {warning}")));
@@ -294,13 +306,14 @@ pub async fn estimate_plan(
     let after = catalog.after(file).filter(|_| estimate.plan.is_possible());
     let transition = after.as_ref().map(|after| Transition { file, before: catalog, after });
     if let Some(transition) = transition.filter(|it| it.needs_check()) {
-        let mut reports = gathered.reports().cloned().collect();
+        let mut reports: Vec<_> = gathered.reports().cloned().collect();
         transition.complete(operator, &mut reports).await;
         let found = transition.judge(&reports, &usage);
         if let Some(reason) = found.refusal {
             estimate.plan.outcome = CatalogOutcome::Refused { version: catalog.version, reason };
         }
         (estimate.memory_warnings, estimate.lacks_memory) = (found.warnings, !found.hindrances.is_empty());
+        estimate.memory_warnings.extend(disk::warnings(transition.after, &reports));
         if estimate.lacks_memory {
             estimate.waits.get_or_insert_default().extend(found.hindrances);
         }
@@ -313,7 +326,7 @@ mod tests {
     use std::fmt::Write;
 
     use super::*;
-    use crate::topology::{Catalog, ClusterId, ShardsConfig, Slot};
+    use crate::topology::{Catalog, ClusterId, Level, ShardsConfig, Slot};
 
     fn file(version: u64, shards: &str) -> ShardsConfig {
         let mut text = format!("version = {version}\n");
@@ -346,6 +359,23 @@ stalled: shard `a`: it has no reachable leader, so no slots can move in or out u
         let at_first_level = PlanEstimate { parting_breaks: true, ..estimate.clone() }.text();
         assert!(at_first_level.contains("warning: the slots of shard a are split (8193 in a, 8191 in b)"));
         assert_eq!(estimate.refusal(), None);
+    }
+
+    #[test]
+    fn turning_disk_on_is_marked_as_irreversible_and_changing_it_is_not() {
+        let with_disk = |version, bytes: u64| {
+            let text = format!("{}[memory]\nlimit = 10\ndisk = {bytes}\n", file(version, "a").text);
+            ShardsConfig::parse(&text, "f").unwrap()
+        };
+        for (before, is_new) in [(file(1, "a"), true), (with_disk(1, 100), false)] {
+            let catalog =
+                Catalog { level: Level::NEWEST, ..Catalog::found(ClusterId(1), 2, &before, &BTreeMap::new()) };
+            let plan = Plan::of(&catalog, &with_disk(2, 200));
+            let gathered = Gathered { catalog: Some(catalog), answers: Vec::new() };
+            let text = PlanEstimate::of(plan, &gathered, &SlotUsages::new(), Ok(Vec::new())).text();
+            assert!(text.contains("limit 10 bytes per node, disk 200 bytes per node\n"), "{text}");
+            assert_eq!(text.contains("cannot be undone"), is_new, "{text}");
+        }
     }
 
     #[test]

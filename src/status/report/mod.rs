@@ -14,7 +14,7 @@ use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::locks::LockStatus;
 use super::membership::{MemberInTransit, StoppedReplica, has_other_incarnation, is_lost};
-use super::memory::MemoryStatus;
+use super::memory::{MemoryStatus, store_line};
 use super::progress::ClusterProgress;
 use super::users::UsersOverview;
 use crate::admin_client::reload::{FileStanding, standing};
@@ -23,6 +23,7 @@ use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport,
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::{joined, named, table};
 use crate::protocol::reports::cpu::ReplicaCpu;
+use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 use crate::topology::{
@@ -105,6 +106,9 @@ pub struct NodeSummary {
     memory_bytes: Option<u64>,
     /// `None` if there is no limit.
     memory_limit_bytes: Option<u64>,
+    /// Present with `disk`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store: Option<StoreReport>,
     /// The release that it runs, or `None` while it is down.
     release: Option<String>,
     /// Absent while it is down, or if it runs an older release.
@@ -296,6 +300,7 @@ impl StatusReport {
             vec![title],
             nodes,
             if self.catalog.is_some() { table(&head, shards) } else { Vec::new() },
+            self.nodes.iter().filter_map(|node| Some(store_line(&node.name, node.store.as_ref()?))).collect(),
             cpus.chain(slow).collect(),
             self.shards.iter().filter_map(spool).collect(),
             DatabaseStatus::lines(&self.databases),
@@ -321,7 +326,7 @@ impl NodeSummary {
             None => "yes".to_owned(),
         };
         let memory = match (self.memory_bytes, self.memory_limit_bytes) {
-            (Some(used), Some(limit)) if used > limit => format!("{used} of {limit}: full"),
+            (Some(used), Some(limit)) if used > limit && self.store.is_none() => format!("{used} of {limit}: full"),
             (Some(used), Some(limit)) => format!("{used} of {limit}"),
             (Some(used), None) => used.to_string(),
             (None, _) => "-".to_owned(),
@@ -411,6 +416,7 @@ fn nodes(gathered: &Gathered) -> Vec<NodeSummary> {
         },
         memory_bytes: answer.report.as_ref().ok().map(|report| report.memory_bytes),
         memory_limit_bytes: answer.report.as_ref().ok().map(|r| r.memory_limit_bytes).filter(|limit| *limit > 0),
+        store: answer.report.as_ref().ok().and_then(|report| report.store),
         release: answer.report.as_ref().ok().map(|report| report.release.version.clone()),
         cpu: answer.report.as_ref().ok().and_then(NodeCpu::of),
     };

@@ -54,6 +54,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         memory_bytes: 1000,
         memory_limit_bytes: 999,
         own_limits: None,
+        store: None,
         evicted_keys: 0,
         cpu: None,
         disk: Default::default(),
@@ -110,6 +111,27 @@ fn json_has_the_documented_fields() {
     let shard = json!({"name": "a", "id": 1, "closing": false, "leader": "n2", "term": 5, "slots": 16384, "slots_wanted": 16384, "keys": 100, "bytes": 1000, "types": {"string": {"keys": 100, "bytes": 1000}}, "clients_blocked": 0, "clients_detached": 0, "lost": false, "voters": 3, "replicas_wanted": 3, "replicas": replicas});
     assert_eq!(report["shards"], json!([shard]));
     assert_eq!(report["catalog"]["leader"], json!(null));
+}
+
+#[test]
+fn with_disk_a_node_is_full_by_its_data_and_not_by_its_memory() {
+    let mut gathered = gathered();
+    for (answer, data_bytes) in gathered.answers.iter_mut().zip([10_000, 30_000]) {
+        let store = json!({
+            "data_bytes": data_bytes, "data_limit_bytes": 20_480, "resident_bytes": 1000, "file_bytes": 15_360, "runs": 3, "hits": 9,
+            "misses": 1, "fetches": 2, "fetch_us": 500,
+        });
+        answer.report.as_mut().unwrap().store = Some(serde_json::from_value(store).unwrap());
+    }
+    let report = StatusReport::of(&gathered);
+    let (table, json) = (report.table(), serde_json::to_value(&report).unwrap());
+    let line = "data of n1: 9.8 KiB of 20.0 KiB, 10% in memory; files 15.0 KiB, up to 3 runs; hit rate 90%; fetches take 0.25 ms\n";
+    assert!(table.contains(line) && table.contains("data of n2: 29.3 KiB of 20.0 KiB (full)"), "{table}");
+    assert!(table.contains("1000 of 999") && !table.contains(": full"), "{table}");
+    assert_eq!(
+        (&json["nodes"][0]["store"]["data_bytes"], &json["nodes"][0]["store"]["hits"]),
+        (&json!(10_000), &json!(9))
+    );
 }
 
 #[test]

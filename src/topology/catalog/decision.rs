@@ -175,6 +175,9 @@ impl Catalog {
         {
             return refused(reason);
         }
+        if let Some(reason) = self.removed_disk(wanted.memory) {
+            return refused(reason);
+        }
         if judged_by < self.level {
             let reason = format!(
                 "the cluster's feature level has just changed to {}: its nodes must be checked again",

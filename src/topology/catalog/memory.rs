@@ -1,7 +1,7 @@
 //! The cluster's memory limit and eviction policy, as the catalog keeps them.
 //!
 //! Both `[memory]` in the file and `CONFIG SET` can change them, and the later change wins. Editing another part of the file does not undo
-//! a `CONFIG SET`.
+//! a `CONFIG SET`. Only the file can set `disk`, and nothing can remove it.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +38,15 @@ impl MemoryRecord {
 }
 
 impl Catalog {
+    /// Why a file is refused, if it removes `disk`. Shards that keep data on disk cannot go back.
+    pub(super) fn removed_disk(&self, filed: MemoryConfig) -> Option<String> {
+        (self.memory.config.has_disk() && !filed.has_disk()).then(|| {
+            "`disk` in [memory] can be changed but not removed: to keep all data in memory again, run `pontoon export` \
+             and `pontoon import` into a new cluster"
+                .to_owned()
+        })
+    }
+
     /// Takes `[memory]` of a file that is being accepted.
     pub(super) fn accept_memory(&mut self, filed: MemoryConfig) {
         if filed != self.memory.filed {
@@ -52,6 +61,10 @@ impl Catalog {
         }
         if change.base != self.memory.changed {
             return CatalogOutcome::Stale { version };
+        }
+        if change.config.disk_bytes != self.memory.config.disk_bytes || !change.config.is_consistent() {
+            let reason = "only shards.toml can change `disk`, and `limit` must stay between 1 and `disk`".to_owned();
+            return CatalogOutcome::Refused { version, reason };
         }
         self.revision = self.revision.next();
         (self.memory.config, self.memory.changed) = (change.config, self.revision);
@@ -78,7 +91,7 @@ mod tests {
         catalog.level = Level(1);
 
         let set = |limit_bytes, base| {
-            let config = MemoryConfig { limit_bytes, policy: EvictionPolicy::AllkeysLru };
+            let config = MemoryConfig { limit_bytes, disk_bytes: 0, policy: EvictionPolicy::AllkeysLru };
             CatalogCommand::SetMemory { change: MemoryChange { config, base } }
         };
         let first = set(100, catalog.memory.changed);
@@ -92,6 +105,46 @@ mod tests {
         assert_eq!(catalog.conflict(&file(3, "").unwrap()).unwrap(), "[memory] differs");
     }
 
+    fn propose(catalog: &mut Catalog, version: u64, memory: &str) -> CatalogOutcome {
+        let (text, level) = (file(version, memory).unwrap().text.to_string(), catalog.level);
+        catalog.apply(&CatalogCommand::ProposeConfig { text, origin: "f".into(), level })
+    }
+
+    #[test]
+    fn disk_needs_its_feature_level_and_can_be_changed_but_not_removed() {
+        let refusal = |outcome| match outcome {
+            CatalogOutcome::Refused { reason, .. } => reason,
+            other => panic!("{other:?}"),
+        };
+        let mut catalog = Catalog::found(ClusterId(1), 0, &file(1, "[memory]").unwrap(), &Default::default());
+        let with_disk = "[memory]\nlimit = '1kb'\ndisk = '2tb'";
+        assert!(refusal(propose(&mut catalog, 2, with_disk)).contains("`pontoon upgrade --finish`"));
+        catalog.level = Level(2);
+        assert_eq!(propose(&mut catalog, 2, with_disk), CatalogOutcome::Accepted { version: 2 });
+        assert_eq!(catalog.memory.config.disk_bytes, 2 << 40);
+        propose(&mut catalog, 3, "[memory]\nlimit = '1kb'\ndisk = 1024");
+        let shown = "policy noeviction, limit 1024 bytes per node, disk 1024 bytes per node";
+        assert_eq!(catalog.memory.config.to_string(), shown);
+        for without in ["", "[memory]\nlimit = '1kb'"] {
+            assert!(refusal(propose(&mut catalog, 4, without)).contains("`pontoon export`"));
+        }
+    }
+
+    #[test]
+    fn a_cluster_can_start_with_disk_and_clients_cannot_undo_it() {
+        let filed = file(1, "[memory]\nlimit = 100\ndisk = 1000").unwrap();
+        let catalog = Catalog::found(ClusterId(1), 0, &filed, &Default::default());
+        assert_eq!((catalog.level, catalog.memory.config.disk_bytes), (Level(2), 1000));
+        for (limit_bytes, disk_bytes, is_accepted) in
+            [(200, 1000, true), (0, 1000, false), (1001, 1000, false), (200, 0, false), (100, 2000, false)]
+        {
+            let config = MemoryConfig { limit_bytes, disk_bytes, ..filed.memory };
+            let change = MemoryChange { config, base: catalog.memory.changed };
+            let outcome = catalog.foresee(&CatalogCommand::SetMemory { change });
+            assert_eq!(matches!(outcome, CatalogOutcome::Accepted { .. }), is_accepted, "{config}");
+        }
+    }
+
     #[test]
     fn what_is_wrong_in_the_file_is_named_with_its_place() {
         assert_eq!(file(1, "[memory]\nlimit = 1_000").unwrap().memory.limit_bytes, 1000);
@@ -100,6 +153,13 @@ mod tests {
             ("[memory]\nlimit = '4 apples'", "f:3:9: `limit` is a number of bytes"),
             ("[memory]\nlimit = 1.5", "f:3:9: `limit` is a number of bytes"),
             ("[memory]\nlimit = -1", "f:3:9: `limit` is an integer from 0"),
+            ("[memory]\nlimit = '1tb'", "f:3:9: `limit` is a number of bytes"),
+            ("[memory]\ndisk = '1gb'", "f:3:8: `disk` needs a `limit`"),
+            ("[memory]\ndisk = '1gb'\nlimit = 0", "f:3:8: `disk` needs a `limit`"),
+            ("[memory]\ndisk = '1gb'\nlimit = 'x'", "f:4:9: `limit` is a number of bytes"),
+            ("[memory]\ndisk = '1gb'\nlimit = '2gb'", "f:3:8: `disk` limits all of a node's data"),
+            ("[memory]\ndisk = '0'\nlimit = '2gb'", "f:3:8: `disk` limits all of a node's data"),
+            ("[memory]\ndisk = 'ssd'\nlimit = 1", "f:3:8: `disk` is a number of bytes"),
             ("[memory]\nmaxmemory-policy = 'allkeys-lru'", "f:3:1: "),
             ("memory = '4gb'", "f:2:10: "),
         ] {

@@ -1,26 +1,50 @@
-//! The `[memory]` table of `shards.toml`: the memory limit and eviction policy.
+//! The `[memory]` table of `shards.toml`: the memory limit, the limit on data that may stay on disk, and the eviction policy.
 
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::DeValue;
 
 use super::parse::{Keys, Reader, Section, shown};
+use crate::topology::Level;
 
-const MEMORY_KEYS: Keys = Keys::of_first_release(&["limit", "policy"]);
+/// The feature level that `disk` needs.
+const DISK_FROM: Level = Level(2);
+const MEMORY_KEYS: Keys = Keys { first: &["limit", "policy"], later: &[("disk", DISK_FROM)] };
 
 /// `[memory]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryConfig {
     /// The limit per node, unless the node has a lower one. Zero means no limit.
     pub limit_bytes: u64,
+    /// The limit on a node's data, of which what exceeds `limit_bytes` stays on disk. Zero keeps all data in memory.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub disk_bytes: u64,
     /// What a node does at its limit.
     pub policy: EvictionPolicy,
+}
+
+const fn is_zero(bytes: &u64) -> bool {
+    *bytes == 0
+}
+
+impl MemoryConfig {
+    pub const fn has_disk(&self) -> bool {
+        self.disk_bytes > 0
+    }
+
+    /// Whether `disk`, if it is set, has a `limit` that does not exceed it.
+    pub const fn is_consistent(&self) -> bool {
+        !self.has_disk() || (self.limit_bytes > 0 && self.limit_bytes <= self.disk_bytes)
+    }
 }
 
 impl std::fmt::Display for MemoryConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "policy {}", self.policy.name())?;
-        if self.limit_bytes > 0 { write!(f, ", limit {} bytes per node", self.limit_bytes) } else { Ok(()) }
+        if self.limit_bytes > 0 {
+            write!(f, ", limit {} bytes per node", self.limit_bytes)?;
+        }
+        if self.has_disk() { write!(f, ", disk {} bytes per node", self.disk_bytes) } else { Ok(()) }
     }
 }
 
@@ -116,13 +140,38 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
+/// Like [`parse_bytes`], and with `t` and `tb`. Redis and older releases reject those, so only `disk` has them.
+fn parse_disk_bytes(text: &str) -> Option<u64> {
+    let text = text.to_ascii_lowercase();
+    let terabytes = |unit: &str, factor: u64| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor);
+    parse_bytes(&text).or_else(|| terabytes("tb", 1 << 40)).or_else(|| terabytes("t", 1_000_000_000_000))
+}
+
 impl Reader<'_> {
     pub(super) fn memory(&mut self, root: &Section<'_>) -> MemoryConfig {
         let Some(section) = self.table(root, "memory", "[memory]", MEMORY_KEYS) else { return MemoryConfig::default() };
+        let limit_bytes = section.get("limit").map_or(Some(0), |value| self.memory_limit(value));
         MemoryConfig {
-            limit_bytes: section.get("limit").and_then(|value| self.memory_limit(value)).unwrap_or(0),
+            limit_bytes: limit_bytes.unwrap_or(0),
+            disk_bytes: section.get("disk").and_then(|value| self.disk_limit(value, limit_bytes)).unwrap_or(0),
             policy: section.get("policy").and_then(|value| self.eviction_policy(value)).unwrap_or_default(),
         }
+    }
+
+    /// `limit_bytes` is `None` if `limit` is invalid, which has been reported already.
+    fn disk_limit(&mut self, value: &Spanned<DeValue<'_>>, limit_bytes: Option<u64>) -> Option<u64> {
+        let bytes = match value.get_ref().is_integer() {
+            true => Some(self.integer(value, "disk", 1..=i64::MAX as u64)?),
+            false => value.get_ref().as_str().and_then(parse_disk_bytes),
+        };
+        let rule = match (bytes, limit_bytes) {
+            (None, _) => "`disk` is a number of bytes, like 1000000, \"500gb\" or \"2tb\"",
+            (_, Some(0)) => "`disk` needs a `limit` above 0, which says how much of the data stays in memory",
+            (Some(disk), Some(limit)) if disk < limit => "`disk` limits all of a node's data: it is at least `limit`",
+            _ => return bytes,
+        };
+        self.broken(value.span().start, rule);
+        None
     }
 
     fn memory_limit(&mut self, value: &Spanned<DeValue<'_>>) -> Option<u64> {

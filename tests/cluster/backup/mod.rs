@@ -2,6 +2,7 @@
 
 mod bucket;
 mod directory;
+mod disk;
 mod moments;
 mod secrets;
 mod watched;

@@ -38,6 +38,36 @@ fn it_keeps_its_data_over_a_polite_end_and_over_a_rude_one() {
 }
 
 #[test]
+fn with_disk_it_holds_more_than_its_memory_limit_and_reports_both_sizes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, listen) = (dir.path().join("data"), format!("127.0.0.1:{}", free_ports(1)[0]));
+    let start = |disk: &str| {
+        let args = ["dev", "--data", data.to_str().unwrap(), "--listen", &listen, "--max-memory=1mb", "--disk", disk];
+        Process::start(&args, &dir.path().join(disk))
+    };
+    let error = start("1kb").err().expect("it is below the limit");
+    assert!(error.contains("--disk needs a --max-memory") && !data.exists(), "{error}");
+    let process = start("64mb").unwrap();
+    let mut connection = connect(&process);
+    for key in 0..200 {
+        redis::cmd("SET").arg(key).arg(vec![b'v'; 64 << 10]).exec(&mut connection).unwrap();
+    }
+    until("most data has left memory", || {
+        let info: redis::InfoDict = redis::cmd("INFO").arg("memory").query(&mut connection).unwrap();
+        let [used, limit, size, disk] =
+            ["used_memory", "maxmemory", "data_size", "data_limit"].map(|name| info.get::<u64>(name).unwrap());
+        assert_eq!((limit, disk), (1 << 20, 64 << 20));
+        if used <= limit && size > 10 * limit { Ok(()) } else { Err(format!("{used} of {size}")) }
+    });
+    let error = redis::cmd("CONFIG").arg(&["SET", "maxmemory", "0"]).exec(&mut connection).unwrap_err();
+    assert!(error.to_string().contains("with `disk` in shards.toml"), "{error}");
+    let mut status = pontoon();
+    let status = status.args(["status", "--config"]).arg(data.join("shards.toml")).output().unwrap();
+    let status = String::from_utf8(status.stdout).unwrap();
+    assert!(status.contains("data of n1: ") && !status.contains("memory-fills"), "{status}");
+}
+
+#[test]
 fn nothing_comes_before_or_after_its_summary() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");

@@ -13,6 +13,7 @@ use pontoon::node::engine::TICK;
 use pontoon::node::forks::{ForkDone, ForkJob};
 use pontoon::node::machine::FrozenMachine;
 use pontoon::node::spool::SpoolJob;
+use pontoon::node::tier::{TierDone, TierJob};
 use pontoon::node::workers::Scope;
 use pontoon::topology::{LogTime, ReplicaId, ShardId, Term};
 
@@ -38,6 +39,8 @@ pub enum Happening {
     BatchDone,
     ForkRuns(Box<ForkJob>),
     ForkEnds(Box<ForkDone>),
+    TierJobRuns { job: Box<TierJob>, then_us: u64 },
+    TierJobEnds(Box<TierDone>),
     SpoolWork(SpoolJob),
     SnapshotDone { shard: ShardId, replica: ReplicaId, point: SnapshotPoint, state: FrozenMachine },
     StateComes(Box<Transfer>),
@@ -62,7 +65,7 @@ impl Happening {
             Self::StateSent { to, .. } => (6, to.0),
             Self::SpoolWork(job) => (7, job.shard.0),
             Self::DelayOver(_) => (8, 0),
-            Self::ForkRuns(_) | Self::ForkEnds(_) => (9, 0),
+            Self::ForkRuns(_) | Self::ForkEnds(_) | Self::TierJobRuns { .. } | Self::TierJobEnds(_) => (9, 0),
         }
     }
 
@@ -71,7 +74,9 @@ impl Happening {
         match self {
             Self::DelayOver(_) | Self::Message { .. } | Self::BatchDone => None,
             Self::Stream { stream, .. } if running.sockets.has_task(*stream) => None,
-            Self::ForkRuns(_) | Self::ForkEnds(_) => Some(Task::Forks),
+            Self::ForkRuns(_) | Self::ForkEnds(_) | Self::TierJobRuns { .. } | Self::TierJobEnds(_) => {
+                Some(Task::Forks)
+            }
             _ => Some(Task::Main),
         }
     }
@@ -289,6 +294,8 @@ impl World {
             Happening::BatchDone => self.write_batch(node),
             Happening::ForkRuns(fork) => self.run_fork(node, *fork),
             Happening::ForkEnds(done) => self.end_fork(node, *done),
+            Happening::TierJobRuns { job, then_us } => self.run_tier_job(node, *job, then_us),
+            Happening::TierJobEnds(done) => self.end_tier_job(node, *done),
             Happening::SpoolWork(job) => {
                 if let Some(error) = self.run_spool_job(node, job).filter(|error| is_power_cut(error)) {
                     self.died(node, &error);
@@ -324,6 +331,7 @@ impl World {
             Ok(()) => self.run_main(node),
             Err(error) => self.died(node, &error),
         }
+        self.restart_if_beyond_repair(node);
     }
 
     /// A disk failure kills the process.

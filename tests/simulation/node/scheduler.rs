@@ -17,7 +17,7 @@ pub enum Task {
     /// A data engine, by its index among all engines.
     Engine(usize),
     Connection(ConnectionId),
-    /// The threads that run forks. They have no mailbox, and can only be stalled.
+    /// The threads that run forks and the jobs of stores. They have no mailbox, and can only be stalled.
     Forks,
 }
 

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use pontoon::consensus::{Message, SnapshotPoint, snapshot_point};
-use pontoon::node::machine::{FrozenMachine, MachineLoader};
-use pontoon::storage::SnapshotWriter;
+use pontoon::node::data_dir::{ReceiveError, Receiver};
+use pontoon::node::machine::FrozenMachine;
 use pontoon::topology::{NodeName, ReplicaId, ShardId};
 
 use super::{Happening, is_power_cut};
 use crate::streams::Host;
+use crate::tiering::stores::Caller;
 use crate::world::{Due, World};
 
 /// A snapshot on its way to another node.
@@ -19,8 +20,10 @@ pub struct Transfer {
     shard: ShardId,
     message: Message,
     pieces: Vec<Vec<u8>>,
+    /// Whether the sender could read all its keys.
+    is_complete: bool,
     /// Set once the receiver's engine has accepted it, and half of the pieces are written.
-    writer: Option<SnapshotWriter>,
+    writer: Option<Receiver>,
 }
 
 impl Transfer {
@@ -70,10 +73,15 @@ impl World {
         self.invariants.states_sent += 1;
         let receiver = self.catalog.nodes.keys().position(|name| name == to).expect("a node");
         let (number, from_life) = (self.invariants.states_sent, self.members[node].life);
-        let pieces: Vec<Vec<u8>> = state.pieces().collect();
-        self.invariants.state_leaves(shard, &message, &pieces);
+        let FrozenMachine::Data(frozen) = &state else { unreachable!("the catalog has no replica here") };
+        let frozen = frozen.is_on_disk().then(|| frozen.clone());
+        let pieces: Vec<Vec<u8>> = Caller::Job.runs(|| state.pieces().collect());
+        let is_complete = frozen.is_none_or(|frozen| frozen.check_reads().is_ok());
+        if is_complete {
+            self.invariants.state_leaves(shard, &message, &pieces);
+        }
         self.tell(|| format!("node {node} sends its state of shard {shard} to node {receiver}"));
-        let transfer = Transfer { number, from: node, from_life, shard, message, pieces, writer: None };
+        let transfer = Transfer { number, from: node, from_life, shard, message, pieces, is_complete, writer: None };
         let delay = self.delay() + self.delay();
         if self.blocks.contains_key(&(Host::Node(node), Host::Node(receiver))) || self.random.per_mille(50) {
             self.send_to(node, delay * 5, transfer.outcome(false));
@@ -104,8 +112,8 @@ impl World {
                 self.answer_transfer(&transfer, false);
                 continue;
             }
-            let writer = running.home.snapshots().writer(transfer.shard, transfer.receiver(), &transfer.point());
-            let started = writer.and_then(|mut writer| {
+            let writer = running.home.snapshots().receiver(transfer.shard, transfer.receiver(), &transfer.point());
+            let started = writer.map_err(ReceiveError::from).and_then(|mut writer| {
                 transfer.pieces[..transfer.pieces.len() / 2].iter().try_for_each(|piece| writer.push(piece))?;
                 Ok(writer)
             });
@@ -116,7 +124,7 @@ impl World {
                     let took = self.random.within(500, 50_000) + self.limits.transfer_us;
                     self.send_to(node, took, Happening::StateDone { number });
                 }
-                Err(error) => self.fail_transfer(node, &transfer, &error.to_string()),
+                Err(error) => self.fail_transfer(node, &transfer, &error),
             }
         }
     }
@@ -126,13 +134,14 @@ impl World {
         let (mut writer, rest) = (transfer.writer.take().expect("it was started"), transfer.pieces.len() / 2);
         let written = transfer.pieces[rest..].iter().try_for_each(|piece| writer.push(piece));
         let written = written.and_then(|()| writer.finish());
-        let bytes = match written.and_then(|(bytes, replaced)| replaced.remove().map(|()| bytes)) {
-            Ok(bytes) => bytes,
-            Err(error) => return self.fail_transfer(node, &transfer, &error.to_string()),
+        let kept = written.and_then(|(state, bytes, replaced)| Ok(replaced.remove().map(|()| (state, bytes))?));
+        let (state, bytes) = match kept {
+            Ok(kept) => kept,
+            Err(error) => return self.fail_transfer(node, &transfer, &error),
         };
-        let mut loader = MachineLoader::new(transfer.shard);
-        transfer.pieces.iter().for_each(|piece| loader.push(piece).expect("pieces of a state"));
-        let state = loader.finish().expect("a whole state");
+        assert!(transfer.is_complete, "node {node} accepts a snapshot from which keys are missing");
+        let was_damaged = self.running(node).replica(transfer.shard).is_some_and(|replica| replica.log().is_damaged());
+        self.tiering.counts.rebuilt += u64::from(was_damaged);
         self.invariants.states_installed += 1;
         self.invariants.spools.installed(node, transfer.receiver(), transfer.point().index);
         self.answer_transfer(&transfer, true);
@@ -140,11 +149,12 @@ impl World {
         self.running(node).engines().post(shard, move |it| it.engine.snapshot_received(shard, message, state, bytes));
     }
 
-    /// Handles a snapshot that the disk did not take.
-    fn fail_transfer(&mut self, node: usize, transfer: &Transfer, error: &str) {
+    /// Handles a snapshot that the disk did not take, or that its sender could not read.
+    fn fail_transfer(&mut self, node: usize, transfer: &Transfer, error: &ReceiveError) {
+        assert!(matches!(error, ReceiveError::Storage(_)) || !transfer.is_complete, "node {node}: {error}");
         self.answer_transfer(transfer, false);
-        if is_power_cut(error) {
-            return self.died(node, error);
+        if is_power_cut(&error.to_string()) {
+            return self.died(node, &error.to_string());
         }
         let shard = transfer.shard;
         self.running(node).engines().post(shard, move |it| it.engine.stop_receiving(shard));

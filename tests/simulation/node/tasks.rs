@@ -10,6 +10,7 @@ use pontoon::protocol::internal::frame::{Heartbeat, Kind};
 
 use super::Happening;
 use super::scheduler::{Choice, Task};
+use crate::tiering::stores::Caller;
 use crate::world::World;
 
 /// Tasks that run this often without time passing would keep a CPU busy forever.
@@ -79,10 +80,10 @@ impl World {
         let has_mail = running.engines().inbox(index).has_mail();
         let worker = running.worker_mut(index);
         if worker.engine().may_read_ahead() {
-            worker.read_ahead(|| times);
+            Caller::Engine.runs(|| worker.read_ahead(|| times));
         }
         if has_mail {
-            worker.turn(|| times);
+            Caller::Engine.runs(|| worker.turn(|| times));
             let jobs = worker.take_jobs().collect();
             self.start_jobs(node, jobs);
             self.observe(node, index);
@@ -122,17 +123,19 @@ impl World {
 
     fn start_jobs(&mut self, node: usize, jobs: Vec<Job>) {
         for job in jobs {
-            if let Job::Fork(fork) = job {
-                let delay = self.fork_delay();
-                self.send_to(node, delay, Happening::ForkRuns(Box::new(fork)));
-            } else {
-                job.run(self.running(node).engines());
+            match job {
+                Job::Fork(fork) => {
+                    let delay = self.fork_delay();
+                    self.send_to(node, delay, Happening::ForkRuns(Box::new(fork)));
+                }
+                Job::Tier(job) => self.start_tier_job(node, job),
+                Job::Free(_) | Job::Discard(_) => drop(job),
             }
         }
     }
 
     /// How long a fork waits for its thread, or takes to deliver its result.
-    fn fork_delay(&mut self) -> u64 {
+    pub fn fork_delay(&mut self) -> u64 {
         match self.limits.delays_tasks {
             true if self.random.per_mille(10) => self.random.within(1_000, 30_000),
             true => self.random.within(0, 500),
@@ -144,7 +147,7 @@ impl World {
         let counts = &mut self.task_counts;
         *(if fork.is_write() { &mut counts.forked_writes } else { &mut counts.forked_reads }) += 1;
         let delay = self.fork_delay();
-        self.send_to(node, delay, Happening::ForkEnds(Box::new(fork.run())));
+        self.send_to(node, delay, Happening::ForkEnds(Box::new(Caller::Job.runs(|| fork.run()))));
     }
 
     pub(super) fn end_fork(&mut self, node: usize, done: ForkDone) {
@@ -236,6 +239,7 @@ impl World {
                 self.send_to(node, took, Happening::SpoolWork(job));
             }
             NodeAction::Meet(_) => self.link_up(node),
+            NodeAction::Failed(error) => self.died(node, &error.to_string()),
             NodeAction::Marked { .. } => {}
             NodeAction::OldCopy(found) => panic!("node {node} lost what it had acknowledged: {found:?}"),
         }

@@ -77,6 +77,11 @@ impl SpoolRule {
         self.keepers.entry((node, replica)).and_modify(|keeper| keeper.origin = keeper.origin.max(index.0));
     }
 
+    /// Exempts a replica whose store is damaged.
+    pub fn may_get_snapshots(&mut self, shard: ShardId, replica: ReplicaId) {
+        self.logs.entry(shard).or_default().followers.entry(replica).or_default().given_up = u64::MAX;
+    }
+
     /// Looks at a replica after its turn.
     pub fn observe(&mut self, node: usize, now_us: u64, replica: &Replica, limits: Limits) {
         let (shard, group) = (replica.shard(), replica.group());

@@ -2,6 +2,7 @@
 
 pub mod all_keys;
 pub mod catch_up;
+pub mod cold_keys;
 pub mod contention;
 pub mod distance;
 pub mod handoff;

@@ -85,7 +85,14 @@ impl Consumers {
     pub fn start(&mut self, world: &mut World) {
         let place = world.random.below(tags().count());
         let (kind, tag) = tags().nth(place).expect("one of them");
-        self.key = Some(Key { kind, place, name: format!("{{{tag}}}:stream"), database: 0, is_apart: false });
+        self.key = Some(Key {
+            kind,
+            place,
+            name: format!("{{{tag}}}:stream"),
+            database: 0,
+            is_apart: false,
+            has_large_values: false,
+        });
         (0..ROLES.len()).for_each(|number| world.schedule(200_000, Due::Client { client: FIRST + number }));
     }
 
@@ -246,7 +253,7 @@ fn length_while_held(world: &World, key: &str, mark: &str) -> Option<usize> {
         // The stream grows past a waiter that is detached.
         let keyspace = Some(keyspace).filter(|it| it.detached_count() == 0)?;
         let mut out = Vec::new();
-        let is_answered = keyspace.read(Args::new(&request, &spans), at, &mut out) == Read::Answered;
+        let is_answered = crate::tiering::read(keyspace, Args::new(&request, &spans), at, &mut out) == Read::Answered;
         pontoon::protocol::resp::reply_scan::integer(&out).filter(|_| is_answered).map(|length| length as usize)
     })
 }

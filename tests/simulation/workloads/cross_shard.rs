@@ -99,12 +99,12 @@ pub fn requests(action: &Action, key: &Key, (level, session): (Level, u64), rand
             1 => one(format!("BLPOP {a} {b} 0.{ms:03}")),
             _ => one(format!("BLPOP {b} {a} 0.{ms:03}")),
         },
-        Action::Queue(_) => action.requests(&[&a], None),
-        _ if action.is_write() => together([a, b].iter().map(|part| words_of(action, part)).collect(), random),
+        Action::Queue(_) => action.requests(key, &[&a], None),
+        _ if action.is_write() => together([a, b].iter().map(|part| words_of(action, key, part)).collect(), random),
         _ if level == Level::Strong && key.kind != Kind::Fleeting => {
-            action.requests(&[&key.part(session as usize % 2)], None)
+            action.requests(key, &[&key.part(session as usize % 2)], None)
         }
-        _ => action.requests(&[&key.part(READ_COPY)], None),
+        _ => action.requests(key, &[&key.part(READ_COPY)], None),
     };
     let (from, to) = (key.part(random.below(RING)), key.part(random.below(RING)));
     let (shift, shifts) = match action {
@@ -118,8 +118,8 @@ pub fn requests(action: &Action, key: &Key, (level, session): (Level, u64), rand
     ([shift, bytes].concat(), shifts + count)
 }
 
-fn words_of(action: &Action, name: &str) -> Words {
-    let (bytes, mut spans) = (action.requests(&[name], None).0, Vec::new());
+fn words_of(action: &Action, key: &Key, name: &str) -> Words {
+    let (bytes, mut spans) = (action.requests(key, &[name], None).0, Vec::new());
     parse_array(&bytes, &mut spans).expect("a request");
     Args::new(&bytes, &spans).from(0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
 }

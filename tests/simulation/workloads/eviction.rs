@@ -38,8 +38,13 @@ pub fn evicted_keys(world: &World) -> u64 {
 /// Leaves one node no memory. Its shards must evict all keys on all replicas, whichever node leads them.
 pub fn squeeze(world: &mut World, clients: &mut Clients) {
     let policies = [EvictionPolicy::AllkeysLru, EvictionPolicy::AllkeysLfu, EvictionPolicy::AllkeysRandom];
-    let config = MemoryConfig { limit_bytes: 0, policy: policies[world.random.below(policies.len())] };
-    world.decide(&CatalogCommand::SetMemory { change: MemoryChange { config, base: world.catalog.memory.changed } });
+    let policy = policies[world.random.below(policies.len())];
+    if world.catalog.memory.config.has_disk() {
+        world.propose(|draft| draft.memory = Some(MemoryConfig { limit_bytes: 1, disk_bytes: 1, policy }));
+    } else {
+        let (config, base) = (MemoryConfig { policy, ..MemoryConfig::default() }, world.catalog.memory.changed);
+        world.decide(&CatalogCommand::SetMemory { change: MemoryChange { config, base } });
+    }
     let (node, until_us) = (world.random.below(world.members.len()), world.now_us + EMPTIED_WITHIN_US);
     // Faults that were planned earlier may still end, and lift the limit.
     let is_empty = |world: &World| {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::network::{self, Host, missing};
-use crate::support::{Process, printed, program, thread_count, until_within};
+use crate::support::{Process, TINY_MEMORY, printed, program, thread_count, until_within};
 
 /// How long a healed cluster may take for what it promises to do by itself.
 /// Over a thin link the states of some shards take most of it.
@@ -70,6 +70,8 @@ pub struct Settings {
     pub lease: bool,
     /// They keep so few entries in memory that any follower that was away needs the spool.
     pub spools: bool,
+    /// They keep data on disk, and next to none in memory.
+    pub disk: bool,
     /// Decides the thread counts, which differ between nodes and between the starts of a node.
     pub threads_seed: u64,
 }
@@ -129,7 +131,8 @@ impl Cluster {
         let node = |Member { name, host, port, .. }: &Member| {
             format!("[[node]]\nname = \"{name}\"\naddr = \"{}:{port}\"\n", host.address)
         };
-        format!("version = {version}\n{}", self.nodes.iter().map(node).collect::<String>())
+        let memory = if self.settings.disk { TINY_MEMORY } else { "" };
+        format!("version = {version}\n{memory}{}", self.nodes.iter().map(node).collect::<String>())
     }
 
     /// What the nodes log.

@@ -15,6 +15,7 @@ pub const SETTINGS: Settings = Settings {
     staleness_max: Duration::from_secs(5),
     lease: false,
     spools: false,
+    disk: false,
     threads_seed: 0,
 };
 

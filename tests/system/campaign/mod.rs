@@ -1,7 +1,8 @@
 //! The black-box campaign: real processes on hosts of their own, real faults, and checkers over all that clients saw.
 //!
 //! The second tier runs a selection, one run for each class of faults. `PONTOON_RUNS=200` runs more, `PONTOON_SEED=17` repeats one, and
-//! `PONTOON_KEEP=DIRECTORY` keeps the files of runs that broke a promise. See `docs/internals/testing.md`.
+//! `PONTOON_KEEP=DIRECTORY` keeps the files of runs that broke a promise. `PONTOON_DISK=1` keeps the data on disk.
+//! See `docs/internals/testing.md`.
 
 mod abilities;
 mod audit;

@@ -65,7 +65,9 @@ impl Plan {
         let fills = |b: Fault| matches!(b, Fault::Loss | Fault::ThinLink) && faults.contains(&Fault::DiskFullFiles);
         let background = background.filter(|b| !faults.contains(b) && !waits(*b) && !fills(*b));
         let any = |of: fn(Fault) -> bool| faults.iter().chain(&background).any(|fault| of(*fault));
-        let is_upgrade = seed % 4 == 1;
+        // The first release cannot keep data on disk.
+        let disk = crate::support::has_disk();
+        let is_upgrade = seed % 4 == 1 && !disk;
         // One node may die first: the others have what it missed.
         let keeps_spools = !faults[usize::from(faults[0].kills_one_node())..].iter().any(|fault| fault.loses_spool());
         let settings = Settings {
@@ -75,6 +77,7 @@ impl Plan {
             staleness_max: Duration::from_millis(if random.random_bool(0.7) { 1_000 } else { 5_000 }),
             lease: random.random_bool(0.3),
             spools: keeps_spools && underway == Underway::Nothing && !is_upgrade,
+            disk,
             threads_seed: seed,
         };
         Self { seed, underway, faults, background, is_upgrade, settings }

@@ -133,7 +133,7 @@ impl Kubernetes {
         for mount in list(&container["volumeMounts"]) {
             let at = text(&mount["mountPath"]);
             script += &if let Some(volume) = list(&pod["volumes"]).iter().find(|it| it["name"] == mount["name"]) {
-                if volume["secret"]["optional"] == true {
+                if volume["secret"]["optional"] == true || volume["emptyDir"].is_object() {
                     continue;
                 }
                 format!("mount --bind -o ro {} {at}\n", text(&volume["secret"]["secretName"]))

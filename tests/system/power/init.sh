@@ -10,10 +10,11 @@ mount -t devtmpfs devtmpfs /dev
 # Some kernels have some of these built in.
 modprobe -a virtio_pci virtio_blk virtio_net crc32c_generic ext4 2>/dev/null
 # The test passes its options on the kernel command line.
-found='' mount_options='' preload='' segment=1000000 ports=7001,7002,7003 threads=1,1,1
+found='' disk='' mount_options='' preload='' segment=1000000 ports=7001,7002,7003 threads=1,1,1
 for word in $(cat /proc/cmdline); do
   case $word in
     power.found) found=1 ;;
+    power.disk) disk=1 ;;
     power.mount=*) mount_options="-o ${word#power.mount=}" ;;
     power.preload=*) preload=${word#power.preload=} ;;
     power.segment=*) segment=${word#power.segment=} ;;
@@ -39,6 +40,7 @@ mkdir -p /etc
     number=$((number + 1))
   done
   printf '[[shard]]\nname = "a"\nnodes = ["n1", "n2", "n3"]\n[[shard]]\nname = "b"\nnodes = ["n2", "n3", "n1"]\n'
+  [ -z "$disk" ] || printf '[memory]\nlimit = "4kb"\ndisk = "1gb"\n'
 } >/etc/shards.toml
 cd /data || echo "POWER ended cd $?"
 export PONTOON_CONFIG=/etc/shards.toml

@@ -87,6 +87,7 @@ impl Machine {
             format!("console=ttyS0 loglevel=4 power.ports={ports} power.segment={}", setting.segment_bytes);
         wishes += &format!(" power.threads={}", setting.threads(0).join(","));
         wishes += if is_new { " power.found" } else { "" };
+        wishes += if crate::support::has_disk() { " power.disk" } else { "" };
         wishes += match setting.lie {
             None => "",
             // The first boot syncs properly, so that there is data to lose.

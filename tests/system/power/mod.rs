@@ -6,7 +6,7 @@
 //! `a_lying_disk_is_seen` shows that the check can fail. It needs Debian, the packages that `ground.sh` names when they are
 //! missing, and apt's access to the kernel's package; neither root nor /dev/kvm. `PONTOON_CUTS`, `PONTOON_REPLAYS`
 //! (for each cut) and `PONTOON_SEED` change the plan, `PONTOON_ACCEL=kvm` makes it faster where that works, and
-//! `PONTOON_KEEP=DIRECTORY` keeps the disks of a run that failed.
+//! `PONTOON_KEEP=DIRECTORY` keeps the disks of a run that failed. With `PONTOON_DISK=1`, the nodes keep their data in stores.
 //!
 //! There are two kinds of cuts. In the first, the machine is killed at a random point during writes and loses its
 //! memory. In the second, the disk's cache is lost too (`replay.rs`): the write log yields disk images for other points

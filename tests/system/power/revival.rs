@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use super::machine::{self, Setting};
 use crate::answers::Connection;
 use crate::support::free_ports;
-use crate::support::{pontoon, program};
+use crate::support::{TINY_MEMORY, has_disk, pontoon, program};
 
 /// A cluster in a directory.
 pub struct Revival {
@@ -112,7 +112,7 @@ fn config_text(ports: [u16; 3]) -> String {
     let nodes: String = (1..).zip(ports).map(node).collect();
     let shard = |name, nodes| format!("[[shard]]\nname = \"{name}\"\nnodes = {nodes}\n");
     let shards = [shard("a", r#"["n1", "n2", "n3"]"#), shard("b", r#"["n2", "n3", "n1"]"#)].concat();
-    format!("version = 1\n{nodes}{shards}")
+    format!("version = 1\n{nodes}{shards}{}", if has_disk() { TINY_MEMORY } else { "" })
 }
 
 /// Names of files that a disk has in its nodes' directories, like `n1/log/1.log`, before anything runs on it.

@@ -10,6 +10,7 @@ use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
 use crate::status::cluster_files::ClusterFiles;
 use crate::topology::flag_values::rate;
+use crate::workspace::WorkFlags;
 
 /// `pontoon backup`.
 #[derive(Clone, Debug, Args)]
@@ -50,6 +51,8 @@ pub struct BackupArgs {
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
     #[command(flatten)]
+    pub work: WorkFlags,
+    #[command(flatten)]
     pub files: ClusterFiles,
     #[command(flatten)]
     pub store: StoreFlags,
@@ -69,6 +72,8 @@ pub struct RestoreArgs {
     pub at: Option<u64>,
     #[command(flatten)]
     pub key: KeyFlag,
+    #[command(flatten)]
+    pub work: WorkFlags,
     #[command(flatten)]
     pub files: ClusterFiles,
     #[command(flatten)]

@@ -6,6 +6,7 @@ mod retire;
 mod settings;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -20,6 +21,7 @@ use crate::cluster_view::security::KeyFiles;
 use crate::net::Clock;
 use crate::protocol::prose::{count_of, size};
 use crate::status::gather::{catalog_of, gather};
+use crate::workspace::{WorkFlags, Workspace};
 
 pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
     if args.retire { retire::run(args).await } else { use_store(args).await }
@@ -63,6 +65,18 @@ async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
     args.output.show(&recorded, &format!("backup of cluster {cluster}: its last full copy has {bytes}\n{spans}"))
 }
 
+/// A workspace that Ctrl-C and SIGTERM remove too. The replay blocks the command's thread, so another one waits for them.
+fn workspace(flags: &WorkFlags) -> anyhow::Result<Workspace> {
+    let workspace = Workspace::new(&flags.options());
+    let directory = Arc::clone(workspace.directory());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    std::thread::Builder::new().name("pontoon-signals".to_owned()).spawn(move || {
+        runtime.block_on(signals::stop());
+        directory.remove_and(|| std::process::exit(1));
+    })?;
+    Ok(workspace)
+}
+
 /// The name by which the cluster knows a destination. It does not depend on the working directory or on a final slash.
 fn destination(url: &str) -> String {
     let path = url.strip_prefix("file://").unwrap_or(url);
@@ -80,7 +94,7 @@ fn print_config(archive: &Archive, args: &BackupArgs) -> anyhow::Result<()> {
 }
 
 fn check(archive: &Archive, args: &BackupArgs) -> anyhow::Result<()> {
-    let found = backup::check(archive).with_context(|| args.url.clone())?;
+    let found = backup::check(archive, &mut workspace(&args.work)?).with_context(|| args.url.clone())?;
     let keys = found.keys.map_or_else(String::new, |keys| format!(": {keys} keys at its latest restore point"));
     let damaged: String = found.damaged.iter().map(|(object, what)| format!("\n{object}: {what}")).collect();
     let lost = found.lost.keys().next().map_or_else(String::new, |first| {

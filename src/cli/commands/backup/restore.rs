@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use serde::Serialize;
-use tokio::task::JoinSet;
 
 use super::args::RestoreArgs;
-use super::settings;
+use super::{settings, workspace};
 use crate::admin_client::operator::{Operator, Target};
 use crate::backup::{self, Archive, BackupError, Manifest, Store, times};
 use crate::cli::commands::init;
@@ -48,7 +47,8 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     if let Some(reason) = crate::status::upgrade::lagging(&gathered, Level::NEWEST) {
         bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
     }
-    let restored = backup::restore(&archive, &manifest, args.at).map_err(|error| match error {
+    let mut workspace = workspace(&args.work)?;
+    let restored = backup::restore(&archive, &manifest, args.at, &mut workspace).map_err(|error| match error {
         BackupError::Refused(_) => anyhow::anyhow!("{}: {error}\n{}", args.url, times::span_lines(&manifest.times())),
         BackupError::Damaged { .. } => {
             anyhow::anyhow!("{}: {error}; `pontoon backup --check` shows what can still be restored", args.url)
@@ -65,10 +65,13 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let warnings = settings::not_restored(manifest.config.as_deref(), &config);
     warn(args, &warnings, manifest.config.is_some())?;
     send(operator, &config, &catalog, states).await?;
+    drop(workspace);
     init::create(operator, &config, &catalog).await?;
     let leaders = || init::await_leaders(operator, &config, catalog.cluster, true, std::time::Duration::ZERO, log);
     for _ in 0..bytes / LOADED_BYTES {
-        drop(leaders().await);
+        if leaders().await.is_ok() {
+            break;
+        }
     }
     leaders().await?;
     let (cluster, shards) = (catalog.cluster, config.shards.len());
@@ -117,17 +120,34 @@ fn states(catalog: &Catalog, slots: Vec<RestoredSlot>) -> BTreeMap<ShardId, Keys
         of_shards.entry(range.owner).or_default().push((restored, range.epoch));
     }
     let wall = Clock::system().wall();
-    of_shards.into_iter().map(|(shard, slots)| (shard, Keyspace::of_slots(catalog.seed, slots, wall))).collect()
+    let build = |(shard, slots)| {
+        let mut state = Keyspace::of_slots(catalog.seed, slots, wall);
+        if catalog.memory.config.has_disk() {
+            state.begin_tiered();
+        }
+        (shard, state)
+    };
+    of_shards.into_iter().map(build).collect()
 }
 
-/// Rejects a restore that exceeds a node's memory limit: the node would evict the restored keys, or refuse writes.
+/// Rejects a restore that exceeds a node's limit: the node would evict the restored keys, or refuse writes.
 fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> anyhow::Result<()> {
+    let (config, was_on_disk) = (catalog.memory.config, states.values().any(|state| state.view().is_some()));
     for report in gathered.reports() {
         let own = catalog.replicas_on(&report.node).filter_map(|(shard, _)| states.get(&shard.id));
-        let (bytes, limit) = (own.map(|state| state.usage().bytes).sum(), report.memory_limit_bytes);
+        let bytes = own.map(|state| state.usage().bytes).sum();
+        let (name, limit, advice) = if config.has_disk() {
+            ("`disk` in [memory]", config.disk_bytes, "")
+        } else if was_on_disk {
+            // The data may be many times too large. Otherwise `limit` is not checked, because a cache is often slightly above it.
+            let limit = report.own_limits.unwrap_or_default().limit_bytes(config.limit_bytes);
+            ("its memory limit", limit, ": set `disk` in [memory], as the old cluster did")
+        } else {
+            ("its memory limit (--max-memory)", report.memory_limit_bytes, "")
+        };
         ensure!(
             limit == 0 || bytes <= limit,
-            "node `{}` would have {} of data, and its memory limit (--max-memory) is {}",
+            "node `{}` would have {} of data, and {name} is {}{advice}",
             report.node,
             size(bytes),
             size(limit)
@@ -145,15 +165,9 @@ async fn send(
 ) -> anyhow::Result<()> {
     for (id, state) in states {
         let shard = catalog.shard(id).context("states are of the catalog's shards")?;
-        let mut sends = JoinSet::new();
-        for target in shard.birth.iter().filter_map(|replica| Target::of_node(catalog, config, &replica.node)) {
-            sends.spawn(backup::send_snapshot(operator.clone(), target, (catalog.cluster, id), state.freeze()));
-        }
-        while let Some(sent) = sends.join_next().await {
-            sent?.with_context(|| {
-                format!("no cluster was created: the snapshot of shard `{}` was not sent", shard.name)
-            })?;
-        }
+        let targets = shard.birth.iter().filter_map(|replica| Target::of_node(catalog, config, &replica.node));
+        let sent = backup::send_snapshot(operator, &Vec::from_iter(targets), (catalog, id), state).await;
+        sent.with_context(|| format!("no cluster was created: the snapshot of shard `{}` was not sent", shard.name))?;
     }
     Ok(())
 }

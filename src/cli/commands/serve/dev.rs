@@ -40,6 +40,9 @@ const PORTS: std::ops::Range<u16> = 17_000..32_000;
 pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     // Check for the most common failure, a port in use, before creating anything.
     args.clients.check_addresses()?;
+    if args.disk.is_some_and(|disk| !(1..=disk).contains(&args.max_memory.unwrap_or(0))) {
+        bail!("--disk needs a --max-memory that is above 0 and does not exceed it");
+    }
     let (_lock, path) = open(args)?;
     let config = config_file::load(&path)?;
     if args.max_memory_policy.is_some_and(|policy| policy != config.memory.policy) {
@@ -47,6 +50,12 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
             "{}: this cluster already exists, with the policy {}: change `policy` under `[memory]` and raise `version`",
             path.display(),
             config.memory.policy.name()
+        );
+    }
+    if args.disk.is_some_and(|disk| disk != config.memory.disk_bytes) {
+        bail!(
+            "{}: this cluster already exists: set `limit` and `disk` under `[memory]` and raise `version`",
+            path.display()
         );
     }
     let files = ClusterFiles { config: path.clone(), secret: args.secret.clone() };
@@ -112,8 +121,14 @@ fn new_config(args: &DevArgs) -> Result<String> {
         "# Written by `pontoon dev`, and watched: an edit takes effect when it is saved. Raise the version with every edit.\n\
          version = 1\n",
     );
+    if args.max_memory_policy.is_some() || args.disk.is_some() {
+        text.push_str("\n[memory]\n");
+    }
+    if let Some((limit, disk)) = args.max_memory.zip(args.disk) {
+        writeln!(text, "limit = {limit}\ndisk = {disk}")?;
+    }
     if let Some(policy) = args.max_memory_policy {
-        write!(text, "\n[memory]\npolicy = \"{}\"\n", policy.name())?;
+        writeln!(text, "policy = \"{}\"", policy.name())?;
     }
     let names: Vec<String> = (1..=args.replicas).map(|number| format!("n{number}")).collect();
     let ports = free_ports(names.len())?;

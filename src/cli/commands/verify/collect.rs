@@ -4,15 +4,18 @@
 //! replica skips the mark (by installing a snapshot or restarting), the comparison starts over with a new mark. At the deadline, replicas
 //! that have not responded are reported with the reason.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::compare::{FromNode, difference_of_digests, differences_of_slot, differences_of_states, differing_slots};
+use super::deadline::Deadline;
 use super::report::{ReplicaOutcome, ShardOutcome};
-use crate::admin_client::operator::{Operator, OperatorError, Target};
+use crate::admin_client::operator::{Operator, OperatorError, STORE_TIMEOUT, Target};
 use crate::net::{Clock, Entropy, Moment, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::export::ExportRequest;
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, StateDigest, Verdict};
 use crate::topology::{NodeName, ShardId, ShardName, Slot};
 
@@ -22,6 +25,12 @@ pub const ASK_INTERVAL: Duration = Duration::from_millis(25);
 pub const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of differing slots that are compared key by key.
 const SLOTS_EXAMINED_MAX: usize = 32;
+/// With `disk`, the keys of a slot may not fit in memory. A slot with more than this many is not compared key by key.
+const COLD_KEYS_LISTED_MAX: usize = 100_000;
+/// How often replicas are told to retain their snapshots, which otherwise expire after a minute.
+const KEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The other replicas' progress renews the deadline, so a replica that keeps skipping marks needs a limit of its own.
+const MARKS_IN_OVERTIME_MAX: u32 = 3;
 
 /// A shard to verify.
 #[derive(Clone, Debug)]
@@ -38,8 +47,9 @@ pub struct Verifier {
     pub clock: Clock,
     /// Generates mark IDs.
     pub entropy: Entropy,
-    /// When to give up.
-    pub deadline: Moment,
+    pub deadline: Deadline,
+    /// Whether the cluster keeps data on disk.
+    pub has_disk: bool,
 }
 
 /// A replica's final response for a mark.
@@ -51,26 +61,42 @@ enum MarkReply {
 
 impl Verifier {
     pub async fn verify(&self, subject: &Subject) -> ShardOutcome {
+        let mut marks_in_overtime = 0;
         loop {
             let (id, place) = match self.log_mark(subject).await {
                 Ok(marked) => marked,
                 Err(reason) => return unverified(subject, &reason),
             };
-            let said = self.ask_replicas(subject, id, place).await;
-            let passed = said.iter().any(|(_, said)| matches!(said, MarkReply::Passed));
-            if passed && self.left() > ASK_INTERVAL {
-                self.end(subject, id, Verdict::Incomplete).await;
-                sleep(ASK_INTERVAL).await;
-                continue;
+            marks_in_overtime += u32::from(self.deadline.is_in_overtime());
+            let compare = async {
+                let said = self.ask_replicas(subject, id, place).await;
+                let passed = said.iter().any(|(_, said)| matches!(said, MarkReply::Passed));
+                let retries = passed && self.left() > ASK_INTERVAL && marks_in_overtime < MARKS_IN_OVERTIME_MAX;
+                if retries { None } else { Some(self.judge(subject, id, place, said).await) }
+            };
+            let outcome = tokio::select! {
+                outcome = compare => outcome,
+                never = self.keep(subject, id) => match never {},
+            };
+            self.end(subject, id, outcome.as_ref().map_or(Verdict::Incomplete, |it| it.verdict)).await;
+            match outcome {
+                Some(outcome) => return outcome,
+                None => sleep(ASK_INTERVAL).await,
             }
-            let outcome = self.judge(subject, id, place, said).await;
-            self.end(subject, id, outcome.verdict).await;
-            return outcome;
         }
     }
 
     fn left(&self) -> Duration {
-        self.deadline.since(self.clock.now())
+        self.deadline.left()
+    }
+
+    /// Makes the replicas that have finished retain their snapshots while the others are still reading.
+    async fn keep(&self, subject: &Subject, id: MarkId) -> Infallible {
+        let request = ControlRequest::Export { id, question: ExportRequest::Keep(vec![subject.shard]) };
+        loop {
+            sleep(KEEP_INTERVAL).await;
+            self.operator.ask_all(&subject.targets, &request).await;
+        }
     }
 
     /// Asks the current leader to log a mark.
@@ -80,12 +106,12 @@ impl Verifier {
             // Never reuse an ID: an attempt with an unknown outcome may be in the log.
             let id = MarkId(self.entropy.next());
             let request = ControlRequest::Mark { shard: subject.shard, id };
-            match timeout(self.left(), self.operator.ask_leader(&subject.targets, &request)).await {
-                Ok(Ok(ControlReply::Marked(place))) => return Ok((id, place)),
-                Ok(Ok(_)) => last = "the leader sent an unexpected response".to_owned(),
-                Ok(Err(OperatorError::NoLeader(reason))) => last = reason,
-                Ok(Err(error)) => last = error.to_string(),
-                Err(_) => break,
+            match self.deadline.run(self.operator.ask_leader(&subject.targets, &request)).await {
+                Some(Ok(ControlReply::Marked(place))) => return Ok((id, place)),
+                Some(Ok(_)) => last = "the leader sent an unexpected response".to_owned(),
+                Some(Err(OperatorError::NoLeader(reason))) => last = reason,
+                Some(Err(error)) => last = error.to_string(),
+                None => break,
             }
             sleep(ASK_INTERVAL.min(self.left())).await;
         }
@@ -109,11 +135,11 @@ impl Verifier {
         let mut heard = self.clock.now();
         let mut problem = String::new();
         while !self.left().is_zero() {
-            match timeout(self.left(), self.ask_while_pending(target, &request, &mut problem, &mut heard)).await {
-                Ok(Ok(said)) => return said,
-                Ok(Err(OperatorError::Unreachable { reason, .. })) => problem = reason,
-                Ok(Err(error)) => return MarkReply::Problem(error.reason().to_owned()),
-                Err(_) => break,
+            match self.deadline.run(self.ask_while_pending(target, &request, &mut problem, &mut heard)).await {
+                Some(Ok(said)) => return said,
+                Some(Err(OperatorError::Unreachable { reason, .. })) => problem = reason,
+                Some(Err(error)) => return MarkReply::Problem(error.reason().to_owned()),
+                None => break,
             }
             if self.clock.now().since(heard) > UNREACHABLE_TIMEOUT {
                 break;
@@ -130,12 +156,15 @@ impl Verifier {
         problem: &mut String,
         heard: &mut Moment,
     ) -> Result<MarkReply, OperatorError> {
-        let mut connection = self.operator.connect(target).await?;
+        let (mut connection, mut known_reads) = (self.operator.connect(target).await?, 0);
         loop {
             match connection.ask(request).await? {
                 ControlReply::Digests(MarkDigests::Ready(state)) => return Ok(MarkReply::Ready(state)),
                 ControlReply::Digests(MarkDigests::Passed) => return Ok(MarkReply::Passed),
-                ControlReply::Digests(MarkDigests::Pending { applied }) => {
+                ControlReply::Digests(MarkDigests::Pending { applied, reads }) => {
+                    if std::mem::replace(&mut known_reads, reads) != reads {
+                        self.deadline.renew();
+                    }
                     *heard = self.clock.now();
                     *problem = format!("it did not finish in time; it had applied index {applied}");
                 }
@@ -207,8 +236,8 @@ impl Verifier {
     ) -> Result<Vec<FromNode<Option<SlotKeys>>>, String> {
         let mut found = Vec::new();
         for target in subject.targets.iter().filter(|target| reports.iter().any(|(node, _)| *node == target.node)) {
-            let listed = timeout(self.left(), self.list(target, subject.shard, id, slot)).await;
-            let listed = listed.map_err(|_| "it took too long".to_owned())?;
+            let listed = self.deadline.run(self.list(target, subject.shard, id, slot)).await;
+            let listed = listed.ok_or_else(|| "it took too long".to_owned())?;
             found.push((target.node.clone(), listed.map_err(|error| error.to_string())?));
         }
         Ok(found)
@@ -222,6 +251,9 @@ impl Verifier {
         slot: Slot,
     ) -> Result<Option<SlotKeys>, OperatorError> {
         let mut connection = self.operator.connect(target).await?;
+        if self.has_disk {
+            connection.set_timeout(STORE_TIMEOUT);
+        }
         let (mut whole, mut next) = (SlotKeys::default(), Some(0));
         while let Some(from) = next {
             let request = ControlRequest::SlotKeys { shard, id, slot, from };
@@ -233,6 +265,12 @@ impl Verifier {
             let mut keys = std::mem::take(&mut whole.keys);
             keys.extend(page.keys);
             whole = SlotKeys { keys, next: None, ..page };
+            if self.has_disk {
+                self.deadline.renew();
+                if whole.keys.len() > COLD_KEYS_LISTED_MAX {
+                    return Err(target.refused("the slot has too many keys"));
+                }
+            }
         }
         Ok(Some(whole))
     }

@@ -9,6 +9,7 @@
 
 mod collect;
 mod compare;
+mod deadline;
 mod report;
 
 use std::process::ExitCode;
@@ -25,6 +26,7 @@ use crate::protocol::reports::verification::Verdict;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::ShardRecord;
 use collect::{ASK_INTERVAL, Subject, UNREACHABLE_TIMEOUT, Verifier};
+use deadline::Deadline;
 use report::{Report, ShardOutcome};
 
 /// The number of shards compared concurrently. Each comparison makes the shard's replicas read all their data.
@@ -44,17 +46,18 @@ pub async fn run(args: &VerifyArgs) -> anyhow::Result<ExitCode> {
 async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
     let config = config_file::load_cluster(&args.files.config)?;
     let clock = Clock::system();
-    let deadline = clock.now() + Duration::from_millis(args.timeout_ms);
+    let deadline = Deadline::after(Duration::from_millis(args.timeout_ms), clock.clone());
     let operator = args.files.operator("verify")?;
     let mut gathered = gather(&operator, &config).await;
     // Nodes under load, or just starting, may need a moment to answer.
-    let silent_until = clock.now() + UNREACHABLE_TIMEOUT;
-    while gathered.is_silent() && clock.now() < silent_until.min(deadline) {
+    let silent_until = clock.now() + UNREACHABLE_TIMEOUT.min(deadline.left());
+    while gathered.is_silent() && clock.now() < silent_until {
         sleep(ASK_INTERVAL).await;
         gathered = gather(&operator, &config).await;
     }
     let catalog = catalog_of(&gathered)?;
-    let asker = Verifier { operator, clock: clock.clone(), entropy: Entropy::system(), deadline };
+    let has_disk = catalog.memory.config.has_disk();
+    let asker = Verifier { operator, clock: clock.clone(), entropy: Entropy::system(), deadline, has_disk };
     let subjects = catalog.data_shards().iter().map(|record| subject(&gathered, record)).collect();
     let outcomes = verify_all(&asker, subjects).await;
     let report = Report::of(outcomes, clock.now().since(Moment::default()).as_millis() as u64);

@@ -1,4 +1,4 @@
-//! Problems of nodes, proxies and their machines: down or partitioned, out of disk or memory, slow disks, and clock skew.
+//! Problems of nodes, proxies and their machines: down or partitioned, out of disk or memory, slow or overloaded disks, and clock skew.
 
 use super::Trouble;
 use crate::dashboard::overview::figures::{age, latency};
@@ -25,6 +25,8 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
                     disk(report, insight),
                     memory(facts, report, insight),
                     insight.and_then(|insight| slow_disk(node, insight)),
+                    store_behind(report),
+                    thrashing(report),
                     clock(report, insight.zip(median_ms)),
                 ];
                 all.extend(found.into_iter().flatten());
@@ -115,17 +117,39 @@ fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
 }
 
 fn memory(facts: &ClusterFacts<'_>, report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
-    let (node, limit) = (&report.node, Some(report.memory_limit_bytes).filter(|limit| *limit > 0)?);
-    let used = format!("{} of {}", size(report.memory_bytes), size(limit));
-    // A large write is refused before the limit is reached.
-    let refuses = facts.load.errors.contains_key("OOM") && report.memory_bytes >= limit - limit / 10;
-    let says = if refuses || insight.map_or(report.memory_bytes > limit, |it| it.vitals.is_memory_full) {
-        format!("the memory of {node} is full, {used}: writes that add data are refused")
-    } else {
-        format!("the memory of {node} will be full in {}: {used}", age(insight?.vitals.memory_full_in_ms?))
+    let (node, bytes, limit) =
+        (&report.node, report.data_bytes(), Some(report.data_limit_bytes()).filter(|limit| *limit > 0)?);
+    let used = format!("{} of {}", size(bytes), size(limit));
+    let (what, raise) = match report.store {
+        Some(_) => ("`disk` allowance", "raise `disk` if the nodes have spare storage"),
+        None => ("memory", "raise `maxmemory` if the machine has spare memory"),
     };
-    let advice = "delete keys, raise `maxmemory` if the machine has spare memory, or add nodes; recovery is automatic";
+    // A large write is refused before the limit is reached.
+    let refuses = facts.load.errors.contains_key("OOM") && bytes >= limit - limit / 10;
+    let says = if refuses || insight.map_or(bytes > limit, |it| it.vitals.is_memory_full) {
+        format!("the {what} of {node} is full, {used}: writes that add data are refused")
+    } else {
+        format!("the {what} of {node} will be full in {}: {used}", age(insight?.vitals.memory_full_in_ms?))
+    };
+    let advice = format!("delete keys, {raise}, or add nodes; recovery is automatic");
     Some(Trouble::new(TroubleKind::MemoryFills, node, says, advice))
+}
+
+fn store_behind(report: &NodeReport) -> Option<Trouble> {
+    let (node, store) = (&report.node, report.store.filter(|store| store.is_behind)?);
+    let says =
+        format!("writes wait for checkpoints or compaction on {node}, whose stores have up to {} runs", store.runs);
+    let advice = "write less, use a faster disk, or add nodes; no data is in danger, and recovery is automatic";
+    Some(Trouble::new(TroubleKind::StoreBehind, node, says, advice))
+}
+
+fn thrashing(report: &NodeReport) -> Option<Trouble> {
+    let (node, counts) = (&report.node, report.store.filter(|store| store.is_thrashing)?.counts);
+    let (missed, took) = (100 - counts.hit_percent()?, latency(counts.mean_fetch_us()?));
+    let says = format!("{node} is thrashing: {missed}% of its requests wait for the disk, and a fetch takes {took}");
+    let advice =
+        "raise `maxmemory` if the machine has spare memory, slow down clients that read all keys, or add nodes";
+    Some(Trouble::new(TroubleKind::Thrashing, node, says, advice))
 }
 
 fn slow_disk(node: &NodeName, insight: &Insight) -> Option<Trouble> {

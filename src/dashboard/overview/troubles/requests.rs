@@ -25,6 +25,9 @@ fn failing(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let says =
         format!("{part} of all requests fail, {rate} a second, most with {code}{}", place(facts, Rates::is_failing));
     let advice = match code {
+        "OOM" if facts.has_disk() => {
+            "the data has reached `disk`, or values or queues are too large for `maxmemory`: delete keys, or raise the limit"
+        }
         "OOM" => "the memory is full: delete keys, raise `maxmemory` if the machines have spare memory, or add nodes",
         "MISCONF" => "the disks are full: free up disk space, but delete nothing in a data directory",
         _ if facts.shards.iter().any(|shard| shard.is_unrecoverable) => "requests for a lost shard fail permanently",

@@ -1,4 +1,4 @@
-//! Problems of shards: lost, leaderless, one failure away from losing quorum, diverged replicas, and stalled migrations.
+//! Problems of shards: lost, leaderless, one failure away from losing quorum, diverged or damaged replicas, and stalled migrations.
 
 use std::collections::BTreeMap;
 
@@ -164,6 +164,13 @@ fn without_spare(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
 fn differing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let kind = TroubleKind::ReplicasDiffer;
     let stopped = facts.status.stopped.iter().map(move |replica| {
+        if replica.damaged {
+            let advice = format!(
+                "check the disk of {}, and stop no other node: the replica is rebuilt automatically if a healthy one is left",
+                replica.node
+            );
+            return Trouble::new(TroubleKind::StoreDamaged, &replica.shard, replica.text(), advice);
+        }
         let advice =
             format!("stop no other node, and read the log of {}: the runbook has a fix for each cause", replica.node);
         Trouble::new(kind, &replica.shard, replica.text(), advice)

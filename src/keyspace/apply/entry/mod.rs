@@ -21,6 +21,8 @@
 //! | 21 queue | a [step for queues](crate::keyspace::QueueStep); from level 1 on |
 //! | 22 detach | `u32` [connection](WaiterLink), or nothing for all; from level 2 on |
 //! | 23 guard | `u64 sequence number`, `u16 slot`, identity; from level 2 on |
+//! | 24 tier | nothing; from level 2 on |
+//! | 25 expire | [addresses](crate::keyspace::Address); from level 2 on |
 //! | 32 to 40 | [slot migration steps](crate::keyspace::migration::Step) |
 //!
 //! A client's entry records the [ownership](crate::keyspace::Keyspace::ownership) counter that the leader had seen when it proposed the
@@ -34,6 +36,8 @@ use crate::keyspace::error::EntryError;
 use crate::keyspace::eviction::Victim;
 use crate::keyspace::fields::put_numbers;
 use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
+use crate::keyspace::store::address::Address;
+use crate::keyspace::stored::TIERED_FROM;
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::reports::verification::MarkId;
@@ -52,6 +56,8 @@ const KIND_CROSS_SHARD: u8 = 20;
 const KIND_QUEUE: u8 = 21;
 const KIND_DETACH: u8 = 22;
 const KIND_GUARD: u8 = 23;
+const KIND_TIER: u8 = 24;
+const KIND_EXPIRE: u8 = 25;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -108,8 +114,12 @@ pub enum Entry<'a> {
     Tick { time: LogTime },
     /// Sets how far the wall clock is ahead of log time, which is used to convert absolute times.
     Clock { time: LogTime, distance_ms: i64 },
-    /// Removes at most `keys_max` expired keys from a slot.
+    /// Removes at most `keys_max` expired keys from a slot. Does nothing in a tiered shard.
     Sweep { time: LogTime, slot: Slot, keys_max: u32 },
+    /// Makes the shard tiered for good: its replicas may keep keys on disk.
+    Tier { time: LogTime },
+    /// Removes the keys and fields that have expired at these addresses. [`Address::encode`] writes them.
+    Expire { time: LogTime, addresses: &'a [u8] },
     /// Evicts keys to free memory, except those written since the leader chose them. [`Victim::encode`] writes the `victims`.
     Evict { time: LogTime, victims: &'a [u8] },
     /// Marks a log position at which all replicas freeze their state for comparison. `id` identifies the verification request.
@@ -196,6 +206,8 @@ impl<'a> Entry<'a> {
             | Self::Tick { time }
             | Self::Clock { time, .. }
             | Self::Sweep { time, .. }
+            | Self::Tier { time }
+            | Self::Expire { time, .. }
             | Self::Evict { time, .. }
             | Self::Block { time, .. }
             | Self::Cancel { time, .. }
@@ -242,6 +254,8 @@ impl<'a> Entry<'a> {
             Self::Tick { .. }
             | Self::Clock { .. }
             | Self::Sweep { .. }
+            | Self::Tier { .. }
+            | Self::Expire { .. }
             | Self::Evict { .. }
             | Self::Reject { .. }
             | Self::Guard { .. }
@@ -267,6 +281,8 @@ impl<'a> Entry<'a> {
             Self::Tick { .. } => KIND_TICK,
             Self::Clock { .. } => KIND_CLOCK,
             Self::Sweep { .. } => KIND_SWEEP,
+            Self::Tier { .. } => KIND_TIER,
+            Self::Expire { .. } => KIND_EXPIRE,
             Self::Evict { .. } => KIND_EVICT,
             Self::Mark { .. } => KIND_MARK,
             Self::Source { .. } => KIND_SOURCE,
@@ -308,13 +324,14 @@ impl<'a> Entry<'a> {
                 identity.encode(out);
             }
             Self::Move { step, .. } => step.encode(out),
-            Self::Tick { .. } => {}
+            Self::Tick { .. } | Self::Tier { .. } => {}
             Self::Clock { distance_ms, .. } => out.extend_from_slice(&distance_ms.to_le_bytes()),
             Self::Sweep { slot, keys_max, .. } => {
                 out.extend_from_slice(&slot.number().to_le_bytes());
                 out.extend_from_slice(&keys_max.to_le_bytes());
             }
             Self::Evict { victims: bytes, .. }
+            | Self::Expire { addresses: bytes, .. }
             | Self::CrossShard { step: bytes, .. }
             | Self::Queue { step: bytes, .. } => out.extend_from_slice(bytes),
             Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
@@ -415,6 +432,11 @@ impl<'a> Entry<'a> {
                 Ok(Self::Evict { time, victims: rest })
             }
             KIND_EVICT => Err(EntryError::Malformed("no such victim")),
+            KIND_TIER if level >= TIERED_FROM => end(rest, Self::Tier { time }),
+            KIND_EXPIRE if level >= TIERED_FROM => match Address::decode_all(rest).all(|address| address.is_some()) {
+                true => Ok(Self::Expire { time, addresses: rest }),
+                false => Err(EntryError::Malformed("no such address")),
+            },
             KIND_MARK => {
                 let (id, rest) = take(rest)?;
                 end(rest, Self::Mark { time, id: MarkId(u64::from_le_bytes(id)) })

@@ -5,11 +5,13 @@
 //! it does not own or that is locked, and the proxy sends the cursor to that slot's owner
 //! (docs/internals/consistency.md: each slot once, R15). The scan of a whole (single-slot) database begins and ends in its one slot.
 
+use std::borrow::Cow;
+
 use super::super::element_scan::{ScanOptions, begin_page};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::{HashPosition, Record};
-use crate::keyspace::store::table::{Table, at_or_after};
+use crate::keyspace::stored::Depth;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, SLOT_COUNT, Slot};
@@ -85,7 +87,7 @@ fn scan(call: &mut ReadCall<'_>) -> CommandResult {
 }
 
 /// Visits about `count` records starting at `cursor`. Returns the next cursor.
-fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnMut(&'a Record)) -> Cursor {
+fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnMut(Cow<'a, Record>)) -> Cursor {
     let (keyspace, database) = (call.keyspace, call.selection.database);
     let (mut from, end) = match database.home() {
         Some(home) => (Cursor { slot: home.index(), ..cursor }, home.index() + 1),
@@ -99,11 +101,11 @@ fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnM
         meter::spend(meter::ITEM_STEPS);
         let start = if slot.index() == from.slot { from.position } else { 0 };
         let data = keyspace.slot(slot);
-        let records = data.and_then(|data| data.table(database)).map(Table::records);
+        let table = data.and_then(|data| data.table(database));
         let now_ms = data.map_or(0, |data| data.expired_until_ms(call.selection.database, call.clock));
         let start = u32::try_from(start).ok().map(HashPosition);
-        let rest = records.zip(start).into_iter().flat_map(|(records, start)| records.range_from(at_or_after(start)));
-        for record in rest {
+        let rest = table.zip(start).map(|(table, start)| keyspace.reader().records_from(table, start, Depth::Head));
+        for record in rest.into_iter().flatten() {
             if visited >= count && last != Some(record.position) || !meter::spend(meter::ITEM_STEPS) {
                 return Cursor { slot: slot.index(), position: u64::from(record.position.0) };
             }

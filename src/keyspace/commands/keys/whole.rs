@@ -1,13 +1,16 @@
 //! Commands on all keys of a shard: FLUSHALL, DBSIZE, KEYS, RANDOMKEY. They cover the slots that it owns at their log position.
 
+use std::borrow::Cow;
+
 use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::store::record::Record;
+use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::stored::Depth;
 use crate::protocol::command::CommandId;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
-use crate::topology::{Database, LogTime, Slot};
+use crate::topology::{Database, Slot};
 
 pub const COMMANDS: Commands = &[
     ("flushall", Write(|call| flush(call, CommandId::FlushAll))),
@@ -61,11 +64,11 @@ fn keys(call: &mut ReadCall<'_>) -> CommandResult {
 /// KEYS for some slots.
 pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) {
     let matcher = glob::Matcher::at_level(Some(call.args.get(1)), call.keyspace.level());
-    let matches = |record: &&Record| matcher.matches(record.key.as_bytes());
+    let matches = |record: &Cow<'_, Record>| matcher.matches(record.key.as_bytes());
     let occupied = slots.filter(|slot| call.keyspace.occupied().contains(*slot));
     let slots = occupied.filter_map(|slot| call.keyspace.slot(slot));
-    let found: Vec<&Record> =
-        slots.flat_map(|data| live(data, call.selection.database, call.clock)).filter(matches).collect();
+    let found: Vec<Cow<'_, Record>> =
+        slots.flat_map(|data| live(call, data, HashPosition(0))).filter(matches).collect();
     if let Err(error) = matcher.finish() {
         return call.reply.error(error);
     }
@@ -81,11 +84,35 @@ fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {
 
 /// RANDOMKEY over the selected slots, which hold `total` keys.
 pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slot) -> bool) {
-    call.reply.bulk_or_null(random_record(call, total, is_wanted).map(|record| record.key.as_bytes()));
+    let drawn = if call.keyspace.is_tiered() {
+        record_after_random_position(call, total, is_wanted)
+    } else {
+        random_record(call, total, is_wanted)
+    };
+    call.reply.bulk_or_null(drawn.as_ref().map(|record| record.key.as_bytes()));
+}
+
+/// The first unexpired record from a random position on. Unlike a random rank, a position can be found on disk.
+fn record_after_random_position<'a>(
+    call: &ReadCall<'a>,
+    total: u64,
+    is_wanted: impl Fn(Slot) -> bool,
+) -> Option<Cow<'a, Record>> {
+    let (keyspace, database, mut random) = (call.keyspace, call.selection.database, call.random());
+    let slots = || occupied(keyspace, database).filter(|slot| is_wanted(*slot)).filter_map(|slot| keyspace.slot(slot));
+    let (rank, mut passed) = (random.next().checked_rem(total)?, 0);
+    let mut from_drawn = slots().skip_while(|data| {
+        passed += data.sums(database).keys;
+        passed <= rank
+    });
+    let first = from_drawn.next().and_then(|data| {
+        live(call, data, HashPosition(random.next() as u32)).chain(live(call, data, HashPosition(0))).next()
+    });
+    first.or_else(|| from_drawn.chain(slots()).find_map(|data| live(call, data, HashPosition(0)).next()))
 }
 
 /// A uniformly random unexpired record.
-fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -> bool) -> Option<&'a Record> {
+fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -> bool) -> Option<Cow<'a, Record>> {
     let keyspace = call.keyspace;
     let mut random = call.random();
     let occupied = || occupied(keyspace, call.selection.database).filter(|slot| is_wanted(*slot));
@@ -102,15 +129,20 @@ fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -
         }
         None
     });
-    drawn.or_else(|| {
+    drawn.map(Cow::Borrowed).or_else(|| {
         let mut slots = occupied().filter_map(|slot| keyspace.slot(slot));
-        slots.find_map(|data| live(data, call.selection.database, call.clock).next())
+        slots.find_map(|data| live(call, data, HashPosition(0)).next())
     })
 }
 
-/// The records of a database in a slot that have not expired at log time `clock`.
-fn live(data: &SlotData, database: Database, clock: LogTime) -> impl Iterator<Item = &Record> {
-    let now_ms = data.expired_until_ms(database, clock);
-    let records = data.table(database).into_iter().flat_map(|table| table.records().iter());
-    records.filter(move |record| !record.is_expired(now_ms))
+/// The unexpired records of the selected database in a slot, from a position on.
+fn live<'a>(
+    call: &ReadCall<'a>,
+    data: &'a SlotData,
+    from: HashPosition,
+) -> impl Iterator<Item = Cow<'a, Record>> + use<'a> {
+    let (keyspace, database): (&'a Store, _) = (call.keyspace, call.selection.database);
+    let now_ms = data.expired_until_ms(database, call.clock);
+    let records = data.table(database).map(|table| keyspace.reader().records_from(table, from, Depth::Head));
+    records.into_iter().flatten().filter(move |record| !record.is_expired(now_ms))
 }

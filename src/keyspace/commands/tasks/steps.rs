@@ -110,7 +110,7 @@ impl Store {
     }
 
     pub(in crate::keyspace) fn queue_at(&self, key: FullKey<'_>, clock: LogTime) -> Option<&Queue> {
-        Queue::of(&self.live(key, clock)?.value)
+        Queue::of(&self.live_resident(key, clock)?.value)
     }
 }
 

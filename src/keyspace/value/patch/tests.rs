@@ -64,6 +64,7 @@ impl Changer {
     fn change(&mut self, value: &mut Value) {
         match value {
             Value::String(text) => self.change_string(text),
+            Value::Head(_) => unreachable!("heads are never patched"),
             Value::List(_) => self.change_list(List::of_mut(value).unwrap()),
             Value::Stream(_) => self.change_stream(Stream::of_mut(value).unwrap()),
             Value::Queue(_) => {

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use self::births::Arriving;
 use super::{NO_REPLICA, registration};
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
+use crate::keyspace::ReadError;
 use crate::net::Moment;
 use crate::net::tls::Stream;
 use crate::node::answers::Ticket;
@@ -38,7 +39,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 #[derive(Default)]
 struct Conversation {
     /// The pieces of the snapshot being sent.
-    pieces: Option<mpsc::Receiver<Vec<u8>>>,
+    pieces: Option<mpsc::Receiver<Result<Vec<u8>, ReadError>>>,
     arriving: Option<Arriving>,
     /// The block of a spool that is being read, and its shard.
     spooled: Option<(ShardId, Arc<[LogEntry]>)>,
@@ -64,6 +65,9 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
     };
     if let Err(error) = talk.await {
         tracing::debug!("backup connection closed: {error}");
+    }
+    if let Some(unfinished) = conversation.arriving {
+        spawn_blocking(move || drop(unfinished));
     }
 }
 
@@ -93,10 +97,14 @@ impl Conversation {
             BackupRequest::State { shard, at_least } => return self.freeze(shared, shard, at_least).await,
             BackupRequest::Next => {
                 let piece = self.pieces.as_mut().ok_or("no snapshot is open")?.recv().await;
+                let piece = piece.transpose().map_err(|error| error.to_string())?;
                 return Ok(BackupAnswer::Piece { bytes: &piece.unwrap_or_default() }.encoded());
             }
             BackupRequest::Birth { cluster, shard } => {
-                self.arriving = Some(Arriving::begin(&shared.borrow(), cluster, shard)?);
+                self.arriving = Some(Arriving::begin(shared, (cluster, shard), None).await?);
+            }
+            BackupRequest::TieredBirth { cluster, shard, limit_bytes } => {
+                self.arriving = Some(Arriving::begin(shared, (cluster, shard), Some(limit_bytes)).await?);
             }
             BackupRequest::Put { bytes } => {
                 self.arriving = Some(self.arriving.take().ok_or(NO_BIRTH)?.put(bytes).await?);
@@ -145,7 +153,13 @@ impl Conversation {
         let (sender, pieces) = mpsc::channel(1);
         let mut state = state.pieces(ANSWERED_BYTES);
         // The thread ends after the last piece, or when the channel closes.
-        drop(background::spawn("backup", move || state.all(|piece| sender.blocking_send(piece).is_ok())));
+        drop(background::spawn("backup", move || {
+            if state.all(|piece| sender.blocking_send(Ok(piece)).is_ok())
+                && let Err(error) = state.check_reads()
+            {
+                drop(sender.blocking_send(Err(error)));
+            }
+        }));
         self.pieces = Some(pieces);
         Ok(BackupAnswer::Frozen { index, newest_target }.encoded())
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::super::pace::Rounds;
 use super::super::{MoveAction, PIECE_BYTES, encoded};
+use super::ahead::{ExportPosition, ReadAhead};
 use super::contact::Contact;
 use super::{LOG_AGAIN, SourceContext, size_of};
 use crate::keyspace::{DataSize, Export, ExportEndHow, ExportReader, Next, Piece, Step};
@@ -50,6 +51,7 @@ pub struct Attempt {
     size: DataSize,
     /// The read cursor. `None` while the target's position is unknown.
     reader: Option<ExportReader>,
+    pub ahead: ReadAhead,
     /// The sequence number of the next piece to read.
     sequence: u64,
     /// The sequence number that the target expects next.
@@ -103,6 +105,7 @@ impl Attempt {
             shift_ms: context.keyspace.export_shift_ms(export),
             size: size_of(context.keyspace, export.slots.iter().map(|s| s.slot)),
             reader: None,
+            ahead: ReadAhead::default(),
             sequence: 0,
             next: 0,
             unconfirmed: VecDeque::new(),
@@ -431,8 +434,7 @@ impl Attempt {
             if *bytes == 0 || empty >= EMPTY_PIECES_MAX || !self.is_frozen() && !context.bucket.has(context.now) {
                 return;
             }
-            let Some(reader) = self.reader.as_mut() else { return };
-            let Some(piece) = context.keyspace.read_export(self.export.number, reader, PIECE_BYTES) else { return };
+            let Some(piece) = self.next_piece(context, actions) else { return };
             let has_body = !piece.body.is_empty();
             match self.message_of(&piece, context) {
                 Some(message) => {
@@ -443,6 +445,17 @@ impl Attempt {
                 None => empty += usize::from(!has_body),
             }
         }
+    }
+
+    fn next_piece(&mut self, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) -> Option<Piece> {
+        let reader = self.reader.as_mut()?;
+        if !context.keyspace.export_has_cold_keys(&self.export) {
+            return context.keyspace.read_export(self.export.number, reader, PIECE_BYTES);
+        }
+        let position = ExportPosition { export: self.export.clone(), shift_ms: self.shift_ms, reader: reader.clone() };
+        let (piece, after) = self.ahead.next(position, actions)?;
+        *reader = after;
+        Some(piece)
     }
 
     /// Encodes a piece as a message. `None` if there is nothing to send.

@@ -1,5 +1,6 @@
 //! The source side of slot migration: a shard's leader starts and drives attempts until its slots are where the catalog assigns them.
 
+mod ahead;
 mod attempt;
 mod contact;
 
@@ -16,6 +17,7 @@ use crate::net::Moment;
 use crate::protocol::internal::control::{MoveDirection, MovesReport};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot, SlotLocation};
+pub use ahead::{ExportPieces, ExportPosition};
 use attempt::Attempt;
 use contact::Contact;
 
@@ -152,6 +154,13 @@ impl Source {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Takes the result of a [`MoveAction::Read`].
+    pub fn take_pieces(&mut self, position: &ExportPosition, pieces: ExportPieces) {
+        if let Some(attempt) = self.attempts.get_mut(&position.export.number) {
+            attempt.ahead.take(position, pieces);
         }
     }
 

@@ -98,6 +98,7 @@ fn give_away(
                     apply(shard, &Entry::Move { time: LogTime(1), step });
                     steps += 1;
                 }
+                MoveAction::Read(_) => unreachable!("no key is cold"),
                 MoveAction::Send { message, .. } => {
                     let message = MoveMessage::decode(&message).unwrap();
                     if !hears(&message) {

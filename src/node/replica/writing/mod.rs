@@ -221,6 +221,16 @@ fn is_forgotten(kind: &WriteKind, time: LogTime, log: &AppliedLog) -> bool {
     kind.named().is_some_and(|named| log.keyspace().is_some_and(|keyspace| keyspace.would_refuse(named.identity, time)))
 }
 
+/// Rejects a write for lack of memory, unless it may already have been executed. Returns whether it did.
+#[cold]
+pub fn reject_if_sure(request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
+    let is_sure = !kind.is_retried() && !was_taken(kind, cx.log);
+    if is_sure {
+        reject(request, kind, cx);
+    }
+    is_sure
+}
+
 /// Rejects a write for lack of memory. If it has a write ID, the rejection goes through the log, in order with its client's other
 /// writes. So a retry after memory is freed does not execute behind them.
 fn reject(&Incoming { head, body, ticket, deadline }: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) {

@@ -70,9 +70,11 @@ impl WaitingWrite {
             EntryOutcome::Waits(id) => blocked.begin_waiting(id, ticket, cx),
             EntryOutcome::Refused(reason) => cx.refuse(ticket, reason),
             EntryOutcome::NotOwner(slot) => migration.redirect_or_hold(ticket, slot, deadline, cx),
-            EntryOutcome::Nothing | EntryOutcome::Moved | EntryOutcome::Mark(_) | EntryOutcome::Slow => {
-                cx.turn.answers.reply(ticket, self.index, b"")
-            }
+            EntryOutcome::Nothing
+            | EntryOutcome::Moved
+            | EntryOutcome::Mark(_)
+            | EntryOutcome::Slow
+            | EntryOutcome::Cold => cx.turn.answers.reply(ticket, self.index, b""),
         }
         true
     }

@@ -304,7 +304,7 @@ async fn collect_facts(shared: SharedNode, waiting: Vec<ClientRef>) {
         uptime: node.clock.now().since(Moment::default()),
         connections: node.connection_count() as u64,
         data_bytes: counted.iter().map(|(_, bytes, _)| bytes).sum(),
-        memory: node.supervisor.memory().report(),
+        memory: crate::node::telemetry::store::memory_report(&node.supervisor),
         keys: databases.iter().enumerate().map(|(at, database)| (database.number().into(), keys_of(at))).collect(),
         replicas_acknowledging: counted.iter().filter_map(|(.., followers)| *followers).min().unwrap_or(0),
     };

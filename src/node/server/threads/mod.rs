@@ -6,6 +6,7 @@ mod yields;
 
 use std::future::poll_fn;
 use std::io;
+use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -15,17 +16,23 @@ pub use self::yields::Yields;
 use super::log_thread::LogWriter;
 use crate::net::Clock;
 use crate::node::engine::Job;
+use crate::node::tier::Pool;
 use crate::node::workers::{Engines, GroupCommit, Worker};
 use crate::topology::NodeName;
 
 /// Limits the slow reads of all replicas together, which would otherwise crowd out the engines: `KEYS` starts one per shard.
 const READS_PER_THREAD: usize = 8;
+/// Reads of cold keys mostly wait for the disk, which needs many at once to be fast.
+const FETCH_THREADS: usize = 32;
+/// How long a node that stops waits for the jobs that write to its stores.
+const WRITERS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Owns the threads. Dropping it waits for the engines and the log, but not for jobs.
 pub struct Runtimes {
     workers: Option<Runtime>,
     /// Used only for their pools of blocking threads.
     pools: Vec<Runtime>,
+    writers: Vec<Runtime>,
 }
 
 /// Starts work on a node's threads.
@@ -35,6 +42,10 @@ pub struct Threads {
     jobs: Handle,
     /// Slow reads have a pool of their own, so that no write waits for them.
     reads: Handle,
+    fetches: Handle,
+    checkpoints: Handle,
+    compactions: Handle,
+    clock: Clock,
     yields: Yields,
 }
 
@@ -49,17 +60,24 @@ impl Runtimes {
         };
         let workers = (threads > 1).then(build).transpose()?;
         let jobs = Builder::new_current_thread().thread_name(format!("job-{node}")).build()?;
-        let reads = Builder::new_current_thread()
-            .thread_name(format!("read-{node}"))
-            .max_blocking_threads(READS_PER_THREAD * threads.max(2))
-            .build()?;
+        let pool = |name, threads| {
+            Builder::new_current_thread().thread_name(format!("{name}-{node}")).max_blocking_threads(threads).build()
+        };
+        let (reads, fetches) = (pool("read", READS_PER_THREAD * threads.max(2))?, pool("fetch", FETCH_THREADS)?);
+        // At least two, so that one long job does not hold up all other shards.
+        let (checkpoints, compactions) =
+            (pool("checkpoint", (threads / 4).max(2))?, pool("compact", (threads / 4).max(2))?);
         let handles = Threads {
             workers: workers.as_ref().map(|it| it.handle().clone()),
             jobs: jobs.handle().clone(),
             reads: reads.handle().clone(),
+            fetches: fetches.handle().clone(),
+            checkpoints: checkpoints.handle().clone(),
+            compactions: compactions.handle().clone(),
+            clock: Clock::system(),
             yields: Yields::new(threads),
         };
-        Ok((Self { workers, pools: vec![jobs, reads] }, handles))
+        Ok((Self { workers, pools: vec![jobs, reads, fetches], writers: vec![checkpoints, compactions] }, handles))
     }
 }
 
@@ -67,6 +85,7 @@ impl Drop for Runtimes {
     fn drop(&mut self) {
         drop(self.workers.take());
         self.pools.drain(..).for_each(Runtime::shutdown_background);
+        self.writers.drain(..).for_each(|pool| pool.shutdown_timeout(WRITERS_WAIT_MAX));
     }
 }
 
@@ -90,9 +109,18 @@ impl Threads {
     }
 
     pub fn run(&self, job: Job, engines: &Engines) {
-        let pool = if matches!(&job, Job::Fork(fork) if fork.is_read()) { &self.reads } else { &self.jobs };
-        let engines = engines.clone();
-        drop(pool.spawn_blocking(move || job.run(&engines)));
+        let pool = match &job {
+            Job::Fork(fork) if fork.is_read() => &self.reads,
+            Job::Tier(job) => match job.pool() {
+                Pool::Fetches => &self.fetches,
+                Pool::Checkpoints => &self.checkpoints,
+                Pool::Compactions => &self.compactions,
+                Pool::Other => &self.jobs,
+            },
+            _ => &self.jobs,
+        };
+        let (engines, clock) = (engines.clone(), self.clock.clone());
+        drop(pool.spawn_blocking(move || job.run(&engines, || clock.now())));
     }
 }
 

@@ -7,6 +7,8 @@ use crate::node::engine::{ReplicaSummary, Room};
 use crate::node::replica::Replica;
 use crate::node::supervisor::Supervisor;
 use crate::node::telemetry::cpu::ReplicaLoad;
+use crate::node::telemetry::store;
+use crate::node::tier::TierStats;
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::frame::{ReplicaStatus, Role};
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
@@ -45,6 +47,7 @@ pub struct OfReplica<'a> {
     pub usage: Usage,
     remembered: ReplyCacheUsage,
     scripts: ScriptCounts,
+    tier: TierStats,
     locks: Vec<LockReport>,
     catalog: Option<&'a Catalog>,
     /// The catalog's record of its shard.
@@ -60,7 +63,8 @@ impl<'a> OfReplica<'a> {
         let scripts = replica.keyspace().map(Keyspace::script_counts).unwrap_or_default();
         let locks = replica.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
         let record = catalog.and_then(|catalog| catalog.shard(replica.shard()));
-        Self { replica, status, usage, remembered, scripts, locks, catalog, record, backup_until_ms, now }
+        let tier = replica.tier_stats().unwrap_or_default();
+        Self { replica, status, usage, remembered, scripts, tier, locks, catalog, record, backup_until_ms, now }
     }
 
     /// The group's voters on a leader. Empty on a follower, whose view may be stale.
@@ -99,10 +103,13 @@ pub const NODE_GAUGES: &[NodeRow] = &[
     ("threads", "Threads that run the node's engines", |of| of.supervisor.options().threads as u64),
     ("longest_turn_microseconds", "Longest turn of any engine in the last minute",
         |of| of.supervisor.load().longest_turn().as_micros() as u64),
-    ("memory_used_bytes", "Bytes of data and in-flight log entries, which count against the memory limit",
-        |of| of.supervisor.memory().used_bytes()),
-    ("memory_limit_bytes", "Memory limit; 0 means no limit", |of| of.supervisor.memory().limit_bytes()),
-    ("memory_is_full", "Whether the node is over its memory limit and cannot evict",
+    ("memory_used_bytes", "Bytes that count against the memory limit: data and in-flight log entries, or with disk the resident data",
+        |of| store::memory_used_bytes(of.supervisor)),
+    ("memory_limit_bytes", "Memory limit; 0 means no limit", |of| of.supervisor.memory().resident_limit_bytes()),
+    ("data_used_bytes", "Bytes of data and in-flight log entries, in memory or on disk", |of| of.supervisor.memory().used_bytes()),
+    ("data_limit_bytes", "The setting disk, which limits the data; 0 if all data is in memory",
+        |of| store::totals(of.supervisor).map_or(0, |it| it.data_limit_bytes)),
+    ("memory_is_full", "Whether the data exceeds the memory limit, or disk if that is set, and the node cannot evict",
         |of| u64::from(of.supervisor.memory().is_full())),
     ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.supervisor.memory().policy().evicts())),
     ("disk_hangs", "Whether a log sync has been running for over a second", |of| u64::from(of.supervisor.disks().hangs())),
@@ -166,13 +173,22 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
         |of| of.record.map_or(0, |it| it.all_replicas().count() as u64)),
     ("awaits_state", "Whether the replica has joined but has no data yet", |of| u64::from(of.awaits_state())),
     ("stopped", "Whether the replica stopped at an unsupported log entry, or its scripts diverged from the leader's",
-        |of| u64::from(of.replica.failure().is_some() || of.replica.log().has_diverged())),
+        |of| u64::from(of.replica.failure().is_some() || of.replica.log().has_diverged() && !of.replica.log().is_damaged())),
     ("leaderless_milliseconds", "Time without a known leader; 0 if the replica knows one",
         |of| of.replica.reads().leaderless_since().map_or(0, |since| (of.now.since(since).as_millis() as u64).max(1))),
     ("keys", "Keys", |of| of.usage.keys),
     ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
     ("biggest_key_bytes", "Size of the biggest key, including its value; 0 if no key reaches 1 MiB",
         |of| of.replica.keyspace().map_or(0, Keyspace::biggest_key_bytes)),
+    ("cold_keys", "Keys that are only on disk", |of| of.tier.cache.cold_keys),
+    ("dirty_bytes", "Bytes of changed keys that stay in memory until a checkpoint has written them",
+        |of| of.tier.cache.dirty_bytes + of.tier.cache.writing_bytes),
+    ("requests_parked", "Requests waiting for keys that are on disk", |of| of.tier.parked as u64),
+    ("store_file_bytes", "Size of the store's files, including garbage", |of| of.tier.store.bytes),
+    ("store_runs", "Sorted runs in the store", |of| of.tier.store.runs as u64),
+    ("store_is_behind", "Whether writes wait for checkpoints or compaction", |of| u64::from(of.tier.is_behind)),
+    ("store_is_damaged", "Whether the store is damaged and has not been replaced yet",
+        |of| u64::from(of.replica.log().is_damaged())),
     ("log_window_bytes", "Bytes of log entries in memory", |of| of.replica.group().window_bytes() as u64),
     ("spool_bytes", "Bytes of older entries that are kept on disk for replicas or backups that are behind",
         |of| of.replica.group().spool_usage().bytes),
@@ -259,6 +275,13 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
     ("script_stops_foreign_keys", "Script calls stopped for accessing keys of other shards",
         |of| of.scripts.foreign_keys),
     ("script_divergences", "Times that scripts ran differently than on the leader", |of| of.replica.counts().divergences),
+    ("store_hits", "Requests that found all their keys in memory, in a shard that keeps data on disk", |of| of.tier.hits),
+    ("store_misses", "Requests that waited for keys on disk", |of| of.tier.misses),
+    ("store_fetches", "Reads of keys from the store", |of| of.tier.fetches.fetches),
+    ("store_fetch_microseconds", "Total duration of the reads from the store", |of| of.tier.fetches.time.as_micros() as u64),
+    ("store_fetch_failures", "Reads from the store that failed", |of| of.tier.fetches.failures),
+    ("store_damages", "Times that the store was found to be damaged", |of| of.replica.counts().damages),
+    ("store_scrubbed_slots", "Slots whose stored keys were checked in the background", |of| of.tier.scrubbed_slots),
     ("snapshots_written", "Snapshots written to disk", |of| of.replica.counts().snapshots_written),
     ("snapshots_failed", "Snapshots that failed for lack of disk space", |of| of.replica.counts().snapshots_failed),
     ("snapshots_sent", "Snapshots that other replicas received from this one", |of| of.replica.counts().snapshots_sent),

@@ -13,11 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cpu::{self, CpuMeter};
+use super::store::{self, RecentStores};
 use crate::net::Moment;
 use crate::node::engine::Room;
 use crate::node::server::Node;
 use crate::node::supervisor::Supervisor;
 use crate::protocol::prose::named;
+use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::vitals::{CLOCK_OFF_MS, TroubleKind, VitalsReport};
 use crate::topology::{Catalog, NodeName, Release, ShardId};
 use chronicle::{Chronicle, NodeCondition};
@@ -38,6 +40,7 @@ const CATCHING_UP: Duration = Duration::from_secs(3);
 pub struct Vitals {
     pub started: Moment,
     pub proxies: KnownProxies,
+    pub stores: RecentStores,
     is_exposed: bool,
     is_restarted: bool,
     looked: Moment,
@@ -61,6 +64,7 @@ impl Vitals {
         Self {
             started: now,
             proxies,
+            stores: RecentStores::default(),
             is_exposed,
             is_restarted,
             looked: now,
@@ -117,6 +121,9 @@ pub fn look(node: &mut Node, now: Moment) {
     vitals.follow_catalog(supervisor, now);
     vitals.follow_leaders(name, supervisor, now);
     vitals.follow_room(supervisor, now);
+    if let Some(totals) = store::totals(supervisor) {
+        vitals.stores.follow(totals, now);
+    }
     vitals.syncs.follow(metrics.sync_times.totals(), metrics.sync_times.under_way(now), now);
     let is_news = now.since(vitals.started) > CATCHING_UP;
     vitals.proxies.follow(connections.proxies_heard(), (&mut vitals.chronicle, is_news), now);
@@ -147,12 +154,15 @@ pub fn report(node: &mut Node, events: usize) -> VitalsReport {
 fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
     let Node { vitals, supervisor, .. } = node;
     let version = supervisor.catalog().map_or(0, |catalog| catalog.version);
+    let stores = vitals.stores.complete(StoreReport::default());
     let own = [
         (TroubleKind::DiskFills, supervisor.disks().room() < Room::Enough || vitals.disk.used_up_in().is_some()),
         (TroubleKind::MemoryFills, supervisor.memory().is_full() || vitals.memory.used_up_in().is_some()),
         (TroubleKind::ShardStalls, cpu::stalls(supervisor).next().is_some()),
         (TroubleKind::CpuLimit, !supervisor.load().limits().is_empty()),
         (TroubleKind::SlowDisk, vitals.syncs.slow().is_some()),
+        (TroubleKind::StoreBehind, stores.is_behind),
+        (TroubleKind::Thrashing, stores.is_thrashing),
         (TroubleKind::ClockOff, supervisor.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
         (TroubleKind::FileRefused, node.file_trouble.reason(version).is_some()),
     ];
@@ -162,6 +172,7 @@ fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
         let of_shard = [
             (TroubleKind::ShardWithoutLeader, replica.status.leader.is_none()),
             (TroubleKind::ReplicasDiffer, replica.differs),
+            (TroubleKind::StoreDamaged, replica.tier.is_some_and(|tier| tier.is_damaged)),
         ];
         for (kind, _) in of_shard.into_iter().filter(|(_, holds)| *holds) {
             present.insert((kind, shard_name(supervisor, replica.status.shard)), now);

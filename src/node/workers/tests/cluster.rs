@@ -172,11 +172,11 @@ impl Node {
             self.proxy.send(time);
         }
         let mut has_run = engines.inbox(Engines::CATALOG).has_mail();
-        self.supervisor.run_catalog(|| time).for_each(|job| job.run(&engines));
+        self.supervisor.run_catalog(|| time).for_each(|job| job.run(&engines, Moment::default));
         for worker in &mut self.workers {
             if engines.inbox(worker.index()).has_mail() && self.stalled != Some(worker.index()) {
                 worker.turn(|| time);
-                worker.take_jobs().for_each(|job| job.run(&engines));
+                worker.take_jobs().for_each(|job| job.run(&engines, Moment::default));
                 worker.read_ahead(|| time);
                 has_run = true;
             }

@@ -54,7 +54,7 @@ impl MemoryPoll {
             return Ok(None);
         }
         let present = total(catalog, links);
-        let config = wanted(request, &present).ok_or_else(|| errors::above_own_limit(limit_of_nodes(&present)))?;
+        let config = wanted(request, &present)?;
         let reports = || responses(links, self.number).flatten();
         if present.config == config && reports().next().is_some() && reports().all(|report| report.config == config) {
             Ok(None)
@@ -74,7 +74,7 @@ pub fn total(catalog: Option<&Catalog>, links: &Links) -> MemoryReport {
     let known = MemoryReport { config: record.config, changed: record.changed, ..MemoryReport::default() };
     let reports = links.iter().map(|link| match link.is_open() {
         true => link.memory.1,
-        false => MemoryReport { used_bytes: 0, own_limit_bytes: 0, cgroup: None, ..link.memory.1 },
+        false => MemoryReport { used_bytes: 0, own_limit_bytes: 0, cgroup: None, store: None, ..link.memory.1 },
     });
     reports.fold(known, MemoryReport::merge)
 }
@@ -96,18 +96,46 @@ fn limit_of_nodes(present: &MemoryReport) -> u64 {
     MemoryReport { config: MemoryConfig::default(), ..*present }.limit_bytes()
 }
 
-/// The configuration that the request asks for. `None` if it would have no effect because a node's own limit is lower.
-fn wanted(request: MemoryRequest, present: &MemoryReport) -> Option<MemoryConfig> {
+/// The configuration that the request asks for. Fails if it does not fit `disk`, or has no effect because a node's own limit is lower.
+fn wanted(request: MemoryRequest, present: &MemoryReport) -> Result<MemoryConfig, String> {
     let limit_bytes = match request.limit_bytes {
         None => present.config.limit_bytes,
         Some(asked) if asked == present.limit_bytes() => present.config.limit_bytes,
         // Setting the value that `CONFIG GET` originally returned restores the nodes' own limits.
-        Some(asked) if asked == limit_of_nodes(present) => 0,
+        Some(asked) if asked == limit_of_nodes(present) && !present.config.has_disk() => 0,
         Some(asked) => asked,
     };
-    let config = MemoryConfig { limit_bytes, policy: request.policy.unwrap_or(present.config.policy) };
+    let config =
+        MemoryConfig { limit_bytes, policy: request.policy.unwrap_or(present.config.policy), ..present.config };
+    if !config.is_consistent() {
+        return Err(errors::outside_disk_limit(config.disk_bytes));
+    }
     let after = MemoryReport { config, ..*present };
     // Zero removes the cluster's limit even where a limit that is derived from a cgroup remains.
     let is_met = |asked| asked == after.limit_bytes() || (asked == 0 && present.own_limit_bytes == 0);
-    request.limit_bytes.is_none_or(is_met).then_some(config)
+    request
+        .limit_bytes
+        .is_none_or(is_met)
+        .then_some(config)
+        .ok_or_else(|| errors::above_own_limit(limit_of_nodes(present)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::EvictionPolicy;
+
+    #[test]
+    fn config_set_keeps_disk_and_a_limit_that_fits_it() {
+        let config = MemoryConfig { limit_bytes: 100, disk_bytes: 1000, policy: EvictionPolicy::Noeviction };
+        let present = MemoryReport { config, own_limit_bytes: 500, ..MemoryReport::default() };
+        let set = |limit_bytes, policy| wanted(MemoryRequest { limit_bytes, policy }, &present);
+        let policy = EvictionPolicy::AllkeysLru;
+        assert_eq!(set(None, Some(policy)), Ok(MemoryConfig { policy, ..config }));
+        assert_eq!(set(Some(500), None), Ok(MemoryConfig { limit_bytes: 500, ..config }));
+        assert_eq!(set(Some(501), None), Err(errors::above_own_limit(500)));
+        for outside in [0, 1001] {
+            assert_eq!(set(Some(outside), None), Err(errors::outside_disk_limit(1000)));
+        }
+    }
 }

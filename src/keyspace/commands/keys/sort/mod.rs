@@ -20,11 +20,12 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
-use crate::keyspace::value::{Collection, End, List, Value};
+use crate::keyspace::value::{Collection, End, Head, List, Value};
 use crate::protocol::command::SortPattern;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_weight;
 use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
 pub const COMMANDS: Commands = &[("sort", Write(sort)), ("sort_ro", Read(sort_ro))];
@@ -78,6 +79,21 @@ pub fn write_results(reply: &mut ReplyWriter<'_>, results: &[Option<Cow<'_, [u8]
     }
 }
 
+/// Visits the keys that the patterns may refer to. There are none until the sorted key is in memory.
+pub fn pattern_keys(store: &Store, args: Args<'_>, database: Database, mut visit: impl FnMut(&[u8])) {
+    let Ok(options) = SortOptions::parse(args, store.level(), true, database, true) else { return };
+    let gets = || options.get.iter().filter_map(|get| if let Get::Of(pattern) = get { Some(pattern) } else { None });
+    let mut name = Vec::new();
+    let of_element =
+        |element: &[u8]| options.by.iter().chain(gets()).for_each(|pattern| visit(pattern.key(element, &mut name)));
+    match store.resident(FullKey::new(database, args.get(1))).map(|record| &record.value) {
+        Some(Value::List(list)) => list.iter().for_each(of_element),
+        Some(Value::Set(set)) => set.iter().for_each(of_element),
+        Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).for_each(of_element),
+        _ => {}
+    }
+}
+
 /// What an element is sorted by.
 #[derive(Debug)]
 enum Weight<'a> {
@@ -123,6 +139,7 @@ fn sort_locally<'a>(
         Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
             return Err(errors::WRONG_TYPE.into());
         }
+        Some(Value::Head(_)) => Head::not_fetched(),
     };
     let sorted = sorter.sort(elements, options.unsorted)?;
     sorter.results(sorted)
@@ -138,6 +155,7 @@ fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>)
         Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
             return Err(errors::WRONG_TYPE.into());
         }
+        Some(Value::Head(_)) => Head::not_fetched(),
     };
     let range = options.range(count);
     // Visit only the range. In descending order, it is mirrored from the end.

@@ -1,14 +1,17 @@
 //! The apply loop: it applies committed entries and snapshots to the log's state machine, and passes their outcomes to the other parts.
 
+pub(super) mod stops;
+
 use super::{Context, Replica, Turn};
 use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, EntryError, Keyspace, PREFETCHED_ENTRIES, unpack};
 use crate::node::audit;
 use crate::node::forks::{ForkedWrite, WriteResult};
-use crate::node::machine::{EntryOutcome, Machine, Marked};
+use crate::node::machine::{EntryOutcome, Machine, MachineError, Marked};
 use crate::node::migration::failpoints;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::control::ControlReply;
+use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::reports::verification::{MarkId, MarkPlace};
 use crate::protocol::resp::request::Span;
@@ -32,8 +35,17 @@ impl<'a> Part<'a> {
 /// The part before which a run of the apply loop has stopped.
 struct Stop {
     place: (LogIndex, u32),
-    /// Whether the part needs a fork. If not, it waits for the script budget or for a read.
-    is_slow: bool,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The part waits for the script budget or for a read.
+    Waits,
+    /// It needs a fork.
+    Slow,
+    /// It needs keys from disk.
+    Cold,
 }
 
 impl Replica {
@@ -43,6 +55,10 @@ impl Replica {
         if self.log.backlog().is_on_fork() {
             return self.log.backlog_mut().append(committed);
         }
+        if self.is_tiered() && self.tier_holds_apply() {
+            self.log.backlog_mut().append(committed);
+            return self.log.backlog_mut().note_cold(turn.now);
+        }
         self.log.begin_applying(turn);
         let run = self.log.backlog_mut().begin_run(committed, self.stops.first());
         let stop =
@@ -50,10 +66,16 @@ impl Replica {
         self.log.backlog_mut().end_run(&run, stop.as_ref().map(|stop| stop.place), committed);
         self.log.end_applying(self.reads.is_starting(), turn);
         self.share.note_evicted(&mut self.log, &mut self.counts);
-        let is_behind_scripts = stop.as_ref().is_some_and(|it| !it.is_slow && !self.log.backlog().may_run_scripts());
+        let cause = stop.map(|stop| stop.cause);
+        let is_behind_scripts = cause == Some(Cause::Waits) && !self.log.backlog().may_run_scripts();
         self.log.backlog_mut().set_behind_scripts(is_behind_scripts);
-        if stop.is_some_and(|stop| stop.is_slow) {
-            self.fork_next(turn);
+        match cause {
+            Some(Cause::Slow) => self.fork_next(turn),
+            Some(Cause::Cold) => {
+                self.log.backlog_mut().note_cold(turn.now);
+                self.fetch_for_backlog();
+            }
+            Some(Cause::Waits) | None => {}
         }
     }
 
@@ -73,12 +95,11 @@ impl Replica {
         if !self.log.backlog_mut().end_fork(write.place) {
             return;
         }
+        if matches!(write.outcome, Err(MachineError::Read(_))) {
+            return self.tier.pause_apply();
+        }
         self.follow_policy();
         self.log.begin_applying(turn);
-        if let (Some(keyspace), Machine::Data(fork)) = (self.log.keyspace_mut(), &mut write.state) {
-            keyspace.adopt(fork);
-            keyspace.drop_unrecorded();
-        }
         self.counts.slow_writes += 1;
         self.snapshots.count_time(turn.now.since(write.since));
         let outcome = write.outcome.as_ref().copied().unwrap_or_else(|error| {
@@ -91,8 +112,18 @@ impl Replica {
         let next = {
             let mut parts = entries.iter().flat_map(Part::all_of).skip(run.parts_applied);
             if let Some(part) = parts.next() {
+                let data = part.data.as_ref().map_or(&[][..], |data| *data);
+                let audited = audit::before(self.log.machine(), data);
+                if let (Some(keyspace), Machine::Data(fork)) = (self.log.keyspace_mut(), &mut write.state) {
+                    keyspace.adopt(fork);
+                    keyspace.drop_unrecorded();
+                }
+                // An import with cold keys ends on a fork.
+                if outcome == EntryOutcome::Moved {
+                    self.log.follow_time_jump(part.term, turn);
+                }
                 std::mem::swap(turn.scratch, &mut write.reply);
-                part.data.iter().for_each(|data| self.note_cross_shard(data, &part, outcome, turn));
+                self.note_applied(data, &part, outcome, audited, turn);
                 self.conclude(&part, outcome, turn);
                 std::mem::swap(turn.scratch, &mut write.reply);
             }
@@ -114,10 +145,10 @@ impl Replica {
             for part in ahead.drain(..) {
                 let follows_read = part.number == 0 && !self.answer_before(part.index, turn);
                 if follows_read || !self.log.backlog().may_run_scripts() && has_scripts(&part, turn.spans) {
-                    return Some(Stop { place: (part.index, part.number), is_slow: false });
+                    return Some(Stop { place: (part.index, part.number), cause: Cause::Waits });
                 }
-                if !self.apply_part(&part, turn) {
-                    return Some(Stop { place: (part.index, part.number), is_slow: true });
+                if let Some(cause) = self.apply_part(&part, turn) {
+                    return Some(Stop { place: (part.index, part.number), cause });
                 }
             }
         }
@@ -131,8 +162,8 @@ impl Replica {
             && (!self.reads.slow().has_queue() || !self.writes.up_to(index).any(|it| self.reads.slow().is_queued(it)))
     }
 
-    /// Returns `false`, without any effect, if the part needs a fork.
-    fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) -> bool {
+    /// Returns why the part cannot be applied here and now, if so. It then has no effect.
+    fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) -> Option<Cause> {
         turn.scratch.clear();
         self.log.take_read_nothing();
         let outcome = match &part.data {
@@ -142,11 +173,12 @@ impl Replica {
                 EntryOutcome::Nothing
             }
         };
-        if matches!(outcome, EntryOutcome::Slow) {
-            return false;
+        match outcome {
+            EntryOutcome::Slow => return Some(Cause::Slow),
+            EntryOutcome::Cold => return Some(Cause::Cold),
+            _ => self.conclude(part, outcome, turn),
         }
-        self.conclude(part, outcome, turn);
-        true
+        None
     }
 
     /// Passes on the outcome of a part that has been applied. Its reply is in the turn's buffer.
@@ -182,15 +214,27 @@ impl Replica {
         let audited = audit::before(self.log.machine(), data);
         let outcome = match self.log.apply(data, part, &mut self.counts, turn) {
             EntryOutcome::Mark(id) => self.marked_at(id, part, turn),
-            EntryOutcome::Slow => return EntryOutcome::Slow,
+            outcome @ (EntryOutcome::Slow | EntryOutcome::Cold) => return outcome,
             outcome => outcome,
         };
+        self.note_applied(data, part, outcome, audited, turn);
+        outcome
+    }
+
+    #[inline(always)]
+    fn note_applied(
+        &mut self,
+        data: &[u8],
+        part: &Part<'_>,
+        outcome: EntryOutcome,
+        audited: Option<audit::Before>,
+        turn: &mut Turn<'_>,
+    ) {
         self.note_cross_shard(data, part, outcome, turn);
         failpoints::applied(self.log.group(), data, outcome);
         if let Some(before) = audited {
             before.tell(self.log.machine(), (self.shard(), self.id()), part.index);
         }
-        outcome
     }
 
     #[inline]
@@ -217,6 +261,8 @@ impl Replica {
 
     /// Installs the staged snapshot at `point`, and returns the old state.
     pub fn install_snapshot(&mut self, point: &SnapshotPoint, turn: &mut Turn<'_>) -> Option<Machine> {
+        self.refuse_parked(|_| true, RefusalReason::Loading, turn);
+        self.tier.reset();
         let old = self.log.install(point.index, self.snapshots.install(point.index));
         self.follow_policy();
         self.writes.refuse_after_snapshot(point, context!(self, turn));

@@ -1,7 +1,7 @@
 //! Finds restorable cuts across all shards' logs, without trusting any node's clock. No I/O.
 //!
 //! The backup notes how far it has read each log. Whatever those entries depend on in other shards was committed before that time. So once
-//! every log is known to be complete up to that time, the backup has all the dependencies, and the checkpoint is *sealed*.
+//! every log is known to be complete up to that time, the backup has all the dependencies, and the restore point is *sealed*.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,40 +12,40 @@ use crate::topology::{LogIndex, LogTime, ShardId};
 
 /// A position in each log. Its times are Unix milliseconds on the backup process's clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Checkpoint {
-    /// The checkpoint includes every write acknowledged before this time.
+pub struct RestorePoint {
+    /// The restore point includes every write acknowledged before this time.
     pub complete_ms: u64,
-    /// The checkpoint includes no write requested after this time.
+    /// The restore point includes no write requested after this time.
     pub noted_ms: u64,
     pub positions: LogPositions,
     /// Shards with this ID or a higher one had no slots yet. Other shards without a position were drained.
     pub next_shard: ShardId,
 }
 
-impl Checkpoint {
-    /// The index of a shard's last entry in the checkpoint.
+impl RestorePoint {
+    /// The index of a shard's last entry in the restore point.
     pub fn position(&self, shard: ShardId) -> LogIndex {
         let otherwise = LogIndex(if shard < self.next_shard { u64::MAX } else { 0 });
         self.positions.get(&shard).copied().unwrap_or(otherwise)
     }
 }
 
-/// A checkpoint, and the monotonic time up to which it is complete.
+/// A restore point, and the monotonic time up to which it is complete.
 #[derive(Clone, Debug)]
-pub struct SealedCheckpoint {
-    pub checkpoint: Checkpoint,
+pub struct SealedRestorePoint {
+    pub point: RestorePoint,
     pub complete: Moment,
 }
 
-/// Produces a sequence of checkpoints. Each includes everything that the previous one depends on.
+/// Produces a sequence of restore points. Each includes everything that the previous one depends on.
 #[derive(Debug)]
-pub struct Checkpoints {
-    /// The pending checkpoint, with the time at which it was noted.
-    unsealed: Option<(SealedCheckpoint, Moment)>,
+pub struct RestorePoints {
+    /// The pending restore point, with the time at which it was noted.
+    unsealed: Option<(SealedRestorePoint, Moment)>,
     last_ms: u64,
 }
 
-impl Checkpoints {
+impl RestorePoints {
     /// Starts a sequence whose timestamps are all later than `last_ms`.
     pub const fn after(last_ms: u64) -> Self {
         Self { unsealed: None, last_ms }
@@ -57,24 +57,24 @@ impl Checkpoints {
         self.last_ms
     }
 
-    /// Records that the logs have been read up to `ends` and are complete up to `complete`. Returns the checkpoint that this seals, if any.
+    /// Records that the logs have been read up to `ends` and are complete up to `complete`. Returns the point that this seals, if any.
     pub fn advance(
         &mut self,
         ends: &LogEnds,
         complete: Moment,
         now: Moment,
         wall: LogTime,
-    ) -> Option<SealedCheckpoint> {
+    ) -> Option<SealedRestorePoint> {
         // A shard that the backup does not know yet may have slots.
         if ends.newest_target >= ends.next_shard || self.unsealed.as_ref().is_some_and(|(_, noted)| complete < *noted) {
             return None;
         }
-        let least_ms = self.unsealed.as_ref().map_or(self.last_ms, |(before, _)| before.checkpoint.noted_ms);
+        let least_ms = self.unsealed.as_ref().map_or(self.last_ms, |(before, _)| before.point.noted_ms);
         let noted_ms = self.date_ms(wall);
         let complete_ms = noted_ms.saturating_sub(now.since(complete).as_millis() as u64 + 1).max(least_ms);
         let positions = ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect();
-        let checkpoint = Checkpoint { complete_ms, noted_ms, positions, next_shard: ends.next_shard };
-        self.unsealed.replace((SealedCheckpoint { checkpoint, complete }, now)).map(|(sealed, _)| sealed)
+        let point = RestorePoint { complete_ms, noted_ms, positions, next_shard: ends.next_shard };
+        self.unsealed.replace((SealedRestorePoint { point, complete }, now)).map(|(sealed, _)| sealed)
     }
 }
 
@@ -85,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_is_sealed_when_all_logs_are_complete_up_to_its_noting() {
+    fn a_restore_point_is_sealed_when_all_logs_are_complete_up_to_its_noting() {
         let at = |ms| Moment::at(Duration::from_millis(ms));
         let mut ends = LogEnds { next_shard: ShardId(2), ..LogEnds::default() };
-        let mut checkpoints = Checkpoints::after(0);
+        let mut points = RestorePoints::after(0);
         let mut advance = |ends: &LogEnds, complete, now, wall| {
-            let sealed = checkpoints.advance(ends, at(complete), at(now), LogTime(wall));
-            sealed.map(|it| (it.checkpoint.complete_ms, it.checkpoint.noted_ms))
+            let sealed = points.advance(ends, at(complete), at(now), LogTime(wall));
+            sealed.map(|it| (it.point.complete_ms, it.point.noted_ms))
         };
         assert_eq!(advance(&ends, 50, 100, 5100), None);
         assert_eq!(advance(&ends, 99, 200, 5200), None);

@@ -1,10 +1,12 @@
-//! Passes the [forks](crate::node::forks) of slow commands between the replicas and the shell.
+//! Passes the [forks](crate::node::forks) of slow commands, and the jobs of [tiered](crate::node::tier) replicas, between the replicas and
+//! the shell.
 
-use super::{Engine, Job, Replica};
+use super::{Engine, Job, NodeAction, Replica};
 use crate::keyspace::Garbage;
 use crate::net::Moment;
 use crate::node::answers::Answers;
 use crate::node::forks::ForkDone;
+use crate::node::tier::{TierDone, TierEvent};
 use crate::topology::LogTime;
 
 impl Engine {
@@ -15,6 +17,22 @@ impl Engine {
         match self.replicas.get_mut(&shard) {
             Some(replica) => replica.fork_done(done, &mut self.buffers.turn(now, wall, answers)),
             None => self.actions.push(Job::Free(Garbage::of(done)).into()),
+        }
+        self.mark(shard);
+    }
+
+    /// Handles the result of a [`Job::Tier`]. A turn must follow.
+    pub fn tier_done(&mut self, done: TierDone, now: Moment) {
+        let shard = done.shard();
+        self.is_active |= !done.is_routine();
+        let Some(replica) = self.replicas.get_mut(&shard) else {
+            return self.actions.push(Job::Free(Garbage::of(done)).into());
+        };
+        match replica.tier_done(done, now) {
+            Some(TierEvent::Checkpointed(point, bytes)) => self.snapshot_written(shard, &point, bytes),
+            Some(TierEvent::NotCheckpointed) => self.snapshot_failed(shard),
+            Some(TierEvent::Failed(error)) => self.actions.push(NodeAction::Failed(error).into()),
+            None => {}
         }
         self.mark(shard);
     }

@@ -1,7 +1,13 @@
 //! The records of one database in one slot, in hash order, with an expiry index.
 //!
-//! Invariants: `expiries` contains exactly the (due, position) pairs of the records; `held` and `expiring` are sums over the records.
-//! The version counter and the clock belong to the slot, not the table.
+//! Invariants: `expiries` contains exactly the (due, position) pairs of the records; `held` and `expiring` are sums over all keys,
+//! including the cold ones, which have no record in memory (`residency`). The version counter and the clock belong to the slot.
+
+mod residency;
+
+use residency::{Residency, earlier};
+
+pub use residency::{Footprint, TableSummary};
 
 use super::big_keys::Grade;
 use super::holdings::Holdings;
@@ -23,6 +29,12 @@ pub struct Table {
     big: Option<Box<ChunkMap<BigPlace>>>,
     /// The grade of the biggest key.
     biggest: Option<Grade>,
+    /// The keys that are only on disk.
+    cold_keys: u64,
+    /// A lower bound on their due times.
+    cold_due: Option<ExpireAt>,
+    /// `None` until a checkpoint stores the table.
+    residency: Option<Box<Residency>>,
 }
 
 type Expiry = (ExpireAt, HashPosition);
@@ -46,19 +58,20 @@ impl Table {
         self.expiring ^ self.records.len() as u64 ^ self.expiries.len() as u64
     }
 
-    /// The records in hash order.
+    /// The resident records in hash order.
     pub const fn records(&self) -> &ChunkMap<Record> {
         &self.records
     }
 
-    /// The expiry index, earliest first.
+    /// The expiry index of the resident records, earliest first.
     pub const fn expiries(&self) -> &ChunkMap<Expiry> {
         &self.expiries
     }
 
     #[inline]
     pub const fn sums(&self) -> Sums {
-        Sums { keys: self.records.len() as u64, held: self.held, expiring: self.expiring, biggest: self.biggest }
+        let keys = self.records.len() as u64 + self.cold_keys;
+        Sums { keys, held: self.held, expiring: self.expiring, biggest: self.biggest }
     }
 
     /// The records that hold queues, and perhaps others at their positions.
@@ -80,14 +93,24 @@ impl Table {
         self.queues.is_some()
     }
 
-    /// The earliest expiry of a key or a field, by the slot's time.
+    /// The earliest expiry of a key or a field, by the slot's time. It may be too early if keys are cold.
     #[inline]
     pub fn next_expiry(&self) -> Option<ExpireAt> {
-        self.expiries.first().map(|&(at, _)| at)
+        earlier(self.expiries.first().map(|&(at, _)| at), self.cold_due)
     }
 
-    /// The record of `key`, expired or not.
+    /// The record of `key`, expired or not. Its position must have been fetched.
     pub fn find(&self, position: HashPosition, key: &[u8]) -> Option<&Record> {
+        let found = self.resident(position, key);
+        if found.is_none() && !self.is_complete() {
+            self.assert_known(position);
+        }
+        found
+    }
+
+    /// The record of `key` if it is in memory. `None` does not mean that the key is absent.
+    #[inline]
+    pub fn resident(&self, position: HashPosition, key: &[u8]) -> Option<&Record> {
         self.records.find(|record| record.order(position, key))
     }
 
@@ -100,6 +123,9 @@ impl Table {
         given: G,
         change: impl FnOnce(&mut Record, G) -> R,
     ) -> Result<R, G> {
+        if self.residency.is_some() && self.find(position, key).is_some() {
+            self.before_change(position);
+        }
         let Some(record) = self.records.find_mut(|record| record.order(position, key)) else { return Err(given) };
         let before = Contribution::of(record);
         let result = change(record, given);
@@ -110,6 +136,7 @@ impl Table {
 
     /// Appends a loaded record, which must sort after all others. Its version is at most the slot's.
     pub fn load(&mut self, record: Record) {
+        debug_assert!(self.residency.is_none(), "a stored table tracks its changes");
         self.account(record.position, None, Some(Contribution::of(&record)));
         self.records.push_last(record);
     }
@@ -121,25 +148,20 @@ impl Table {
 
     /// Inserts a migrated record with its version unchanged, and returns the record that it replaces.
     pub fn take_over(&mut self, record: Record) -> Option<Record> {
-        if self.records.last().is_none_or(|last| last.order(record.position, record.key.as_bytes()).is_lt()) {
+        let (position, key) = (record.position, record.key.clone());
+        let is_last = self.records.last().is_none_or(|last| last.order(position, key.as_bytes()).is_lt());
+        if is_last && self.residency.is_none() {
             self.load(record);
             return None;
         }
-        let (position, after) = (record.position, Contribution::of(&record));
-        match self.records.find_mut(|other| other.order(position, record.key.as_bytes())) {
-            Some(old) => {
-                let old = std::mem::replace(old, record);
-                self.account(position, Some(Contribution::of(&old)), Some(after));
-                Some(old)
-            }
-            None => {
-                self.add(record);
-                None
-            }
-        }
+        self.edit(position, key.as_bytes(), record, std::mem::replace).map_err(|record| self.add(record)).ok()
     }
 
     pub fn remove(&mut self, position: HashPosition, key: &[u8]) -> Option<Record> {
+        if self.residency.is_some() {
+            self.find(position, key)?;
+            self.before_change(position);
+        }
         let record = self.records.remove(|record| record.order(position, key))?;
         self.account(position, Some(Contribution::of(&record)), None);
         Some(record)
@@ -168,9 +190,12 @@ impl Table {
 
     /// Adds a record whose key is not there.
     pub fn add(&mut self, record: Record) {
-        self.account(record.position, None, Some(Contribution::of(&record)));
-        let (position, key) = (record.position, record.key.clone());
+        let (position, key, added) = (record.position, record.key.clone(), Contribution::of(&record));
+        if self.residency.is_some() {
+            self.before_change(position);
+        }
         self.records.insert(record, |other| other.order(position, key.as_bytes()));
+        self.account(position, None, Some(added));
     }
 
     /// Updates the totals and indexes for a record that changed from `before` to `after`. Call it after the change.
@@ -183,6 +208,15 @@ impl Table {
             self.held.add(standing.value_type, standing.bytes);
             self.expiring += u64::from(standing.expires);
         }
+        self.index(position, before, after);
+        if self.residency.is_some() {
+            self.after_change(position);
+        }
+    }
+
+    /// Updates the indexes, which cover the resident records.
+    #[inline(always)]
+    fn index(&mut self, position: HashPosition, before: Option<Contribution>, after: Option<Contribution>) {
         let [was_queue, is_queue] = [before, after].map(|it| it.is_some_and(|it| it.value_type == ValueType::Queue));
         if was_queue != is_queue {
             self.index_queue(position, is_queue);
@@ -224,7 +258,8 @@ impl Table {
         self.big.take_if(|big| big.len() == 0);
     }
 
-    fn records_at(&self, position: HashPosition) -> impl Iterator<Item = &Record> {
+    /// The resident records of a position.
+    pub fn records_at(&self, position: HashPosition) -> impl Iterator<Item = &Record> {
         self.records.range_from(at_or_after(position)).take_while(move |record| record.position == position)
     }
 

@@ -1,0 +1,403 @@
+//! A replica's part in keeping [data on disk](crate::node::tier): it parks requests until their keys are in memory, fetches for the
+//! backlog, and takes checkpoints between entries.
+
+use std::time::Duration;
+
+use super::{Context, Incoming, REMOVALS_MAX, Replica, Tick, Turn};
+use crate::keyspace::{Address, Entry, Keyspace, Needs, TIERED_FROM, unpack};
+use crate::net::Moment;
+use crate::node::answers::Ticket;
+use crate::node::engine::{EngineAction, EngineOptions, Room, memory};
+use crate::node::forks::{ParkedRequest, parse_read};
+use crate::node::reads::Stream;
+use crate::node::tier::{Line, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};
+use crate::planted::{self, Bug};
+use crate::protocol::errors;
+use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::request_kind::{ReadKind, RequestKind};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Span;
+use crate::topology::LogIndex;
+
+/// A request with more cold keys fetches their heads first, to learn the size of their values.
+const UNSIZED_KEYS_MAX: usize = 16;
+/// A value of any size may be used together with this much of others.
+const BESIDE_LARGEST_BYTES: u64 = 1 << 20;
+/// While apply waits, the keys of this many further parts are fetched.
+const LOOKAHEAD_PARTS: usize = 1024;
+/// New entries have their keys fetched at once if they are at most this far ahead of apply.
+const APPENDED_AHEAD_MAX: u64 = 64;
+/// The longest that a read's keys stay pinned, and how long those of a prepared transaction do.
+const READ_PIN_MAX: Duration = Duration::from_secs(1);
+
+impl Replica {
+    #[inline]
+    pub fn is_tiered(&self) -> bool {
+        self.keyspace().is_some_and(|keyspace| keyspace.is_tiered())
+    }
+
+    pub fn tier(&self) -> &Tier {
+        &self.tier
+    }
+
+    pub fn tier_mut(&mut self) -> &mut Tier {
+        &mut self.tier
+    }
+
+    /// `None` unless the shard is tiered.
+    pub fn tier_stats(&self) -> Option<TierStats> {
+        self.keyspace().filter(|keyspace| keyspace.is_tiered()).map(|keyspace| self.tier.stats(keyspace))
+    }
+
+    /// Whether a request can continue now. If not, it has been parked or answered.
+    #[inline(never)]
+    pub(super) fn passes_tier(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) -> bool {
+        let &Incoming { head, body, ticket, deadline } = request;
+        if !self.tier.parking.has_line(&ticket) {
+            let needs = self.needs_of(head, body, turn.spans);
+            if needs.missing.is_empty() || self.exceeds_working_set(&needs) {
+                self.tier.parking.count(true);
+                return self.fits(request, &needs, turn);
+            }
+        }
+        if !self.tier.parking.park(ParkedRequest { head: *head, body: body.into(), ticket, deadline, seed: turn.seed })
+        {
+            context!(self, turn).refuse(ticket, RefusalReason::Busy);
+        }
+        false
+    }
+
+    /// Nothing is needed while a write is on a fork: a cold read then gets a fork of its own, and an entry fetches when its turn comes.
+    fn needs_of(&mut self, head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) -> Needs {
+        let (leads, working_set) = (self.log.is_leading(), self.tier.verdict().working_set_bytes);
+        let may_lack = |keyspace: &&mut Keyspace| keyspace.has_cold_keys() || keyspace.usage().bytes > working_set;
+        let Some(keyspace) = self.log.keyspace_mut().filter(may_lack) else { return Needs::default() };
+        let covers = match &head.kind {
+            RequestKind::Write(kind) if leads => {
+                return keyspace.needs_ahead(&Entry::of_write(
+                    kind,
+                    body,
+                    keyspace.log_time(),
+                    0,
+                    false,
+                    0,
+                    head.selection,
+                ));
+            }
+            RequestKind::Write(_) | RequestKind::CrossShard(_) => return Needs::default(),
+            RequestKind::Read(ReadKind { covers, .. }) => *covers,
+            RequestKind::Listen => false,
+        };
+        parse_read(body, covers, spans)
+            .map_or_else(Needs::default, |(_, args)| keyspace.needs_of_read(args, head.selection))
+    }
+
+    fn exceeds_working_set(&self, needs: &Needs) -> bool {
+        needs.value_bytes > self.tier.verdict().working_set_bytes.max(needs.largest_bytes + BESIDE_LARGEST_BYTES)
+    }
+
+    /// Enforces the limits on what must be in memory at once. Returns `false` if the request has been answered.
+    fn fits(&mut self, request: &Incoming<'_>, needs: &Needs, turn: &mut Turn<'_>) -> bool {
+        let (verdict, exceeds) = (self.tier.verdict(), self.exceeds_working_set(needs));
+        match &request.head.kind {
+            RequestKind::Read(_) if exceeds => {
+                turn.scratch.clear();
+                ReplyWriter::new(turn.scratch, false).error(errors::WORKING_SET);
+                turn.answers.reply(request.ticket, self.log.state_index(), turn.scratch);
+                return false;
+            }
+            RequestKind::Write(kind) => {
+                let is_full =
+                    needs.largest_bytes >= verdict.working_set_bytes || needs.uses_queue && verdict.are_queues_full;
+                if exceeds || is_full && memory::request_adds(kind, request.body, turn.spans) {
+                    self.tier.parking.note_oversized(request.ticket, request.deadline);
+                }
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Lets the parked requests continue whose keys have arrived, and starts the fetches of those behind them.
+    pub(super) fn release_parked(&mut self, turn: &mut Turn<'_>) {
+        while !self.log.backlog().is_on_fork()
+            && let Some((stream, mut line, waits)) = self.tier.parking.take_ready()
+        {
+            while !waits && self.release_first(stream, &mut line, turn) {}
+            while let Some((request, pins)) = line.next_to_prefetch() {
+                let needs = self.needs_of(&request.head, &request.body, turn.spans);
+                if !needs.missing.is_empty() && !self.exceeds_working_set(&needs) {
+                    *pins = self.fetch(needs, Waiter::Nobody);
+                }
+            }
+            self.tier.parking.put_back(stream, line);
+        }
+    }
+
+    /// Returns `false` if the line is empty, or its first request has to wait.
+    fn release_first(&mut self, stream: Stream, line: &mut Line, turn: &mut Turn<'_>) -> bool {
+        let Some((request, pins)) = line.first() else { return false };
+        let is_superseded = turn.answers.is_refused(request.ticket);
+        let needs =
+            if is_superseded { Needs::default() } else { self.needs_of(&request.head, &request.body, turn.spans) };
+        let has_failed = self.tier.has_failed(&needs);
+        if !needs.missing.is_empty() && !has_failed && !self.exceeds_working_set(&needs) {
+            let count = needs.missing.len();
+            let earlier = std::mem::replace(pins, self.fetch(needs, Waiter::Client(stream)));
+            if let Some(keyspace) = self.log.keyspace_mut() {
+                earlier.into_iter().for_each(|address| keyspace.unpin(address));
+                if planted::is(Bug::ParkedUnpinned) {
+                    pins.drain(..).for_each(|address| keyspace.unpin(address));
+                }
+            }
+            line.await_fetches(count);
+            return false;
+        }
+        let Some((request, pins)) = line.pop() else { return false };
+        self.tier.parking.count(pins.is_empty());
+        let ParkedRequest { head, body, ticket, deadline, seed } = request.renewed(turn.now);
+        if head.kind.is_write() {
+            self.tier.pins().keep_for_write(pins);
+        } else {
+            self.tier.pins().keep_for_read(turn.now, pins);
+        }
+        let request = Incoming { head: &head, body: &body, ticket, deadline };
+        if let Some(reason) = self.reason_to_refuse_parked(&request, turn) {
+            context!(self, turn).refuse(ticket, reason);
+        } else if has_failed {
+            self.follow_damage(turn.now);
+            self.report_unreadable(ticket, !head.kind.is_write(), turn);
+        } else if self.fits(&request, &needs, turn) {
+            turn.seed = seed;
+            self.enter(&request, turn);
+        }
+        true
+    }
+
+    /// Has a request that has not run retried, at another replica if there is one. A read that no other could serve gets an error.
+    pub(super) fn report_unreadable(&mut self, ticket: Ticket, is_read: bool, turn: &mut Turn<'_>) {
+        if !is_read || !self.log.is_last_resort(turn.now) {
+            return context!(self, turn).refuse(ticket, RefusalReason::Busy);
+        }
+        turn.scratch.clear();
+        ReplyWriter::new(turn.scratch, false).error(errors::UNREADABLE);
+        turn.answers.reply(ticket, self.log.state_index(), turn.scratch);
+    }
+
+    fn fetch(&mut self, mut needs: Needs, waiter: Waiter) -> Vec<Address> {
+        let Some(keyspace) = self.log.keyspace_mut() else { return Vec::new() };
+        if needs.missing.len() > UNSIZED_KEYS_MAX {
+            keyspace.ask_for_heads_first(&mut needs.missing);
+        }
+        self.tier.fetch(keyspace, needs, waiter)
+    }
+
+    /// Refuses the lines whose first request matches.
+    pub(super) fn refuse_parked(
+        &mut self,
+        matches: impl Fn(&ParkedRequest) -> bool,
+        reason: RefusalReason,
+        turn: &mut Turn<'_>,
+    ) {
+        for mut line in self.tier.parking.remove(matches) {
+            let mut reason = reason;
+            while let Some((request, pins)) = line.pop() {
+                context!(self, turn).refuse(request.ticket, std::mem::replace(&mut reason, RefusalReason::Superseded));
+                self.tier.pins().keep_until_applied(LogIndex(0), pins);
+            }
+        }
+    }
+
+    /// Whether a leader has to refuse writes for now. On a nearly full disk, deletions must not wait for checkpoints that need space.
+    #[inline]
+    pub(super) fn tier_refuses_writes(&self) -> bool {
+        self.log.is_damaged() || self.tier.is_behind() && self.admission.room().room == Room::Enough
+    }
+
+    /// Whether apply has to wait: for keys, or on a follower for checkpoints or for a repair.
+    #[inline(never)]
+    pub(super) fn tier_holds_apply(&self) -> bool {
+        // A checkpoint needs a known log position.
+        let is_behind = self.tier.is_behind() && self.log.state_point().is_some();
+        self.tier.holds_apply() || !self.group().leads_surely() && (is_behind || self.log.is_damaged())
+    }
+
+    /// Fetches what the first part of the backlog lacks, and what the parts behind it will.
+    #[cold]
+    pub(super) fn fetch_for_backlog(&mut self) {
+        let parts = self.log.backlog_mut().parts_to_fetch_for(LOOKAHEAD_PARTS);
+        let Some(keyspace) = self.log.keyspace_mut() else { return };
+        for (number, (index, data)) in parts.iter().enumerate() {
+            let Ok(entry) = Entry::decode(data) else { return };
+            let (needs, waiter) = if number == 0 {
+                (keyspace.needs(&entry), Waiter::Apply)
+            } else {
+                (keyspace.needs_ahead(&entry), Waiter::Nobody)
+            };
+            self.tier.fetch_for_entry(keyspace, needs, *index, waiter);
+        }
+    }
+
+    /// Starts to fetch for an entry that has been appended, so that the reads overlap with its replication.
+    #[inline(never)]
+    pub fn fetch_for_appended(&mut self, index: LogIndex, data: &[u8]) {
+        let (leads, is_near) = (self.log.is_leading(), index.0 <= self.applied().0 + APPENDED_AHEAD_MAX);
+        let Some(keyspace) = self.log.keyspace_mut().filter(|keyspace| is_near && keyspace.has_cold_keys()) else {
+            return;
+        };
+        for entry in unpack(data).filter_map(|part| part.and_then(Entry::decode).ok()) {
+            // A leader has fetched for its clients' writes before it proposed them.
+            if !leads || matches!(entry, Entry::CrossShard { .. } | Entry::Evict { .. } | Entry::Expire { .. }) {
+                let needs = keyspace.needs_ahead(&entry);
+                self.tier.fetch_for_entry(keyspace, needs, index, Waiter::Nobody);
+            }
+        }
+    }
+
+    /// Fetches for operations that are prepared on a fork, so that neither their commit nor a retry waits for the disk again.
+    pub(super) fn fetch_for_prepare(&mut self, operations: &[u8], now: Moment) {
+        let Some(keyspace) = self.log.keyspace_mut().filter(|keyspace| keyspace.has_cold_keys()) else { return };
+        let needs = keyspace.needs_of_operations(operations);
+        if !needs.missing.is_empty() && !self.exceeds_working_set(&needs) {
+            let pins = self.fetch(needs, Waiter::Nobody);
+            self.tier.pins().keep_for_read(now + READ_PIN_MAX * 2, pins);
+        }
+    }
+
+    /// Whether a snapshot is due, or in a tiered shard a checkpoint. `replicas` is the number of the node's replicas per thread.
+    #[inline]
+    pub fn is_snapshot_due(&self, options: &EngineOptions, replicas: usize) -> bool {
+        match self.keyspace().filter(|keyspace| keyspace.is_tiered()) {
+            None => self.snapshots.is_due(options, self.share.accounted_bytes(), replicas),
+            Some(keyspace) => {
+                let is_due = self.snapshots.is_due(options, keyspace.cache_usage().dirty_bytes, replicas);
+                self.is_fit() && (is_due || self.log.backlog().is_pausing() || self.tier.is_checkpoint_due(keyspace))
+            }
+        }
+    }
+
+    /// Whether its state is worth writing. One that is receiving a snapshot is about to have a newer one on disk.
+    pub fn is_fit(&self) -> bool {
+        !self.snapshots.is_receiving()
+            && !self.snapshots.is_staged()
+            && !self.log.has_failed()
+            && !self.log.has_diverged()
+    }
+
+    /// Begins a checkpoint, and returns whether it did. In the middle of an entry it makes apply pause after that entry instead (D11).
+    pub(in crate::node) fn begin_checkpoint(&mut self) -> bool {
+        if !self.is_fit() || self.tier.is_checkpointing() {
+            return false;
+        }
+        let (backlog, mut point) = (self.log.backlog(), self.log.state_point());
+        if planted::is(Bug::CheckpointWithinPack) && !backlog.is_on_fork() {
+            point = point.or_else(|| Some(self.log.point_before_backlog()));
+        } else if backlog.is_within_entry() || backlog.is_on_fork() {
+            self.log.backlog_mut().pause_after_entry();
+            return false;
+        }
+        self.log.backlog_mut().resume();
+        let begun =
+            point.zip(self.log.keyspace_mut()).is_some_and(|(point, state)| self.tier.begin_checkpoint(state, point));
+        if begun {
+            self.snapshots.begin_writing();
+        }
+        begun
+    }
+
+    /// Handles the result of a job.
+    pub(in crate::node) fn tier_done(&mut self, done: TierDone, now: Moment) -> Option<TierEvent> {
+        let event = self.tier.finish(done);
+        self.settle_tier(now);
+        self.follow_damage(now);
+        for (position, pieces) in self.tier.take_exported() {
+            self.migration.take_pieces(&position, pieces);
+        }
+        event
+    }
+
+    fn settle_tier(&mut self, now: Moment) {
+        self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.settle(keyspace, now));
+    }
+
+    pub(super) fn follow_damage(&mut self, now: Moment) {
+        let store = self.keyspace().and_then(ReplicaStore::of).filter(|_| !self.log.is_damaged());
+        if let Some(damage) = store.and_then(|store| store.damage()) {
+            tracing::error!(shard = %self.shard(), replica = %self.id(), "stored data is damaged, so this replica will be rebuilt from the leader; check the disk: {damage}");
+            self.log.note_damage(now);
+            self.counts.damages += 1;
+        }
+    }
+
+    /// Ends a turn of a tiered replica.
+    pub(in crate::node) fn drive_tier(&mut self, actions: &mut Vec<EngineAction>, turn: &Turn<'_>) {
+        if self.proposals.is_empty() {
+            self.tier.pins().proposed(self.log.group().last_index());
+        }
+        if !self.is_fit() {
+            self.log.backlog_mut().resume();
+        }
+        for position in self.migration.take_wanted_pieces().into_iter().filter(|_| !self.log.is_damaged()) {
+            self.log.keyspace().into_iter().for_each(|keyspace| self.tier.read_export(keyspace, position.clone()));
+        }
+        self.tend_cache(turn);
+        self.tier.start(actions);
+    }
+
+    /// Does the work that had to wait for a write's fork, before the next write gets one.
+    pub(super) fn catch_up_tier(&mut self, turn: &mut Turn<'_>) {
+        if self.is_tiered() {
+            self.settle_tier(turn.now);
+            self.release_parked(turn);
+            self.tend_cache(turn);
+        }
+    }
+
+    fn tend_cache(&mut self, turn: &Turn<'_>) {
+        let (clock, applied, now) = (self.log.clock_at(turn.now, turn.wall), self.applied(), turn.now);
+        let answered = self.reads.answered_until(READ_PIN_MAX, now);
+        self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.pins().release(keyspace, applied, answered));
+        self.weigh(now);
+        self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.work(keyspace, clock, now));
+    }
+
+    fn weigh(&mut self, now: Moment) {
+        let (log_bytes, is_fit) = (self.snapshots.since_last().bytes, self.is_fit());
+        self.log.keyspace().into_iter().for_each(|keyspace| self.tier.weigh(keyspace, log_bytes, is_fit, now));
+    }
+
+    /// Runs the timers, on a node that has a disk setting or in a tiered shard.
+    pub(super) fn tick_tier(&mut self, tick: &Tick<'_>, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        self.weigh(now);
+        if !tick.checks {
+            return;
+        }
+        let Some(keyspace) = self.log.keyspace() else { return };
+        if !keyspace.is_tiered() {
+            if self.log.accepts_proposals() && self.log.entry_level() >= TIERED_FROM && !self.is_full() {
+                let cx = context!(self, turn);
+                cx.propose(&Entry::Tier { time: cx.clock() });
+            }
+            return;
+        }
+        self.tier.tick(keyspace, now);
+        // A follower searches only to move its timers past the keys that the leader has removed.
+        if tick.probes && !self.log.is_leading() && self.log.has_expired() && !self.log.is_damaged() {
+            self.tier.expired.want(REMOVALS_MAX);
+        }
+        self.follow_damage(now);
+        self.tier.parking.expire_oversized(now);
+        let grace = self.delay.grace(now);
+        self.refuse_parked(|first| first.deadline + grace <= now, RefusalReason::DeadlinePassed, turn);
+        if self.hangs(now) {
+            self.refuse_parked(|_| true, RefusalReason::Busy, turn);
+        }
+    }
+
+    /// Whether reads from its store do not return.
+    pub fn hangs(&self, now: Moment) -> bool {
+        // Their results wait while a write is on a fork.
+        !self.log.backlog().is_on_fork() && self.tier.hangs(now)
+    }
+}

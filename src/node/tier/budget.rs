@@ -1,0 +1,201 @@
+//! Divides a node's memory limit among its tiered replicas: who drops records, who takes a checkpoint, and when writers have to wait.
+//!
+//! The stores' block cache gets a quarter of the limit, and records the rest. Above that, a *round* asks every replica to drop the same
+//! fraction of its clean records. So the replicas that fetch most end up with most of the memory, as they would under one LRU list.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::keyspace::Keyspace;
+use crate::net::Moment;
+use crate::node::engine::TICK;
+use crate::node::engine::memory::Memory;
+use crate::node::lock;
+
+/// The default of [`EngineOptions::slack_bytes`](crate::node::engine::EngineOptions::slack_bytes).
+pub const SLACK_BYTES: u64 = 64 << 20;
+/// These bound the replay after a crash.
+const DIRTY_ADDRESSES_MAX: u64 = 500_000;
+const LOG_BYTES_MAX: u64 = 1 << 30;
+/// A round frees this fraction of the records' memory beyond the excess, so that rounds are rare.
+const MARGIN_ONE_IN: u64 = 64;
+/// The time between rounds, in which idle replicas get a turn.
+const ROUND: Duration = TICK.saturating_mul(2);
+/// The time between rounds while the excess is above a sixteenth.
+const URGENT_ROUND: Duration = Duration::from_millis(2);
+
+/// The totals of a node. Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct Budget {
+    memory: Memory,
+    slack_bytes: u64,
+    node: Arc<Mutex<OfNode>>,
+}
+
+#[derive(Debug, Default)]
+struct OfNode {
+    load: Load,
+    round: u64,
+    round_began: Moment,
+    /// The fraction of its clean records that each replica drops in this round.
+    fraction: f64,
+}
+
+/// What a replica, or all of them, ask of the node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Load {
+    resident_bytes: u64,
+    clean_bytes: u64,
+    queue_bytes: u64,
+    /// The data of replicas that have not finished their first checkpoint.
+    unconverted_bytes: u64,
+    /// The number of replicas that can take a checkpoint. The fields below count only those.
+    fit: u64,
+    dirty_bytes: u64,
+    writing_bytes: u64,
+    dirty_addresses: u64,
+    log_bytes: u64,
+}
+
+impl Load {
+    pub fn of(keyspace: &Keyspace, log_bytes: u64, is_fit: bool) -> Self {
+        let replies = keyspace.reply_cache_usage().bytes;
+        if keyspace.view().is_none() {
+            let bytes = keyspace.usage().bytes;
+            return Self { resident_bytes: bytes + replies, unconverted_bytes: bytes, ..Self::default() };
+        }
+        let usage = keyspace.cache_usage();
+        let (resident_bytes, queue_bytes) = (usage.resident_bytes + replies, usage.queue_bytes);
+        let load = Self { resident_bytes, clean_bytes: usage.clean_bytes(), queue_bytes, ..Self::default() };
+        let (dirty_bytes, writing_bytes, dirty_addresses) =
+            (usage.dirty_bytes, usage.writing_bytes, usage.dirty_addresses);
+        if is_fit { Self { fit: 1, dirty_bytes, writing_bytes, dirty_addresses, log_bytes, ..load } } else { load }
+    }
+
+    const fn replace(&mut self, before: &Self, after: &Self) {
+        self.resident_bytes = self.resident_bytes - before.resident_bytes + after.resident_bytes;
+        self.clean_bytes = self.clean_bytes - before.clean_bytes + after.clean_bytes;
+        self.queue_bytes = self.queue_bytes - before.queue_bytes + after.queue_bytes;
+        self.unconverted_bytes = self.unconverted_bytes - before.unconverted_bytes + after.unconverted_bytes;
+        self.fit = self.fit - before.fit + after.fit;
+        self.dirty_bytes = self.dirty_bytes - before.dirty_bytes + after.dirty_bytes;
+        self.writing_bytes = self.writing_bytes - before.writing_bytes + after.writing_bytes;
+        self.dirty_addresses = self.dirty_addresses - before.dirty_addresses + after.dirty_addresses;
+        self.log_bytes = self.log_bytes - before.log_bytes + after.log_bytes;
+    }
+}
+
+/// What the node's memory allows a replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Verdict {
+    pub wants_checkpoint: bool,
+    /// Whether so much is not on disk yet that writers have to wait.
+    pub is_behind: bool,
+    /// Whether so much is pinned that requests fetch one key at a time.
+    pub is_short: bool,
+    pub are_queues_full: bool,
+    /// The most that the values of one request may total, and the size from which a value may not grow.
+    pub working_set_bytes: u64,
+}
+
+impl Default for Verdict {
+    fn default() -> Self {
+        Self {
+            wants_checkpoint: false,
+            is_behind: false,
+            is_short: false,
+            are_queues_full: false,
+            working_set_bytes: u64::MAX,
+        }
+    }
+}
+
+impl Budget {
+    /// The thresholds that derive from the limit are at least about `slack_bytes`, so that a tiny limit does not cripple the node.
+    pub fn new(memory: Memory, slack_bytes: u64) -> Self {
+        Self { memory, slack_bytes, node: Arc::default() }
+    }
+
+    /// The memory that the data of all tiered replicas takes.
+    pub fn resident_bytes(&self) -> u64 {
+        lock(&self.node).load.resident_bytes
+    }
+
+    /// The size of the stores' block cache under a memory limit.
+    pub const fn cache_bytes(limit_bytes: u64) -> u64 {
+        limit_bytes / 4
+    }
+
+    fn judge(&self, own: &Load, node: &Load, limit: u64) -> Verdict {
+        let (slack, records) = (self.slack_bytes, limit - Self::cache_bytes(limit));
+        // The replicas with the most go first. Each that begins lowers the total.
+        let is_over = |own: u64, all: u64, most: u64| all > most && own * node.fit >= all;
+        let is_behind = node.dirty_bytes + node.writing_bytes > (limit / 2).max(slack / 2)
+            || node.unconverted_bytes > 0 && node.resident_bytes > limit + (limit / 8).max(slack);
+        // While memory is ample, a large value that keeps changing need not be written again and again.
+        let is_tight = is_behind || node.resident_bytes > records - records / 4;
+        Verdict {
+            wants_checkpoint: is_tight && is_over(own.dirty_bytes, node.dirty_bytes, limit / 4)
+                || is_over(own.dirty_addresses, node.dirty_addresses, DIRTY_ADDRESSES_MAX)
+                || is_over(own.log_bytes, node.log_bytes, (limit / 4).max(slack).min(LOG_BYTES_MAX)),
+            is_behind,
+            is_short: node.resident_bytes - node.unconverted_bytes > records + (limit / 8).max(slack / 2),
+            are_queues_full: node.queue_bytes > (limit / 2).max(slack),
+            working_set_bytes: (limit / 4).max(slack),
+        }
+    }
+}
+
+impl OfNode {
+    fn begin_round_if_due(&mut self, records: u64, now: Moment) {
+        let excess = self.load.resident_bytes.saturating_sub(records);
+        let pause = if excess > records / 16 { URGENT_ROUND } else { ROUND };
+        if excess > 0 && self.load.clean_bytes > 0 && now.since(self.round_began) >= pause {
+            self.fraction = ((excess + records / MARGIN_ONE_IN) as f64 / self.load.clean_bytes as f64).min(1.0);
+            (self.round, self.round_began) = (self.round + 1, now);
+        }
+    }
+}
+
+/// One replica's part of the budget.
+#[derive(Debug, Default)]
+pub(super) struct Share {
+    budget: Budget,
+    /// What it has added to the node's totals.
+    load: Load,
+    verdict: Verdict,
+    round: u64,
+    owed_bytes: u64,
+}
+
+impl Share {
+    pub fn of(budget: Budget) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    pub const fn verdict(&self) -> &Verdict {
+        &self.verdict
+    }
+
+    /// What it has yet to drop in this round.
+    pub const fn owed_bytes(&self) -> u64 {
+        self.owed_bytes
+    }
+
+    /// If nothing could be freed, the rest of the round is forgiven.
+    pub const fn pay(&mut self, freed_bytes: u64) {
+        self.owed_bytes = if freed_bytes == 0 { 0 } else { self.owed_bytes.saturating_sub(freed_bytes) };
+    }
+
+    pub fn update(&mut self, load: Load, now: Moment) {
+        // A node whose catalog is older than its log knows of no limit yet.
+        let limit = Some(self.budget.memory.resident_limit_bytes()).filter(|limit| *limit > 0).unwrap_or(u64::MAX / 4);
+        let mut node = lock(&self.budget.node);
+        node.load.replace(&std::mem::replace(&mut self.load, load), &load);
+        node.begin_round_if_due(limit - Budget::cache_bytes(limit), now);
+        if std::mem::replace(&mut self.round, node.round) != node.round {
+            self.owed_bytes = (load.clean_bytes as f64 * node.fraction).ceil() as u64;
+        }
+        self.verdict = self.budget.judge(&load, &node.load, limit);
+    }
+}

@@ -1,0 +1,178 @@
+//! The queue of a replica's reads from disk. All who want an address share one fetch.
+//!
+//! No memory is reserved for a fetch. While memory is short, requests fetch one address at a time, in the order of arrival, so that one
+//! of them completes before the next has pinned much (D7). What apply waits for is exempt: only apply frees the pins of writes (D13).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::Parking;
+use crate::keyspace::{Address, Depth, Fetch, Fetched, Keyspace, Need};
+use crate::net::Moment;
+use crate::node::reads::Stream;
+use crate::planted::{self, Bug};
+
+/// The most jobs of one replica at a time, which is half of the node's threads for them.
+const JOBS_MAX: usize = 16;
+/// The most fetches in one job. With fewer waiting, each gets a thread of its own.
+const BATCH_MAX: usize = 8;
+/// Nothing is fetched ahead of its use while this many fetches wait.
+const CROWDED: usize = 4096;
+
+/// Who waits for a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiter {
+    /// It is fetched ahead of its use.
+    Nobody,
+    /// The first parked request of this client.
+    Client(Stream),
+    Apply,
+}
+
+/// Counts since startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FetchCounts {
+    pub fetches: u64,
+    pub failures: u64,
+    /// The time that their reads took, without the wait for a thread.
+    pub time: Duration,
+}
+
+#[derive(Debug)]
+struct Wanted {
+    depth: Depth,
+    is_running: bool,
+    waiters: Vec<Waiter>,
+}
+
+#[derive(Debug, Default)]
+pub struct Fetches {
+    wanted: BTreeMap<Address, Wanted>,
+    /// These may list addresses that have been started from the other queue.
+    queue: VecDeque<Address>,
+    for_apply: VecDeque<Address>,
+    jobs: usize,
+    awaited_by_apply: usize,
+    is_apply_paused: bool,
+    /// The addresses that could not be read since the last tick.
+    failed: Vec<Address>,
+    /// When a job last ended, or the first of those running began.
+    progressed: Moment,
+    counts: FetchCounts,
+}
+
+impl Fetches {
+    pub fn want(&mut self, needs: &[Need], waiter: Waiter) {
+        for &Need { address, depth } in needs {
+            let wanted = self.wanted.entry(address).or_insert_with(|| {
+                self.queue.push_back(address);
+                Wanted { depth, is_running: false, waiters: Vec::new() }
+            });
+            // If a running fetch reads too little, its waiter asks again.
+            wanted.depth = wanted.depth.max(depth);
+            wanted.waiters.extend(Some(waiter).filter(|waiter| *waiter != Waiter::Nobody));
+            if waiter == Waiter::Apply {
+                self.awaited_by_apply += 1;
+                self.for_apply.push_back(address);
+            }
+        }
+    }
+
+    /// The fetches for one more job, if one may start.
+    pub fn next_batch(&mut self, keyspace: &mut Keyspace, is_short: bool, now: Moment) -> Option<Vec<Fetch>> {
+        if self.wanted.is_empty() || self.jobs >= JOBS_MAX || is_short && planted::is(Bug::ApplyWaitsForMemory) {
+            return None;
+        }
+        let size = (self.queue.len() + self.for_apply.len()).div_ceil(JOBS_MAX).min(BATCH_MAX);
+        let mut batch = Vec::new();
+        while batch.len() < size {
+            let may_take_any = !is_short || self.jobs == 0 && batch.is_empty();
+            let Some(address) = self.for_apply.pop_front().or_else(|| self.queue.pop_front_if(|_| may_take_any)) else {
+                break;
+            };
+            let Some(wanted) = self.wanted.get_mut(&address).filter(|wanted| !wanted.is_running) else { continue };
+            if is_short && wanted.waiters.is_empty() {
+                // It would stay pinned until its turn, when it is asked for again.
+                self.wanted.remove(&address);
+            } else {
+                wanted.is_running = true;
+                batch.push(keyspace.start_fetch(Need { address, depth: wanted.depth }));
+            }
+        }
+        if batch.is_empty() {
+            return None;
+        }
+        if self.jobs == 0 {
+            self.progressed = now;
+        }
+        self.jobs += 1;
+        Some(batch)
+    }
+
+    /// Puts the result of a job into memory, and tells those who wait.
+    pub fn install(
+        &mut self,
+        keyspace: &mut Keyspace,
+        (batch, took): (Vec<Fetched>, Duration),
+        parking: &mut Parking,
+        now: Moment,
+    ) {
+        (self.jobs, self.progressed) = (self.jobs.saturating_sub(1), now);
+        self.counts.fetches += batch.len() as u64;
+        self.counts.time += took;
+        for fetched in batch {
+            let address = fetched.address();
+            let has_failed = keyspace.install(fetched).is_err();
+            self.failed.extend(has_failed.then_some(address));
+            self.counts.failures += u64::from(has_failed);
+            for waiter in self.wanted.remove(&address).into_iter().flat_map(|wanted| wanted.waiters) {
+                match waiter {
+                    Waiter::Client(stream) => parking.fetched(stream),
+                    Waiter::Apply => {
+                        self.awaited_by_apply -= 1;
+                        self.is_apply_paused |= has_failed;
+                    }
+                    Waiter::Nobody => {}
+                }
+            }
+        }
+    }
+
+    pub const fn holds_apply(&self) -> bool {
+        self.awaited_by_apply > 0 || self.is_apply_paused
+    }
+
+    pub const fn pause_apply(&mut self) {
+        self.is_apply_paused = true;
+    }
+
+    pub fn has_failed(&self, address: Address) -> bool {
+        self.failed.contains(&address)
+    }
+
+    /// Allows retries.
+    pub fn forget_failures(&mut self) {
+        self.failed.clear();
+        self.is_apply_paused = false;
+    }
+
+    pub fn is_crowded(&self) -> bool {
+        self.wanted.len() >= CROWDED
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.wanted.is_empty()
+    }
+
+    pub fn is_silent_for(&self, span: Duration, now: Moment) -> bool {
+        self.jobs > 0 && now.since(self.progressed) >= span
+    }
+
+    pub const fn counts(&self) -> FetchCounts {
+        self.counts
+    }
+
+    pub const fn continue_counts_of(&mut self, other: &Self) {
+        self.counts = other.counts;
+    }
+}

@@ -1,0 +1,52 @@
+//! Opens a node's stores. A node that never opens one allocates nothing for them.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use super::{StoreOptions, Stores, failed};
+use crate::storage::disk::Disk;
+use crate::storage::error::StorageError;
+use crate::storage::store::{Store, StoreFactory};
+
+/// A smaller cache would not even hold the filters of a few files.
+const CACHE_BYTES_MIN: u64 = 8 << 20;
+
+#[derive(Default)]
+pub struct LsmFactory {
+    cache_bytes: AtomicU64,
+    stores: OnceLock<Arc<Stores>>,
+}
+
+impl LsmFactory {
+    fn stores(&self) -> &Arc<Stores> {
+        let cache_bytes = self.cache_bytes.load(Relaxed).max(CACHE_BYTES_MIN);
+        self.stores.get_or_init(|| Stores::new(StoreOptions { cache_bytes, ..StoreOptions::default() }))
+    }
+}
+
+impl StoreFactory for LsmFactory {
+    fn create(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError> {
+        Ok(Arc::new(self.stores().create(path)?))
+    }
+
+    fn open(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError> {
+        Ok(Arc::new(self.stores().open(path)?))
+    }
+
+    fn remove(&self, path: &Path) -> Result<(), StorageError> {
+        match std::fs::remove_dir_all(path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove the store", path)(error.into())),
+            _ => Ok(()),
+        }
+    }
+
+    fn list(&self, dir: &Path) -> Result<Vec<String>, StorageError> {
+        Ok(Disk::system().list_dir(dir)?.unwrap_or_default())
+    }
+
+    fn size_cache(&self, bytes: u64) {
+        self.cache_bytes.store(bytes, Relaxed);
+    }
+}

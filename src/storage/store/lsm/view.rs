@@ -1,0 +1,193 @@
+//! Reads from a fixed set of files.
+//!
+//! The library's own reads take a lock that commits and compactions hold over their syncs, and its snapshots keep every file that is written
+//! after them. A view therefore holds the tables and blob files of one version, and reads them through the library's hidden API. A file
+//! that compaction has replaced is deleted when its last holder drops it.
+
+use std::collections::{HashMap, HashSet};
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::{Buf, Bytes};
+use lsm_tree::file::{BLOBS_FOLDER, TABLES_FOLDER};
+use lsm_tree::merge::Merger;
+use lsm_tree::mvcc_stream::MvccStream;
+use lsm_tree::table::filter::block::FilterBlock;
+use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
+use lsm_tree::{AbstractTree, AnyTree, BlobFile, InternalValue, SeqNo, Slice, Table, TreeId, ValueType};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{Directory, failed};
+use crate::storage::error::StorageError;
+use crate::storage::store::{Bounds, Entries, KeyFilter, Usage, View};
+
+/// A blob begins with four magic bytes, the XXH3 of its key and value (16 bytes), and fields that no checksum covers and reads do not need.
+const BLOB_HEADER_BYTES: usize = 38;
+const BLOB_CHECKSUM_AT: usize = 4;
+/// A table lists the blob files that it points into: a count, and an entry for each.
+const LINK_COUNT_BYTES: usize = 4;
+const LINK_BYTES: usize = 32;
+
+pub struct LsmView {
+    tree: TreeId,
+    version: u64,
+    /// The newest first. The tables of a run are sorted, and do not overlap.
+    runs: Vec<Vec<Table>>,
+    blobs: HashMap<u64, BlobFile>,
+    bytes: u64,
+    /// Last, so that the directory stays claimed until the files above have been deleted.
+    directory: Arc<Directory>,
+}
+
+impl LsmView {
+    pub(super) fn of(tree: &AnyTree, directory: &Arc<Directory>) -> Self {
+        let version = tree.current_version();
+        Self {
+            tree: tree.id(),
+            version: version.id(),
+            runs: version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect(),
+            blobs: version.blob_files.iter().map(|file| (file.id(), file.clone())).collect(),
+            bytes: version.iter_levels().map(|level| level.size()).sum::<u64>() + version.blob_files.on_disk_size(),
+            directory: directory.clone(),
+        }
+    }
+
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The folder and ID of each file.
+    pub fn files(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let tables = self.tables().map(|table| (TABLES_FOLDER, table.id()));
+        tables.chain(self.blobs.keys().map(|&id| (BLOBS_FOLDER, id)))
+    }
+
+    /// Reads the filters into the cache, except those that an earlier view had.
+    pub fn load_filters(&self, earlier: Option<&Self>) {
+        let known: HashSet<u64> = earlier.into_iter().flat_map(Self::tables).map(Table::id).collect();
+        for table in self.tables().filter(|table| !known.contains(&table.id())) {
+            // Any lookup loads the filter. An error recurs in the first read that needs this table.
+            let _ = table.get(table.metadata.key_range.min(), SeqNo::MAX, 0);
+        }
+    }
+
+    /// Checks the tables' lists of blob files. They have no checksum, and a compaction panics if one is wrong.
+    pub fn check_links(&self) -> Result<(), StorageError> {
+        for table in self.tables() {
+            let Some(region) = table.regions.linked_blob_files else { continue };
+            let links = table.list_blob_file_references().map_err(failed("read the file", &table.path))?;
+            let known = links.iter().flatten().filter(|link| self.blobs.contains_key(&link.blob_file_id)).count();
+            if LINK_COUNT_BYTES + known * LINK_BYTES != region.size() as usize {
+                return Err(StorageError::damaged(&table.path, *region.offset(), "the list of blob files is wrong"));
+            }
+        }
+        Ok(())
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &Table> {
+        self.runs.iter().flatten()
+    }
+
+    /// The tables that may have this key, the newest first.
+    fn candidates(&self, key: &[u8]) -> impl Iterator<Item = &Table> {
+        self.runs.iter().filter_map(move |run| {
+            let table = run.get(run.partition_point(|table| &table.metadata.key_range.max()[..] < key))?;
+            table.metadata.key_range.contains_key(key).then_some(table)
+        })
+    }
+
+    fn value(&self, entry: InternalValue) -> Result<Bytes, StorageError> {
+        if entry.key.value_type != ValueType::Indirection {
+            return Ok(Bytes::from_owner(entry.value));
+        }
+        let key = &entry.key.user_key[..];
+        let [offset, id, len] = varints(&entry.value);
+        let missing = || StorageError::damaged(&self.directory.path, 0, format!("the manifest lacks blob file {id}"));
+        let path = self.blobs.get(&id).ok_or_else(missing)?.path();
+        let read = || -> lsm_tree::Result<Slice> {
+            let file = self.open_blob_file(id)?;
+            Ok(lsm_tree::file::read_exact(&file, offset, BLOB_HEADER_BYTES + key.len() + len as usize)?)
+        };
+        // Blobs bypass the cache, from which they would push the filters.
+        let blob = Bytes::from_owner(read().map_err(failed("read the file", path))?);
+        let (checksum, content) = ((&blob[BLOB_CHECKSUM_AT..]).get_u128_le(), blob.slice(BLOB_HEADER_BYTES..));
+        if xxh3_128(&content) != checksum || !content.starts_with(key) {
+            return Err(StorageError::damaged(path, offset, "a blob has the wrong checksum or key"));
+        }
+        Ok(content.slice(key.len()..))
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "the library's files are outside of the simulation")]
+    fn open_blob_file(&self, id: u64) -> std::io::Result<Arc<File>> {
+        let (descriptors, global_id) = (&self.directory.stores.descriptors, (self.tree, id).into());
+        if let Some(file) = descriptors.access_for_blob_file(&global_id) {
+            return Ok(file);
+        }
+        let file = Arc::new(File::open(self.blobs[&id].path())?);
+        descriptors.insert_for_blob_file(global_id, file.clone());
+        Ok(file)
+    }
+}
+
+impl View for LsmView {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let hash = Bloom::get_hash(key);
+        for table in self.candidates(key) {
+            if let Some(entry) = table.get(key, SeqNo::MAX, hash).map_err(failed("read the file", &table.path))? {
+                return (!entry.is_tombstone()).then(|| self.value(entry)).transpose();
+            }
+        }
+        Ok(None)
+    }
+
+    fn range<'a>(&'a self, bounds: Bounds<'a>, wanted: &'a KeyFilter) -> Entries<'a> {
+        let runs = self.runs.iter().map(|run| {
+            let tables = run.iter().filter(move |table| table.metadata.key_range.overlaps_with_bounds(&bounds));
+            tables.flat_map(move |table| table.range((bounds.0.map(Slice::from), bounds.1.map(Slice::from))))
+        });
+        let entries = MvccStream::new(Merger::new(runs.collect()))
+            .filter(|entry| entry.as_ref().map_or(true, |entry| !entry.is_tombstone() && wanted(&entry.key.user_key)))
+            .map(|entry| {
+                let entry = entry.map_err(failed("read a table of the store", &self.directory.path))?;
+                Ok((Bytes::from_owner(entry.key.user_key.clone()), self.value(entry)?))
+            });
+        // After an error, the merge would continue without the failed run, and yield the values that this run replaces.
+        Box::new(
+            entries
+                .scan(false, |has_failed, entry| (!std::mem::replace(has_failed, entry.is_err())).then_some(entry))
+                .fuse(),
+        )
+    }
+
+    fn is_surely_absent(&self, key: &[u8]) -> bool {
+        let hash = Bloom::get_hash(key);
+        self.candidates(key).all(|table| {
+            let cached =
+                table.regions.filter.and_then(|at| table.cache.get_block((self.tree, table.id()).into(), at.offset()));
+            cached.is_some_and(|block| matches!(FilterBlock::new(block).maybe_contains_hash(hash), Ok(false)))
+        })
+    }
+
+    fn usage(&self) -> Usage {
+        Usage { bytes: self.bytes, runs: self.runs.len() }
+    }
+}
+
+impl Drop for LsmView {
+    /// The library leaves a closed tree's files open in the shared cache, so removing its directory would not free their space.
+    fn drop(&mut self) {
+        if self.directory.is_closed.load(Relaxed) {
+            let descriptors = &self.directory.stores.descriptors;
+            self.tables().for_each(|table| descriptors.remove_for_table(&(self.tree, table.id()).into()));
+            self.blobs.keys().for_each(|&id| descriptors.remove_for_blob_file(&(self.tree, id).into()));
+        }
+    }
+}
+
+/// Decodes a pointer to a blob, whose fields the library keeps private: offset, file and length, in LEB128.
+fn varints(bytes: &[u8]) -> [u64; 3] {
+    let mut numbers = bytes.split_inclusive(|byte| byte & 0x80 == 0);
+    [(); 3]
+        .map(|()| numbers.next().unwrap_or_default().iter().rfold(0, |high, byte| high << 7 | u64::from(byte & 0x7f)))
+}
