@@ -2,25 +2,16 @@
 
 use pontoon::topology::Level;
 
+use super::story::Story;
+use crate::agreed;
 use crate::checkers::history::Reply;
-use crate::clients::{Clients, SCRIPTED};
 use crate::random::Random;
-use crate::replies::{self, Answer};
 use crate::setting::Setting;
-use crate::streams::{Host, StreamId};
+use crate::streams::StreamId;
 use crate::workload::tags;
-use crate::workloads::cross_shard::{bytes_of, words};
 use crate::world::World;
-use crate::{agreed, compare_states, standing, step};
 
 const KEYS: usize = 60;
-const WITHIN_US: u64 = 10_000_000;
-
-/// A cluster whose nodes have no memory for keys.
-struct Story {
-    world: World,
-    clients: Clients,
-}
 
 /// All keys are in one slot, so that they share a replica.
 fn key(number: usize) -> String {
@@ -32,7 +23,7 @@ fn value(number: usize) -> String {
 }
 
 impl Story {
-    /// Writes [`KEYS`] large values, and waits until they are cold on all replicas.
+    /// Starts nodes that have no memory for keys, writes [`KEYS`] large values, and waits until they are cold on all replicas.
     fn new(seed: u64) -> Self {
         println!("seed {seed}");
         let mut setting = Setting::of_two_shards_at(3, Level::NEWEST);
@@ -40,11 +31,7 @@ impl Story {
         let mut world = World::new(Random::new(seed), &setting);
         world.members.iter_mut().for_each(|member| member.memory_bytes = 1);
         world.set_disk();
-        (0..setting.nodes).for_each(|node| world.start(node));
-        (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
-        let clients = Clients::new(&mut world, 0, 0);
-        let mut story = Self { world, clients };
-        story.until("both shards have leaders", |it| it.world.now_us > 1_500_000);
+        let mut story = Self::start(world);
         let writer = story.connect();
         for number in 0..KEYS {
             assert_eq!(story.ask(writer, &format!("SET {} {}", key(number), value(number))), Reply::text("OK"));
@@ -54,50 +41,6 @@ impl Story {
             replicas.filter_map(|it| it.tier_stats()).map(|it| it.cache.cold_keys).sum::<u64>() == 3 * KEYS as u64
         });
         story
-    }
-
-    fn until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
-        let deadline_us = self.world.now_us + WITHIN_US;
-        while !is_so(self) {
-            assert!(self.world.now_us < deadline_us, "not in time: {what}: {:#?}", standing(&self.world));
-            step(&mut self.world, &mut self.clients, None);
-        }
-    }
-
-    fn connect(&mut self) -> StreamId {
-        let proxy = self.world.random.below(self.world.proxies.len());
-        let stream = self.world.open_stream(Host::Client(SCRIPTED), Host::Proxy(proxy));
-        self.clients.scripted.insert(stream, Vec::new());
-        stream
-    }
-
-    fn send(&mut self, stream: StreamId, line: &str) {
-        self.world.send_bytes(stream, 0, bytes_of(&words(line)));
-    }
-
-    fn has_reply(&self, stream: StreamId) -> bool {
-        replies::parse(&self.clients.scripted[&stream]).is_some()
-    }
-
-    fn reply(&mut self, stream: StreamId) -> Reply {
-        self.until("a request is answered", |it| it.has_reply(stream));
-        let input = self.clients.scripted.get_mut(&stream).expect("it is connected");
-        let (answer, length) = replies::parse(input).expect("just seen");
-        input.drain(..length);
-        match answer {
-            Answer::Value(reply) => reply,
-            Answer::Error(text) => panic!("{text}: {:#?}", standing(&self.world)),
-        }
-    }
-
-    fn ask(&mut self, stream: StreamId, line: &str) -> Reply {
-        self.send(stream, line);
-        self.reply(stream)
-    }
-
-    fn end(mut self) {
-        self.until("the replicas agree", |it| agreed(&it.world));
-        compare_states(&self.world);
     }
 }
 

@@ -5,4 +5,6 @@ pub mod catch_up;
 pub mod cold_keys;
 pub mod contention;
 pub mod distance;
+pub mod expiry;
 pub mod handoff;
+mod story;
