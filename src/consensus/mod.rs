@@ -49,6 +49,11 @@ pub fn confirms_leadership(message: &Message) -> bool {
     matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse | MsgReadIndex)
 }
 
+/// Whether a message brings entries for the log. ReadIndex messages also have an entry, which only holds their context.
+pub fn appends_entries(message: &Message) -> bool {
+    message.get_msg_type() == raft::eraftpb::MessageType::MsgAppend && !message.entries.is_empty()
+}
+
 /// The index of the snapshot that every group starts from.
 pub const BIRTH_INDEX: LogIndex = LogIndex(5);
 /// The term of that snapshot.

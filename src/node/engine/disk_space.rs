@@ -7,17 +7,25 @@
 //!
 //! A shard's space is what a majority of its voters has. Nodes send theirs (`Kind::Room`) on each change and periodically. If only one disk
 //! is full, only its replicas fall behind, and voters with more space take over its leaderships.
+//!
+//! Reads need commits too: of a new leader's first entry, and of a tick when a key expires. So if a majority is below [`LEAST_BYTES`], its
+//! voters keep accepting entries, up to [`RESERVE_BYTES`] per node. Few arrive, because the leader accepts no writes then.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use super::{Conditions, Engine};
+use crate::consensus::{Message, appends_entries};
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::RequestKind;
 use crate::topology::{NodeName, ReplicaId, ShardId};
 
-/// With less free space than this, only the node's own records are written.
+/// With less free space than this, only the node's own records and the entries that reads need are written.
 pub const LEAST_BYTES: u64 = 8 << 20;
+/// The part of that space for entries, until the disk has free space again.
+const RESERVE_BYTES: u64 = LEAST_BYTES / 2;
+/// What an append takes in the log in addition to its own length: the framing of its batch, and the record of its commit.
+const APPEND_OVERHEAD_BYTES: u64 = 256;
 /// Hysteresis: this much extra space must be free before all writes are accepted again.
 const AGAIN_BYTES: u64 = 8 << 20;
 /// The hysteresis for accepting deletions again. Discarding a received snapshot that did not fit may free only a little.
@@ -29,7 +37,7 @@ const STEP_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Room {
-    /// Only the node's own records.
+    /// No writes.
     Nothing = 0,
     /// Only writes that add no data, such as deletions.
     Little = 1,
@@ -67,6 +75,8 @@ pub struct ShardRoom {
     pub room: Room,
     /// Whether another voter has more space and should lead.
     pub is_elsewhere: bool,
+    /// Whether this replica votes, and nothing can commit without a voter whose disk is full.
+    pub needs_full_voters: bool,
 }
 
 /// The free space of this node's disk at the last check.
@@ -101,12 +111,20 @@ struct LogTotals {
     taken_bytes: AtomicU64,
     /// The size of the batches that are still accumulating.
     gathered_bytes: AtomicUsize,
+    /// How much of [`RESERVE_BYTES`] is spent.
+    reserve_spent_bytes: AtomicU64,
 }
 
 impl LogLoad {
     /// The bytes accepted since startup.
     pub fn taken_bytes(&self) -> u64 {
         self.0.taken_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns `false` if the reserve has less than `bytes` left.
+    fn spend_reserve(&self, bytes: u64) -> bool {
+        let add = |spent: u64| Some(spent + bytes).filter(|total| *total <= RESERVE_BYTES);
+        self.0.reserve_spent_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 }
 
@@ -168,6 +186,9 @@ impl Engine {
     pub(super) fn follow_disks(&mut self, before: &Conditions) {
         let had_room = self.disk.room == Room::Enough && before.full_peers.is_empty();
         self.disk.room = self.conditions.disk.room;
+        if before.disk.room == Room::Nothing && self.disk.room > Room::Nothing {
+            self.disk.load.0.reserve_spent_bytes.store(0, Ordering::Relaxed);
+        }
         if !had_room || self.disk.room < Room::Enough || !self.conditions.full_peers.is_empty() {
             self.judge_room();
         }
@@ -182,10 +203,14 @@ impl Engine {
         }
     }
 
-    /// Whether a shard's entries must be dropped for lack of space. The catalog is exempt: its entries are few, and may be what frees
-    /// space.
-    pub(super) fn has_no_room_for(&self, shard: ShardId) -> bool {
-        self.disk.room == Room::Nothing && shard != ShardId::CATALOG
+    /// Finds space for a message of `bytes`. Returns `false` if it must be dropped. The catalog is exempt: its entries are few, and may be
+    /// what frees space.
+    pub(super) fn find_room_for(&self, shard: ShardId, message: &Message, bytes: usize) -> bool {
+        if self.disk.room > Room::Nothing || shard == ShardId::CATALOG || !appends_entries(message) {
+            return true;
+        }
+        self.replicas.get(&shard).is_some_and(|replica| replica.room().needs_full_voters)
+            && self.disk.load.spend_reserve(bytes as u64 + APPEND_OVERHEAD_BYTES)
     }
 
     /// Whether the shard's leader on this node would refuse a write for lack of disk space.
@@ -228,7 +253,11 @@ impl Engine {
             } else {
                 replica.group().members().all_voters().any(has_more)
             };
-            replica.set_room(ShardRoom { room: own.min(majority), is_elsewhere: own < Room::Enough && is_elsewhere });
+            replica.set_room(ShardRoom {
+                room: own.min(majority),
+                is_elsewhere: own < Room::Enough && is_elsewhere,
+                needs_full_voters: majority == Room::Nothing && replica.group().votes(),
+            });
         }
     }
 }

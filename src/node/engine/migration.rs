@@ -37,8 +37,13 @@ impl Engine {
         };
         let (shard, Some(catalog)) = (message.to, self.catalog.clone()) else { return };
         let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failure().is_none()) else { return };
-        // Start no import on a nearly full disk: the source retries. Imports in progress continue.
-        if replica.room().room < Room::Enough && matches!(message.body, MoveBody::Start { .. }) {
+        // Start no import on a nearly full disk, and pause those in progress on a full one. The source retries.
+        let needed = match message.body {
+            MoveBody::Start { .. } => Room::Enough,
+            MoveBody::Piece { urgent: false, .. } => Room::Little,
+            _ => Room::Nothing,
+        };
+        if replica.room().room < needed {
             return;
         }
         let mut turn = self.buffers.turn(now, wall, answers);

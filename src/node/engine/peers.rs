@@ -143,10 +143,12 @@ impl Engine {
         let Some(shard) = bytes.first_chunk().map(|shard| ShardId(u64::from_le_bytes(*shard))) else { return };
         bytes.advance(size_of::<u64>());
         self.take_room(bytes.len());
-        let (is_slow, is_full) = (self.is_log_behind(), self.has_no_room_for(shard));
+        let (length, is_slow) = (bytes.len(), self.is_log_behind());
+        let message = decode_message(bytes);
+        let is_full = message.as_ref().is_ok_and(|message| !self.find_room_for(shard, message, length));
         let replica = self.replicas.get_mut(&shard);
         let id = replica.as_ref().map_or(ReplicaId(0), |replica| replica.id());
-        match (decode_message(bytes), replica) {
+        match (message, replica) {
             // Snapshots arrive on their own connection, together with their data.
             // A replica must not answer messages addressed to the one that it replaced on this node.
             (Ok(message), Some(_)) if ReplicaId(message.to) != id => {}

@@ -52,10 +52,10 @@ use bytes::Bytes;
 
 use super::answers::Ticket;
 use super::blocked::Blocked;
-use super::engine::EngineOptions;
 use super::engine::memory::Memory;
 use super::engine::pulse::Pulse;
 use super::engine::script_pace::ScriptPace;
+use super::engine::{EngineOptions, Room};
 use super::forks::ForkQueue;
 use super::machine::Machine;
 use super::migration::{Bucket, Waits};
@@ -89,6 +89,9 @@ pub(super) use proposals::Proposals;
 pub use reading::{MAX_STALENESS, ReadOptions, ReadPath};
 pub use snapshots::ReplicaSnapshots;
 pub use sweeping::REMOVALS_MAX;
+
+/// On a full disk, a leader appends nothing while this many entries are uncommitted. Its ticks would use up the last space.
+const UNCOMMITTED_ON_FULL_DISK_MAX: u64 = 256;
 
 /// What the replicas of a node share.
 pub(super) struct Shared {
@@ -385,7 +388,12 @@ impl Replica {
 
     /// Returns `false` if the group rejected the batch. Its writes, and the reads that follow them, are then refused.
     fn append_proposals(&mut self, turn: &mut Turn<'_>) -> bool {
-        let appended = self.writes.append(&mut self.proposals, self.log.group_mut(), turn.now);
+        let uncommitted = self.group().last_index().0.saturating_sub(self.group().committed().0);
+        let appended = if self.room().room == Room::Nothing && uncommitted >= UNCOMMITTED_ON_FULL_DISK_MAX {
+            Err(RefusalReason::Busy)
+        } else {
+            self.writes.append(&mut self.proposals, self.log.group_mut(), turn.now)
+        };
         let last = self.group().last_index();
         self.txn.proposed(last, appended.is_ok());
         match appended {
@@ -502,6 +510,10 @@ impl Replica {
         let time = cx.clock();
         timing::log_offset(time, cx);
         timing::tick_if_idle(keyspace, time, cx);
+        // The last space is for the entries that reads need.
+        if self.admission.room().room == Room::Nothing {
+            return;
+        }
         self.sweeping.begin(removals_max, &mut self.tier.expired, cx);
         if keyspace.has_old_answers(time) {
             cx.propose_tick(time);

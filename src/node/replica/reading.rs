@@ -34,6 +34,8 @@ pub(super) const ORPHANED_AFTER: Duration = Duration::from_secs(2);
 const READS_WAITING_MAX: usize = 200_000;
 /// How long a `strong` read may wait at a follower, plus two round trips. The follower may be partitioned while the leader could answer.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(400);
+/// The most proofs of freshness that wait for their index. A replica on a full disk may not apply anything for days.
+const PROOFS_MAX: usize = 1024;
 /// The size limit for speculative replies. Further reads wait for the ReadIndex response.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
@@ -554,6 +556,7 @@ impl ReadPath {
             cx.turn.answers.reply(read.ticket, index, reply);
         };
         if let Some(confirmed) = self.waiting.confirmed(context, index, answer) {
+            self.fresh_when_applied.truncate(PROOFS_MAX - 1);
             self.fresh_when_applied.push_back((index, confirmed.asked));
             self.lease.confirmed(confirmed);
         }

@@ -318,7 +318,8 @@ impl SegmentLog {
         }
         // Use the last free space in short segments, to leave some for a snapshot, which releases old segments.
         self.unneeded.free_all()?;
-        let length = self.short_bytes().max(needed);
+        let too_little = self.disk.free_bytes(&self.dir).filter(|free| *free < self.short_bytes());
+        let length = too_little.map_or(self.short_bytes(), |free| length_for(free / 2)).max(needed);
         Ok((new_file(&self.disk, &self.dir, length)?, length))
     }
 

@@ -21,6 +21,13 @@ impl Cluster {
         self.exchange();
         self.reply(id).map(str::to_owned).ok_or_else(|| self.refusal(id).unwrap())
     }
+
+    /// The reply to a `strong` read of the key, if it comes within two ticks.
+    fn read(&mut self, node: usize) -> Option<&str> {
+        let id = self.ask(node, &["GET", "k"], |head| head.level = ReadLevel::Strong);
+        self.ticks(2);
+        self.reply(id)
+    }
 }
 
 const SET: &[&str] = &["SET", "k", "v"];
@@ -39,9 +46,7 @@ fn while_all_disks_are_nearly_full_only_deletions_go_on() {
     let again = trio.ask(0, SET, |head| head.kind = RequestKind::Write(WriteKind::Command(Some(named))));
     trio.exchange();
     assert_eq!(trio.refusal(again), Some(RefusalReason::Busy), "it may have been taken");
-    let read = trio.ask(0, &["GET", "k"], |head| head.level = ReadLevel::Strong);
-    trio.ticks(2);
-    assert_eq!(trio.reply(read), Some("$-1\r\n"));
+    assert_eq!(trio.read(0), Some("$-1\r\n"));
     trio.disks_have([10, 10, 10]);
     assert_eq!(trio.outcome(0, DEL).unwrap(), ":0\r\n");
     trio.disks_have([33, 33, 33]);
@@ -80,6 +85,75 @@ fn a_leader_on_a_full_disk_gives_way_to_one_with_room() {
     assert_eq!(trio.outcome(1, SET), Err(RefusalReason::DiskFull), "most have no room");
     trio.disks_have([20, 500, 500]);
     assert_eq!(trio.outcome(1, SET).unwrap(), "+OK\r\n");
+}
+
+#[test]
+fn reads_continue_after_a_transfer_to_the_last_disk_that_fills() {
+    let mut trio = Cluster::trio();
+    assert_eq!(trio.outcome(0, SET).unwrap(), "+OK\r\n");
+    // The nodes check their disks at different times, so the last one seems to have space and takes over.
+    trio.disks_have([500, 500, 0]);
+    trio.disks_have([0, 500, 0]);
+    trio.ticks(10);
+    trio.disks_have([0, 0, 0]);
+    assert_eq!(trio.leaders(A), [1]);
+    assert_eq!(trio.read(1), Some("$1\r\nv\r\n"));
+}
+
+#[test]
+fn full_disks_elect_a_leader_that_serves_reads() {
+    let mut trio = Cluster::trio();
+    assert_eq!(trio.outcome(0, SET).unwrap(), "+OK\r\n");
+    // The last follower misses a write.
+    trio.disks_have([500, 500, 0]);
+    assert_eq!(trio.outcome(0, &["SET", "k", "w"]).unwrap(), "+OK\r\n");
+    trio.disks_have([0, 0, 0]);
+    (1..3).for_each(|other| trio.separate(0, other));
+    trio.ticks(120);
+    assert_eq!(trio.read(1), Some("$1\r\nw\r\n"));
+    assert_eq!(trio.outcome(1, SET), Err(RefusalReason::DiskFull));
+}
+
+#[test]
+fn followers_serve_reads_and_keys_expire_on_full_disks() {
+    let mut trio = Cluster::trio();
+    assert_eq!(trio.outcome(0, &["SET", "k", "v", "PX", "500"]).unwrap(), "+OK\r\n");
+    trio.disks_have([0, 0, 0]);
+    assert_eq!(trio.read(1), Some("$1\r\nv\r\n"));
+    trio.ticks(20);
+    assert_eq!(trio.read(0), Some("$-1\r\n"));
+}
+
+#[test]
+fn a_full_follower_accepts_a_limited_amount_for_a_shard_that_depends_on_it() {
+    let mut trio = Cluster::trio();
+    // Only the full node has lost the third one, so the leader accepts writes.
+    trio.disconnect(1, 2);
+    let value = "v".repeat(900_000);
+    for _ in 0..2 {
+        trio.disks_have([500, 5, 500]);
+        let before = trio.replica(1, A).group().last_index();
+        (0..6).for_each(|_| assert_eq!(trio.outcome(0, &["SET", "k", &value]).unwrap(), "+OK\r\n"));
+        assert_eq!(trio.replica(1, A).group().last_index().0 - before.0, 4);
+        trio.disks_have([500, 500, 500]);
+        trio.ticks(10);
+    }
+}
+
+#[test]
+fn a_leader_on_a_full_disk_stops_logging_what_does_not_commit() {
+    let mut trio = Cluster::trio();
+    assert_eq!(trio.outcome(0, &["SET", "k", "v", "PX", "500"]).unwrap(), "+OK\r\n");
+    trio.disks_have([0, 0, 0]);
+    trio.ticks(20);
+    (1..3).for_each(|other| trio.separate(0, other));
+    // Each read of the expired key needs a tick entry.
+    let is_refused = |_: &usize| {
+        let id = trio.ask(0, &["GET", "k"], |_| {});
+        trio.exchange();
+        trio.refusal(id) == Some(RefusalReason::Busy)
+    };
+    assert!((0..300).find(is_refused).is_some_and(|logged| logged > 100));
 }
 
 #[test]

@@ -230,6 +230,21 @@ fn on_a_full_disk_what_is_needed_no_more_makes_room() {
 }
 
 #[test]
+fn the_log_continues_in_less_space_than_a_short_segment_takes() {
+    let machine = SimulatedDisk::new(1);
+    let (mut log, _) = open_with(&machine, 1 << 20).unwrap();
+    machine.limit_bytes(Some(machine.used_bytes() + 100_000));
+    let mut index = 0;
+    while log.usage().live_segments < 3 {
+        index += 1;
+        write_synced(&mut log, entry(1, index, &[7; 4_000]));
+    }
+    machine.crash();
+    let (_, recovered) = open_with(&machine, 1 << 20).unwrap();
+    assert_eq!(recovered.groups[&1].entries.len() as u64, index);
+}
+
+#[test]
 fn a_file_of_which_a_part_is_freed_is_never_used_again() {
     let machine = SimulatedDisk::new(1);
     let (mut log, _) = open(&machine).unwrap();
