@@ -136,17 +136,11 @@ fn r12_a_state_comes_as_a_whole_and_who_waits_for_what_was_before_it_asks_again(
     };
     state.apply(&entry, &mut Vec::new()).unwrap();
     let expected = state.freeze().digest(LogIndex(0));
-    let (now, wall) = (trio.now(), trio.wall());
-    let mut turn =
-        Turn { now, wall, answers: &mut trio.told, scratch: &mut Vec::new(), spans: &mut Vec::new(), seed: 0 };
-    let replica = trio.engines[0].replica_mut(SHARD).unwrap();
-    let point =
-        SnapshotPoint { index: LogIndex(replica.group().last_index().0 + 5), ..replica.group().applied().clone() };
-    replica.snapshots_mut().stage(point.index, Machine::Data(state.into()), 0);
-    replica.install_snapshot(&point, &mut turn);
+    let index = trio.install(0, state);
+    let replica = trio.replica(0);
     let keyspace = replica.keyspace().unwrap();
     assert_eq!(keyspace.freeze().digest(LogIndex(0)), expected, "data, records, lows and log time");
-    assert!(keyspace.knows_write(id) && replica.log().state_index() == point.index);
+    assert!(keyspace.knows_write(id) && replica.log().state_index() == index);
     assert_eq!([asked, other].map(|id| trio.refusal(id)), [Some(RefusalReason::Unknown); 2]);
     assert_eq!(trio.refusal(wait), Some(RefusalReason::NotLeader));
 }

@@ -6,7 +6,7 @@ use crate::node::engine::{EngineAction, Job};
 const SLOW_READ: &[&str] = &["LRANGE", "l", "0", "-1"];
 const SLOW_WRITE: &[&str] = &["LREM", "l", "0", "x"];
 
-fn with_threshold(slow_steps: u64) -> Trio {
+pub(super) fn with_threshold(slow_steps: u64) -> Trio {
     let mut trio = Trio::new(second(), true);
     trio.slow_steps = slow_steps;
     trio.engines = (0..3).map(|node| trio.engine(node, HardState::default(), Vec::new())).collect();
@@ -82,13 +82,7 @@ fn c10_a_fork_does_not_replace_a_snapshot_that_was_installed_meanwhile() {
     trio.ticks(2);
     let (state, now, wall) = (Keyspace::new(1), trio.now(), trio.wall());
     let expected = state.freeze().digest(LogIndex(0));
-    let mut turn =
-        Turn { now, wall, answers: &mut trio.told, scratch: &mut Vec::new(), spans: &mut Vec::new(), seed: 0 };
-    let replica = trio.engines[0].replica_mut(SHARD).unwrap();
-    let point =
-        SnapshotPoint { index: LogIndex(replica.group().last_index().0 + 5), ..replica.group().applied().clone() };
-    replica.snapshots_mut().stage(point.index, Machine::Data(state.into()), 0);
-    replica.install_snapshot(&point, &mut turn);
+    trio.install(0, state);
     assert!(trio.engines[0].run_forks(now, wall, &mut trio.told));
     assert_eq!(trio.replica(0).keyspace().unwrap().freeze().digest(LogIndex(0)), expected);
 }

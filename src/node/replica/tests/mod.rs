@@ -12,6 +12,7 @@ mod proposers;
 mod restart;
 mod scripts;
 mod sweeping;
+mod tier;
 mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -182,6 +183,19 @@ impl Trio {
         };
         let entries = indexes.map(entry).collect();
         self.engines[node] = self.engine(node, hard_state, entries);
+    }
+
+    /// Replaces a node's state with a snapshot from beyond the end of its log. Returns the snapshot's index.
+    fn install(&mut self, node: usize, state: Keyspace) -> LogIndex {
+        let (now, wall) = (self.now(), self.wall());
+        let mut turn =
+            Turn { now, wall, answers: &mut self.told, scratch: &mut Vec::new(), spans: &mut Vec::new(), seed: 0 };
+        let replica = self.engines[node].replica_mut(SHARD).unwrap();
+        let point =
+            SnapshotPoint { index: LogIndex(replica.group().last_index().0 + 5), ..replica.group().applied().clone() };
+        replica.snapshots_mut().stage(point.index, Machine::Data(state.into()), 0);
+        replica.install_snapshot(&point, &mut turn);
+        point.index
     }
 
     fn now(&self) -> Moment {
