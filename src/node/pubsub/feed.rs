@@ -30,6 +30,8 @@ pub struct NodeFeed {
     pub end: FeedPosition,
     /// The workers that follow it, each with the last position sent to it.
     pub followers: BTreeMap<u32, FeedPosition>,
+    /// Whether the shard has given up all its slots for good.
+    pub is_drained: bool,
     kept: VecDeque<KeptBatch>,
     kept_bytes: usize,
     /// For each kind, the position and time up to which notifications may be missing.

@@ -46,6 +46,8 @@ pub struct LogProgress {
     pub applied: LogIndex,
     /// Whether the shard cannot have produced any notification up to there.
     pub is_unused: bool,
+    /// Whether the shard has given up all its slots for good, so that no notification follows.
+    pub is_drained: bool,
 }
 
 /// A proxy worker that has joined the hub.
@@ -193,7 +195,7 @@ impl Hub {
     pub fn resume(&mut self, progress: LogProgress, now: Moment) {
         let feed = self.feeds.entry(progress.shard).or_default();
         if feed.end != progress.end() {
-            // The state came from a snapshot. The feed's followers have moved to another leader by now, and resume there.
+            // The state came from a snapshot. The feed's followers resume at another leader, or report a gap if the shard is removed first.
             *feed = NodeFeed::default();
             feed.end = progress.end();
             let kinds = NoticeKind::ALL.into_iter().filter(|_| !progress.is_unused);
@@ -208,6 +210,12 @@ impl Hub {
         }
         let feed = self.feeds.entry(progress.shard).or_default();
         feed.end = progress.end();
+        if progress.is_drained && !std::mem::replace(&mut feed.is_drained, true) {
+            for (key, listener) in self.listeners.iter_mut().filter(|(key, _)| feed.followers.contains_key(key)) {
+                listener.admit_gap(*key, out);
+                out.send(*key, FromHub::Drained { feed: progress.shard });
+            }
+        }
         if progress.is_unused {
             return;
         }
@@ -287,6 +295,9 @@ impl Hub {
         }
         feed.followers.insert(key, FeedPosition::default());
         tell_end(id, feed, key, out);
+        if feed.is_drained {
+            out.send(key, FromHub::Drained { feed: id });
+        }
     }
 
     fn review_recording(&mut self) {

@@ -106,6 +106,23 @@ fn a_worker_that_does_not_read_hears_of_the_gap_before_the_next_message() {
 }
 
 #[test]
+fn the_followers_of_a_drained_shard_learn_that_after_all_its_messages_and_gaps() {
+    let (mut story, feed) = (Story::new(), ShardId(1));
+    let progress = |is_drained| LogProgress { shard: feed, applied: LogIndex(9), is_unused: false, is_drained };
+    let (recorded, mut batch) = (Recording { events: true, changes: true }, Vec::new());
+    Notice::Message { is_sharded: false, channel: b"news", body: b"x" }.append(&mut batch);
+    story.hub.advance(progress(false), recorded, story.now, &mut story.sent);
+    story.says(SUBSCRIBER, ToHub::Follow { feed, after: None });
+    story.sent.is_clogged = true;
+    story.hub.tell(feed, FeedPosition { index: 10, part: 0 }, &batch, story.now, &mut story.sent);
+    (0..2).for_each(|_| story.hub.advance(progress(true), recorded, story.now, &mut story.sent));
+    let drained = "1: Drained { feed: ShardId(1) }";
+    assert_eq!(story.after(0), ["1: gap of Messages", "1: gap of Events", "1: gap of Changes", drained]);
+    story.says(SUBSCRIBER, ToHub::Follow { feed, after: Some(FeedPosition::default()) });
+    assert_eq!(story.after(0), ["1: message 10", drained]);
+}
+
+#[test]
 fn only_the_newest_connection_of_a_worker_counts() {
     let mut story = Story::new();
     story.subscribe(2, 7);

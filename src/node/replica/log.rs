@@ -331,7 +331,7 @@ impl AppliedLog {
         let keyspace = self.keyspace().filter(|_| !self.has_failed())?;
         let applied = if self.backlog.is_empty() { self.state_index } else { self.applied() };
         let is_unused = keyspace.log_time() == LogTime(0) || keyspace.ownership() == 0 && keyspace.owned().is_empty();
-        Some(LogProgress { shard: self.shard, applied, is_unused })
+        Some(LogProgress { shard: self.shard, applied, is_unused, is_drained: keyspace.is_drained() })
     }
 
     /// Charges the script steps since the last call to the node's budget.

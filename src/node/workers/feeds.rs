@@ -35,7 +35,9 @@ struct Members<'a> {
 impl Outlets for Members<'_> {
     fn send(&mut self, key: u32, frame: FromHub<'_>) {
         (self.before)(key);
-        self.outlets.get(&key).into_iter().for_each(|outlet| outlet.send(|out| frame.frame(out)));
+        if let Some(outlet) = self.outlets.get(&key).filter(|outlet| frame.is_known_at(outlet.level)) {
+            outlet.send(|out| frame.frame(out));
+        }
     }
 
     fn is_clogged(&self, key: u32) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{NoticeKind, TopicKind};
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::wire::{Wire, wire_enum};
-use crate::topology::{SessionId, ShardId};
+use crate::topology::{Level, SessionId, ShardId};
 
 /// Identifies the feed of messages that a node relays. The catalog has no feed, so its ID is available.
 pub const RELAY: ShardId = ShardId::CATALOG;
@@ -56,6 +56,15 @@ wire_enum! {
         Settled { lane: u8, sequence: u64 } = 4,
         /// Precedes the reply to a script that read no key, so no key is to be tracked.
         ReadNothing { request: u64 } = 5,
+        /// The shard has given up all its slots for good, so its feed is complete.
+        Drained { feed: ShardId } = 7,
+    }
+}
+
+impl FromHub<'_> {
+    /// Whether a worker that supports this feature level can decode it.
+    pub fn is_known_at(&self, level: Level) -> bool {
+        level >= Level(2) || !matches!(self, Self::Drained { .. })
     }
 }
 

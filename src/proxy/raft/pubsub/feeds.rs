@@ -1,6 +1,7 @@
 //! The feeds that a worker follows: each node's relay, and each shard's log at its leader.
 //!
 //! Invariants: a feed resumes at the position where it stopped, and no notification is delivered twice, whichever nodes it comes from.
+//! The feed of a removed shard has a gap unless a node has reported it complete.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,12 +13,14 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY, ToHub, TopicKind, notices};
 use crate::proxy::raft::nodes::link::{Link, Links};
-use crate::topology::{SessionId, ShardId, Term};
+use crate::topology::{Catalog, SessionId, ShardId, Term};
 
 /// The time within which all other workers connect to a new or restarted node.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// A publisher that was idle for this long no longer retries old messages.
 const PUBLISHER_KEPT: Duration = Duration::from_secs(600);
+/// How long the end of a removed shard's feed is awaited. The catalog may come from another node, and overtake it.
+const DRAINED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The origin of a batch: the node, the feed, and the position in the feed.
 pub type BatchSource = (NodeIndex, ShardId, FeedPosition);
@@ -77,8 +80,10 @@ struct ShardFeed {
     position: FeedPosition,
     /// The node, connection number and term with which the feed was requested.
     followed: Option<(NodeIndex, u64, Term)>,
-    /// Until the feed is first followed: an unreachable node of the shard, which may have been its leader.
-    unreached: Option<NodeIndex>,
+    /// When the catalog was first seen without its shard.
+    removed: Option<Moment>,
+    /// Whether it has been followed to its end, or its gap has been reported.
+    has_ended: bool,
 }
 
 /// A worker's positions in all feeds.
@@ -87,6 +92,8 @@ pub struct Feeds {
     started: Moment,
     is_joined: bool,
     shards: BTreeMap<ShardId, ShardFeed>,
+    /// The ID of the next shard to be created, in the last catalog seen.
+    next_shard: Option<ShardId>,
     /// The last sequence number of each publisher's lane, and when it arrived.
     publishers: BTreeMap<(SessionId, u8), (u64, Moment)>,
     last_sync: u64,
@@ -143,33 +150,11 @@ impl Feeds {
     }
 
     /// Follows each shard's feed at its current leader. `is_first` means that there were no subscribers before, so no history is needed.
-    /// Returns the nodes at which notifications were lost.
-    pub fn follow_shards(&mut self, is_first: bool, routing: &RoutingTable, links: &mut Links) -> Vec<NodeIndex> {
-        let mut gaps = Vec::new();
-        for shard in routing.shards() {
-            let is_open = |node: NodeIndex| links[node].is_open();
-            if shard.standing == Standing::Retired {
-                // A retired shard's last notifications are lost, unless its feed was followed to the end.
-                let Some(own) = self.shards.get_mut(&shard.id) else { continue };
-                let broken = own.followed.take().filter(|(node, number, _)| {
-                    !is_open(*node) && routing.node(*node).listed || links[*node].hub.number != *number
-                });
-                gaps.extend(own.unreached.take().or(broken.map(|(node, ..)| node)));
-                continue;
-            }
-            if shard.id == RELAY {
-                continue;
-            }
+    pub fn follow_shards(&mut self, is_first: bool, routing: &RoutingTable, links: &mut Links) {
+        for shard in routing.shards().iter().filter(|shard| shard.standing == Standing::Listed) {
             let (feed, own) = (shard.id, self.shards.entry(shard.id).or_default());
             let leader = shard.leader.and_then(|leader| shard.replica(leader)).map(|replica| replica.node);
-            let Some(node) = leader.filter(|node| is_open(*node)) else {
-                if own.followed.is_none() {
-                    let mut nodes = shard.replicas.iter().map(|replica| replica.node);
-                    own.unreached = own.unreached.or_else(|| nodes.find(|node| !is_open(*node)));
-                }
-                continue;
-            };
-            own.unreached = None;
+            let Some(node) = leader.filter(|node| links[*node].is_open()) else { continue };
             let before = own.followed.replace((node, links[node].hub.number, shard.term));
             if before != own.followed {
                 let after = (!is_first).then_some(own.position);
@@ -177,7 +162,28 @@ impl Feeds {
                 links.send_to_hub(node, ToHub::Follow { feed, after });
             }
         }
-        gaps
+    }
+
+    /// Called when a node reports that a shard's feed is complete.
+    pub fn note_drained(&mut self, feed: ShardId) {
+        self.shards.entry(feed).or_default().has_ended = true;
+    }
+
+    /// Ends the feeds of removed shards, and returns whether any was incomplete. An intact connection proves nothing: it may be stalled,
+    /// or lead to a deposed leader.
+    pub fn give_up_removed(&mut self, catalog: &Catalog, links: &Links, now: Moment) -> bool {
+        // A shard may have been created and removed between two catalogs.
+        let first_new = self.next_shard.replace(catalog.next_shard).unwrap_or(catalog.next_shard);
+        (first_new.0..catalog.next_shard.0).for_each(|id| _ = self.shards.entry(ShardId(id)).or_default());
+        let is_intact =
+            |(node, number, _): (NodeIndex, u64, Term)| links[node].is_open() && links[node].hub.number == number;
+        let mut has_gap = false;
+        for (_, feed) in self.shards.iter_mut().filter(|(id, feed)| !feed.has_ended && catalog.shard(**id).is_none()) {
+            let is_overdue = now.since(*feed.removed.get_or_insert(now)) >= DRAINED_WITHIN;
+            feed.has_ended = is_overdue || !feed.followed.is_some_and(is_intact);
+            has_gap |= feed.has_ended;
+        }
+        has_gap
     }
 
     /// Advances a feed past a batch. Returns whether the batch has not been delivered before.

@@ -244,8 +244,10 @@ impl Frontend<RaftShards> {
     }
 
     fn follow_shards(&mut self, is_first: bool) {
-        for node in self.backend.pubsub.feeds.follow_shards(is_first, &self.backend.routing, &mut self.backend.links) {
-            NoticeKind::ALL.into_iter().for_each(|kind| self.take_gap(node, kind, Duration::ZERO));
+        let RaftShards { pubsub, routing, links, catalog, .. } = &mut self.backend;
+        pubsub.feeds.follow_shards(is_first, routing, links);
+        if catalog.as_ref().is_some_and(|catalog| pubsub.feeds.give_up_removed(catalog, links, self.env.now())) {
+            NoticeKind::ALL.into_iter().for_each(|kind| self.take_gap(None, kind, Duration::ZERO));
         }
     }
 
@@ -298,7 +300,8 @@ impl Frontend<RaftShards> {
     pub(super) fn take_from_hub(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         match FromHub::decode(payload)? {
             FromHub::Batch { feed, position, age, notices } => self.take_batch((node, feed, position), age, notices),
-            FromHub::Gap { kind, age } => self.take_gap(node, kind, age),
+            FromHub::Gap { kind, age } => self.take_gap(Some(node), kind, age),
+            FromHub::Drained { feed } => self.backend.pubsub.feeds.note_drained(feed),
             FromHub::Synced { number } => {
                 self.backend.links[node].hub.note_synced(number);
                 self.answer_synced();
@@ -329,7 +332,7 @@ impl Frontend<RaftShards> {
         let mut buffers = [self.clients.take_buffer(), self.clients.take_buffer()];
         for notice in notices(batch) {
             match notice {
-                Notice::EventsLost => self.take_gap(source.0, NoticeKind::Events, age),
+                Notice::EventsLost => self.take_gap(Some(source.0), NoticeKind::Events, age),
                 Notice::Message { .. } | Notice::Event { .. } => {
                     let subscriptions = std::mem::take(&mut self.backend.pubsub.subscriptions);
                     subscriptions.deliver(
@@ -354,15 +357,15 @@ impl Frontend<RaftShards> {
     }
 
     /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are
-    /// flushed.
-    fn take_gap(&mut self, node: NodeIndex, lost: NoticeKind, age: Duration) {
+    /// flushed. There is no `node` if the shard has been removed.
+    fn take_gap(&mut self, node: Option<NodeIndex>, lost: NoticeKind, age: Duration) {
         let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
         let ids = subscriptions.affected_by(lost, latest_time(age, self.env.now()));
         if ids.is_empty() {
             return;
         }
-        let node = &self.backend.routing.node(node).name;
-        tracing::warn!(%node, ?lost, clients = ids.len(), "subscribers missed more messages than nodes retain");
+        let node = node.map(|node| tracing::field::display(&self.backend.routing.node(node).name));
+        tracing::warn!(node, ?lost, clients = ids.len(), "subscribers missed more messages than nodes retain");
         self.env.stats().message_gaps.add(1);
         if lost != NoticeKind::Changes {
             return ids.into_iter().for_each(|id| self.clients.dismiss(id, self.env.stats()));

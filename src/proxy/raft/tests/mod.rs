@@ -4,6 +4,7 @@ mod blocked;
 mod catalog_sync;
 mod cross_shard;
 mod deadlines;
+mod feeds;
 mod load;
 mod moves;
 mod node_addresses;
