@@ -83,6 +83,7 @@ fn c10_a_fork_does_not_replace_a_snapshot_that_was_installed_meanwhile() {
     let (state, now, wall) = (Keyspace::new(1), trio.now(), trio.wall());
     let expected = state.freeze().digest(LogIndex(0));
     trio.install(0, state);
+    assert!(!trio.replica(0).log().backlog().is_on_fork(), "the fork would be taken for the next entry's");
     assert!(trio.engines[0].run_forks(now, wall, &mut trio.told));
     assert_eq!(trio.replica(0).keyspace().unwrap().freeze().digest(LogIndex(0)), expected);
 }
