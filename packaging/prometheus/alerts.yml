@@ -182,6 +182,16 @@ groups:
           summary: "Most requests on {{ $labels.instance }} wait for the disk"
           page: docs/alerts/thrashing.md
 
+      - alert: cache-small
+        expr: |
+          sum by (cluster, instance) (pontoon_node_store_filter_bytes)
+          > 0.75 * max by (cluster, instance) (pontoon_node_store_cache_bytes)
+        for: 10m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "The filters of {{ $labels.instance }} do not fit its block cache"
+          page: docs/alerts/cache-small.md
+
       # Six hours smooth out snapshots, the last hour confirms that the trend continues, and a new node has no trend
       # yet.
       - alert: disk-fills

@@ -311,6 +311,10 @@ tests:
       - { series: 'pontoon_node_store_misses_total{cluster="x", instance="keeps-up", shard="a"}', values: 0+900x60 }
       - { series: 'pontoon_node_store_hits_total{cluster="x", instance="keeps-up", shard="a"}', values: 0x60 }
       - { series: 'pontoon_node_store_fetch_microseconds_total{cluster="x", instance="keeps-up", shard="a"}', values: 0+90000x60 }
+      - { series: 'pontoon_node_store_filter_bytes{cluster="x", instance="n1", shard="a"}', values: 40x30 10x30 }
+      - { series: 'pontoon_node_store_filter_bytes{cluster="x", instance="n1", shard="b"}', values: 40x60 }
+      - { series: 'pontoon_node_store_cache_bytes{cluster="x", instance="n1", shard="a"}', values: 100x60 }
+      - { series: 'pontoon_node_store_cache_bytes{cluster="x", instance="n1", shard="b"}', values: 100x60 }
     promql_expr_test:
       - { expr: *firing, eval_time: 25m }
       - expr: *ever
@@ -320,6 +324,7 @@ tests:
           - { labels: '{alertname="store-damaged", cluster="x", instance="n1", shard="rebuilt"}', value: 1 }
           - { labels: '{alertname="store-behind", cluster="x", instance="n1"}', value: 1 }
           - { labels: '{alertname="thrashing", cluster="x", instance="n1"}', value: 1 }
+          - { labels: '{alertname="cache-small", cluster="x", instance="n1"}', value: 1 }
 
   - name: lasting conditions are reported, and transient ones are not
     interval: 30s

@@ -223,7 +223,7 @@ impl World {
     }
 
     fn tier(&mut self, shard: ShardId) {
-        self.log(shard, |time| Entry::Tier { time });
+        self.log(shard, |time| Entry::Tier { time, working_set_bytes: 64 << 20 });
     }
 
     /// Logs transactions and slot moves. Returns the amounts that are restored at intervals of `step_ms`, which must always total 30.

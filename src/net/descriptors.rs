@@ -34,7 +34,9 @@ pub fn limit() -> Option<u64> {
 /// Whether a newly accepted connection got one of the last descriptors below the limit `most`. The lowest free one is always assigned
 /// first.
 pub fn is_among_last(stream: &impl AsRawFd, most: u64) -> bool {
-    u64::try_from(stream.as_raw_fd()).is_ok_and(|number| number + RESERVED.min(most / 4) >= most)
+    // The stores of a node with `disk` keep this many files open.
+    let reserved = RESERVED + (most / 64).min(512);
+    u64::try_from(stream.as_raw_fd()).is_ok_and(|number| number + reserved.min(most / 4) >= most)
 }
 
 /// Configures TCP keepalive so that the connection fails within this time if its peer dies silently: either keepalive probes or sent data

@@ -198,6 +198,6 @@ fn checkpoint(keyspace: &mut Keyspace, store: &Arc<ReplicaStore>) -> Result<(), 
 
 fn write(store: &ReplicaStore, commit: &Commit) -> Result<(), WorkError> {
     store.commit(commit)?;
-    while store.compact()? {}
+    while store.compact(false)? {}
     Ok(())
 }

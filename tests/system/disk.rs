@@ -11,7 +11,8 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::support::{
-    Cluster, ConfigFile, Process, await_rebuilt, check_all, free_ports, newest, under_load, until, verify, wipe,
+    Cluster, ConfigFile, Process, await_rebuilt, check_all, config_text, free_ports, newest, under_load, until, verify,
+    wipe,
 };
 
 const ALL: &[usize] = &[1, 2, 3];
@@ -135,7 +136,17 @@ fn a_full_disk_lets_its_node_fall_behind_alone_until_there_is_room() {
 
 #[test]
 fn while_all_disks_are_full_writes_are_refused_and_reads_and_deletions_go_on() {
-    let mut cluster = Cluster::start(3, &[ALL], &["--log-segment-bytes", "4mb"]);
+    fill_all_disks_and_delete("");
+}
+
+#[test]
+fn deleting_cold_keys_makes_room_on_full_disks() {
+    fill_all_disks_and_delete("[memory]\nlimit = '4mb'\ndisk = '1gb'\n");
+}
+
+fn fill_all_disks_and_delete(memory: &str) {
+    let text = config_text(1, &free_ports(3), &[ALL]) + memory;
+    let mut cluster = Cluster::start_with(3, &text, &["--log-segment-bytes", "4mb"]);
     let mut disks = Vec::new();
     for node in NODES {
         wipe(&mut cluster, node);

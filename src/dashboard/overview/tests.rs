@@ -276,6 +276,8 @@ fn data_that_exceeds_memory_is_no_problem_with_disk_unless_the_stores_are_full_o
     assert_has(&lines(&with_disk(|store| store.data_bytes *= 3), &none), &full);
     let overloaded = with_disk(|store| (store.is_behind, store.is_thrashing) = (true, true));
     assert_eq!(kinds(&overloaded, &none), ["store-behind n1", "thrashing n1"]);
+    let crowded = with_disk(|store| (store.filter_bytes, store.cache_bytes) = (7 << 20, 8 << 20));
+    assert_eq!(kinds(&crowded, &none), ["cache-small n1"]);
     assert_has(&lines(&overloaded, &none), &["75% of its requests wait for the disk, and a fetch takes 2.0 ms"]);
 }
 

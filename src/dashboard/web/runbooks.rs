@@ -22,7 +22,7 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/requests-fail" "alerts/one-failure-left" "alerts/disk-fills" "alerts/memory-fills" "alerts/slow-disk"
     "alerts/slow-answers" "alerts/clock-off" "alerts/file-refused" "alerts/moves-stand" "alerts/certificate-ends"
     "alerts/upgrade-open" "alerts/open-to-all" "alerts/backup-fails" "alerts/cpu-limit" "alerts/shard-stalls"
-    "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "guides/larger-than-memory"
+    "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "alerts/cache-small" "guides/larger-than-memory"
     "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
     "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
     "operations/security" "operations/upgrade" "operations/users"

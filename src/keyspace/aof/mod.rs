@@ -198,7 +198,7 @@ impl AofReplay {
         Ok(self.databases.entry(database).or_insert_with(|| {
             let (mut keyspace, home) = (Keyspace::new(0), DATABASE.slot(b""));
             keyspace.rise(Level::NEWEST);
-            keyspace.store.set_tiered();
+            keyspace.store.set_tiered(u64::MAX);
             keyspace.own(home, Epoch(1));
             keyspace.with_keys(DATABASE, |keyspace| keyspace.set_hold(&[home], Some(0)));
             keyspace

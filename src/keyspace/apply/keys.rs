@@ -136,7 +136,7 @@ impl KeyWriter<'_> {
         let position = self.position(key.bytes);
         let record = self.state.store.slot(slot)?.find(position, key)?;
         if let Some(changed) = self.state.moves.changed_mut(slot) {
-            changed.note_edited(key.database, record);
+            changed.note_edited(key.database, record, self.state.store.working_set_bytes());
         }
         Some(record.value.stream_size())
     }

@@ -239,9 +239,9 @@ impl Apply<'_> {
                 }
                 Ok(Applied::Nothing)
             }
-            Entry::Tier { .. } => {
+            Entry::Tier { working_set_bytes, .. } => {
                 self.state.rise(TIERED_FROM);
-                self.state.store.set_tiered();
+                self.state.store.set_tiered(working_set_bytes);
                 Ok(Applied::Nothing)
             }
             Entry::Expire { addresses, .. } => {

@@ -107,14 +107,16 @@ impl Changes {
     }
 
     /// Marks a key that is about to be modified in place, and keeps its current value as the base if it is large.
-    pub fn note_edited(&mut self, database: Database, record: &Record) {
+    pub fn note_edited(&mut self, database: Database, record: &Record, working_set_bytes: u64) {
         let key = FullKey::new(database, record.key.as_bytes());
         if self.find(key).is_some() {
             return;
         }
         let bytes = record.value.heap_bytes();
         let is_small = bytes < BASE_VALUE_BYTES_MIN || record.value.is_in_insertion_order();
-        if is_small || self.base_bytes + bytes as u64 > BASES_BYTES_MAX {
+        // Bases are always in memory. A tiered shard has room for few, but the first may be of any size.
+        let most = if self.base_bytes == 0 { BASES_BYTES_MAX } else { BASES_BYTES_MAX.min(working_set_bytes / 4) };
+        if is_small || self.base_bytes + bytes as u64 > most {
             self.note_replaced(key);
             return;
         }
@@ -223,8 +225,8 @@ mod tests {
             Record::new(HashPosition(1), b"k", value, None, version)
         };
         let mut changes = Changes::default();
-        changes.note_edited(Database::FIRST, &record(7, b'a'));
-        changes.note_edited(Database::FIRST, &record(8, b'b'));
+        changes.note_edited(Database::FIRST, &record(7, b'a'), u64::MAX);
+        changes.note_edited(Database::FIRST, &record(8, b'b'), u64::MAX);
         let now = record(8, b'b');
         changes.note_patch(FullKey::first(b"k"), 100, &now.value);
         changes.note_patch(FullKey::first(b"other"), 100, &now.value);
@@ -232,7 +234,7 @@ mod tests {
         assert_eq!((change.base.as_ref().unwrap().version, change.patch_bytes), (7, 100));
         assert!(changes.base_bytes >= 5000 && changes.held_bytes() == changes.base_bytes, "a copy of a string");
         assert!(changes.note_replaced(FullKey::first(b"k")).is_some());
-        changes.note_edited(Database::FIRST, &record(9, b'c'));
+        changes.note_edited(Database::FIRST, &record(9, b'c'), u64::MAX);
         assert!(
             changes.find(FullKey::first(b"k")).unwrap().base.is_none()
                 && changes.base_bytes == 0
@@ -242,6 +244,7 @@ mod tests {
         changes.note_edited(
             Database::FIRST,
             &Record::new(HashPosition(1), b"small", Value::String(Text::plain(b"v")), None, 1),
+            u64::MAX,
         );
         assert!(changes.find(FullKey::first(b"small")).unwrap().base.is_none());
     }
@@ -255,7 +258,7 @@ mod tests {
         let mut value = Value::Set(Arc::new(set));
         let whole = value.heap_bytes() as u64;
         let mut changes = Changes::default();
-        changes.note_edited(Database::FIRST, &Record::new(HashPosition(1), b"k", value.clone(), None, 7));
+        changes.note_edited(Database::FIRST, &Record::new(HashPosition(1), b"k", value.clone(), None, 7), u64::MAX);
         let mut edit = |changes: &mut Changes, n: u64| {
             Set::of_mut(&mut value).unwrap().insert(format!("new {n}").as_bytes());
             changes.note_patch(FullKey::first(b"k"), 50, &value);

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::ScriptStop;
+use crate::keyspace::stored::WorkingSet;
 use crate::protocol::script::Sha;
 use crate::topology::config::SCRIPT_STEPS_MAX;
 
@@ -20,6 +21,7 @@ pub struct Budget {
     compiled: BTreeSet<Sha>,
     /// The library of the last call, which every replica still has loaded.
     library: Option<Sha>,
+    pub(super) working_set: WorkingSet,
     pub(super) stop: Option<ScriptStop>,
 }
 

@@ -15,7 +15,7 @@ use super::convert::{error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
 use super::work::{self, CommandPrices, PricedCommand};
-use crate::keyspace::stored::{Depth, Needs};
+use crate::keyspace::stored::{Depth, Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
@@ -69,6 +69,23 @@ impl StateAccess<'_> {
         }
     }
 
+    /// Adds a command's values to those that the entry's scripts have `used`, or this read, before any of them is fetched.
+    #[inline(never)]
+    fn count_values(&mut self, used: &mut WorkingSet, args: Args<'_>, selection: Selection) -> Result<(), ScriptStop> {
+        let add = |needs: &mut Needs, it: &Keyspace| needs.add_command(it, args, selection, Depth::Value);
+        let sizes = match self {
+            Self::Logged(apply) => apply.state.fetch_sizes(add),
+            Self::Fetching(keyspace) => keyspace.fetch_sizes(add),
+            Self::Reading(keyspace) | Self::Remote(keyspace, _) => keyspace.sizes(add),
+        };
+        let sizes = sizes.ok_or(ScriptStop::Missed)?;
+        let fits = match self {
+            Self::Logged(apply) => apply.entry.budget.working_set.admits(apply.state, sizes),
+            reading => used.admits(reading.keyspace(), sizes),
+        };
+        fits.then_some(()).ok_or(ScriptStop::WorkingSet)
+    }
+
     /// Whether a command has all its keys in memory, after fetching them if blocking is allowed.
     #[inline(never)]
     fn fetch_for(&mut self, args: Args<'_>, selection: Selection) -> bool {
@@ -118,6 +135,7 @@ pub struct ScriptHost<'a> {
     has_written: bool,
     has_used_keys: bool,
     prices: CommandPrices,
+    working_set: WorkingSet,
     /// The time that `TIME` returns, fixed at its first call.
     pub time_us: Option<u64>,
     pub is_muted: Option<&'a Cell<bool>>,
@@ -174,6 +192,7 @@ impl<'a> ScriptHost<'a> {
             has_written: false,
             has_used_keys: false,
             prices: CommandPrices::default(),
+            working_set: WorkingSet::default(),
             time_us,
             is_muted: None,
         }
@@ -383,7 +402,11 @@ impl<'a> ScriptHost<'a> {
         if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all(self.seen()) {
             return Err(self.halt(lua, ScriptStop::AllKeys));
         }
-        if keyspace.has_cold_keys() && !uncaught(|| self.state.fetch_for(args, self.at.selection)) {
+        if keyspace.may_exceed_working_set() {
+            let counted = uncaught(|| self.state.count_values(&mut self.working_set, args, self.at.selection));
+            counted.map_err(|stop| self.halt(lua, stop))?;
+        }
+        if self.keyspace().has_cold_keys() && !uncaught(|| self.state.fetch_for(args, self.at.selection)) {
             return Err(self.halt(lua, ScriptStop::Missed));
         }
         let keyspace = self.keyspace();

@@ -65,6 +65,8 @@ use crate::topology::{Database, Level, Slot};
 pub enum ScriptStop {
     Steps,
     Memory,
+    /// In a tiered shard, it used more values than may be in memory at once.
+    WorkingSet,
     /// The interpreter panicked.
     Fault,
     /// It used a key that is not served here.
@@ -88,6 +90,9 @@ impl ScriptStop {
         match self {
             Self::Steps => super::commands::meter::CUT_SHORT,
             Self::Memory => "ERR Script used more than 64 MiB of memory and was stopped; it has changed nothing",
+            Self::WorkingSet => {
+                "OOM Script used values that exceed the working set limit and was stopped; it has changed nothing"
+            }
             Self::Fault => "ERR Script met a fault of the interpreter and was stopped; it has changed nothing",
             Self::AllKeys => {
                 "ERR Script used a command over all keys of a database that is spread over several shards; it has changed nothing"
@@ -479,7 +484,8 @@ fn run(
     scripts.count(|counts| {
         counts.runs += u64::from(!matches!(ran, Err(ScriptStop::Waits | ScriptStop::Missed)));
         counts.steps += RUN_STEPS + before - *steps_left;
-        counts.over_budget += u64::from(matches!(ran, Err(ScriptStop::Steps | ScriptStop::Memory)));
+        counts.over_budget +=
+            u64::from(matches!(ran, Err(ScriptStop::Steps | ScriptStop::Memory | ScriptStop::WorkingSet)));
         counts.foreign_keys += u64::from(matches!(ran, Err(ScriptStop::ForeignKey | ScriptStop::AllKeys)));
     });
     ran

@@ -223,7 +223,7 @@ fn header(payload: &mut Fields<'_>) -> Result<Loading, LoadFault> {
         let [level] = payload.array()?;
         header.level = Level(level);
         header.clock.distance_ms = payload.get()?;
-        header.is_tiered = !payload.0.is_empty() && payload.get::<bool>()?;
+        header.working_set_bytes = (!payload.0.is_empty()).then(|| payload.get()).transpose()?;
     }
     if header.level > Level::NEWEST {
         return Err("a level that this release does not know".into());

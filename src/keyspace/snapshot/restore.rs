@@ -158,6 +158,6 @@ impl Keyspace {
 
     /// Makes a new shard tiered from its first snapshot on.
     pub fn begin_tiered(&mut self) {
-        self.store.set_tiered();
+        self.store.set_tiered(u64::MAX);
     }
 }

@@ -112,7 +112,7 @@ impl Pieces {
         if !self.is_root {
             self.frozen.release_clean_records();
         }
-        let StoreHeader { seed, clock, level, limits, is_tiered } = self.frozen.header;
+        let StoreHeader { seed, clock, level, limits, working_set_bytes } = self.frozen.header;
         let slots = self.frozen.slots.iter().flatten().count() as u32;
         let format = if level.is_first() { FORMAT_FIRST } else { FORMAT_LEVELS };
         self.record(piece, KIND_HEADER, |out| {
@@ -126,7 +126,7 @@ impl Pieces {
             if format == FORMAT_LEVELS {
                 out.push(level.0);
                 clock.distance_ms.put(out);
-                out.extend(is_tiered.then_some(1));
+                working_set_bytes.iter().for_each(|bytes| bytes.put(out));
             }
         });
         self.at = Place::Blocked;

@@ -61,14 +61,15 @@ pub(super) struct StoreHeader {
     pub clock: ShardClock,
     pub level: Level,
     pub limits: ValueLimits,
-    /// Whether replicas may keep keys on disk. Apply depends on this flag, and never on what is resident.
-    pub is_tiered: bool,
+    /// Set if replicas may keep keys on disk: the most that the values of one script may total. Apply depends on this, and never on what
+    /// is resident.
+    pub working_set_bytes: Option<u64>,
 }
 
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
         let (clock, limits) = Default::default();
-        let header = StoreHeader { seed, clock, level: Level::FIRST, limits, is_tiered: false };
+        let header = StoreHeader { seed, clock, level: Level::FIRST, limits, working_set_bytes: None };
         Self {
             header,
             slots: vec![None; SLOT_COUNT].into(),
@@ -126,11 +127,16 @@ impl Store {
 
     /// Whether an [`Entry::Tier`](super::Entry::Tier) has been applied.
     pub const fn is_tiered(&self) -> bool {
-        self.header.is_tiered
+        self.header.working_set_bytes.is_some()
     }
 
-    pub(super) fn set_tiered(&mut self) {
-        if !std::mem::replace(&mut self.header.is_tiered, true) {
+    /// The limit that the last [`Entry::Tier`](super::Entry::Tier) has set.
+    pub fn working_set_bytes(&self) -> u64 {
+        self.header.working_set_bytes.unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn set_tiered(&mut self, working_set_bytes: u64) {
+        if self.header.working_set_bytes.replace(working_set_bytes).is_none() {
             self.slots.iter().flatten().for_each(|data| self.cache += data.cache_usage());
         }
     }
@@ -352,11 +358,11 @@ impl Store {
         let data = self.slots[slot.index()].as_mut().expect("ownership is checked before anything changes");
         let data = Arc::make_mut(data);
         let (before, was_due) = (data.sums(database), data.next_expiry());
-        if self.header.is_tiered {
+        if self.header.working_set_bytes.is_some() {
             data.count_table(database, &mut self.cache, CacheUsage::sub_assign);
         }
         let result = change(data);
-        if self.header.is_tiered {
+        if self.header.working_set_bytes.is_some() {
             data.count_table(database, &mut self.cache, CacheUsage::add_assign);
         }
         let after = data.sums(database);

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::reader::read_address;
-use super::{Need, ReadError, View};
+use super::layout::Section;
+use super::reader::{read_stored_keys, read_values};
+use super::{Depth, Need, ReadError, View};
 use crate::keyspace::Keyspace;
 use crate::keyspace::eviction::Stamp;
 use crate::keyspace::random::Random;
@@ -22,8 +23,13 @@ use crate::topology::{Database, LogTime, Slot};
 const SAMPLES_PER_DROP: usize = 4;
 /// The most addresses that one call of [`Keyspace::least_used`] samples.
 const SAMPLES_MAX: usize = 16_384;
+/// A sample visits all tables, so it picks one in this many resident keys even if fewer are needed now.
+const SAMPLED_ONE_IN: u64 = 32;
 /// Records that were used only once are dropped first, while they are more than one in this many.
 const PROBATION_ONE_IN: u64 = 8;
+
+/// A fetch of an unknown address stops at the heads if its values are larger, so that the node can plan their memory.
+const UNSIZED_BYTES_MAX: u64 = 128 << 10;
 
 /// A replica's local state for keys on disk. It stays with the replica when a fork is adopted.
 #[derive(Debug, Default)]
@@ -32,6 +38,8 @@ pub struct Tiering {
     pins: BTreeMap<Address, u32>,
     /// The fetched records in the order of their first use, each with its time. Another time shows that it was used again.
     probation: VecDeque<(Address, Stamp)>,
+    /// The rest of the last sample's least used addresses, the next one last. Another time shows that one was used since.
+    unused: Vec<(Address, Option<Stamp>)>,
     /// The number of the last checkpoint that began.
     pub(super) checkpoint: u64,
     pub(super) is_checkpointing: bool,
@@ -51,6 +59,7 @@ impl Tiering {
 #[must_use = "the address stays pinned until the result is installed"]
 pub struct Fetch {
     need: Need,
+    known_bytes: u64,
     source: Option<(TableId, Arc<dyn View>)>,
 }
 
@@ -70,13 +79,24 @@ impl Fetched {
 }
 
 impl Fetch {
+    /// The size of the records, or 0 unless their heads are in memory.
+    pub const fn known_bytes(&self) -> u64 {
+        self.known_bytes
+    }
+
     /// Reads, checks and decodes. Blocks.
     pub fn run(self) -> Fetched {
-        let Need { address, depth } = self.need;
-        let records = self.source.as_ref().map(|(id, view)| {
-            read_address(&**view, *id, address.position, depth).inspect_err(|error| view.report(error))
-        });
-        Fetched { need: self.need, table: self.source.map(|(id, _)| id), records: records.unwrap_or(Ok(Vec::new())) }
+        let Self { mut need, known_bytes, source } = self;
+        let mut read = |id: TableId, view: &dyn View| {
+            let key = id.key(Section::Addresses, need.address.position);
+            let stored = read_stored_keys(view, &key)?;
+            if known_bytes == 0 && stored.iter().map(|it| it.record.bytes()).sum::<u64>() > UNSIZED_BYTES_MAX {
+                need.depth = Depth::Head;
+            }
+            read_values(view, &key, stored, need.depth)
+        };
+        let records = source.as_ref().map(|(id, view)| read(*id, &**view).inspect_err(|error| view.report(error)));
+        Fetched { need, table: source.map(|(id, _)| id), records: records.unwrap_or(Ok(Vec::new())) }
     }
 }
 
@@ -97,11 +117,15 @@ impl Keyspace {
     /// one pass over all data does not displace the hot keys.
     pub fn unpin_after_use(&mut self, address: Address) {
         self.unpin(address);
-        let stamp = self.records_at(address).next().map(|record| record.accessed.get());
+        let stamp = self.stamp_at(address);
         self.tiering.probation.extend(stamp.map(|stamp| (address, stamp)));
         if self.tiering.probation.len() as u64 > self.resident_keys() {
             self.tiering.probation.drain(..self.tiering.probation.len().min(2));
         }
+    }
+
+    fn stamp_at(&self, address: Address) -> Option<Stamp> {
+        self.records_at(address).next().map(|record| record.accessed.get())
     }
 
     fn resident_keys(&self) -> u64 {
@@ -123,7 +147,13 @@ impl Keyspace {
         }
         if left > 0 && chosen.len() < count {
             let wanted = (left.div_ceil(average) as usize).min(count - chosen.len());
-            chosen.extend(self.least_used(wanted, clock, random));
+            if self.tiering.unused.is_empty() {
+                let batch = wanted.max((self.resident_keys() / SAMPLED_ONE_IN) as usize);
+                let unused = self.least_used(batch, clock, random).into_iter().rev();
+                self.tiering.unused = unused.map(|address| (address, self.stamp_at(address))).collect();
+            }
+            let next = self.tiering.unused.split_off(self.tiering.unused.len().saturating_sub(wanted));
+            chosen.extend(next.into_iter().filter(|(at, stamp)| self.stamp_at(*at) == *stamp).map(|(at, _)| at));
         }
         self.drop_records(chosen);
         before.saturating_sub(self.cache_usage().resident_bytes)
@@ -135,7 +165,8 @@ impl Keyspace {
             self.pin(need.address);
         }
         let id = self.table_at(need.address).filter(|table| table.is_stored()).and_then(Table::id);
-        Fetch { need, source: id.zip(self.view().cloned()) }
+        let known_bytes = self.records_at(need.address).map(Record::bytes).sum();
+        Fetch { need, known_bytes, source: id.zip(self.view().cloned()) }
     }
 
     /// Ends a fetch and its pin. The records are ignored if their table has been replaced meanwhile (D6).
@@ -201,6 +232,9 @@ impl Keyspace {
             let mut share =
                 |len: usize| ((len as u64 * wanted + random.next() % total) / total).min(len as u64) as usize;
             let (records, vacant) = (share(table.records().len()), share(table.vacant_count()));
+            if records + vacant == 0 {
+                continue;
+            }
             let from = table.records().range_from(at_or_after(HashPosition(random.next() as u32)));
             let used = from.chain(table.records().iter()).take(records);
             let used = used.filter(|record| !record.value.is_head() || !record.is_big());

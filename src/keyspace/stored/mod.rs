@@ -6,6 +6,7 @@
 //! `layout` defines the keys and values of the store, and `reader` reads them through a [`View`]. `needs` finds what to fetch, `cache`
 //! installs, pins and drops records, and `blocking` runs on a fork what cannot be fetched in advance. `checkpoint` writes the changes and
 //! opens a stored state, and `ingest` stores a snapshot as it arrives. `expiry` finds expired keys that are cold, and `scrub` finds damage.
+//! `working_set` limits what scripts fetch.
 //!
 //! Only the methods that are documented to block call [`View::get`] or [`View::range`].
 
@@ -18,6 +19,7 @@ pub(super) mod layout;
 mod needs;
 mod reader;
 mod scrub;
+mod working_set;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -30,6 +32,7 @@ pub use checkpoint::{Change, Checkpoint, Commit, Generations, Opened};
 pub use expiry::DueKeys;
 pub use needs::{Need, Needs};
 pub use reader::Reader;
+pub use working_set::{WorkingSet, exceeds_working_set};
 
 use crate::topology::Level;
 

@@ -6,10 +6,10 @@
 use super::Depth;
 use super::layout::Section;
 use crate::keyspace::apply::replace::SWAPPED_KEYS_MAX;
-use crate::keyspace::commands::keys::sort::pattern_keys;
 use crate::keyspace::eviction::Victim;
 use crate::keyspace::store::address::Address;
 use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::table::SMALL_BYTES_MAX;
 use crate::keyspace::txn::take_if_present;
 use crate::keyspace::{Entry, Keyspace, QueueStep, Step, Store};
 use crate::planted::{self, Bug};
@@ -46,9 +46,11 @@ pub struct Needs {
     pub blocks: bool,
     /// The whole databases that it uses. The fork fetches them.
     pub(super) databases: Vec<(Database, Depth)>,
-    database_bytes: u64,
+    pub(super) database_bytes: u64,
     /// Each address with the size of its values. Most requests lack nothing, so this is listed only in a second pass.
-    listed: Option<Vec<(Address, u64)>>,
+    pub(super) listed: Option<Vec<(Address, u64)>>,
+    /// Set by [`Self::add_sizes`].
+    is_sizing: bool,
 }
 
 impl Needs {
@@ -57,11 +59,26 @@ impl Needs {
         self.missing.is_empty() && !self.blocks
     }
 
+    /// Adds only what is needed to learn the sizes of the values that `add` names, and lists the large ones.
+    pub(super) fn add_sizes(&mut self, add: impl FnOnce(&mut Self)) {
+        (self.is_sizing, self.listed) = (true, Some(Vec::new()));
+        add(self);
+        (self.blocks, self.databases) = (false, Vec::new());
+    }
+
     fn add(&mut self, store: &Store, address: Address, depth: Depth) {
         let table = store.slot(address.slot).and_then(|data| data.table(address.database));
         let (lacking, bytes) = table.map_or((None, 0), |table| table.survey(address.position, depth));
-        self.missing.extend(lacking.map(|depth| Need { address, depth }));
         let bytes = if depth == Depth::Value { bytes } else { 0 };
+        if self.is_sizing {
+            let is_unknown = lacking.is_some() && table.is_some_and(|table| !table.knows(address.position));
+            self.missing.extend(is_unknown.then_some(Need { address, depth: Depth::Head }));
+            if bytes <= SMALL_BYTES_MAX as u64 {
+                return;
+            }
+        } else {
+            self.missing.extend(lacking.map(|depth| Need { address, depth }));
+        }
         (self.value_bytes, self.largest_bytes) = (self.value_bytes + bytes, self.largest_bytes.max(bytes));
         self.listed.iter_mut().for_each(|listed| listed.push((address, bytes)));
     }
@@ -112,11 +129,6 @@ impl Needs {
             }
             _ if spec.is_sort() && (2..args.len()).any(|at| args.is(at, "by") || args.is(at, "get")) => {
                 self.blocks = true;
-                // There may be millions, so they are listed only on the fork.
-                if store.reader().may_block() {
-                    let database = selection.database;
-                    pattern_keys(store, args, database, |key| self.add_key(store, database, key, Depth::Value));
-                }
             }
             _ => {}
         }
@@ -242,6 +254,8 @@ fn depth_of(spec: &CommandSpec, args: Args<'_>) -> Depth {
         }
         "mset" | "msetnx" | "setex" | "psetex" | "setnx" => Depth::Head,
         "set" if !(3..args.len()).any(|at| args.is(at, "get")) => Depth::Head,
+        "mc.delete" => Depth::Head,
+        "mc.store" if matches!(args.get(2), b"S" | b"E" | b"R") => Depth::Head,
         "expire" | "pexpire" if planted::is(Bug::HeadChangedInPlace) => Depth::Head,
         _ => Depth::Value,
     }

@@ -177,7 +177,16 @@ pub(super) fn read_address(
     depth: Depth,
 ) -> Result<Vec<Record>, ReadError> {
     let key = id.key(Section::Addresses, position);
-    read_stored_keys(view, &key)?.into_iter().map(|stored| read_value(view, &key, stored, depth)).collect()
+    read_values(view, &key, read_stored_keys(view, &key)?, depth)
+}
+
+pub(super) fn read_values(
+    view: &dyn View,
+    key: &[u8],
+    stored: Vec<StoredKey>,
+    depth: Depth,
+) -> Result<Vec<Record>, ReadError> {
+    stored.into_iter().map(|stored| read_value(view, key, stored, depth)).collect()
 }
 
 /// Replaces a head with its value, if `depth` requires that. `key` is that of its address.

@@ -10,7 +10,7 @@ use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_time::ShardClock;
-use crate::keyspace::stored::Reader;
+use crate::keyspace::stored::{Needs, Reader, WorkingSet};
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
@@ -44,6 +44,7 @@ pub struct Prepared {
     /// If set, all further operations get this answer without being run.
     refusal: Option<OperationAnswer<'static>>,
     streak: ScanStreak,
+    working_set: WorkingSet,
 }
 
 /// A reusable keyspace for preparing operations. It owns no slots between calls.
@@ -66,6 +67,7 @@ impl Keyspace {
             grown_bytes: 0,
             refusal: None,
             streak: ScanStreak::default(),
+            working_set: WorkingSet::default(),
         })
     }
 
@@ -183,9 +185,10 @@ impl ScratchKeyspace {
             if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
                 *steps += trial.follow(directive, state, scratch, answers);
             } else if let Some(operation) = Operation::take(&mut rest) {
-                let is_ready = !scratch.has_cold_keys()
-                    || scratch.fetch_all(|it| it.gather(|needs, it| needs.add_operation(it, operation)));
-                if slow_steps.is_some_and(|most| !is_ready || scratch.is_slow_operation(operation, most, &mut spans)) {
+                let is_ready = !scratch.is_tiered() || trial.fetch_for(operation, scratch);
+                let mut is_slow =
+                    |most| trial.refusal.is_none() && scratch.is_slow_operation(operation, most, &mut spans);
+                if slow_steps.is_some_and(|most| !is_ready || is_slow(most)) {
                     slow = Some(from);
                     break;
                 }
@@ -260,6 +263,16 @@ pub fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
 }
 
 impl Prepared {
+    /// Whether an operation can be answered: its keys are in memory, or it is refused. Blocks only if `scratch` may.
+    fn fetch_for(&mut self, operation: Operation<'_>, scratch: &mut Keyspace) -> bool {
+        let add = |needs: &mut Needs, it: &Keyspace| needs.add_operation(it, operation);
+        if self.refusal.is_none() && scratch.may_exceed_working_set() {
+            let Some(sizes) = scratch.fetch_sizes(add) else { return false };
+            self.refusal = (!self.working_set.admits(scratch, sizes)).then_some(OperationAnswer::NoRoom);
+        }
+        self.refusal.is_some() || !scratch.has_cold_keys() || scratch.fetch_all(|it| it.gather(add))
+    }
+
     /// Appends the answer to an operation, and returns its cost in steps.
     fn prepare(
         &mut self,
@@ -307,6 +320,7 @@ impl Prepared {
                 let slots = locked.iter().filter_map(|slot| Some((*slot, state.slots()[slot.index()].clone()?)));
                 slots.for_each(|(slot, data)| scratch.store.install(slot, data));
                 (self.grown_bytes, self.refusal, self.streak) = (0, None, ScanStreak::default());
+                self.working_set = WorkingSet::default();
                 OperationAnswer::Nothing.put(answers);
                 0
             }

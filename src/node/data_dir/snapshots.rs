@@ -103,7 +103,7 @@ impl Receiver {
             let files = &self.files.0;
             files.disk.leave_free(&files.dir, files.segment_bytes.min(LEFT_BYTES) + bytes)?;
             store.commit(&batch)?;
-            while store.compact()? {}
+            while store.compact(false)? {}
         }
         Ok(())
     }

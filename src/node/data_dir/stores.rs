@@ -12,11 +12,14 @@ use crate::storage::StorageError;
 use crate::storage::store::{Store, StoreFactory};
 use crate::topology::ShardId;
 
+/// The shard and the number of a store.
+type StoreName = (ShardId, u64);
+
 pub struct StoreDir {
     factory: Arc<dyn StoreFactory>,
     dir: PathBuf,
     /// Every store that this process has used. `None` while it is being opened.
-    used: Mutex<BTreeMap<(ShardId, u64), Option<Weak<ReplicaStore>>>>,
+    used: Mutex<BTreeMap<StoreName, Option<Weak<ReplicaStore>>>>,
 }
 
 impl StoreDir {
@@ -54,8 +57,7 @@ impl StoreDir {
         store
     }
 
-    /// The shard and the number of each store.
-    pub fn list(&self) -> Result<Vec<(ShardId, u64)>, StorageError> {
+    pub fn list(&self) -> Result<Vec<StoreName>, StorageError> {
         let parse = |name: &String| {
             name.split_once('-').and_then(|(shard, number)| Some((ShardId(shard.parse().ok()?), number.parse().ok()?)))
         };
@@ -65,9 +67,8 @@ impl StoreDir {
     /// The numbers of a shard's stores that are not in use.
     pub fn closed(&self, shard: ShardId) -> Result<Vec<u64>, StorageError> {
         let (all, used) = (self.list()?, lock(&self.used));
-        let is_closed = |name: &(ShardId, u64)| {
-            used.get(name).is_none_or(|it| it.as_ref().is_some_and(|it| it.strong_count() == 0))
-        };
+        let is_closed =
+            |name: &StoreName| used.get(name).is_none_or(|it| it.as_ref().is_some_and(|it| it.strong_count() == 0));
         Ok(all.into_iter().filter(|name| name.0 == shard && is_closed(name)).map(|(_, number)| number).collect())
     }
 
@@ -77,7 +78,7 @@ impl StoreDir {
 
     /// Removes the stores of a destroyed replica. Whatever still uses them fails.
     pub fn remove_all(&self, shard: ShardId) {
-        let remove = |all: Vec<(ShardId, u64)>| {
+        let remove = |all: Vec<StoreName>| {
             all.iter().filter(|(of, _)| *of == shard).try_for_each(|(_, number)| self.remove(shard, *number))
         };
         if let Err(error) = self.list().and_then(remove) {

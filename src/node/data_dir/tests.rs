@@ -153,7 +153,9 @@ fn a_restored_store_survives_restarts_until_its_replica_takes_it_over() {
     let (time, request) = (LogTime(1), &crate::protocol::resp::request::request_of(&[b"SET", b"k", b"v"]));
     let (seen, selection) = (u64::MAX, Selection::DEFAULT);
     let write = Entry::Write { time, seed: 0, resp3: false, identity: None, seen, selection, request };
-    [Entry::Tier { time }, write].iter().for_each(|entry| _ = state.apply(entry, &mut Vec::new()).unwrap());
+    [Entry::Tier { time, working_set_bytes: 64 << 20 }, write]
+        .iter()
+        .for_each(|entry| _ = state.apply(entry, &mut Vec::new()).unwrap());
     let start = |catalog| {
         let (mut data, log) =
             NodeData::open(&Disk::system(), dir.path(), &NodeName::new("n1"), &Entropy::seeded(1)).unwrap();

@@ -34,13 +34,13 @@ pub enum NodeAction {
         to: ReplicaId,
         /// The node of the receiver.
         node: NodeName,
-        message: Message,
+        message: Box<Message>,
         state: FrozenMachine,
     },
     /// Write a snapshot to disk, then call [`snapshot_written`](super::Engine::snapshot_written).
     WriteSnapshot { shard: ShardId, replica: ReplicaId, point: SnapshotPoint, state: FrozenMachine },
     /// Process the snapshot that a replica took at a mark.
-    Marked { shard: ShardId, marked: Marked },
+    Marked { shard: ShardId, marked: Box<Marked> },
     /// Run this on another thread, then call [`spool_job_done`](super::Engine::spool_job_done).
     Spool(SpoolJob),
     /// Connect to this node, which a replica has to send messages to.
@@ -58,7 +58,7 @@ pub enum Job {
     /// Run a slow command, then call [`fork_done`](super::Engine::fork_done).
     Fork(ForkJob),
     /// Read or write a store, then call [`tier_done`](super::Engine::tier_done).
-    Tier(TierJob),
+    Tier(Box<TierJob>),
     Free(Garbage),
     /// Free a state machine that was replaced or not needed.
     Discard(Machine),

@@ -572,8 +572,13 @@ impl Engine {
         self.is_active |= replica.pulse().is_written();
         self.actions
             .extend(replica.log_mut().keyspace_mut().and_then(Keyspace::take_garbage).map(|it| Job::Free(it).into()));
-        self.actions
-            .extend(replica.snapshots_mut().take_marked().map(|marked| NodeAction::Marked { shard, marked }.into()));
+        self.actions.extend(
+            replica
+                .snapshots_mut()
+                .take_marked()
+                .map(Box::new)
+                .map(|marked| NodeAction::Marked { shard, marked }.into()),
+        );
         self.catalog_applied(replica);
     }
 

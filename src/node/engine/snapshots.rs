@@ -100,7 +100,9 @@ pub(super) fn send_snapshot(replica: &mut Replica, node: NodeName, message: Mess
         // The state may have passed the index of a message that waited for the disk.
         let is_current = log.state_index() == index && !log.backlog().is_within_entry() && !log.has_failed();
         match is_current.then(|| replica.machine().freeze()).flatten() {
-            Some(state) => actions.push(NodeAction::SendSnapshot { shard, to, node, message, state }.into()),
+            Some(state) => {
+                actions.push(NodeAction::SendSnapshot { shard, to, node, message: Box::new(message), state }.into())
+            }
             None => replica.group_mut().report_snapshot(to, false),
         }
     });

@@ -118,13 +118,13 @@ impl Replica {
                 if read.has_read_nothing {
                     turn.answers.read_nothing(read.ticket);
                 }
-                return turn.answers.reply(read.ticket, read.index, &read.reply);
+                turn.answers.reply(read.ticket, read.index, &read.reply);
             }
             // Its client's later writes may have been applied, so it must not be retried (in order, R1).
             _ if read.after_writes => {
                 turn.scratch.clear();
                 ReplyWriter::new(turn.scratch, false).error(errors::UNREADABLE);
-                return turn.answers.reply(read.ticket, read.index, turn.scratch);
+                turn.answers.reply(read.ticket, read.index, turn.scratch);
             }
             Ok(Read::Unsettled) => context!(self, turn).refuse(read.ticket, RefusalReason::ExpiryUnsettled),
             Ok(Read::NoSource) => context!(self, turn).refuse(read.ticket, RefusalReason::NoSource),

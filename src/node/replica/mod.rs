@@ -244,7 +244,7 @@ impl Replica {
             return context!(self, turn).refuse(request.ticket, RefusalReason::NotLeader);
         }
         let is_tiered = self.is_tiered();
-        if self.is_full() || is_tiered && self.tier_refuses_writes() {
+        if self.is_full() || is_tiered && self.tier_refuses(kind, request.body, turn.spans) {
             return context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
         }
         match kind {

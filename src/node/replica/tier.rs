@@ -4,31 +4,35 @@
 use std::time::Duration;
 
 use super::{Context, Incoming, REMOVALS_MAX, Replica, Tick, Turn};
-use crate::keyspace::{Address, Entry, Keyspace, Needs, TIERED_FROM, unpack};
+use crate::keyspace::{Address, Entry, Keyspace, Needs, TIERED_FROM, exceeds_working_set, unpack};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::engine::{EngineAction, EngineOptions, Room, memory};
+use crate::node::engine::{EngineAction, EngineOptions, Room, ShardRoom, memory};
 use crate::node::forks::{ParkedRequest, parse_read};
 use crate::node::reads::Stream;
 use crate::node::tier::{Line, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};
 use crate::planted::{self, Bug};
+use crate::protocol::command::resolve;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
-use crate::protocol::internal::request_kind::{ReadKind, RequestKind};
+use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::request::{Args, Span};
 use crate::topology::LogIndex;
 
 /// A request with more cold keys fetches their heads first, to learn the size of their values.
 const UNSIZED_KEYS_MAX: usize = 16;
-/// A value of any size may be used together with this much of others.
-const BESIDE_LARGEST_BYTES: u64 = 1 << 20;
 /// While apply waits, the keys of this many further parts are fetched.
 const LOOKAHEAD_PARTS: usize = 1024;
 /// New entries have their keys fetched at once if they are at most this far ahead of apply.
 const APPENDED_AHEAD_MAX: u64 = 64;
 /// The longest that a read's keys stay pinned, and how long those of a prepared transaction do.
 const READ_PIN_MAX: Duration = Duration::from_secs(1);
+
+/// Whether a command may give a checkpoint a value to write.
+fn changes_values(args: Args<'_>) -> bool {
+    resolve(args).is_ok_and(|spec| !matches!(spec.name, "del" | "unlink" | "flushall" | "flushdb" | "mc.delete"))
+}
 
 impl Replica {
     #[inline]
@@ -53,7 +57,7 @@ impl Replica {
     #[inline(never)]
     pub(super) fn passes_tier(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) -> bool {
         let &Incoming { head, body, ticket, deadline } = request;
-        if !self.tier.parking.has_line(&ticket) {
+        if !self.tier.parking.has_line(&ticket) && !self.waits_for_fork(head, body, turn.spans) {
             let needs = self.needs_of(head, body, turn.spans);
             if needs.missing.is_empty() || self.exceeds_working_set(&needs) {
                 self.tier.parking.count(true);
@@ -67,7 +71,19 @@ impl Replica {
         false
     }
 
-    /// Nothing is needed while a write is on a fork: a cold read then gets a fork of its own, and an entry fetches when its turn comes.
+    /// While a write is on a fork, nothing can be fetched, and so the size of a request's values is unknown.
+    fn waits_for_fork(&self, head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) -> bool {
+        let is_on_fork = self.log.backlog().is_on_fork();
+        let Some(keyspace) = self.keyspace().filter(|it| is_on_fork && it.has_cold_keys()) else { return false };
+        match head.kind {
+            RequestKind::Write(_) => self.log.is_leading(),
+            RequestKind::Read(ReadKind { covers: false, .. }) => {
+                parse_read(body, false, spans).is_some_and(|(_, args)| keyspace.is_cold_read(args, head.selection))
+            }
+            _ => false,
+        }
+    }
+
     fn needs_of(&mut self, head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) -> Needs {
         let (leads, working_set) = (self.log.is_leading(), self.tier.verdict().working_set_bytes);
         let may_lack = |keyspace: &&mut Keyspace| keyspace.has_cold_keys() || keyspace.usage().bytes > working_set;
@@ -93,7 +109,7 @@ impl Replica {
     }
 
     fn exceeds_working_set(&self, needs: &Needs) -> bool {
-        needs.value_bytes > self.tier.verdict().working_set_bytes.max(needs.largest_bytes + BESIDE_LARGEST_BYTES)
+        exceeds_working_set(needs.value_bytes, needs.largest_bytes, self.tier.verdict().working_set_bytes)
     }
 
     /// Enforces the limits on what must be in memory at once. Returns `false` if the request has been answered.
@@ -208,10 +224,18 @@ impl Replica {
         }
     }
 
-    /// Whether a leader has to refuse writes for now. On a nearly full disk, deletions must not wait for checkpoints that need space.
+    /// Whether a leader has to refuse a write for now. On a nearly full disk, deletions must not wait for checkpoints that need space, and
+    /// what adds data is rejected anyway.
     #[inline]
-    pub(super) fn tier_refuses_writes(&self) -> bool {
-        self.log.is_damaged() || self.tier.is_behind() && self.admission.room().room == Room::Enough
+    pub(super) fn tier_refuses(&self, kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
+        let is_exempt = |spans: &mut Vec<Span>| match self.admission.room().room {
+            Room::Enough => false,
+            Room::Little => {
+                memory::request_adds(kind, body, spans) || !kind.body(body).any_command(spans, changes_values)
+            }
+            Room::Nothing => true,
+        };
+        self.log.is_damaged() || self.tier.is_behind() && !is_exempt(spans)
     }
 
     /// Whether apply has to wait: for keys, or on a follower for checkpoints or for a repair.
@@ -219,6 +243,9 @@ impl Replica {
     pub(super) fn tier_holds_apply(&self) -> bool {
         // A checkpoint needs a known log position.
         let is_behind = self.tier.is_behind() && self.log.state_point().is_some();
+        // If all disks are nearly full, the backlog has the deletions that make room for the checkpoint.
+        let ShardRoom { room, is_elsewhere, .. } = self.admission.room();
+        let is_behind = is_behind && (room == Room::Enough || is_elsewhere);
         self.tier.holds_apply() || !self.group().leads_surely() && (is_behind || self.log.is_damaged())
     }
 
@@ -373,15 +400,15 @@ impl Replica {
         if !tick.checks {
             return;
         }
-        let Some(keyspace) = self.log.keyspace() else { return };
-        if !keyspace.is_tiered() {
-            if self.log.accepts_proposals() && self.log.entry_level() >= TIERED_FROM && !self.is_full() {
-                let cx = context!(self, turn);
-                cx.propose(&Entry::Tier { time: cx.clock() });
-            }
-            return;
+        let working_set_bytes = self.tier.verdict().working_set_bytes;
+        let is_outdated =
+            tick.has_disk && self.keyspace().is_some_and(|it| it.working_set_bytes() != working_set_bytes);
+        if is_outdated && self.log.accepts_proposals() && self.log.entry_level() >= TIERED_FROM && !self.is_full() {
+            let cx = context!(self, turn);
+            cx.propose(&Entry::Tier { time: cx.clock(), working_set_bytes });
         }
-        self.tier.tick(keyspace, now);
+        let Some(keyspace) = self.log.keyspace().filter(|keyspace| keyspace.is_tiered()) else { return };
+        self.tier.tick(keyspace, self.admission.room().room < Room::Enough, now);
         // A follower searches only to move its timers past the keys that the leader has removed.
         if tick.probes && !self.log.is_leading() && self.log.has_expired() && !self.log.is_damaged() {
             self.tier.expired.want(REMOVALS_MAX);

@@ -116,7 +116,10 @@ impl Replica {
             date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),
             shortage: self.admission.shortage(),
             room_bytes: memory.room_bytes(),
-            may_lock: room.room > Room::Nothing && !self.is_full() && !memory.is_eviction_behind(),
+            may_lock: room.room > Room::Nothing
+                && !self.is_full()
+                && !memory.is_eviction_behind()
+                && !self.tier.is_behind(),
             is_disk_full: room.room == Room::Nothing && !room.is_elsewhere,
             may_run_scripts: self.log.backlog().may_run_scripts(),
             slow_steps: self.log.backlog().steps().slow_steps(),

@@ -211,13 +211,13 @@ impl Node {
     fn carry_out(&mut self, shared: &SharedNode, action: NodeAction, now: Moment) {
         match action {
             NodeAction::SendSnapshot { shard, to, node, message, state } => {
-                snapshot_transfer::send(self, shared, shard, to, &node, message, state);
+                snapshot_transfer::send(self, shared, shard, to, &node, *message, state);
             }
             NodeAction::WriteSnapshot { shard, replica, point, state } => {
                 snapshot_transfer::write(self, shared, (shard, replica), point, state);
             }
             NodeAction::Spool(job) => spool::start(self, shared, job),
-            NodeAction::Marked { shard, marked } => self.marks.keep(shard, marked, now),
+            NodeAction::Marked { shard, marked } => self.marks.keep(shard, *marked, now),
             NodeAction::Meet(_) => self.catalog_changed.notify_one(),
             NodeAction::LogForgotten(shard) => removal::finish(self, shared, shard),
             NodeAction::Failed(error) => self.fail(format!("{error}{}", error.advice())),

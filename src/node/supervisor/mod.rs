@@ -333,7 +333,9 @@ impl Supervisor {
     /// Records the free space on the node's disk. Call it every [`DISK_LOOK_TICKS`], before the tick.
     pub fn disk_has(&mut self, free_bytes: u64) {
         let largest = self.views.replicas().map(|replica| replica.snapshot_bytes).max().unwrap_or_default();
-        self.disks.measure(free_bytes, largest, self.resources.log.taken_bytes());
+        let tiers = self.views.replicas().filter_map(|replica| replica.tier);
+        let unwritten: u64 = tiers.map(|tier| tier.cache.dirty_bytes + tier.cache.writing_bytes).sum();
+        self.disks.measure(free_bytes, largest + unwritten, self.resources.log.taken_bytes());
         let fitting = (free_bytes / self.disks.wanted_bytes()) as usize;
         self.resources.snapshots.set_count(fitting.min(self.options.threads / THREADS_PER_SNAPSHOT));
     }

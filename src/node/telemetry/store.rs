@@ -44,6 +44,8 @@ pub fn totals(supervisor: &Supervisor) -> Option<StoreReport> {
         report.counts = report.counts.combine(counts, u64::saturating_add);
         report.file_bytes += tier.store.bytes;
         report.runs = report.runs.max(tier.store.runs as u64);
+        report.filter_bytes += tier.store.filter_bytes;
+        report.cache_bytes = report.cache_bytes.max(tier.store.cache_bytes);
         report.is_behind |= tier.is_behind;
     }
     Some(report)

@@ -93,6 +93,8 @@ pub struct Verdict {
     pub is_behind: bool,
     /// Whether so much is pinned that requests fetch one key at a time.
     pub is_short: bool,
+    /// How much it may read at a time, unless that is one value.
+    pub fetch_bytes: u64,
     pub are_queues_full: bool,
     /// The most that the values of one request may total, and the size from which a value may not grow.
     pub working_set_bytes: u64,
@@ -104,6 +106,7 @@ impl Default for Verdict {
             wants_checkpoint: false,
             is_behind: false,
             is_short: false,
+            fetch_bytes: u64::MAX,
             are_queues_full: false,
             working_set_bytes: u64::MAX,
         }
@@ -140,6 +143,7 @@ impl Budget {
                 || is_over(own.log_bytes, node.log_bytes, (limit / 4).max(slack).min(LOG_BYTES_MAX)),
             is_behind,
             is_short: node.resident_bytes - node.unconverted_bytes > records + (limit / 8).max(slack / 2),
+            fetch_bytes: (limit / 8).max(slack / 2) / node.fit.max(1),
             are_queues_full: node.queue_bytes > (limit / 2).max(slack),
             working_set_bytes: (limit / 4).max(slack),
         }

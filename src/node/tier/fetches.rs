@@ -1,12 +1,12 @@
 //! The queue of a replica's reads from disk. All who want an address share one fetch.
 //!
-//! No memory is reserved for a fetch. While memory is short, requests fetch one address at a time, in the order of arrival, so that one
+//! The values of known size that are being read have a limit, and a fetch stops at the head of a huge one. While memory is short, requests fetch one address at a time, in the order of arrival, so that one
 //! of them completes before the next has pinned much (D7). What apply waits for is exempt: only apply frees the pins of writes (D13).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::Parking;
+use super::{Parking, Verdict};
 use crate::keyspace::{Address, Depth, Fetch, Fetched, Keyspace, Need};
 use crate::net::Moment;
 use crate::node::reads::Stream;
@@ -42,6 +42,8 @@ pub struct FetchCounts {
 struct Wanted {
     depth: Depth,
     is_running: bool,
+    /// What it adds to `running_bytes`.
+    bytes: u64,
     waiters: Vec<Waiter>,
 }
 
@@ -52,6 +54,7 @@ pub struct Fetches {
     queue: VecDeque<Address>,
     for_apply: VecDeque<Address>,
     jobs: usize,
+    running_bytes: u64,
     awaited_by_apply: usize,
     is_apply_paused: bool,
     /// The addresses that could not be read since the last tick.
@@ -66,7 +69,7 @@ impl Fetches {
         for &Need { address, depth } in needs {
             let wanted = self.wanted.entry(address).or_insert_with(|| {
                 self.queue.push_back(address);
-                Wanted { depth, is_running: false, waiters: Vec::new() }
+                Wanted { depth, is_running: false, bytes: 0, waiters: Vec::new() }
             });
             // If a running fetch reads too little, its waiter asks again.
             wanted.depth = wanted.depth.max(depth);
@@ -79,15 +82,18 @@ impl Fetches {
     }
 
     /// The fetches for one more job, if one may start.
-    pub fn next_batch(&mut self, keyspace: &mut Keyspace, is_short: bool, now: Moment) -> Option<Vec<Fetch>> {
+    pub fn next_batch(&mut self, keyspace: &mut Keyspace, verdict: &Verdict, now: Moment) -> Option<Vec<Fetch>> {
+        let is_short = verdict.is_short;
         if self.wanted.is_empty() || self.jobs >= JOBS_MAX || is_short && planted::is(Bug::ApplyWaitsForMemory) {
             return None;
         }
         let size = (self.queue.len() + self.for_apply.len()).div_ceil(JOBS_MAX).min(BATCH_MAX);
         let mut batch = Vec::new();
         while batch.len() < size {
-            let may_take_any = !is_short || self.jobs == 0 && batch.is_empty();
-            let Some(address) = self.for_apply.pop_front().or_else(|| self.queue.pop_front_if(|_| may_take_any)) else {
+            let has_room = !is_short && self.running_bytes < verdict.fetch_bytes;
+            let may_take_any = has_room || self.jobs == 0 && batch.is_empty();
+            let Some(address) = self.for_apply.pop_front().or_else(|| may_take_any.then(|| self.queue.pop_front())?)
+            else {
                 break;
             };
             let Some(wanted) = self.wanted.get_mut(&address).filter(|wanted| !wanted.is_running) else { continue };
@@ -95,8 +101,10 @@ impl Fetches {
                 // It would stay pinned until its turn, when it is asked for again.
                 self.wanted.remove(&address);
             } else {
-                wanted.is_running = true;
-                batch.push(keyspace.start_fetch(Need { address, depth: wanted.depth }));
+                let fetch = keyspace.start_fetch(Need { address, depth: wanted.depth });
+                (wanted.is_running, wanted.bytes) = (true, fetch.known_bytes());
+                self.running_bytes += wanted.bytes;
+                batch.push(fetch);
             }
         }
         if batch.is_empty() {
@@ -125,7 +133,9 @@ impl Fetches {
             let has_failed = keyspace.install(fetched).is_err();
             self.failed.extend(has_failed.then_some(address));
             self.counts.failures += u64::from(has_failed);
-            for waiter in self.wanted.remove(&address).into_iter().flat_map(|wanted| wanted.waiters) {
+            let Some(wanted) = self.wanted.remove(&address) else { continue };
+            self.running_bytes -= wanted.bytes;
+            for waiter in wanted.waiters {
                 match waiter {
                     Waiter::Client(stream) => parking.fetched(stream),
                     Waiter::Apply => {

@@ -48,6 +48,7 @@ pub(super) enum Task {
     Compact {
         store: Arc<ReplicaStore>,
         files: Arc<dyn ReplicaFiles>,
+        is_space_scarce: bool,
     },
     Scrub(Box<Keyspace>),
     Remove(Replaced),
@@ -113,9 +114,9 @@ impl TierJob {
             Task::Checkpoint { checkpoint, point, store, files } => {
                 write(self.replica, *checkpoint, point, store, &*files)
             }
-            Task::Compact { store, files } => {
+            Task::Compact { store, files, is_space_scarce } => {
                 files.remove_unused_stores(self.replica.0);
-                Outcome::Compacted(store.compact(), store.usage())
+                Outcome::Compacted(store.compact(is_space_scarce), store.usage())
             }
             Task::Scrub(state) => {
                 drop(state.scrub());

@@ -52,7 +52,8 @@ const DROPS_MAX: usize = 1024;
 const EXPORT_BYTES: usize = 1 << 20;
 /// If no fetch ends for this long, the disk hangs.
 const HANGS_AFTER: Duration = Duration::from_secs(2);
-/// A checkpoint is due once the data has shrunk by a quarter and by this much, so that compaction can free the space.
+/// A checkpoint is due once the data has shrunk by this much and by a quarter, or by a sixteenth on a nearly full disk, so that
+/// compaction can free the space.
 const SHRUNK_BYTES_MIN: u64 = 1 << 20;
 
 /// What the engine has to do after a job.
@@ -224,7 +225,8 @@ impl Tier {
     /// Whether a checkpoint would relieve the node's memory, its log or its disk, or is the first.
     pub(super) fn is_checkpoint_due(&self, keyspace: &Keyspace) -> bool {
         let shrunk_bytes = self.stored_bytes.saturating_sub(keyspace.usage().bytes + keyspace.aside_bytes());
-        let has_shrunk = shrunk_bytes > SHRUNK_BYTES_MIN.max(self.stored_bytes / 4);
+        let one_in = if self.upkeep.is_space_scarce() { 16 } else { 4 };
+        let has_shrunk = shrunk_bytes > SHRUNK_BYTES_MIN.max(self.stored_bytes / one_in);
         self.files.is_some() && (self.verdict().wants_checkpoint || has_shrunk || keyspace.view().is_none())
     }
 
@@ -281,10 +283,10 @@ impl Tier {
     }
 
     /// Runs the timers. Call it every 100 ms.
-    pub(super) fn tick(&mut self, keyspace: &Keyspace, now: Moment) {
+    pub(super) fn tick(&mut self, keyspace: &Keyspace, is_space_scarce: bool, now: Moment) {
         self.fetches.forget_failures();
         if keyspace.view().is_some() {
-            self.upkeep.tick(keyspace.owned().len(), now);
+            self.upkeep.tick(keyspace.owned().len(), is_space_scarce, now);
         }
     }
 
@@ -366,7 +368,7 @@ impl Tier {
         if owed > 0 {
             self.share.pay(keyspace.shrink(owed, DROPS_MAX, clock, &mut self.random));
         }
-        while let Some(batch) = self.fetches.next_batch(keyspace, self.share.verdict().is_short, now) {
+        while let Some(batch) = self.fetches.next_batch(keyspace, self.share.verdict(), now) {
             self.tasks.push(Task::Fetch(batch));
         }
         if let Some(most) = self.expired.start() {
@@ -385,7 +387,7 @@ impl Tier {
     /// Hands over the queued jobs.
     pub(super) fn start(&mut self, actions: &mut Vec<EngineAction>) {
         let (replica, owner) = (self.replica, self.owner);
-        actions.extend(self.tasks.drain(..).map(|task| Job::Tier(TierJob { replica, owner, task }).into()));
+        actions.extend(self.tasks.drain(..).map(|task| Job::Tier(Box::new(TierJob { replica, owner, task })).into()));
         if !self.garbage.is_empty() {
             actions.push(Job::Free(std::mem::take(&mut self.garbage)).into());
         }

@@ -48,7 +48,7 @@ struct StoreView {
 
 impl ReplicaStore {
     pub fn new(number: u64, path: PathBuf, store: Arc<dyn Store>) -> Arc<Self> {
-        let live = Live { bytes: u64::MAX / 4, is_retired: Arc::new(|_| false) };
+        let live = Live { bytes: u64::MAX / 4, is_retired: Arc::new(|_| false), is_space_scarce: false };
         Arc::new(Self { number, path, store, live: Mutex::new(live), damage: OnceLock::new() })
     }
 
@@ -106,14 +106,15 @@ impl ReplicaStore {
     }
 
     /// Runs one step of compaction, and returns whether there may be more to do.
-    pub fn compact(&self) -> Result<bool, StorageError> {
-        let live = lock(&self.live).clone();
+    pub fn compact(&self, is_space_scarce: bool) -> Result<bool, StorageError> {
+        let live = Live { is_space_scarce, ..lock(&self.live).clone() };
         self.store.maintain(&live).inspect_err(|error| self.note(error))
     }
 
     fn set_live(&self, generations: Generations) {
-        *lock(&self.live) =
-            Live { bytes: generations.data_bytes(), is_retired: Arc::new(move |key| generations.is_retired(key)) };
+        let mut live = lock(&self.live);
+        (live.bytes, live.is_retired) =
+            (generations.data_bytes(), Arc::new(move |key: &[u8]| generations.is_retired(key)));
     }
 
     fn note(&self, error: &StorageError) {

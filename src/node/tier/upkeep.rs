@@ -42,6 +42,7 @@ pub struct Upkeep {
     scrubbed_slots: u64,
     usage: Usage,
     has_new_files: bool,
+    is_space_scarce: bool,
 }
 
 impl Upkeep {
@@ -58,7 +59,13 @@ impl Upkeep {
         self.compaction.may_start() || self.scrub.may_start()
     }
 
-    pub fn tick(&mut self, slots: usize, now: Moment) {
+    /// Whether the disk was nearly full at the last tick.
+    pub const fn is_space_scarce(&self) -> bool {
+        self.is_space_scarce
+    }
+
+    pub fn tick(&mut self, slots: usize, is_space_scarce: bool, now: Moment) {
+        self.is_space_scarce = is_space_scarce;
         if self.compaction.next.is_none_or(|next| next <= now) {
             (self.compaction.is_wanted, self.compaction.next) = (true, Some(now + COMPACTION_PERIOD));
         }
@@ -82,7 +89,8 @@ impl Upkeep {
             return;
         };
         if self.compaction.start() {
-            tasks.push(Task::Compact { store: Arc::clone(store), files: Arc::clone(files) });
+            let (store, files) = (Arc::clone(store), Arc::clone(files));
+            tasks.push(Task::Compact { store, files, is_space_scarce: self.is_space_scarce });
         }
         if self.scrub.start() {
             let (from, owned) = (self.scrub_from.unwrap_or_else(|| random.below(SLOT_COUNT)), keyspace.owned());

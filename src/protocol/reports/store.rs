@@ -15,6 +15,9 @@ pub struct StoreReport {
     pub file_bytes: u64,
     /// The most sorted runs in one store.
     pub runs: u64,
+    /// The stores' filters, and the block cache that should hold them.
+    pub filter_bytes: u64,
+    pub cache_bytes: u64,
     #[serde(flatten)]
     pub counts: ReadCounts,
     /// Whether most requests wait for the disk, and keep it busy.
@@ -41,6 +44,11 @@ impl StoreReport {
     /// The share of the data that is in memory.
     pub fn resident_percent(&self) -> u64 {
         percent(self.resident_bytes, self.data_bytes).unwrap_or(100)
+    }
+
+    /// Whether the filters leave less than a quarter of the block cache to indexes and data.
+    pub const fn is_cache_small(&self) -> bool {
+        self.filter_bytes > self.cache_bytes - self.cache_bytes / 4
     }
 
     /// Combines two nodes' reports: the sizes of the one with more data, and the sums of the counts.

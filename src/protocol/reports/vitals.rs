@@ -42,6 +42,8 @@ pub enum TroubleKind {
     StoreBehind,
     /// Most requests wait for keys that are on disk.
     Thrashing,
+    /// The filters of a node's stores do not fit its block cache.
+    CacheSmall,
     /// The 99th percentile latency is high.
     SlowAnswers,
     /// A shard needs more than the one CPU that it can use, while others are idle.
@@ -61,7 +63,7 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 22] = [
+    pub const ALL: [(Self, &'static str); 23] = [
         (Self::ShardLost, "shard-lost"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
         (Self::ReplicasDiffer, "replicas-differ"),
@@ -76,6 +78,7 @@ impl TroubleKind {
         (Self::SlowDisk, "slow-disk"),
         (Self::StoreBehind, "store-behind"),
         (Self::Thrashing, "thrashing"),
+        (Self::CacheSmall, "cache-small"),
         (Self::SlowAnswers, "slow-answers"),
         (Self::CpuLimit, "cpu-limit"),
         (Self::ClockOff, "clock-off"),

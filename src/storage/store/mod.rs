@@ -90,6 +90,8 @@ pub struct Live {
     /// The keys that will never be read or written again. Compaction drops them piecemeal, so in later views they may be absent or have any
     /// earlier value. It must be `false` for keys that it does not know, because a later commit may have added them.
     pub is_retired: Arc<KeyFilter>,
+    /// Whether the disk is nearly full, so that even a little garbage is worth a full compaction.
+    pub is_space_scarce: bool,
 }
 
 /// The cost of a view.
@@ -99,6 +101,9 @@ pub struct Usage {
     pub bytes: u64,
     /// The sorted runs that a read may have to search. Each commit adds one, and compaction merges them.
     pub runs: usize,
+    /// Its filters, and the cache that they share with those of the node's other stores.
+    pub filter_bytes: u64,
+    pub cache_bytes: u64,
 }
 
 /// The size of the parts into which to cut a commit's large values, given their total size.

@@ -64,6 +64,10 @@ impl View for ModelView {
     }
 
     fn usage(&self) -> Usage {
-        Usage { bytes: self.0.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum(), runs: 1 }
+        Usage {
+            bytes: self.0.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum(),
+            runs: 1,
+            ..Usage::default()
+        }
     }
 }

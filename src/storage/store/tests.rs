@@ -55,7 +55,7 @@ fn settle(store: &dyn Store, live: &Live) -> Result<(), StorageError> {
 }
 
 fn live(bytes: u64, oldest_generation: u64) -> Live {
-    Live { bytes, is_retired: Arc::new(move |key| u64::from(key[0]) < oldest_generation) }
+    Live { bytes, is_retired: Arc::new(move |key| u64::from(key[0]) < oldest_generation), is_space_scarce: false }
 }
 
 fn files(dir: &Path) -> BTreeSet<PathBuf> {
@@ -402,6 +402,20 @@ fn retired_generations_free_their_space_without_further_writes() {
         let bytes = file_bytes(dir.path());
         assert!((left * generation_bytes..left * generation_bytes * 3 / 2 + 1000).contains(&bytes), "{left}: {bytes}");
     }
+}
+
+#[test]
+fn on_a_nearly_full_disk_a_little_garbage_is_removed_once() {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
+    let store = stores().create(dir.path()).unwrap();
+    for generation in 0..5 {
+        commit(&store, (0..100).map(|position| (key(generation, position), value(&mut random, 1000)))).unwrap();
+    }
+    settle(&store, &live(400_000, 1)).unwrap();
+    let before = store.view().usage().bytes;
+    assert!(before > 500_000, "{before}");
+    settle(&store, &Live { is_space_scarce: true, ..live(400_000, 1) }).unwrap();
+    assert!(store.view().usage().bytes < before * 85 / 100);
 }
 
 #[test]

@@ -40,7 +40,7 @@ impl Replica {
     pub fn new(habit: Habit, seed: u64) -> Self {
         let mut keyspace = Keyspace::new(SEED);
         keyspace.rise(Level::NEWEST);
-        keyspace.apply(&Entry::Tier { time: LogTime(1) }, &mut Vec::new()).unwrap();
+        keyspace.apply(&Entry::Tier { time: LogTime(1), working_set_bytes: 1 }, &mut Vec::new()).unwrap();
         Self::of(keyspace, habit, seed)
     }
 

@@ -198,3 +198,55 @@ fn a_missing_part_or_root_is_damage() {
         assert!(matches!(read, Err(ReadError::Damaged { .. })), "{key:?}");
     }
 }
+
+#[test]
+fn a_script_that_uses_too_many_large_values_is_stopped_on_every_replica() {
+    let sets: Vec<String> = (0..40).map(|number| format!("SET {{k}}{number} {}", "x".repeat(100_000))).collect();
+    let sets: Vec<&str> = sets.iter().map(String::as_str).collect();
+    let (mut cold, mut warm) = (cold(&sets), cold(&sets));
+    (0..40).for_each(|number| drop(run(&mut warm, &format!("STRLEN {{k}}{number}"))));
+    assert_eq!(run(&mut warm, "GET {k}other"), "$1 1");
+    assert!(!warm.keyspace.has_cold_keys());
+    let one_by_one = "for i = 0, 39 do redis.call('DEL', '{k}' .. i) end";
+    let at_once = "local keys = {} for i = 0, 39 do keys[i + 1] = '{k}' .. i end redis.call('DEL', unpack(keys))";
+    let the_same_again = "for i = 0, 39 do redis.call('STRLEN', '{k}' .. i % 5) end return 1";
+    for (source, reply) in [(at_once, "-OOM Script"), (one_by_one, "-OOM Script"), (the_same_again, ":1")] {
+        let request = request_of(&eval(source, &["{k}other"]));
+        for replica in [&mut cold, &mut warm] {
+            let out = String::from_utf8(replica.apply(&write(&request)).1).unwrap();
+            assert!(out.starts_with(reply), "{source}: {out}");
+        }
+        assert!(cold.keyspace.cache_usage().resident_bytes < 1_500_000);
+        assert_eq!((cold.keyspace.usage().keys, snapshot(&cold.keyspace)), (41, snapshot(&warm.keyspace)));
+    }
+}
+
+#[test]
+fn memcached_replaces_and_deletes_without_reading_the_old_value() {
+    for (line, reply) in
+        [("MC.STORE k S 0 0 new", "+STORED"), ("MC.STORE k E 0 0 new", "+NOT_STORED"), ("MC.DELETE k", "+DELETED")]
+    {
+        let mut replica = cold(&[&format!("SET k {}", large())]);
+        let before = PART_READS.get();
+        assert_eq!((run(&mut replica, line).as_str(), PART_READS.get()), (reply, before));
+    }
+}
+
+#[test]
+fn a_huge_value_is_read_only_once_its_size_is_known() {
+    let mut replica = cold(&[&format!("SET k {}", "x".repeat(200_000))]);
+    for is_known in [false, true] {
+        assert!(replica.keyspace.cache_usage().resident_bytes < 5000);
+        let fetch = start_fetch(&mut replica);
+        assert_eq!(fetch.known_bytes() > 200_000, is_known);
+        replica.keyspace.install(fetch.run()).unwrap();
+    }
+    assert!(replica.keyspace.cache_usage().resident_bytes > 200_000);
+}
+
+#[test]
+fn sort_keeps_none_of_the_keys_of_its_patterns() {
+    let mut replica = cold(&["RPUSH k 1 2", &format!("SET {{k}}1 {}", large()), "SET {k}2 small"]);
+    assert_eq!(run(&mut replica, "SORT k DESC LIMIT 0 1 GET {k}*"), "*1 $5 small");
+    assert!(replica.keyspace.cache_usage().resident_bytes < 5000);
+}

@@ -128,7 +128,7 @@ impl World {
                     let delay = self.fork_delay();
                     self.send_to(node, delay, Happening::ForkRuns(Box::new(fork)));
                 }
-                Job::Tier(job) => self.start_tier_job(node, job),
+                Job::Tier(job) => self.start_tier_job(node, *job),
                 Job::Free(_) | Job::Discard(_) => drop(job),
             }
         }
@@ -219,7 +219,7 @@ impl World {
     fn carry_out(&mut self, node: usize, action: NodeAction) {
         match action {
             NodeAction::SendSnapshot { shard, node: name, message, state, .. } => {
-                self.send_snapshot(node, &name, shard, message, state);
+                self.send_snapshot(node, &name, shard, *message, state);
             }
             NodeAction::WriteSnapshot { shard, replica, point, state } => {
                 self.invariants.snapshots += 1;

@@ -27,6 +27,7 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
                     insight.and_then(|insight| slow_disk(node, insight)),
                     store_behind(report),
                     thrashing(report),
+                    cache_small(report),
                     clock(report, insight.zip(median_ms)),
                 ];
                 all.extend(found.into_iter().flatten());
@@ -150,6 +151,15 @@ fn thrashing(report: &NodeReport) -> Option<Trouble> {
     let advice =
         "raise `maxmemory` if the machine has spare memory, slow down clients that read all keys, or add nodes";
     Some(Trouble::new(TroubleKind::Thrashing, node, says, advice))
+}
+
+fn cache_small(report: &NodeReport) -> Option<Trouble> {
+    let (node, store) = (&report.node, report.store.filter(|store| store.is_cache_small())?);
+    let (filters, cache) = (size(store.filter_bytes), size(store.cache_bytes));
+    let says =
+        format!("{node} has {filters} of filters and a block cache of {cache}, so even new keys wait for the disk");
+    let advice = "raise `maxmemory` and restart the nodes one by one, or add nodes";
+    Some(Trouble::new(TroubleKind::CacheSmall, node, says, advice))
 }
 
 fn slow_disk(node: &NodeName, insight: &Insight) -> Option<Trouble> {

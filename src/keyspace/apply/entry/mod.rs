@@ -116,8 +116,8 @@ pub enum Entry<'a> {
     Clock { time: LogTime, distance_ms: i64 },
     /// Removes at most `keys_max` expired keys from a slot. Does nothing in a tiered shard.
     Sweep { time: LogTime, slot: Slot, keys_max: u32 },
-    /// Makes the shard tiered for good: its replicas may keep keys on disk.
-    Tier { time: LogTime },
+    /// Makes the shard tiered for good: its replicas may keep keys on disk. Also sets the most that one script's values may total.
+    Tier { time: LogTime, working_set_bytes: u64 },
     /// Removes the keys and fields that have expired at these addresses. [`Address::encode`] writes them.
     Expire { time: LogTime, addresses: &'a [u8] },
     /// Evicts keys to free memory, except those written since the leader chose them. [`Victim::encode`] writes the `victims`.
@@ -206,7 +206,7 @@ impl<'a> Entry<'a> {
             | Self::Tick { time }
             | Self::Clock { time, .. }
             | Self::Sweep { time, .. }
-            | Self::Tier { time }
+            | Self::Tier { time, .. }
             | Self::Expire { time, .. }
             | Self::Evict { time, .. }
             | Self::Block { time, .. }
@@ -324,7 +324,8 @@ impl<'a> Entry<'a> {
                 identity.encode(out);
             }
             Self::Move { step, .. } => step.encode(out),
-            Self::Tick { .. } | Self::Tier { .. } => {}
+            Self::Tick { .. } => {}
+            Self::Tier { working_set_bytes, .. } => out.extend_from_slice(&working_set_bytes.to_le_bytes()),
             Self::Clock { distance_ms, .. } => out.extend_from_slice(&distance_ms.to_le_bytes()),
             Self::Sweep { slot, keys_max, .. } => {
                 out.extend_from_slice(&slot.number().to_le_bytes());
@@ -432,7 +433,10 @@ impl<'a> Entry<'a> {
                 Ok(Self::Evict { time, victims: rest })
             }
             KIND_EVICT => Err(EntryError::Malformed("no such victim")),
-            KIND_TIER if level >= TIERED_FROM => end(rest, Self::Tier { time }),
+            KIND_TIER if level >= TIERED_FROM => {
+                let (bytes, rest) = take(rest)?;
+                end(rest, Self::Tier { time, working_set_bytes: u64::from_le_bytes(bytes) })
+            }
             KIND_EXPIRE if level >= TIERED_FROM => match Address::decode_all(rest).all(|address| address.is_some()) {
                 true => Ok(Self::Expire { time, addresses: rest }),
                 false => Err(EntryError::Malformed("no such address")),

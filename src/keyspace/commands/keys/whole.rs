@@ -67,13 +67,16 @@ pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) {
     let matches = |record: &Cow<'_, Record>| matcher.matches(record.key.as_bytes());
     let occupied = slots.filter(|slot| call.keyspace.occupied().contains(*slot));
     let slots = occupied.filter_map(|slot| call.keyspace.slot(slot));
-    let found: Vec<Cow<'_, Record>> =
-        slots.flat_map(|data| live(call, data, HashPosition(0))).filter(matches).collect();
+    let names = slots.flat_map(|data| live(call, data, HashPosition(0))).filter(matches).map(|record| match record {
+        Cow::Borrowed(record) => Cow::Borrowed(record.key.as_bytes()),
+        Cow::Owned(record) => Cow::Owned(record.key.as_bytes().to_vec()),
+    });
+    let found: Vec<Cow<'_, [u8]>> = names.collect();
     if let Err(error) = matcher.finish() {
         return call.reply.error(error);
     }
     call.reply.array(found.len());
-    found.iter().for_each(|record| call.reply.bulk(record.key.as_bytes()));
+    found.iter().for_each(|name| call.reply.bulk(name));
 }
 
 fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {

@@ -83,7 +83,7 @@ fn store(call: &mut WriteCall<'_>) -> CommandResult {
 /// `MC.DELETE key`
 fn delete(call: &mut WriteCall<'_>) -> CommandResult {
     let key = call.args.get(1);
-    let is_deleted = CachedString::find(call, key)?.is_some() && call.delete(key);
+    let is_deleted = item::find_head(call, key)?.is_some() && call.delete(key);
     call.reply.simple(if is_deleted { "DELETED" } else { "NOT_FOUND" });
     Ok(())
 }

@@ -3,9 +3,10 @@
 use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{ErrorReply, WriteCall, text_of};
 use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::apply::keys::OtherType;
 use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::value::{Notes, Text, Value};
+use crate::keyspace::value::{Notes, Text, Value, ValueType};
 use crate::protocol::memcached::decimal::{self, DecimalText};
 use crate::protocol::memcached::{DURATION_SECONDS_MAX, lines};
 use crate::topology::{Database, SLOT_COUNT};
@@ -33,7 +34,19 @@ impl<'a> CachedString<'a> {
 
     /// The item's CAS token.
     pub fn token(self, database: Database) -> u64 {
-        self.record.version << SLOT_COUNT.ilog2() | u64::from(database.slot(self.record.key.as_bytes()).number())
+        token_of(self.record, database)
+    }
+}
+
+fn token_of(record: &Record, database: Database) -> u64 {
+    record.version << SLOT_COUNT.ilog2() | u64::from(database.slot(record.key.as_bytes()).number())
+}
+
+/// Like [`CachedString::find`], for a change that does not need the value, which may be on disk.
+pub fn find_head<'a>(call: &'a WriteCall<'_>, key: &[u8]) -> Result<Option<&'a Record>, ErrorReply> {
+    match call.find(key) {
+        Some(record) if record.value.value_type() != ValueType::String => Err(OtherType.into()),
+        record => Ok(record),
     }
 }
 
@@ -82,21 +95,25 @@ impl Storing<'_> {
     /// Stores the value. The key may already be expired afterwards: see [`end`].
     pub fn store(self, call: &mut WriteCall<'_>, key: &[u8]) -> Result<StoreOutcome, ErrorReply> {
         call.check_length(self.data.len() as u64).map_err(|_| lines::TOO_LARGE)?;
-        let (old, database) = (CachedString::find(call, key)?, call.keyspace.selection().database);
+        let (old, database) = (find_head(call, key)?, call.keyspace.selection().database);
         let mut notes = Notes { flags: self.flags, ..Notes::default() };
         let mut expire_at = expire_at(self.expiry, call.time);
         match (self.mode, old, self.token) {
             (b'S', _, None) | (b'E', None, _) | (b'R', Some(_), None) => {}
             (b'S' | b'R', None, Some(_)) => return Ok(StoreOutcome::NotFound),
-            (b'S' | b'R', Some(old), Some(token)) if token == old.token(database) => {}
-            (b'S' | b'R', Some(old), Some(token)) if self.may_be_stale && (1..old.token(database)).contains(&token) => {
-                (notes.is_stale, notes.is_won, expire_at) = (true, old.text.notes().is_won, old.record.expire_at);
+            (b'S' | b'R', Some(old), Some(token)) if token == token_of(old, database) => {}
+            (b'S' | b'R', Some(old), Some(token))
+                if self.may_be_stale && (1..token_of(old, database)).contains(&token) =>
+            {
+                (notes.is_stale, notes.is_won, expire_at) = (true, text_of(old)?.notes().is_won, old.expire_at);
             }
             (b'S' | b'R', Some(_), Some(_)) => return Ok(StoreOutcome::Exists),
-            (b'A' | b'P', Some(old), Some(token @ 1..)) if token != old.token(database) => {
+            (b'A' | b'P', Some(old), Some(token @ 1..)) if token != token_of(old, database) => {
                 return Ok(StoreOutcome::Exists);
             }
-            (b'A' | b'P', Some(old), _) if call.check_length((old.text.len() + self.data.len()) as u64).is_ok() => {
+            (b'A' | b'P', Some(old), _)
+                if call.check_length((text_of(old)?.len() + self.data.len()) as u64).is_ok() =>
+            {
                 self.join(call, key);
                 return Ok(StoreOutcome::Stored);
             }

@@ -7,7 +7,7 @@ mod residency;
 
 use residency::{Residency, earlier};
 
-pub use residency::{Footprint, TableSummary};
+pub use residency::{Footprint, SMALL_BYTES_MAX, TableSummary};
 
 use super::big_keys::Grade;
 use super::holdings::Holdings;

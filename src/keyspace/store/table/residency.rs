@@ -18,7 +18,7 @@ use crate::planted::{self, Bug};
 use crate::topology::Database;
 
 /// A value that counts for more is stored apart from its head.
-const SMALL_BYTES_MAX: usize = 1024;
+pub const SMALL_BYTES_MAX: usize = 1024;
 /// The memory that it takes to list a position as vacant, and as dirty.
 const VACANT_BYTES: u64 = 8;
 const DIRTY_BYTES: u64 = 32;

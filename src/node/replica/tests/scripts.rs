@@ -52,7 +52,7 @@ impl Trio {
             receiver.begin_receiving((SHARD, to), &crate::consensus::snapshot_point(&message).unwrap()).unwrap();
             let mut loader = MachineLoader::new(SHARD);
             state.pieces().for_each(|piece| loader.push(&piece).unwrap());
-            receiver.snapshot_received(SHARD, message, loader.finish().unwrap(), 0);
+            receiver.snapshot_received(SHARD, *message, loader.finish().unwrap(), 0);
             let sender = self.replica(from).id();
             self.engines[from].snapshot_sent((SHARD, sender), to, true);
         }

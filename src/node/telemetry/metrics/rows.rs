@@ -186,6 +186,8 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("requests_parked", "Requests waiting for keys that are on disk", |of| of.tier.parked as u64),
     ("store_file_bytes", "Size of the store's files, including garbage", |of| of.tier.store.bytes),
     ("store_runs", "Sorted runs in the store", |of| of.tier.store.runs as u64),
+    ("store_filter_bytes", "Size of the store's filters", |of| of.tier.store.filter_bytes),
+    ("store_cache_bytes", "Size of the block cache, which all stores of the node share", |of| of.tier.store.cache_bytes),
     ("store_is_behind", "Whether writes wait for checkpoints or compaction", |of| u64::from(of.tier.is_behind)),
     ("store_is_damaged", "Whether the store is damaged and has not been replaced yet",
         |of| u64::from(of.replica.log().is_damaged())),

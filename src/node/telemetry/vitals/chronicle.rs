@@ -130,6 +130,9 @@ const fn words(kind: TroubleKind) -> (Option<&'static str>, Option<&'static str>
         TroubleKind::SlowDisk => (Some("the disk of {} is slow"), Some("the disk of {} is fast again")),
         TroubleKind::StoreDamaged => (Some("a store of {} is damaged"), Some("the damaged store of {} is gone")),
         TroubleKind::StoreBehind => (Some("writes wait for the stores of {}"), Some("the stores of {} have caught up")),
+        TroubleKind::CacheSmall => {
+            (Some("the filters of {} do not fit its block cache"), Some("the filters of {} fit its block cache again"))
+        }
         TroubleKind::Thrashing => (Some("{} is thrashing"), Some("{} has stopped thrashing")),
         TroubleKind::ClockOff => (Some("the clock of {} is off"), Some("the clock of {} is back in sync")),
         TroubleKind::FileRefused => (Some("the file of {} is not accepted"), Some("the file of {} is accepted")),

@@ -163,6 +163,7 @@ fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
         (TroubleKind::SlowDisk, vitals.syncs.slow().is_some()),
         (TroubleKind::StoreBehind, stores.is_behind),
         (TroubleKind::Thrashing, stores.is_thrashing),
+        (TroubleKind::CacheSmall, stores.is_cache_small()),
         (TroubleKind::ClockOff, supervisor.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
         (TroubleKind::FileRefused, node.file_trouble.reason(version).is_some()),
     ];

@@ -7,8 +7,8 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
@@ -26,6 +26,8 @@ const LEVEL_RATIO: f32 = 8.0;
 const GROWTH_MAX: f64 = 1.6;
 /// A blob file with this share of garbage is rewritten. Below `1 - 1 / GROWTH_MAX`, or full compactions could repeat forever.
 pub const BLOB_GARBAGE_MAX: f32 = 0.36;
+/// On a nearly full disk, one starts when this share of the files has become garbage.
+const SCARCE_ONE_IN: u64 = 16;
 /// Compaction pauses less as the runs pile up, and not at all from this many on.
 const RUNS_URGENT: usize = 24;
 /// How long compaction works between pauses.
@@ -38,6 +40,8 @@ pub struct Compactor {
     /// The version that the last step started from.
     checked: Option<u64>,
     baseline: Baseline,
+    /// The garbage that full compactions on a nearly full disk could not remove.
+    kept_bytes: u64,
 }
 
 /// What the last full compaction found: this much live data needed this many bytes in files.
@@ -59,7 +63,7 @@ impl Baseline {
 
 impl Compactor {
     pub fn new(filters: Arc<Filters>) -> Self {
-        Self { filters, checked: None, baseline: Baseline::default() }
+        Self { filters, checked: None, baseline: Baseline::default(), kept_bytes: 0 }
     }
 
     /// Returns whether there may be more to do.
@@ -72,14 +76,29 @@ impl Compactor {
             self.checked = Some(view.version());
         }
         *self.filters.is_retired.lock().expect("no panic") = live.is_retired.clone();
-        self.compact(tree, view, live.bytes).map_err(failed("compact the store", &self.filters.directory.path))
+        self.compact(tree, view, live).map_err(failed("compact the store", &self.filters.directory.path))
     }
 
     // Views need no old versions, hence `SeqNo::MAX`. The library could panic if it kept two blobs of one key and moved both.
-    fn compact(&mut self, tree: &AnyTree, view: &LsmView, live: u64) -> lsm_tree::Result<bool> {
+    fn compact(&mut self, tree: &AnyTree, view: &LsmView, live: &Live) -> lsm_tree::Result<bool> {
+        let &Live { bytes: live, is_space_scarce, .. } = live;
         let (usage, file_bytes) = (view.usage(), self.filters.directory.stores.options.file_bytes);
         let is_too_large = usage.bytes > (2 * file_bytes).max((GROWTH_MAX * self.baseline.needed_for(live)) as u64);
         if is_too_large && self.compact_fully(tree, live)? {
+            return Ok(true);
+        }
+        let garbage = usage.bytes.saturating_sub(self.baseline.needed_for(live) as u64);
+        self.kept_bytes = self.kept_bytes.min(garbage);
+        if is_space_scarce
+            && garbage - self.kept_bytes > usage.bytes / SCARCE_ONE_IN
+            && self.compact_fully(tree, live)?
+        {
+            // The first pass has only found the garbage in blob files.
+            if tree.stale_blob_bytes() > 0 {
+                self.compact_fully(tree, live)?;
+            }
+            self.kept_bytes =
+                LsmView::of(tree, &self.filters.directory).usage().bytes.saturating_sub(self.baseline.needed);
             return Ok(true);
         }
         let leveled = Leveled::default()
@@ -92,10 +111,18 @@ impl Compactor {
             || usage.runs >= RUNS_URGENT && self.compact_fully(tree, live)?)
     }
 
-    /// Returns `false` if it is another store's turn.
+    /// Returns `false` if it is another store's turn, or the disk lacks the space.
     fn compact_fully(&mut self, tree: &AnyTree, live: u64) -> lsm_tree::Result<bool> {
         let stores = &self.filters.directory.stores;
         let Ok(_turn) = stores.full_compaction.try_lock() else { return Ok(false) };
+        if self
+            .filters
+            .directory
+            .leave_free(self.baseline.needed_for(live).min(tree.disk_space() as f64) as u64)
+            .is_err()
+        {
+            return Ok(false);
+        }
         tree.major_compact(stores.options.file_bytes, SeqNo::MAX)?;
         // Level 0 has what was committed meanwhile.
         let version = tree.current_version();
@@ -137,19 +164,21 @@ struct Filter {
 
 impl Filter {
     /// Leaves the disk to the log for a while. Counts time, because a filter cannot see which blobs are moved, or how large they are.
-    fn pace(&mut self) {
+    fn pace(&mut self) -> io::Result<()> {
         let worked = now() - self.resumed;
         if worked >= WORK {
             let slack = RUNS_URGENT.saturating_sub(self.directory.runs.load(Relaxed)) as f32 / RUNS_URGENT as f32;
             thread::sleep(worked.mul_f32(slack * self.directory.stores.options.pause_ratio).min(PAUSE_MAX));
             self.resumed = now();
+            self.directory.leave_free(0).map_err(|_| io::Error::from_raw_os_error(libc::ENOSPC))?;
         }
+        Ok(())
     }
 }
 
 impl CompactionFilter for Filter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        self.pace();
+        self.pace()?;
         Ok(if (self.is_retired)(item.key()) { Verdict::Destroy } else { Verdict::Keep })
     }
 

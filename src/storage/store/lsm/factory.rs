@@ -5,6 +5,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use rustix::process::{Resource, getrlimit};
+
 use super::{StoreOptions, Stores, failed};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
@@ -12,6 +14,11 @@ use crate::storage::store::{Store, StoreFactory};
 
 /// A smaller cache would not even hold the filters of a few files.
 const CACHE_BYTES_MIN: u64 = 8 << 20;
+
+/// How many files stay open, given the process's limit. Clients may not use as many descriptors (`net/descriptors.rs`).
+fn open_files(limit: u64) -> u64 {
+    (limit / 64).min(512)
+}
 
 #[derive(Default)]
 pub struct LsmFactory {
@@ -22,7 +29,10 @@ pub struct LsmFactory {
 impl LsmFactory {
     fn stores(&self) -> &Arc<Stores> {
         let cache_bytes = self.cache_bytes.load(Relaxed).max(CACHE_BYTES_MIN);
-        self.stores.get_or_init(|| Stores::new(StoreOptions { cache_bytes, ..StoreOptions::default() }))
+        self.stores.get_or_init(|| {
+            let open_files = open_files(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)) as usize;
+            Stores::new(StoreOptions { cache_bytes, open_files: open_files.max(16), ..StoreOptions::default() })
+        })
     }
 }
 

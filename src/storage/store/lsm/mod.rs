@@ -9,10 +9,11 @@ mod files;
 mod view;
 
 use std::collections::HashMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
+use std::time::Duration;
+use std::{io, thread};
 
 use arc_swap::ArcSwap;
 use lsm_tree::config::PinningPolicy;
@@ -30,6 +31,10 @@ pub use factory::LsmFactory;
 
 /// A commit is refused at this many runs. The manifest counts a level's runs in one byte, which the library lets overflow.
 pub const RUNS_MAX: usize = 128;
+/// Large commits and compactions stop before less than this is free, so that the log can still take deletions.
+const FREE_BYTES_MIN: u64 = 16 << 20;
+/// A commit checks that whenever it has written this much. So a small one, such as that of a flush, may use the rest.
+const UNCHECKED_BYTES: usize = 1 << 20;
 
 /// The settings for all stores of a node.
 #[derive(Clone, Copy, Debug)]
@@ -178,9 +183,9 @@ impl LsmStore {
         let result = write();
         if let Err(error) = &result {
             // After a failed sync, the manifest on disk may be ahead of the tree, and need the files that look like leftovers.
-            let on_disk = files::current(&self.directory.path);
+            let on_disk = with_descriptor(|| files::current(&self.directory.path));
             if !on_disk.is_ok_and(|(version, _)| version <= self.tree.current_version().id()) {
-                self.directory.failure.get_or_init(|| error.clone());
+                self.directory.fail(error);
             }
             self.has_leftovers.store(true, Relaxed);
         }
@@ -221,9 +226,14 @@ impl LsmStore {
         if self.directory.runs.load(Relaxed) >= RUNS_MAX {
             return Err(failed(io::Error::new(io::ErrorKind::WouldBlock, "compaction is too far behind").into()));
         }
-        let mut run = self.tree.ingestion().map_err(failed)?;
+        let (mut run, mut unchecked) = (self.tree.ingestion().map_err(failed)?, 0);
         for change in changes {
-            match change? {
+            let change = change?;
+            unchecked += change.0.len() + change.1.as_ref().map_or(0, |value| value.len());
+            if unchecked >= UNCHECKED_BYTES {
+                self.directory.leave_free(std::mem::take(&mut unchecked) as u64)?;
+            }
+            match change {
                 (key, Some(value)) => run.write(&key[..], &value[..]),
                 (key, None) => run.write_tombstone(&key[..]),
             }
@@ -263,10 +273,33 @@ impl Directory {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
 
+    /// Only reopening the store helps, so even a shortage must not look as if it could pass.
+    fn fail(&self, error: &StorageError) -> StorageError {
+        let lasting = || match error.is_shortage() {
+            true => failed("write the store", &self.path)(io::Error::other(error.to_string()).into()),
+            false => error.clone(),
+        };
+        self.failure.get_or_init(lasting).clone()
+    }
+
+    /// Fails unless `bytes` more leave space for the log.
+    fn leave_free(&self, bytes: u64) -> Result<(), StorageError> {
+        Disk::system().leave_free(&self.path, FREE_BYTES_MIN.saturating_add(bytes))
+    }
+
     /// The library syncs the content of new blob files, but not their directory. Call this before it writes the manifest.
     fn sync_blob_names(&self) -> Result<(), StorageError> {
-        let synced = Disk::system().sync_dir(&self.path.join(BLOBS_FOLDER));
-        synced.map_err(|error| self.failure.get_or_init(|| error).clone())
+        with_descriptor(|| Disk::system().sync_dir(&self.path.join(BLOBS_FOLDER))).map_err(|error| self.fail(&error))
+    }
+}
+
+/// Waits until a file descriptor is free, for work whose failure would end all writes.
+fn with_descriptor<T>(work: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
+    loop {
+        match work() {
+            Err(error) if error.is_shortage() && !error.is_out_of_space() => thread::sleep(Duration::from_millis(10)),
+            result => return result,
+        }
     }
 }
 

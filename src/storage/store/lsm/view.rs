@@ -170,7 +170,9 @@ impl View for LsmView {
     }
 
     fn usage(&self) -> Usage {
-        Usage { bytes: self.bytes, runs: self.runs.len() }
+        let filter_bytes = self.tables().filter_map(|table| table.regions.filter).map(|at| u64::from(at.size())).sum();
+        let cache_bytes = self.directory.stores.options.cache_bytes;
+        Usage { bytes: self.bytes, runs: self.runs.len(), filter_bytes, cache_bytes }
     }
 }
 

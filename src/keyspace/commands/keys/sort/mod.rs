@@ -25,7 +25,6 @@ use crate::protocol::command::SortPattern;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_weight;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
 pub const COMMANDS: Commands = &[("sort", Write(sort)), ("sort_ro", Read(sort_ro))];
@@ -76,21 +75,6 @@ pub fn write_results(reply: &mut ReplyWriter<'_>, results: &[Option<Cow<'_, [u8]
     reply.array(results.len());
     for result in results {
         reply.bulk_or_null(result.as_deref());
-    }
-}
-
-/// Visits the keys that the patterns may refer to. There are none until the sorted key is in memory.
-pub fn pattern_keys(store: &Store, args: Args<'_>, database: Database, mut visit: impl FnMut(&[u8])) {
-    let Ok(options) = SortOptions::parse(args, store.level(), true, database, true) else { return };
-    let gets = || options.get.iter().filter_map(|get| if let Get::Of(pattern) = get { Some(pattern) } else { None });
-    let mut name = Vec::new();
-    let of_element =
-        |element: &[u8]| options.by.iter().chain(gets()).for_each(|pattern| visit(pattern.key(element, &mut name)));
-    match store.resident(FullKey::new(database, args.get(1))).map(|record| &record.value) {
-        Some(Value::List(list)) => list.iter().for_each(of_element),
-        Some(Value::Set(set)) => set.iter().for_each(of_element),
-        Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).for_each(of_element),
-        _ => {}
     }
 }
 
@@ -170,17 +154,25 @@ fn elements_as_they_are<'a>(options: &SortOptions<'_>, value: Option<&'a Value>)
     })
 }
 
-/// The value of a string, or of a hash's field.
+/// The value of a string, or of a hash's field. A cold key is read without being kept.
 fn look_up<'a>(store: &'a Store, database: Database, key: &[u8], field: Option<&[u8]>) -> Option<Cow<'a, [u8]>> {
     let (key, clock) = (FullKey::new(database, key), store.log_time());
-    let (record, now_ms) = (store.live(key, clock)?, store.time_of(Some(key), clock).now_ms);
+    let record = store.reader().find(store.slot(key.slot())?.table(database)?, store.position(key.bytes), key.bytes)?;
+    let now_ms = store.time_of(Some(key), clock).now_ms;
+    if record.is_expired(now_ms) {
+        return None;
+    }
     record.touch(clock.get());
+    match record {
+        Cow::Borrowed(record) => text_in(record, field, now_ms),
+        Cow::Owned(record) => text_in(&record, field, now_ms).map(|text| text.into_owned().into()),
+    }
+}
+
+fn text_in<'a>(record: &'a Record, field: Option<&[u8]>, now_ms: u64) -> Option<Cow<'a, [u8]>> {
     match (&record.value, field) {
         (Value::String(text), None) => Some(text.as_bytes()),
-        (Value::Hash(hash), Some(name)) => {
-            let field = hash.get(name).filter(|field| !field.is_expired(now_ms))?;
-            Some(Cow::Borrowed(field.value))
-        }
+        (Value::Hash(hash), Some(name)) => hash.live(name, now_ms).map(|field| field.value.into()),
         _ => None,
     }
 }
