@@ -289,7 +289,7 @@ impl Store {
     }
 
     /// Whether a key, or a field of it, expires after log time and at or before `clock`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_unsettled(&self, key: FullKey<'_>, clock: LogTime) -> bool {
         if clock <= self.log_time() || !self.totals.is_due(clock) {
             return false;

@@ -59,6 +59,7 @@ pub struct HashPosition(pub u32);
 
 impl HashPosition {
     /// The position of `key` under the catalog's seed.
+    #[inline]
     pub fn of_key(key: &[u8], seed: u64) -> Self {
         Self((xxh3_64_with_seed(key, seed) >> 32) as u32)
     }
@@ -169,6 +170,7 @@ impl Record {
     }
 
     /// The approximate memory usage, equal on every replica.
+    #[inline]
     pub fn bytes(&self) -> u64 {
         (COUNTED_BYTES + self.key.heap_bytes() + self.value.heap_bytes()) as u64
     }

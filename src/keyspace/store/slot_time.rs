@@ -95,6 +95,7 @@ impl Store {
     }
 
     /// The time in a key's slot when log time is `clock`. Without a key, this is log time.
+    #[inline(always)]
     pub(in crate::keyspace) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
         let key = key.filter(|_| self.has_shifts() || self.has_holds());
         let Some((database, data)) = key.and_then(|key| Some((key.database, self.slot(key.slot())?))) else {

@@ -76,7 +76,7 @@ impl Totals {
     }
 
     /// Accounts for a change in one table of a slot.
-    #[inline]
+    #[inline(always)]
     pub fn exchange(&mut self, slot: Slot, database: Database, before: &Sums, after: &Sums) {
         self.usage.keys = self.usage.keys - before.keys + after.keys;
         self.usage.by_type.exchange(&before.held, &after.held);

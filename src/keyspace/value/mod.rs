@@ -135,6 +135,7 @@ impl Value {
         matches!(self, Self::Head(_))
     }
 
+    #[inline(always)]
     pub fn heap_bytes(&self) -> usize {
         match self {
             Self::String(text) => text.heap_bytes(),

@@ -49,17 +49,23 @@ pub enum KeyPlace {
 
 impl KeyPlace {
     /// The start, exclusive end and step of the keys in a request.
+    #[inline(always)]
     fn run(self, args: Args<'_>) -> (usize, usize, usize) {
+        let Self::Run { first, last, step } = self else { return self.search(args) };
+        let end = if last < 0 {
+            (args.len() + 1).saturating_sub(usize::from(last.unsigned_abs()))
+        } else {
+            usize::from(first) + last.unsigned_abs() as usize + 1
+        };
+        (first.into(), end.min(args.len()), step.into())
+    }
+
+    /// Like [`Self::run`], for the places that depend on the arguments' contents.
+    #[inline(never)]
+    fn search(self, args: Args<'_>) -> (usize, usize, usize) {
         let count = args.len();
         match self {
-            Self::Run { first, last, step } => {
-                let end = if last < 0 {
-                    (count + 1).saturating_sub(usize::from(last.unsigned_abs()))
-                } else {
-                    usize::from(first) + last.unsigned_abs() as usize + 1
-                };
-                (first.into(), end.min(count), step.into())
-            }
+            Self::Run { .. } => self.run(args),
             Self::Counted { number, step } => {
                 let first = usize::from(number) + 1;
                 let said = if first < count { parse_i64(args.get(first - 1)) } else { None };

@@ -103,7 +103,7 @@ impl CommandSpec {
 impl Iterator for KeySlots<'_> {
     type Item = Slot;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Slot> {
         let position = self.positions.next()?;
         std::mem::replace(&mut self.home, self.later_home)

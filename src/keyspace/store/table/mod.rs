@@ -284,6 +284,7 @@ struct Contribution {
 }
 
 impl Contribution {
+    #[inline(always)]
     fn of(record: &Record) -> Self {
         let value_type = record.value.value_type();
         Self { value_type, bytes: record.bytes(), expires: record.expire_at.is_some(), due: record.due() }
