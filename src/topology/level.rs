@@ -14,14 +14,15 @@ pub struct Level(pub u8);
 impl Level {
     pub const FIRST: Self = Self(0);
     /// The highest feature level that this release supports.
-    pub const NEWEST: Self = Self(2);
+    pub const NEWEST: Self = Self(3);
 
     /// The release that introduced this feature level.
     pub const fn came_with(self) -> &'static str {
         match self.0 {
             0 => FIRST_VERSION,
             1 => "0.2.0",
-            _ => "0.3.0",
+            2 => "0.3.0",
+            _ => "0.4.0",
         }
     }
 

@@ -155,11 +155,14 @@ fn stored_data_opens_and_answers_as_it_did() {
 }
 
 #[test]
-fn a_second_sample_of_format_2_opens_and_gives_its_own_answers() {
-    let (sample, _ports) = (here().join("2-plain"), lock_ports());
-    let expected = answers_of(&sample);
-    assert!(!expected.is_empty());
-    opens_and_answers(&sample, &expected);
+fn plain_samples_open_and_give_their_own_answers() {
+    let _ports = lock_ports();
+    for name in ["2-plain", "3-plain", "3-disk-plain"] {
+        let sample = here().join(name);
+        let expected = answers_of(&sample);
+        assert!(!expected.is_empty());
+        opens_and_answers(&sample, &expected);
+    }
 }
 
 #[test]
@@ -248,9 +251,9 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     let mut connection = first.connect();
     answers_are_as_written(&mut connection, expected);
     still_there("metrics.txt", &[], || first.admin.iter().flat_map(|address| metric_types(address)).collect());
-    // The list is that of the sample `2-plain`. In 0.2.0 too, these keys depend on the feature level and on the configuration.
+    // The list is that of the plain samples. In the releases too, these keys depend on the feature level and on the configuration.
     let absent: &[&str] =
-        if sample.ends_with("2-plain") { &[] } else { &[".proxies[].users", ".tls.processes[].links"] };
+        if sample.to_string_lossy().ends_with("-plain") { &[] } else { &[".proxies[].users", ".tls.processes[].links"] };
     still_there("status-keys.txt", absent, || status_keys(&config));
     // Written in turn by the old release and this one.
     let names: Vec<String> = (0..100).map(|number| format!("now:{number}")).collect();

@@ -90,7 +90,7 @@ impl Setting {
         let level = if random.per_mille(600) || cross_shard::is_everywhere() {
             Level::NEWEST
         } else {
-            Level(random.below(2) as u8)
+            Level(random.below(Level::NEWEST.0.into()) as u8)
         };
         let counts_elapsed = level > Level::FIRST && random.per_mille(350);
         let shards: Vec<Vec<usize>> =

@@ -1,6 +1,6 @@
 //! The black-box campaign: real processes on hosts of their own, real faults, and checkers over all that clients saw.
 //!
-//! The second tier runs a selection, one run for each class of faults. `PONTOON_RUNS=200` runs more, `PONTOON_SEED=17` repeats one, and
+//! By default it runs a selection, one run for each class of faults. `PONTOON_RUNS=200` runs more, `PONTOON_SEED=17` repeats one, and
 //! `PONTOON_KEEP=DIRECTORY` keeps the files of runs that broke a promise. `PONTOON_DISK=1` keeps the data on disk.
 //! See `docs/internals/testing.md`.
 
@@ -30,18 +30,18 @@ const SELECTION: std::ops::Range<u64> = 0..8;
 
 #[test]
 fn promises_hold_under_faults() {
-    // While there is a network to build it with.
-    let first = releases::first();
-    network::enter();
     let seed = setting::<u64>("PONTOON_SEED");
     let seeds: Vec<u64> = match (setting::<u64>("PONTOON_RUNS"), seed) {
         (None, None) => SELECTION.collect(),
         (runs, seed) => (seed.unwrap_or(0)..).take(runs.unwrap_or(1) as usize).collect(),
     };
+    // While there is a network to build it with.
+    let first = seeds.iter().any(|seed| Plan::of(*seed).is_upgrade).then(releases::first);
+    network::enter();
     let mut all: Vec<Report> = Vec::new();
     for (i, seed) in seeds.iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
-        let report = run::run(&Plan::of(*seed), &first, dir.path());
+        let report = run::run(&Plan::of(*seed), first.as_deref(), dir.path());
         println!("{}/{} {report}", i + 1, seeds.len());
         if !report.broken.is_empty() {
             keep(dir.path(), *seed);

@@ -44,7 +44,7 @@ pub struct Plan {
     /// Stands while the others come and go.
     pub background: Option<Fault>,
     /// Whether processes of the first release are replaced by today's meanwhile.
-    is_upgrade: bool,
+    pub is_upgrade: bool,
     settings: Settings,
 }
 
@@ -139,12 +139,12 @@ impl fmt::Display for Report {
 }
 
 /// Carries out a plan in a directory of its own. `first`: the program of the first release.
-pub fn run(plan: &Plan, first: &str, dir: &Path) -> Report {
+pub fn run(plan: &Plan, first: Option<&str>, dir: &Path) -> Report {
     let began = Instant::now();
     let mut report = Report { seed: plan.seed, ..Report::default() };
     report.told.extend(plan.settings.lease.then(|| "read lease".to_owned()));
     report.told.extend(plan.settings.spools.then(|| "no snapshot allowed".to_owned()));
-    let old = plan.is_upgrade.then_some(first);
+    let old = plan.is_upgrade.then(|| first.expect("an upgrade needs the first release"));
     report.told.extend(old.map(|_| "from the first release".to_owned()));
     match Cluster::start_from(old, dir, plan.settings) {
         Ok(mut cluster) => {
