@@ -1,13 +1,8 @@
 //! The speed of `pontoon backup`, `--check` and `pontoon restore` with a directory on the same machine, and the size of the backup.
 //!
-//! `cargo bench --bench backup`. A cluster of three nodes with two shards holds `KEYS` (500,000) JSON values of about 200 bytes. Each of
+//! `cargo bench --bench cluster -- backup`. A cluster of three nodes with two shards holds `KEYS` (500,000) JSON values of about 200 bytes. Each of
 //! `ROUNDS` (3) backs it up without a rate limit, checks the backup, restores it into three new nodes, and follows a rewrite of all
 //! keys: once plain, and once encrypted. Following cannot be faster than the cluster's writes, so its cost in CPU time is shown too.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::path::Path;
 use std::process::Command;
@@ -17,8 +12,9 @@ use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
-use support::cluster::{Cluster, binary};
-use support::processes::{Running, free_ports, listens, wait};
+
+use crate::support::cluster::{Cluster, binary};
+use crate::support::processes::{Running, free_ports, listens, wait};
 
 const ROWS: [&str; 6] = [
     "full copy, MB/s",
@@ -29,7 +25,7 @@ const ROWS: [&str; 6] = [
     "stored size, % of the snapshots",
 ];
 
-fn main() {
+pub fn main() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let (keys, count) = (number("KEYS", 500_000), number("ROUNDS", 3));
     let dir = tempfile::tempdir().expect("a directory");

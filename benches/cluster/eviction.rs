@@ -2,17 +2,12 @@
 //! with redis-server.
 //!
 //! ```text
-//! cargo bench --bench eviction [-- POLICY ...]
-//! READS=strong  KEYS=200000  SEED=1  PONTOON=target/release/pontoon
+//! cargo bench --bench cluster -- eviction [POLICY ...]
+//! READS=strong  KEYS=50000  SEED=1  PONTOON=target/release/pontoon
 //! ```
 //!
 //! Both get the same memory for keys, and the same requests at the same moments: Redis tells idle times in whole seconds, so its hit rate
 //! depends on the pace. What a read misses is written. Reads are `session` by default, so that most are answered by followers.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +16,10 @@ use rand::distr::weighted::WeightedIndex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use redis::{Connection, InfoDict};
-use support::cluster::{Cluster, binary};
-use support::processes::{Running, free_port, listens, wait};
+
+use crate::support::cluster::{Cluster, binary};
+use crate::support::parts::arguments;
+use crate::support::processes::{Running, free_port, listens, wait};
 
 const EXPONENT: f64 = 0.99;
 const VALUE: [u8; 100] = [b'v'; 100];
@@ -34,8 +31,8 @@ const READS_PER_KEY: u64 = 2;
 /// 20,000 reads a second at most.
 const BATCH_TIME: Duration = Duration::from_millis(10);
 
-fn main() {
-    let chosen: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
+pub fn main() {
+    let chosen = arguments();
     let is_chosen = |policy: &EvictionPolicy| chosen.is_empty() || chosen.iter().any(|name| name == policy.name());
     println!("| policy | hits of Pontoon | of redis-server | keys of Pontoon | of redis-server |");
     println!("| --- | --- | --- | --- | --- |");
@@ -44,7 +41,7 @@ fn main() {
 
 fn measure(policy: EvictionPolicy) {
     let number = |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let count = number("KEYS", 200_000);
+    let count = number("KEYS", 50_000);
     let batches = (count * READS_PER_KEY / BATCH_READS as u64) as u32;
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
     let cluster = Cluster::start(binary(), dir.path(), &["a", "b", "c"], 3, ["", ""], &[]);

@@ -1,23 +1,19 @@
 //! `pontoon import` from a `redis-server` on the same machine: its speed, and what it costs the source's clients.
 //!
-//! `cargo bench --bench import`. Each of `ROUNDS` (3) imports `KEYS` (1,000,000) values of 100 bytes into a new cluster of three nodes with two
+//! `cargo bench --bench cluster -- import`. Each of `ROUNDS` (3) imports `KEYS` (1,000,000) values of 100 bytes into a new cluster of three nodes with two
 //! shards. One client sends the source a `GET` or a `SET` each millisecond, before the import and during it.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use rand::distr::{Alphanumeric, SampleString};
-use support::cluster::{Cluster, binary};
-use support::processes::{Running, came_about, free_port, listens, wait};
+
+use crate::support::cluster::{Cluster, binary};
+use crate::support::processes::{Running, came_about, free_port, listens, wait};
 
 const QUIET: Duration = Duration::from_secs(5);
 
-fn main() {
+pub fn main() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let (keys, count) = (number("KEYS", 1_000_000), number("ROUNDS", 3));
     let mut rounds: Vec<[f64; 4]> = (0..count).map(|_| round(keys)).collect();

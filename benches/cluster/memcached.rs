@@ -1,29 +1,15 @@
 //! CPU time of a `get` and a `set` at pipeline depth 1: the memcached protocol compared with RESP, and with twemproxy.
 //!
-//! `cargo bench --bench memcached` (Debian: `memcached`, `nutcracker`). `REQUESTS` (100,000) and `ROUNDS` (5) set the
+//! `cargo bench --bench cluster -- memcached` (Debian: `memcached`, `nutcracker`). `REQUESTS` (100,000) and `ROUNDS` (5) set the
 //! length. The proxy has CPU 0, and the load and the backend share the others.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-#![allow(dead_code, reason = "of the load it takes what it needs")]
-
-#[path = "compare/load.rs"]
-mod load;
-#[path = "compare/poll.rs"]
-mod poll;
-#[path = "compare/speech.rs"]
-mod speech;
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "compare/waits.rs"]
-mod waits;
 
 use std::process::Command;
 use std::time::Duration;
 
-use load::{Load, Pace, Span, drive};
-use speech::{Heard, Keys, Op, Picker, Resp, Speaker, Template, Work, blank_key};
-use support::cluster::{Cluster, binary};
-use support::processes::{Running, free_port, listens, wait};
+use crate::load::speech::{Heard, Keys, Op, Picker, Resp, Speaker, Template, Work, blank_key};
+use crate::load::{Load, Pace, Span, drive};
+use crate::support::cluster::{Cluster, binary};
+use crate::support::processes::{Running, free_port, listens, wait};
 
 const CLIENTS: usize = 50;
 const KEYS: u64 = 10_000;
@@ -94,7 +80,7 @@ fn cost(port: Port, op: Op, keys: Keys, requests: u64, processes: &[&Running]) -
     outcome.cpu.as_secs_f64() * 1e6 / outcome.answered as f64
 }
 
-fn main() {
+pub fn main() {
     let requests = std::env::var("REQUESTS").map_or(100_000, |text| text.parse().expect("a number"));
     let others = format!("1-{}", std::thread::available_parallelism().map_or(1, |count| count.get() - 1));
     Command::new("taskset")
@@ -126,9 +112,13 @@ fn main() {
     println!("| --- | --- | --- | --- |");
     for (name, op) in [("get", Op::Get), ("set", Op::Set)] {
         let of = |port, processes: &[&Running]| cost(port, op, Keys::Any(KEYS), requests, processes);
-        support::compare(&format!("`{name}`, proxy, beside RESP"), || [of(text, &[&proxy]), of(resp, &[&proxy])]);
-        support::compare(&format!("`{name}`, proxy and three nodes, beside RESP"), || [of(text, &all), of(resp, &all)]);
-        support::compare(&format!("`{name}`, proxy, beside twemproxy"), || {
+        crate::support::compare(&format!("`{name}`, proxy, beside RESP"), || {
+            [of(text, &[&proxy]), of(resp, &[&proxy])]
+        });
+        crate::support::compare(&format!("`{name}`, proxy and three nodes, beside RESP"), || {
+            [of(text, &all), of(resp, &all)]
+        });
+        crate::support::compare(&format!("`{name}`, proxy, beside twemproxy"), || {
             [of(text, &[&proxy]), of(twem, &[&twemproxy])]
         });
     }

@@ -1,11 +1,6 @@
 //! Compares `PUBLISH` to 100 subscribers on two proxies with `redis-server`, and `XADD` with `RPUSH`.
 //!
-//! `cargo bench --bench messages`. The two alternate in each of `ROUNDS` (5), on the same CPUs as the load.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-#[path = "../support/mod.rs"]
-mod support;
+//! `cargo bench --bench cluster -- messages`. The two alternate in each of `ROUNDS` (5), on the same CPUs as the load.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,15 +8,16 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use pontoon::net::readiness::Readiness;
-use support::cluster::{Cluster, binary};
-use support::compare;
-use support::processes::{Running, free_port, listens, wait};
+
+use crate::support::cluster::{Cluster, binary};
+use crate::support::compare;
+use crate::support::processes::{Running, free_port, listens, wait};
 
 const SUBSCRIBERS: usize = 100;
 const BODY: &str = "0123456789012345678901234567890123456789012345678901234567890123";
 const WRITES: usize = 30_000;
 
-fn main() {
+pub fn main() {
     let dir = tempfile::tempdir().expect("a directory");
     let start = |log: &str, program: &str, line: &str| {
         let port = free_port();

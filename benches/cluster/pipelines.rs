@@ -1,22 +1,17 @@
 //! Pipelines of mixed reads and writes, compared with another build: three nodes, one shard and a proxy for each.
 //!
-//! `PONTOON_BEFORE=path/to/pontoon cargo bench --bench pipelines`. The two take turns in each of `ROUNDS` (5).
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-#[path = "../support/mod.rs"]
-mod support;
+//! `PONTOON_BEFORE=path/to/pontoon cargo bench --bench cluster -- pipelines`. The two take turns in each of `ROUNDS` (5).
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use support::cluster::{Cluster, binary, binary_before};
-use support::compare;
+use crate::support::cluster::{Cluster, binary, binary_before};
+use crate::support::compare;
 
 const TURN: Duration = Duration::from_secs(1);
 
-fn main() {
+pub fn main() {
     let before = binary_before().expect("PONTOON_BEFORE names the build to compare with");
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let clusters = [(binary(), &dirs[0]), (before, &dirs[1])]

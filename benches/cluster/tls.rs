@@ -1,24 +1,17 @@
 //! The cost of TLS compared with `redis-server`: CPU time per `GET`, under `redis-benchmark`.
 //!
-//! `cargo bench --bench tls`. `REQUESTS` (100,000; times 10 with a pipeline) and `ROUNDS` (5) set the length.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-#[allow(dead_code, reason = "the tests need more of it")]
-#[path = "../../tests/support/certificates.rs"]
-mod certificates;
-#[path = "../support/mod.rs"]
-mod support;
+//! `cargo bench --bench cluster -- tls`. `REQUESTS` (100,000; times 10 with a pipeline) and `ROUNDS` (5) set the length.
 
 use std::process::Command;
 use std::time::Duration;
 
-use support::cluster::{Cluster, binary};
-use support::processes::{Running, free_port, listens, wait};
+use crate::certificates;
+use crate::support::cluster::{Cluster, binary};
+use crate::support::processes::{Running, free_port, listens, wait};
 
 const CONNECTIONS: u32 = 50;
 
-fn main() {
+pub fn main() {
     let (authority, dir) = (certificates::Authority::new(), tempfile::tempdir().expect("a directory"));
     let keys = authority.issue("server", 90).display().to_string();
     let start = |name: &str, program: &str, line: String, port: u16| {

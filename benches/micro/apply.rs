@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use criterion::{Criterion, criterion_group, criterion_main};
+use criterion::Criterion;
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
@@ -80,7 +80,7 @@ fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace) {
     });
 }
 
-fn bench(criterion: &mut Criterion) {
+pub fn bench(criterion: &mut Criterion) {
     let mut keyspace = filled();
     let set = |key: &[u8]| encoded(&[b"SET", key, &[b'w'; 100]]);
     bench_apply(criterion, &mut keyspace, "decode and apply SET, 100 bytes", set);
@@ -94,6 +94,3 @@ fn bench(criterion: &mut Criterion) {
         encoded(&[b"INCR", &[b"counter:", &key[key.len() - 3..]].concat()])
     });
 }
-
-criterion_group!(benches, bench);
-criterion_main!(benches);

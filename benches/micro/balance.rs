@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use criterion::{Criterion, criterion_group, criterion_main};
+use criterion::Criterion;
 use pontoon::topology::balance::{Candidate, LedShard, Placement, Situation, Weigh};
 
 const HOSTS: usize = 100;
@@ -32,7 +32,7 @@ fn cluster(crowd: usize) -> Situation {
     Situation { candidates: (0..HOSTS).map(candidate).collect(), shards: (0..SHARDS).map(shard).collect() }
 }
 
-fn plans(criterion: &mut Criterion) {
+pub fn plans(criterion: &mut Criterion) {
     for (what, crowd) in [("leaders of 100 hosts on 1", 1), ("on 25", 25), ("on 100, nothing to do", 100)] {
         let situation = cluster(crowd);
         criterion.bench_function(what, |bencher| bencher.iter(|| Placement::of(black_box(&situation), Weigh::Leaders)));
@@ -42,6 +42,3 @@ fn plans(criterion: &mut Criterion) {
         bencher.iter(|| Placement::of(black_box(&situation), Weigh::Writes));
     });
 }
-
-criterion_group!(benches, plans);
-criterion_main!(benches);

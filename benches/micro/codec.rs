@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{Criterion, Throughput};
 use pontoon::protocol::command::{lookup, resolve};
 use pontoon::protocol::resp::reply_scan::{array_elements, reply_end};
 use pontoon::protocol::resp::request::{Args, Limits, Parsed, RequestParser, Span, parse_array, write_array};
@@ -33,7 +33,7 @@ fn each_request(stream: &[u8], spans: &mut Vec<Span>, side: &mut Vec<u8>, mut th
     assert_eq!(at, stream.len());
 }
 
-fn requests(criterion: &mut Criterion) {
+pub fn requests(criterion: &mut Criterion) {
     let gets = pipeline(|number| vec![b"GET".to_vec(), key(number)]);
     let sets = pipeline(|number| vec![b"SET".to_vec(), key(number), vec![b'x'; 100]]);
     let (mut spans, mut side) = (Vec::new(), Vec::new());
@@ -60,7 +60,7 @@ fn requests(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn pieces(criterion: &mut Criterion) {
+pub fn pieces(criterion: &mut Criterion) {
     criterion.bench_function("lookup", |bencher| bencher.iter(|| lookup(black_box(b"INCRBYFLOAT"))));
     criterion.bench_function("slot of a key of 16 bytes", |bencher| {
         bencher.iter(|| Slot::of_key(black_box(b"key:000000000042")));
@@ -78,6 +78,3 @@ fn pieces(criterion: &mut Criterion) {
         bencher.iter(|| array_elements(black_box(&reply), &mut spans));
     });
 }
-
-criterion_group!(benches, requests, pieces);
-criterion_main!(benches);

@@ -3,7 +3,7 @@
 
 use std::hint::black_box;
 
-use criterion::{Criterion, criterion_group, criterion_main};
+use criterion::Criterion;
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
@@ -81,7 +81,7 @@ fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace, name: &str, words:
     });
 }
 
-fn bench(criterion: &mut Criterion) {
+pub fn bench(criterion: &mut Criterion) {
     let mut keyspace = Keyspace::new(7);
     Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
     let mut out = Vec::new();
@@ -112,6 +112,3 @@ fn bench(criterion: &mut Criterion) {
     bench_read(criterion, &keyspace, "LINDEX 500000", &[b"LINDEX", b"long", b"500000"]);
     bench_read(criterion, &keyspace, "LPOS over the whole long list", &[b"LPOS", b"long", b"nowhere"]);
 }
-
-criterion_group!(benches, bench);
-criterion_main!(benches);

@@ -1,7 +1,7 @@
 //! Durable writes a second of the segment log against the bare disk: the same bytes with one fdatasync each, into a file
 //! whose space was written before, and appended to a file that grows.
 //!
-//! `cargo bench --bench log`; the files are made below the target directory. Read ratios: the disk decides the rest.
+//! `cargo bench --bench micro -- log`; the files are made below the target directory. Read ratios: the disk decides the rest.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -18,7 +18,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const MEASURED: Duration = Duration::from_secs(3);
 const ROUNDS: usize = 3;
 
-fn main() {
+pub fn main() {
     println!("{:<34} {:>8} {:>12} {:>9} {:>9} {:>9}", "", "batch", "writes/s", "p50 us", "p99 us", "max us");
     for entries in BATCHES {
         for _ in 0..ROUNDS {

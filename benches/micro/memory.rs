@@ -5,16 +5,13 @@
 //! `tasks` measures a task's memory overhead, and the cost of taking one with ten thousand and with ten million
 //! waiting. A number after it replaces the ten million; memory is measured with a tenth of that number.
 
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::time::Instant;
 
 use pontoon::keyspace::{Entry, Keyspace};
 use pontoon::protocol::resp::request::write_array;
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
+
+use crate::support::parts::arguments;
 
 const KEYS: u64 = 1_000_000;
 const PAGE_BYTES: u64 = 4096;
@@ -70,12 +67,13 @@ fn fields(command: &str, key: impl Fn(u64) -> String, options: &[&[u8]]) {
     println!("by its own account: {} MiB", keyspace.usage().bytes / (1024 * 1024));
 }
 
-fn main() {
-    match std::env::args().nth(1).as_deref() {
+pub fn main() {
+    let words = arguments();
+    match words.first().map(String::as_str) {
         Some("hash") => fields("HSET", |_| "hash".to_owned(), &[]),
         Some("hashes") => fields("HSET", |hash| format!("hash:{hash:08}"), &[]),
         Some("expiries") => fields("HSETEX", |_| "hash".to_owned(), &[b"EX", b"1000", b"FIELDS", b"100"]),
-        Some("tasks") => tasks(std::env::args().nth(2).and_then(|count| count.parse().ok()).unwrap_or(10_000_000)),
+        Some("tasks") => tasks(words.get(1).and_then(|count| count.parse().ok()).unwrap_or(10_000_000)),
         _ => keys(),
     }
 }
@@ -182,7 +180,7 @@ fn tasks(many: u64) {
     for (name, add, _) in kinds {
         let queues = [many, FEW].map(|count| (filled(add, count).0, count..));
         let queues = std::cell::RefCell::new(queues);
-        support::compare(name, || {
+        crate::support::compare(name, || {
             queues.borrow_mut().each_mut().map(|(keyspace, numbers)| taking_us(keyspace, add, numbers))
         });
     }

@@ -138,7 +138,7 @@ fn report(what: &str, keys: u64, steps: &Steps) {
     println!("  applied at the target: {:.2} million a second; read: {:.2}", rate(target), rate(steps.read.sum));
 }
 
-fn main() {
+pub fn main() {
     let mut source = Keyspace::new(7);
     Slot::all().for_each(|slot| source.own(slot, Epoch(1)));
     (0..KEYS).for_each(|number| write(&mut source, &[b"SET", format!("key:{number:012}").as_bytes(), &[b'v'; 100]]));

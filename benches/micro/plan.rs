@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::hint::black_box;
 
-use criterion::{Criterion, criterion_group, criterion_main};
+use criterion::Criterion;
 use pontoon::topology::plan::Plan;
 use pontoon::topology::{Catalog, ClusterId, Epoch, SLOT_COUNT, ShardId, ShardsConfig, SlotRange, TargetRange, assign};
 
@@ -33,7 +33,7 @@ fn scattered(shards: u64) -> Vec<SlotRange> {
     (0..SLOT_COUNT as u16).map(range).collect()
 }
 
-fn plans(criterion: &mut Criterion) {
+pub fn plans(criterion: &mut Criterion) {
     let weights: Vec<(ShardId, u32)> = (1..=SHARDS).map(|shard| (ShardId(shard), 1 + shard as u32 % 3)).collect();
     let actual = scattered(SHARDS + 20);
     criterion.bench_function("assign, 1000 shards, 16384 runs", |bencher| {
@@ -51,6 +51,3 @@ fn plans(criterion: &mut Criterion) {
         bencher.iter(|| Plan::of(black_box(&catalog), black_box(&wanted)));
     });
 }
-
-criterion_group!(benches, plans);
-criterion_main!(benches);

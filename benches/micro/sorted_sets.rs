@@ -3,7 +3,7 @@
 
 use std::hint::black_box;
 
-use criterion::{Criterion, criterion_group, criterion_main};
+use criterion::Criterion;
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, LogTime, Selection, Slot};
@@ -68,7 +68,7 @@ fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace, name: &str, line: 
     });
 }
 
-fn bench(criterion: &mut Criterion) {
+pub fn bench(criterion: &mut Criterion) {
     let mut keyspace = Keyspace::new(7);
     Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
     let before = resident_bytes();
@@ -147,6 +147,3 @@ fn bench(criterion: &mut Criterion) {
         format!("ZRANGEBYLEX lex [member:{:09} + LIMIT 0 100", scattered(number))
     });
 }
-
-criterion_group!(benches, bench);
-criterion_main!(benches);

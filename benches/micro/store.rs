@@ -1,19 +1,17 @@
 //! What the store costs under random overwrites: bytes written, bytes of files, and the delay of a log's syncs on the same disk. Exits
 //! with 1 if a figure is above its limit.
 //!
-//! `cargo bench --bench store`, on Linux; the files are made below the target directory, and need twice the size of the data.
+//! `cargo bench --bench micro -- store`, on Linux; the files are made below the target directory, and need twice the size of the data.
 //!
 //! | variable | meaning | default |
 //! | --- | --- | --- |
-//! | `DATA_MB` | the data, counted as the memory limit counts it | 10000 |
+//! | `DATA_MB` | the data, counted as the memory limit counts it | 2000 |
 //! | `VALUE_BYTES` | only values of this size | 100, then 65536 |
-//! | `SHARDS` | how many of the shards to run, each with its usual size and commits | 8 |
+//! | `SHARDS` | how many of the shards to run, each with its usual size and commits | 1 |
 //! | `PAUSE_PERCENT` | the pauses of compaction, relative to its work | that of the store |
 //!
 //! The benchmark plays a node with eight shards and a tenth of the data as memory. It loads all keys in random order, and then makes three
 //! random writes per key. Commits wait until compaction has nothing left to do, which is the worst case for the bytes written.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,7 +45,7 @@ const STRIDE: u64 = 2_654_435_761;
 const SYNC_INTERVAL: Duration = Duration::from_millis(1);
 const IDLE: Duration = Duration::from_secs(10);
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let sizes = setting("VALUE_BYTES").map_or(vec![100, 65536], |bytes| vec![bytes as usize]);
     let missed = sizes.into_iter().filter(|&value_bytes| !measure(value_bytes)).count();
     if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -59,7 +57,7 @@ fn setting(name: &str) -> Option<u64> {
 
 /// Returns whether all figures are within their limits.
 fn measure(value_bytes: usize) -> bool {
-    let (node_bytes, shards) = (setting("DATA_MB").unwrap_or(10_000) * 1_000_000, setting("SHARDS").unwrap_or(SHARDS));
+    let (node_bytes, shards) = (setting("DATA_MB").unwrap_or(2_000) * 1_000_000, setting("SHARDS").unwrap_or(1));
     let data_bytes = node_bytes / SHARDS * shards;
     let temporary = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the files");
     let (dir, log_dir) = (temporary.path().join("stores"), temporary.path().join("log"));

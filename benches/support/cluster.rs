@@ -30,17 +30,26 @@ pub fn binary_before() -> Option<String> {
     std::env::var("PONTOON_BEFORE").ok()
 }
 
-/// The program of an earlier commit, which is built on first use.
-pub fn binary_of(commit: &str) -> String {
+/// The program to compare with, which `variable` names by its path or its commit. A build takes many minutes, so there is no default.
+pub fn baseline(variable: &str, usual_commit: &str) -> String {
+    let Ok(named) = std::env::var(variable) else {
+        eprintln!(
+            "this measurement needs another program: set {variable} to its path, or to {usual_commit} to build that commit"
+        );
+        std::process::exit(2);
+    };
+    if Path::new(&named).is_file() {
+        return named;
+    }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/build");
-    let output = Command::new(script).args(["--release", commit]).output().expect("bash is installed");
+    let output = Command::new(script).args(["--release", &named]).output().expect("bash is installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-/// The program that `RELEASE` names, or release 0.2.0.
+/// The program that `RELEASE` names. The targets refer to release 0.2.0.
 pub fn binary_of_release() -> String {
-    std::env::var("RELEASE").unwrap_or_else(|_| binary_of("e7a16d7"))
+    baseline("RELEASE", "e7a16d7")
 }
 
 impl Cluster {

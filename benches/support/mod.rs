@@ -4,6 +4,7 @@
 
 pub mod callgrind;
 pub mod cluster;
+pub mod parts;
 pub mod processes;
 pub mod table;
 

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use crate::speech::{Heard, KEY_DIGITS, Op, Picker, Speaker, Template, Work, blank_key};
+use crate::load::speech::{Heard, KEY_DIGITS, Op, Picker, Speaker, Template, Work, blank_key};
 
 const FRAME_HEADER_BYTES: usize = 9;
 const DATA: u8 = 0;

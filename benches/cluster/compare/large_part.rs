@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::Plan;
+use super::Plan;
+use super::machine::{Cores, settle};
+use super::results::{Results, Sample, Wanted};
+use super::store_part::{VALUE_BYTES, fill};
+use super::stores::{PONTOON, Store};
+use crate::load::speech::{Keys, Op, Work, blank_key};
 use crate::load::{Load, Pace, Span, drive};
-use crate::machine::{Cores, settle};
-use crate::results::{Results, Sample, Wanted};
-use crate::speech::{Keys, Op, Work, blank_key};
-use crate::store_part::{VALUE_BYTES, fill};
-use crate::stores::{PONTOON, Store};
 use crate::support::processes::wait;
 
 const RESTART: &str = "restart of a node with all keys to serving";

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::waits::Waits;
+use crate::load::waits::Waits;
 
 /// What the log of a store writes at least.
 const SECTOR_BYTES: usize = 512;

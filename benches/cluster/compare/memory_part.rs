@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use pontoon::protocol::resp::request::write_array;
 
-use crate::Plan;
-use crate::machine::Cores;
-use crate::proxies::{DIRECT, redis};
-use crate::results::{Results, Wanted};
-use crate::store_part::VALUE_BYTES;
-use crate::stores::{BEFORE, PONTOON, Store};
+use super::Plan;
+use super::machine::Cores;
+use super::proxies::{DIRECT, redis};
+use super::results::{Results, Wanted};
+use super::store_part::VALUE_BYTES;
+use super::stores::{BEFORE, PONTOON, Store};
 use crate::support::cluster::binary_before;
 use crate::support::processes::{Running, came_about, free_port, listens, redis_says, wait};
 

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::speech::{Heard, Op, Picker, Speaker, Template, Work, blank_key};
+use crate::load::speech::{Heard, Op, Picker, Speaker, Template, Work, blank_key};
 
 const BUCKET: &str = "bench";
 const CONNECT: &str = "CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true,\"no_responders\":true}\r\n";

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::machine::Cores;
-use crate::programs::{NOT_ASKED_FOR, from_python, installed};
+use super::machine::Cores;
+use super::programs::{NOT_ASKED_FOR, from_python, installed};
 use crate::support::cluster::{binary, binary_before};
 use crate::support::processes::{Running, came_about, free_port, redis_says};
 

@@ -7,13 +7,13 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::Plan;
+use super::Plan;
+use super::machine::{Cores, RealTime, settle};
+use super::programs::NOT_ASKED_FOR;
+use super::proxies::{Backends, DIRECT, NAMES, PONTOON, Proxy, TWEMPROXY, start};
+use super::results::{Results, Sample, Wanted, percent};
+use crate::load::speech::{Keys, Op, Resp, Speaker, Work};
 use crate::load::{Load, Outcome, Pace, Span, drive};
-use crate::machine::{Cores, RealTime, settle};
-use crate::programs::NOT_ASKED_FOR;
-use crate::proxies::{Backends, DIRECT, NAMES, PONTOON, Proxy, TWEMPROXY, start};
-use crate::results::{Results, Sample, Wanted, percent};
-use crate::speech::{Keys, Op, Resp, Speaker, Work};
 
 const TWO_WORKERS: &str = "Pontoon, 2 workers";
 const IDLE: &str = "memory of an idle connection";

@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::Plan;
+use super::Plan;
+use super::machine::{Cores, settle, sync_waits};
+use super::programs::NOT_ASKED_FOR;
+use super::results::{Results, Sample, Wanted};
+use super::stores::{BEFORE, ETCD_34, ETCD_35, NAMES, NATS, PONTOON, Store};
+use crate::load::speech::{Keys, Op, Work};
 use crate::load::{Load, Outcome, Pace, Span, drive, first_success};
-use crate::machine::{Cores, settle, sync_waits};
-use crate::programs::NOT_ASKED_FOR;
-use crate::results::{Results, Sample, Wanted};
-use crate::speech::{Keys, Op, Work};
-use crate::stores::{BEFORE, ETCD_34, ETCD_35, NAMES, NATS, PONTOON, Store};
 
 pub const VALUE_BYTES: usize = 100;
 const KEYS: u64 = 10_000;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::etcd::Etcd;
-use crate::machine::Cores;
-use crate::nats::{self, Nats};
-use crate::programs::{NOT_ASKED_FOR, from_python, installed};
-use crate::speech::{Resp, Speaker, Work};
+use super::etcd::Etcd;
+use super::machine::Cores;
+use super::nats::{self, Nats};
+use super::programs::{NOT_ASKED_FOR, from_python, installed};
+use crate::load::speech::{Resp, Speaker, Work};
 use crate::support::cluster::{Cluster, binary, binary_before};
 use crate::support::processes::{Running, came_about, free_ports, listens};
 

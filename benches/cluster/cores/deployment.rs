@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::resp::Client;
-use crate::support::cluster::{binary, binary_before, binary_of, binary_of_release};
+use crate::support::cluster::{baseline, binary, binary_before, binary_of_release};
 use crate::support::processes::{Running, free_port, free_ports, listens, wait};
 
 const COMMIT_BEFORE: &str = "9882649c";
@@ -29,7 +29,7 @@ impl Program {
     }
 
     pub fn before() -> Self {
-        Self::at(&std::env::var("BEFORE").ok().or_else(binary_before).unwrap_or_else(|| binary_of(COMMIT_BEFORE)), None)
+        Self::at(&binary_before().unwrap_or_else(|| baseline("BEFORE", COMMIT_BEFORE)), None)
     }
 
     pub fn release() -> Self {
@@ -126,7 +126,7 @@ impl Deployment {
 
     /// The CPU time of all nodes.
     pub fn cpu(&self) -> Duration {
-        self.nodes.iter().map(crate::counters::process_cpu).sum()
+        self.nodes.iter().map(super::counters::process_cpu).sum()
     }
 
     /// The port of the node that leads the first shard.

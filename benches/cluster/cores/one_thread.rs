@@ -1,9 +1,9 @@
 //! A node with one thread, compared with the program from before nodes had threads.
 
-use crate::deployment::{Deployment, Program, Shape};
+use super::deployment::{Deployment, Program, Shape};
+use super::requests::{self, CLIENTS, KEYS, OPS, for_ms, per_second};
 use crate::load::Span;
-use crate::requests::{self, CLIENTS, KEYS, OPS, for_ms, per_second};
-use crate::speech::Op;
+use crate::load::speech::Op;
 use crate::support::callgrind;
 use crate::support::table::{Table, Target, alternate};
 

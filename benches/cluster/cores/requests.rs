@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::load::speech::{Keys, Op, Resp, Speaker, Work};
 use crate::load::{Load, Outcome, Pace, Span, drive};
-use crate::speech::{Keys, Op, Resp, Speaker, Work};
 
 pub const CLIENTS: usize = 64;
 pub const VALUE_BYTES: usize = 100;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use pontoon::protocol::resp::request::write_array;
 
-use crate::deployment::{Deployment, Program, Shape};
-use crate::requests::{self, CLIENTS, KEYS, for_ms, per_second};
+use super::deployment::{Deployment, Program, Shape};
+use super::requests::{self, CLIENTS, KEYS, for_ms, per_second};
+use crate::load::speech::{Heard, Keys, Op, Picker, Resp, Speaker, Template, Work, blank_key};
 use crate::resp::Client;
-use crate::speech::{Heard, Keys, Op, Picker, Resp, Speaker, Template, Work, blank_key};
 use crate::support::processes::{listens, wait};
 use crate::support::table::{Table, Target, alternate};
 

@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::counters::{log_syncs, main_thread_cpu, socket_writes};
-use crate::deployment::{Deployment, Program, Shape};
-use crate::requests::{self, CLIENTS, KEYS, OPS, for_ms};
-use crate::setting;
-use crate::speech::Op;
+use super::counters::{log_syncs, main_thread_cpu, socket_writes};
+use super::deployment::{Deployment, Program, Shape};
+use super::requests::{self, CLIENTS, KEYS, OPS, for_ms};
+use super::setting;
+use crate::load::speech::Op;
+use crate::load::waits::Waits;
 use crate::support::table::{Table, Target, alternate};
-use crate::waits::Waits;
 
 const SHARDS: usize = 16;
 const MEMORY_KEYS: u64 = 400_000;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::load::{KEYS, Outcome, Sample};
+use super::load::{KEYS, Outcome, Sample};
 
 pub struct Report {
     pub name: &'static str,

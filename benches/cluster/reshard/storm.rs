@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use pontoon::topology::Slot;
 use redis::{Connection, cmd};
 
-use crate::load::{Aim, KEYS, fill, key, run, wrong_keys};
+use super::load::{Aim, KEYS, fill, key, run, wrong_keys};
+use super::systems::{edited, moved_keys};
+use super::{BEFORE, CAPACITY_TIME, Spec, under_load};
 use crate::support::cluster::{Cluster, binary};
-use crate::systems::{edited, moved_keys};
-use crate::{BEFORE, CAPACITY_TIME, Spec, under_load};
 
 const VALUE_BYTES: usize = 64 << 20;
 const MEMBERS: u64 = 1_000_000;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::Spec;
+use super::Spec;
 use crate::support::cluster::{Cluster, binary};
 use crate::support::processes::{Running, free_ports, redis_cli, redis_says, wait};
 

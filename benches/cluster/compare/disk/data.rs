@@ -9,9 +9,9 @@ use pontoon::protocol::resp::request::write_array;
 use rand::RngCore;
 
 use super::servers::Pontoon;
+use crate::load::speech::{Heard, Keys, Op, Resp, Speaker, Work};
 use crate::load::{Load, Outcome, Pace, Span, drive};
 use crate::resp::Client;
-use crate::speech::{Heard, Keys, Op, Resp, Speaker, Work};
 
 /// A step of one of these, modulo any smaller count, visits every number once. They are primes.
 const STRIDES: [u64; 4] = [2_654_435_761, 2_246_822_519, 3_266_489_917, 4_294_967_291];

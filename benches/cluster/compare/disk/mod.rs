@@ -1,4 +1,4 @@
-//! Data larger than memory: `cargo bench --bench compare -- disk [PART...]`.
+//! Data larger than memory: `cargo bench --bench cluster -- disk [PART...]`.
 //!
 //! One node with 8 shards holds ten times its `limit` in incompressible values, and 64 clients use it through a proxy. The table shows the
 //! median and the range of each ratio over alternating rounds; counts have one round. The exit code is 1 if a ratio misses its floor.
@@ -15,16 +15,16 @@
 //! | `operations` | peak memory in verify, export, backup and restore | |
 //! | `overwrite` | write amplification and space. With small values, this is by far the longest part | |
 //!
-//! Every load, startup and catch-up also reports its peak memory.
+//! The default is `cold` and `writes`. Every load, startup and catch-up also reports its peak memory.
 //!
 //! | variable | meaning |
 //! | --- | --- |
-//! | `LIMIT_MB` | `limit` in MiB (256). All amounts of data scale with it, but the goals and floors are meant for the default |
-//! | `ROUNDS`, `SECONDS` | the number of rounds (5), and the length of each measured load (2) |
+//! | `LIMIT_MB` | `limit` in MiB (64). All amounts of data scale with it, but the goals and floors are meant for 256 |
+//! | `ROUNDS`, `SECONDS` | the number of rounds (3), and the length of each measured load (2) |
 //! | `VALUES` | the value sizes to measure, of `100,4096,65536` |
 //! | `DIRECT=1` | reads go to the node's own port. Writes always use the proxy, which retries them under backpressure |
 //! | `PONTOON` | the program to measure |
-//! | `BEFORE`, `RELEASE` | the program from before `disk`, and release 0.2.0; built from their commits by default |
+//! | `BEFORE`, `RELEASE` | the program from before `disk`, and release 0.2.0: a path, or a commit to build |
 //! | `KVROCKS`, `FIO` | programs to use instead of the installed ones. A missing Kvrocks is installed from conda-forge |
 //!
 //! The data goes under `target`, which must be on an SSD with 60 times `limit` of free space.
@@ -38,9 +38,10 @@ mod servers;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::from_environment;
+use crate::compare::from_environment;
 use crate::load::Span;
 use crate::support::cluster::binary;
+use crate::support::parts::arguments;
 use crate::support::table::{Table, Target};
 use data::DataSet;
 use probes::peak_memory;
@@ -48,6 +49,7 @@ use servers::{Kvrocks, Pontoon};
 
 const PARTS: [&str; 9] =
     ["instructions", "startup", "cold", "calls", "hot", "writes", "replica", "operations", "overwrite"];
+const DEFAULT_PARTS: [&str; 2] = ["cold", "writes"];
 const MIB: u64 = 1 << 20;
 const SMALL: usize = 100;
 const MEDIUM: usize = 4 << 10;
@@ -124,18 +126,20 @@ impl Bench {
     }
 }
 
-pub fn run(words: &[String]) -> ExitCode {
+pub fn main() -> ExitCode {
+    let words = arguments();
     if let Some(unknown) = words.iter().find(|word| !PARTS.contains(&word.as_str())) {
         eprintln!("`disk` has no part `{unknown}`; its parts are: {}", PARTS.join(" "));
         return ExitCode::from(2);
     }
-    let is_wanted = |part: &&str| words.is_empty() || words.iter().any(|word| word == part);
+    let is_wanted =
+        |part: &&str| (words.is_empty() && DEFAULT_PARTS.contains(part)) || words.iter().any(|word| word == part);
     let sizes = std::env::var("VALUES").ok();
     let has_size = |size: usize| sizes.as_ref().is_none_or(|all| all.split(',').any(|it| it == size.to_string()));
     let measured = Duration::from_secs_f64(from_environment("SECONDS").unwrap_or(2.0));
     let mut bench = Bench {
-        table: Table::new(from_environment("ROUNDS").unwrap_or(5)),
-        limit: from_environment("LIMIT_MB").unwrap_or(256) * MIB,
+        table: Table::new(from_environment("ROUNDS").unwrap_or(3)),
+        limit: from_environment("LIMIT_MB").unwrap_or(64) * MIB,
         span: Span::Time { warm: measured / 4, measured },
         began: Instant::now(),
     };

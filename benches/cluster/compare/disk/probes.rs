@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use crate::machine::settle;
+use crate::compare::machine::settle;
 use crate::support::processes::Running;
 
 /// A server that writes nothing for this long has finished its background work.

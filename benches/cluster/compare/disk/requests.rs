@@ -6,11 +6,11 @@ use super::data::{DataSet, Selection};
 use super::probes::{PAUSE, await_idle, io, io_of_threads, uncached};
 use super::servers::{Kvrocks, Pontoon, Subject};
 use super::{Bench, MIB, SMALL};
+use crate::load::speech::Op;
 use crate::load::{Pace, Span};
 use crate::resp::Client;
-use crate::speech::Op;
 use crate::support::callgrind;
-use crate::support::cluster::{binary, binary_of};
+use crate::support::cluster::{baseline, binary};
 use crate::support::table::{Target, alternate};
 
 const COMMIT_BEFORE: &str = "daa77949";
@@ -31,7 +31,7 @@ fn per_second(keys: &Selection, port: u16, op: Op, span: Span) -> f64 {
 pub fn instructions(bench: &mut Bench) {
     const DEPTH: usize = 32;
     let data = DataSet { value_bytes: SMALL, keys: 20_000 };
-    let (keys, before) = (data.every(2), std::env::var("BEFORE").unwrap_or_else(|_| binary_of(COMMIT_BEFORE)));
+    let (keys, before) = (data.every(2), baseline("BEFORE", COMMIT_BEFORE));
     let servers = [(before, None), (binary(), None), (binary(), Some(256 * MIB))].map(|(program, limit)| {
         let mut pontoon = Pontoon::start(&program, 1, limit);
         data.write(pontoon.proxy_port, 0..data.keys, 0);

@@ -10,9 +10,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::MIB;
+use crate::compare::{from_environment, programs};
 use crate::resp::Client;
 use crate::support::processes::{Running, free_port, listens, wait};
-use crate::{from_environment, programs};
 
 /// Nodes are `n0` and, while a replica is added, `n1`.
 pub struct Pontoon {

@@ -1,20 +1,15 @@
 //! The cost of polling a cluster for the dashboard, and the processes' idle cost without it:
-//! `cargo bench --bench page`.
+//! `cargo bench --bench cluster -- dashboard`.
 //!
 //! Three nodes and one proxy, with 2 shards and with 1,000. `ROUNDS` is the number of polls, and `SECONDS` is how long
 //! CPU time is measured.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use support::cluster::{Cluster, binary};
-use support::processes::{Running, free_port, listens, wait};
+use crate::support::cluster::{Cluster, binary};
+use crate::support::processes::{Running, free_port, listens, wait};
 
 const KEY: &str = "a-key-for-measurements-only";
 /// After so long nothing that was gathered is used again.
@@ -46,7 +41,7 @@ fn shares(cluster: &Cluster, page: &Running, each_second: impl Fn()) -> String {
     format!("{:.2}% / {:.2}% / {:.2}%", share(0).max(share(1)).max(share(2)), share(3), share(4))
 }
 
-fn main() {
+pub fn main() {
     println!(
         "| shards | the page, ms | nobody looks: node / proxy / page | somebody does |\n| --- | --- | --- | --- |"
     );

@@ -3,7 +3,7 @@
 //! slot migration.
 //!
 //! ```text
-//! cargo build --release && cargo bench --bench reshard [-- pontoon|redis|valkey ...]
+//! cargo bench --bench cluster -- reshard [pontoon|redis|valkey ...]
 //! VALKEY_SERVER=/path/to/valkey-server  PONTOON=target/release/pontoon  REPLICAS=3  RATE=0.33
 //! ```
 //!
@@ -12,13 +12,9 @@
 //! Needs redis-server and redis-cli (Debian's). Peers keep nothing on disk and have one replica of each key; Pontoon has three,
 //! each of which syncs. Everything runs on this machine, clients included, so compare within one run only.
 
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
 mod load;
 mod report;
 mod storm;
-#[path = "../../support/mod.rs"]
-mod support;
 mod systems;
 
 use std::sync::Arc;
@@ -29,12 +25,14 @@ use load::{Aim, KEYS, Outcome, Route, drive, fill, run, wrong_keys};
 use report::Report;
 use systems::System;
 
+use crate::support::parts::arguments;
+
 const CAPACITY_TIME: Duration = Duration::from_secs(5);
 const BEFORE: Duration = Duration::from_secs(8);
 const AFTER: Duration = Duration::from_secs(4);
 
-fn main() {
-    let chosen: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
+pub fn main() {
+    let chosen = arguments();
     let part: f64 = std::env::var("RATE").ok().and_then(|rate| rate.parse().ok()).unwrap_or(1.0 / 3.0);
     if chosen.iter().any(|chosen| chosen == "storm") {
         return storm::weather(part);

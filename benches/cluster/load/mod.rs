@@ -4,14 +4,18 @@
 //! measures peak throughput. *Open loop*: requests are sent on a fixed schedule, and latency counts from the scheduled
 //! time, so that a stall counts against every request that it delayed (no coordinated omission).
 
+mod poll;
+pub mod speech;
+pub mod waits;
+
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::poll::{Poll, Ready};
-use crate::speech::{Heard, Speaker};
-use crate::waits::Waits;
+use poll::{Poll, Ready};
+use speech::{Heard, Speaker};
+use waits::Waits;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// How long an answer to a greeting, or to the last requests of an open load, may take.

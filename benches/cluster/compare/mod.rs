@@ -3,10 +3,10 @@
 //! stops everything, then prints tables of ratios, and each of Pontoon's performance targets with its measured value.
 //!
 //! ```text
-//! cargo bench --bench compare [-- WORD...]
+//! cargo bench --bench cluster -- PART [MEASUREMENT...] [LENGTH]
 //!   parts       proxy: rates mget latency cores idle     store: writes reads failover     large: restart snapshot     memory
-//!   how much    smoke (seconds each) | quick (a few minutes) | nothing said (an hour) | whole (all loads crossed: hours)
-//! ROUNDS=5 SECONDS=2 TRIALS=20    rounds, seconds measured of each load in each round, leaders killed
+//!   length      smoke (seconds) | by default a few minutes | long (an hour for all parts) | whole (every load: hours)
+//! ROUNDS=3 SECONDS=1 TRIALS=5     rounds, seconds measured of each load in each round, leaders killed
 //! SNAPSHOT_LOAD=5000              writes a second beside snapshots
 //! KEYS=1000000                    keys of the parts `large` and `memory`
 //! PONTOON_BEFORE=path             an older Pontoon, measured in the same rounds
@@ -14,52 +14,69 @@
 //! PONTOON NUTCRACKER HAPROXY ETCD REDIS_SERVER PREDIXY    programs to take instead of the installed ones
 //! ```
 //!
-//! `cargo bench --bench compare -- disk` is a run of its own, for data larger than memory. `disk/mod.rs` has its parts and options.
-//!
 //! Rounds alternate between systems and ratios are computed within a round, so that background load affects all systems
 //! alike. The proxy, or the three nodes of a store, have CPU 0 to themselves. The load, the backend servers and
 //! Pontoon's own proxy share the others. CPU time comes from `/proc` and covers only the measured processes. Close
 //! other programs, and compare only within one run.
 
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-mod disk;
+pub mod disk;
 mod etcd;
 mod large_part;
-mod load;
 mod machine;
 mod memory_part;
 mod nats;
-mod poll;
 mod programs;
 mod proxies;
 mod proxy_part;
-#[allow(dead_code, reason = "shared with the tests")]
-#[path = "../../../tests/support/resp.rs"]
-mod resp;
 mod results;
-mod speech;
 mod store_part;
 mod stores;
-#[path = "../../support/mod.rs"]
-mod support;
-mod waits;
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use load::Span;
 use machine::Cores;
 use results::Results;
 
-const PARTS: [(&str, &[&str]); 4] = [
-    ("proxy", &["rates", "mget", "latency", "cores", "idle"]),
-    ("store", &["writes", "reads", "failover"]),
-    ("large", &["restart", "snapshot"]),
-    ("memory", &["memory"]),
-];
-const SIZES: [&str; 3] = ["smoke", "quick", "whole"];
+use crate::load::Span;
+use crate::support::parts::arguments;
+
+/// One table of results.
+pub struct Comparison {
+    title: &'static str,
+    /// The measurements that arguments can select.
+    pieces: &'static [&'static str],
+    run: fn(&Plan, &Cores, &Path, &mut Results) -> Result<(), String>,
+    /// The systems that ratios refer to.
+    bases: &'static [&'static str],
+}
+
+pub const PROXY: Comparison = Comparison {
+    title: "Proxies over three redis-servers",
+    pieces: &["rates", "mget", "latency", "cores", "idle"],
+    run: proxy_part::run,
+    bases: &proxy_part::BASES,
+};
+pub const STORE: Comparison = Comparison {
+    title: "Replicated stores, three nodes, every write synced",
+    pieces: &["writes", "reads", "failover"],
+    run: store_part::run,
+    bases: &store_part::BASES,
+};
+pub const LARGE: Comparison = Comparison {
+    title: "A Pontoon with many keys",
+    pieces: &["restart", "snapshot"],
+    run: large_part::run,
+    bases: &[],
+};
+pub const MEMORY: Comparison = Comparison {
+    title: "The largest of three nodes, compared with redis-server",
+    pieces: &[],
+    run: memory_part::run,
+    bases: &[proxies::DIRECT],
+};
+const SIZES: [&str; 3] = ["smoke", "long", "whole"];
 
 /// What is measured, and how much of it.
 struct Plan {
@@ -92,15 +109,14 @@ fn from_environment<T: std::str::FromStr>(name: &str) -> Option<T> {
 }
 
 impl Plan {
-    fn of(words: Vec<String>) -> Result<Self, String> {
-        let known: Vec<&str> =
-            PARTS.iter().flat_map(|(part, of)| of.iter().chain([part])).chain(&SIZES).copied().collect();
+    fn of(pieces: &[&str], words: Vec<String>) -> Result<Self, String> {
+        let known = [pieces, &SIZES].concat();
         if let Some(word) = words.iter().find(|word| !known.contains(&word.as_str())) {
             return Err(format!("`{word}` is none of {}", known.join(", ")));
         }
         let is = |size: &str| words.iter().any(|word| word == size);
         let (is_smoke, is_whole) = (is("smoke"), is("whole"));
-        let is_brief = is_smoke || is("quick");
+        let is_brief = !is_whole && !is("long");
         let pick = |smoke: f64, quick: f64, full: f64| match (is_smoke, is_brief) {
             (true, _) => smoke,
             (_, true) => quick,
@@ -132,27 +148,15 @@ impl Plan {
         Span::Time { warm: self.warm, measured: self.measured }
     }
 
-    /// Whether some of it was asked for: by its name, by its part's, or by naming none.
+    /// Whether the arguments name this measurement, or none.
     fn has(&self, piece: &str) -> bool {
-        let said = |word: &str| self.words.iter().any(|said| said == word);
-        let no_part_is_named = !self.words.iter().any(|word| !SIZES.contains(&word.as_str()));
-        let part = PARTS.iter().find(|(_, pieces)| pieces.contains(&piece)).map_or(piece, |(part, _)| *part);
-        no_part_is_named || said(piece) || said(part)
-    }
-
-    fn has_any(&self, part: &str) -> bool {
-        PARTS.iter().filter(|(name, _)| *name == part).any(|(_, pieces)| pieces.iter().any(|piece| self.has(piece)))
+        self.words.iter().any(|word| word == piece) || self.words.iter().all(|word| SIZES.contains(&word.as_str()))
     }
 }
 
-type Part = fn(&Plan, &Cores, &Path, &mut Results) -> Result<(), String>;
-
-fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
-    if words.first().is_some_and(|word| word == "disk") {
-        return disk::run(&words[1..]);
-    }
-    let plan = Plan::of(words).unwrap_or_else(|why| {
+pub fn main(comparison: &Comparison) -> ExitCode {
+    let Comparison { title, pieces, run, bases } = comparison;
+    let plan = Plan::of(pieces, arguments()).unwrap_or_else(|why| {
         eprintln!("{why}");
         std::process::exit(2);
     });
@@ -160,29 +164,15 @@ fn main() -> ExitCode {
     machine::pin(std::process::id(), &cores.others);
     std::fs::create_dir_all(programs::store_dir()).expect("a folder below target");
     let dir = tempfile::tempdir_in(programs::store_dir()).expect("a folder below target");
-    let (began, mut told) = (Instant::now(), Vec::new());
+    let began = Instant::now();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    println!("Measured on processor {}, load on {}; load average before: {}", cores.one, cores.others, load.trim());
-    let parts: [(&str, &str, Part, &[&str]); 4] = [
-        ("proxy", "Proxies over three redis-servers", proxy_part::run, &proxy_part::BASES),
-        ("store", "Replicated stores, three nodes, every write synced", store_part::run, &store_part::BASES),
-        ("large", "A Pontoon with many keys", large_part::run, &[]),
-        ("memory", "The largest of three nodes beside redis-server", memory_part::run, &[proxies::DIRECT]),
-    ];
-    for (part, title, run, bases) in parts {
-        if !plan.has_any(part) {
-            continue;
-        }
-        println!("{title}: {} rounds of {:?}", plan.rounds, plan.measured);
-        let mut results = Results::default();
-        if let Err(why) = run(&plan, &cores, dir.path(), &mut results) {
-            results.note(format!("This part ended early: {why}"));
-        }
-        told.push((title, results, bases));
+    println!("Measured on CPU {}, load on {}; load average before: {}", cores.one, cores.others, load.trim());
+    println!("{title}: {} rounds of {:?}", plan.rounds, plan.measured);
+    let mut results = Results::default();
+    if let Err(why) = run(&plan, &cores, dir.path(), &mut results) {
+        results.note(format!("This part ended early: {why}"));
     }
-    for (title, results, bases) in told {
-        results.print(title, bases);
-    }
+    results.print(title, bases);
     println!("\n{} rounds, {:.0} s in all.", plan.rounds, began.elapsed().as_secs_f64());
     ExitCode::SUCCESS
 }

@@ -1,12 +1,7 @@
 //! Measures cross-shard transactions against their targets, on three nodes that host three shards, and one proxy.
 //!
-//! `cargo bench --bench across` takes about 100 s, and fails if a figure is beyond its floor. The two sides of each ratio alternate in each
+//! `cargo bench --bench cluster -- cross-shard` takes about 100 s, and fails if a figure is beyond its floor. The two sides of each ratio alternate in each
 //! of `ROUNDS` (3), on the same CPUs as the load, which comes from one thread.
-
-#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -21,7 +16,8 @@ use pontoon::net::descriptors;
 use pontoon::protocol::resp::request::write_array;
 use pontoon::protocol::script::Sha;
 use pontoon::topology::Slot;
-use support::cluster::{Cluster, binary};
+
+use crate::support::cluster::{Cluster, binary};
 
 const SHARDS: [&str; 3] = ["a", "b", "c"];
 const FEW: usize = 64;
@@ -213,7 +209,7 @@ fn cost_of_script(cluster: &Cluster, socket: &TcpStream, calls: u32) -> [f64; 2]
     ]
 }
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     descriptors::raise_limit();
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start(binary(), dir.path(), &SHARDS, 3, ["", ""], &[]);

@@ -5,6 +5,8 @@ use std::process::Command;
 
 use pontoon::lua::{Lua, LuaFailure, LuaHost, LuaLimits, LuaResult, LuaValue, compile};
 
+use crate::support::parts::arguments;
+
 const ROUNDS: usize = 5;
 const LIMITS: LuaLimits = LuaLimits { steps: 15_000_000, memory_bytes: 64 << 20 };
 
@@ -58,11 +60,11 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 fn programs(file: &str) -> impl Iterator<Item = (&str, &str)> {
-    let wanted = std::env::args().skip(1).find(|argument| !argument.starts_with('-')).unwrap_or_default();
+    let wanted = arguments().pop().unwrap_or_default();
     file.split("--- ").filter_map(|program| program.split_once('\n')).filter(move |(name, _)| name.contains(&wanted))
 }
 
-fn main() {
+pub fn main() {
     let mut lua = Lua::new();
     lua.seal();
     println!("a run of `return 1`: {:.0} ns", measure(&mut lua, "return 1", LIMITS, 100_000).seconds * 1e9);

@@ -1,0 +1,51 @@
+//! Benchmarks of single components: `cargo bench --bench micro -- PART [ARGUMENT...]`.
+//!
+//! Without a part, it lists them. A part's module describes its options. The defaults are sized for at most five minutes.
+
+#![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
+
+mod apply;
+mod balance;
+mod codec;
+mod lists;
+mod log;
+mod lua;
+mod memory;
+mod moves;
+mod plan;
+mod sorted_sets;
+mod store;
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::process::{ExitCode, Termination};
+
+use criterion::Criterion;
+use support::parts::{self, Part};
+
+const PARTS: &[Part] = &[
+    ("codec", "parsing, command lookup and hashing", || sample(&[codec::requests, codec::pieces])),
+    ("apply", "the state machine, with a million keys", || sample(&[apply::bench])),
+    ("lists", "list commands", || sample(&[lists::bench])),
+    ("sorted-sets", "sorted set commands", || sample(&[sorted_sets::bench])),
+    ("lua", "the interpreter, compared with lua5.1", || lua::main().report()),
+    ("memory", "resident bytes per key, field or task", || memory::main().report()),
+    ("log", "durable writes, compared with the bare disk", || log::main().report()),
+    ("store", "write amplification and space of the store", store::main),
+    ("moves", "the steps of a slot move", || moves::main().report()),
+    ("plan", "planning an edit of 1,000 shards", || sample(&[plan::plans])),
+    ("balance", "planning the leaders of 1,000 shards", || sample(&[balance::plans])),
+];
+
+fn main() -> ExitCode {
+    parts::run(PARTS)
+}
+
+/// Runs Criterion's benchmarks, or only those whose names match the argument.
+fn sample(groups: &[fn(&mut Criterion)]) -> ExitCode {
+    let mut criterion = Criterion::default().with_filter(parts::arguments().join("|"));
+    for group in groups {
+        group(&mut criterion);
+    }
+    ExitCode::SUCCESS
+}
