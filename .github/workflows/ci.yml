@@ -4,24 +4,67 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
   gate:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-latest
     timeout-minutes: 60
     # Debian, for the packages of the second tier. Privileged, because its tests use namespaces, mounts and ptrace.
     container:
       image: rust:1.95-bookworm
-      options: --privileged
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup component add clippy rustfmt
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target/debug
+            target/tools
+          key: gate-1.95-${{ hashFiles('Cargo.*', '.cargo/*', '.ci/*') }}
+      - run: .ci/run
+
+  long-runs:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 330
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v4
         with:
           # The upgrade tests build earlier releases from their commits.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
-      - run: rustup component add clippy rustfmt
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/registry
+            ~/.cache/pontoon
+            target/debug
+            target/release
+            target/tools
+          key: long-runs-1.95-${{ hashFiles('Cargo.*', '.cargo/*', 'tests/long-runs') }}
+      - run: tests/long-runs --minutes 300
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: long-runs
+          include-hidden-files: true
+          path: |
+            target/long-runs
+            .fuzz/artifacts
