@@ -236,6 +236,18 @@ pub enum Bug {
     ApplyWaitsForMemory,
     /// An engine reads the store, and not only its filters, to learn that a key is absent (D14).
     EngineReadsStore,
+    /// A request does not wait for an earlier one to another slot of its shard.
+    OrderedByShard,
+    /// At `all`, the requests behind a failed one are executed.
+    PipelineOutlivesFailure,
+    /// Requests that wait for earlier ones are dropped when their client disconnects.
+    WaitingRequestsDropped,
+    /// The later items of a batch with an unknown outcome are sent again under a new write ID.
+    UnknownBatchResent,
+    /// The items behind a deferred item of a batch commit.
+    BatchSkipsItem,
+    /// A batch keeps its later items although they hold up the first, or overtake a blocked client.
+    BatchNeverShortened,
 }
 
 /// Every bug, with its name for `PONTOON_PLANTED`.
@@ -355,6 +367,12 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::CheckpointWithinPack, "checkpoint-within-pack"),
     (Bug::ApplyWaitsForMemory, "apply-waits-for-memory"),
     (Bug::EngineReadsStore, "engine-reads-store"),
+    (Bug::OrderedByShard, "ordered-by-shard"),
+    (Bug::PipelineOutlivesFailure, "pipeline-outlives-failure"),
+    (Bug::WaitingRequestsDropped, "waiting-requests-dropped"),
+    (Bug::UnknownBatchResent, "unknown-batch-resent"),
+    (Bug::BatchSkipsItem, "batch-skips-item"),
+    (Bug::BatchNeverShortened, "batch-never-shortened"),
 ];
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use pontoon::protocol::internal::frame::{Assembler, Heartbeat, Kind, Message, NodeStatus, Refusal, ReplyHead, RequestHead, split_frame, split_numbered};
+use pontoon::protocol::internal::frame::{Assembler, Heartbeat, Kind, NodeStatus, Refusal, ReplyHead, RequestHead, WholeMessage, split_frame, split_numbered};
 
 const MESSAGE_BYTES_MAX: usize = 10_000;
 
@@ -19,7 +19,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
 });
 
-fn decode(message: Message<'_>) {
+fn decode(message: WholeMessage<'_>) {
     let payload = message.payload;
     match message.kind {
         Kind::Request => drop(RequestHead::decode(payload)),

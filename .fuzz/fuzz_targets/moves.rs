@@ -10,7 +10,7 @@
 use std::sync::OnceLock;
 
 use libfuzzer_sys::fuzz_target;
-use pontoon::keyspace::{Entry, ExportReader, Keyspace, Loader, Next, Step};
+use pontoon::keyspace::{Entry, ExportReader, Keyspace, Loader, Next, Step, WaiterLink};
 use pontoon::protocol::internal::identity::Identity;
 use pontoon::protocol::internal::migration::{MoveMessage, SlotSeal};
 use pontoon::protocol::resp::request::write_array;
@@ -97,7 +97,7 @@ fn story(items: usize, piece_bytes: usize) -> Story {
     fill(&mut source, items);
     let (blocks, time) = (request("BLPOP {t}empty 0"), LogTime(1000));
     let identity = Identity { id: WriteId { session: SessionId(6), sequence: 1 }, low: 1, born: time };
-    apply(&mut source, &Entry::Block { time, seed: 1, selection: Selection::DEFAULT, resp3: false, identity, seen: 0, request: &blocks });
+    apply(&mut source, &Entry::Block { time, seed: 1, selection: Selection::DEFAULT, resp3: false, identity, seen: 0, link: WaiterLink::UNKNOWN, request: &blocks });
     let slots = vec![Slot::of_key(b"{t}")];
     step(&mut source, Step::ExportStart { to: ShardId(2), revision: Revision(1), slots });
     let export = source.exports().last().expect("it has begun");

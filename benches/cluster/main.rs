@@ -17,6 +17,7 @@ mod import;
 mod load;
 mod memcached;
 mod messages;
+mod order;
 mod pipelines;
 mod reshard;
 #[allow(dead_code, reason = "shared with the tests")]
@@ -26,7 +27,7 @@ mod resp;
 mod support;
 mod tls;
 
-use std::process::{ExitCode, Termination};
+use std::process::ExitCode;
 
 use support::parts::{self, Part};
 
@@ -38,15 +39,16 @@ const PARTS: &[Part] = &[
     ("disk", "data larger than memory, compared with Kvrocks", compare::disk::main),
     ("cores", "what threads gain and cost", cores::main),
     ("cross-shard", "cross-shard transactions and scripts", cross_shard::main),
-    ("pipelines", "mixed reads and writes, compared with another build", || pipelines::main().report()),
-    ("reshard", "adding a shard under load", || reshard::main().report()),
-    ("messages", "pub/sub and streams", || messages::main().report()),
-    ("eviction", "the hit rate of each policy", || eviction::main().report()),
-    ("memcached", "the memcached protocol", || memcached::main().report()),
-    ("tls", "the CPU time of TLS", || tls::main().report()),
-    ("import", "importing from Redis", || import::main().report()),
-    ("backup", "backup, check and restore", || backup::main().report()),
-    ("dashboard", "polling a cluster", || dashboard::main().report()),
+    ("pipelines", "mixed reads and writes, compared with another build", || parts::measure(pipelines::main)),
+    ("order", "the cost of order across shards, and the gain of batches", order::main),
+    ("reshard", "adding a shard under load", || parts::measure(reshard::main)),
+    ("messages", "pub/sub and streams", || parts::measure(messages::main)),
+    ("eviction", "the hit rate of each policy", || parts::measure(eviction::main)),
+    ("memcached", "the memcached protocol", || parts::measure(memcached::main)),
+    ("tls", "the CPU time of TLS", || parts::measure(tls::main)),
+    ("import", "importing from Redis", || parts::measure(import::main)),
+    ("backup", "backup, check and restore", || parts::measure(backup::main)),
+    ("dashboard", "polling a cluster", || parts::measure(dashboard::main)),
 ];
 
 fn main() -> ExitCode {

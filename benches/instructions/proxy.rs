@@ -4,6 +4,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use pontoon::cluster_view::health::HealthTimes;
+use pontoon::frontend::OrderLimit;
 use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use pontoon::frontend::limits::WorkerLimits;
 use pontoon::frontend::stats::metrics::WorkerStats;
@@ -11,6 +12,7 @@ use pontoon::frontend::stats::process::Process;
 use pontoon::frontend::{ServerState, ServerStats, Session, Settings, Shared};
 use pontoon::net::{Clock, Moment};
 use pontoon::protocol::internal::frame::ReadLevel;
+use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::{Limits, parse_first};
 use pontoon::topology::SessionId;
 
@@ -20,6 +22,8 @@ pub fn settings() -> Settings {
     Settings {
         limits: WorkerLimits::default(),
         request_limits: Limits::default(),
+        order: OrderLimit::DEFAULT,
+        outage_errors: OutageErrors::default(),
         health: HealthTimes::default(),
         zone: None,
         name: "bench".to_owned(),

@@ -18,7 +18,7 @@ mod store;
 #[path = "../support/mod.rs"]
 mod support;
 
-use std::process::{ExitCode, Termination};
+use std::process::ExitCode;
 
 use criterion::Criterion;
 use support::parts::{self, Part};
@@ -28,11 +28,11 @@ const PARTS: &[Part] = &[
     ("apply", "the state machine, with a million keys", || sample(&[apply::bench])),
     ("lists", "list commands", || sample(&[lists::bench])),
     ("sorted-sets", "sorted set commands", || sample(&[sorted_sets::bench])),
-    ("lua", "the interpreter, compared with lua5.1", || lua::main().report()),
-    ("memory", "resident bytes per key, field or task", || memory::main().report()),
-    ("log", "durable writes, compared with the bare disk", || log::main().report()),
+    ("lua", "the interpreter, compared with lua5.1", || parts::measure(lua::main)),
+    ("memory", "resident bytes per key, field or task", || parts::measure(memory::main)),
+    ("log", "durable writes, compared with the bare disk", || parts::measure(log::main)),
     ("store", "write amplification and space of the store", store::main),
-    ("moves", "the steps of a slot move", || moves::main().report()),
+    ("moves", "the steps of a slot move", || parts::measure(moves::main)),
     ("plan", "planning an edit of 1,000 shards", || sample(&[plan::plans])),
     ("balance", "planning the leaders of 1,000 shards", || sample(&[balance::plans])),
 ];

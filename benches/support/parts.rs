@@ -29,3 +29,9 @@ pub fn run(parts: &[Part]) -> ExitCode {
     eprintln!("\nthere is no part `{unknown}`: choose one from this list");
     ExitCode::from(2)
 }
+
+/// Runs a part that has no target to miss.
+pub fn measure(main: fn()) -> ExitCode {
+    main();
+    ExitCode::SUCCESS
+}

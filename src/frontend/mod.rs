@@ -21,6 +21,7 @@ pub mod commands;
 pub mod connection;
 mod env;
 pub mod limits;
+mod order;
 pub mod protocols;
 pub mod routing;
 #[cfg(test)]
@@ -42,6 +43,7 @@ pub use commands::{
 pub use connection::client::{ClientId, ClientRef};
 pub use connection::session::Session;
 pub use env::Env;
+pub use order::OrderLimit;
 pub use protocols::codec::ClientProtocol;
 pub use stats::server_stats::{ClientView, ConnectionInfo, ServerStats};
 pub use transaction::Transaction;
@@ -68,6 +70,7 @@ use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
 use crate::topology::{Catalog, ClusterId, LogTime, SessionId};
 
@@ -82,6 +85,9 @@ pub struct Settings {
     /// Limits on clients, queues and timeouts.
     pub limits: WorkerLimits,
     pub request_limits: Limits,
+    /// The order limit that connections start with.
+    pub order: OrderLimit,
+    pub outage_errors: OutageErrors,
     /// The timeouts that determine a node's health.
     pub health: HealthTimes,
     /// Reads prefer replicas in this zone.

@@ -10,9 +10,11 @@ use super::stats::metrics::WorkerStats;
 use super::{Frontend, Settings};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::ClientId;
+use crate::frontend::OrderLimit;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, resolve};
 use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Args;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 
@@ -133,6 +135,8 @@ pub fn parts(limits: super::limits::WorkerLimits) -> (Settings, super::Shared) {
     let settings = Settings {
         limits,
         request_limits: crate::protocol::resp::request::Limits::default(),
+        order: OrderLimit::OFF,
+        outage_errors: OutageErrors::default(),
         health: crate::cluster_view::health::HealthTimes::default(),
         zone: None,
         name: "test".to_owned(),

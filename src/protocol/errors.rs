@@ -116,6 +116,7 @@ pub const NO_PROTOCOL: &str = "NOPROTO unsupported protocol version";
 pub const PROTOCOL_NOT_A_NUMBER: &str = "ERR Protocol version is not an integer or out of range";
 pub const CLIENT_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 pub const NO_SUCH_CLIENT: &str = "ERR No such client";
+pub const ORDER_LIMIT: &str = "ERR the order limit is a number from 1 to 1024, or all";
 /// CLIENT READS with an unknown word.
 pub const READ_LEVEL: &str = "ERR unknown read level: it is one of strong, session, any";
 
@@ -178,6 +179,8 @@ pub enum Cause {
     EarlierRequests,
     /// It was refused, and a retry would have come after later requests of its client.
     Overtaken,
+    /// It waited for an earlier request of its client, which failed.
+    EarlierFailure,
     /// Nothing more is known.
     Slow,
 }
@@ -212,6 +215,7 @@ impl Cause {
             Self::FullLink => "the connection to its shard was overloaded until the deadline",
             Self::LaggingReplica => "the replicas of its shard were still catching up at the deadline",
             Self::EarlierRequests => "an earlier request of this connection was not answered in time",
+            Self::EarlierFailure => "an earlier request of its pipeline failed",
             Self::Overtaken => "it was refused, and a later request of this connection may have been executed",
             Self::Slow => "its shard did not get to it in time",
         }
@@ -341,7 +345,7 @@ pub fn exec_abort(error: &str) -> String {
 }
 
 /// The prefix of that error.
-const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+pub(super) const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
 /// The error codes that indicate a cluster failure, as opposed to a client error.
 pub const FAILURE_CODES: [&str; 4] = ["MISCONF", "OOM", "TIMEOUT", "UNAVAILABLE"];

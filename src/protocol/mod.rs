@@ -11,6 +11,7 @@ pub mod help;
 pub mod internal;
 pub mod memcached;
 pub mod numbers;
+pub mod outage;
 pub mod prose;
 pub mod queue_parts;
 pub mod reports;

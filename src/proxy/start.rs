@@ -21,6 +21,7 @@ use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::follow::Follow;
 use crate::cluster_view::health::HealthTimes;
+use crate::frontend::OrderLimit;
 use crate::frontend::access::AccessControl;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
@@ -34,6 +35,7 @@ use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::roster::ProxyEndpoint;
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
 use crate::protocol::resp::request::Limits;
 use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
@@ -96,6 +98,8 @@ pub struct ProxyOptions {
     pub workers: usize,
     /// The default read level of a connection.
     pub reads: ReadLevel,
+    pub order: OrderLimit,
+    pub outage_errors: OutageErrors,
     /// Reads prefer replicas in this zone.
     pub zone: Option<String>,
     /// The process type that `INFO` reports: `proxy` or `dev`.
@@ -128,6 +132,8 @@ impl ProxyOptions {
             admin_listen: None,
             workers: std::thread::available_parallelism().map_or(1, usize::from),
             reads: ReadLevel::default(),
+            order: OrderLimit::DEFAULT,
+            outage_errors: OutageErrors::default(),
             zone: None,
             process: "proxy".to_owned(),
             limits: WorkerLimits::default(),
@@ -448,6 +454,8 @@ fn settings(options: &ProxyOptions, workers: usize) -> Settings {
     Settings {
         limits: options.limits,
         request_limits: Limits::default(),
+        order: options.order,
+        outage_errors: options.outage_errors,
         health: options.health,
         zone: options.zone.clone(),
         name: options.name.clone(),

@@ -252,8 +252,11 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     answers_are_as_written(&mut connection, expected);
     still_there("metrics.txt", &[], || first.admin.iter().flat_map(|address| metric_types(address)).collect());
     // The list is that of the plain samples. In the releases too, these keys depend on the feature level and on the configuration.
-    let absent: &[&str] =
-        if sample.to_string_lossy().ends_with("-plain") { &[] } else { &[".proxies[].users", ".tls.processes[].links"] };
+    let absent: &[&str] = if sample.to_string_lossy().ends_with("-plain") {
+        &[]
+    } else {
+        &[".proxies[].users", ".tls.processes[].links"]
+    };
     still_there("status-keys.txt", absent, || status_keys(&config));
     // Written in turn by the old release and this one.
     let names: Vec<String> = (0..100).map(|number| format!("now:{number}")).collect();

@@ -13,6 +13,7 @@ use std::time::Duration;
 use pontoon::cluster_view::health::HealthTimes;
 use pontoon::cluster_view::routing::NodeIndex;
 use pontoon::consensus::{Group, GroupOptions, HardState, Restored, SnapshotPoint};
+use pontoon::frontend::OrderLimit;
 use pontoon::frontend::connection::outbox::SLICES_MAX;
 use pontoon::frontend::limits::WorkerLimits;
 use pontoon::frontend::stats::metrics::WorkerStats;
@@ -31,6 +32,7 @@ use pontoon::protocol::internal::control::Welcome;
 use pontoon::protocol::internal::frame::{
     Assembler, Heartbeat, Kind, PREAMBLE, put_message, split_frame, split_numbered,
 };
+use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::raft::RaftFrontend as Proxy;
 use pontoon::topology::{
@@ -349,6 +351,8 @@ fn new_proxy(proxy: usize, catalog: &Catalog) -> Proxy {
     let settings = Settings {
         limits: WorkerLimits::default(),
         request_limits: Limits::default(),
+        order: OrderLimit::DEFAULT,
+        outage_errors: OutageErrors::default(),
         health: HealthTimes::default(),
         zone: None,
         name: format!("p{proxy}"),

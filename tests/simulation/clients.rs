@@ -16,6 +16,7 @@ use super::workload::{self, Action, Key, Keys, Mood, Wish, command};
 use super::workloads::consumers::{self, Consumers};
 use super::workloads::cross_shard;
 use super::workloads::housekeepers::{self, Housekeepers};
+use super::workloads::pipelines::{self, Pipelines};
 use super::workloads::subscribers::{self, Listeners};
 use super::workloads::takers::{self, Takers};
 use super::workloads::workers::{self, Staff};
@@ -69,6 +70,7 @@ pub struct Clients {
     pub consumers: Consumers,
     pub staff: Staff,
     pub takers: Takers,
+    pub pipelines: Pipelines,
     pub housekeepers: Housekeepers,
     /// The unread input of each connection of [`SCRIPTED`].
     pub scripted: BTreeMap<StreamId, Vec<u8>>,
@@ -94,6 +96,7 @@ impl Clients {
             consumers: Consumers::default(),
             staff: Staff::default(),
             takers: Takers::default(),
+            pipelines: Pipelines::default(),
             housekeepers: Housekeepers::default(),
             scripted: BTreeMap::new(),
             think_max_us,
@@ -123,6 +126,9 @@ impl Clients {
     pub fn act(&mut self, world: &mut World, client: usize) {
         if client >= housekeepers::FIRST {
             return self.housekeepers.act(world, client);
+        }
+        if client >= pipelines::FIRST {
+            return self.pipelines.act(world, client, self.stopped);
         }
         if client >= takers::FIRST {
             return self.takers.act(world, client, self.stopped);
@@ -250,6 +256,9 @@ impl Clients {
         }
         if client >= housekeepers::FIRST {
             return self.housekeepers.hear(world, client, stream, parcel);
+        }
+        if client >= pipelines::FIRST {
+            return self.pipelines.hear(world, client, stream, parcel);
         }
         if client >= takers::FIRST {
             return self.takers.hear(world, client, stream, parcel);

@@ -7,6 +7,7 @@
 //! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
 //! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards,
 //! `PONTOON_WORKERS=1` tasks and groups with their workers, `PONTOON_ROUND_TRIP_MS=200` long links between hosts.
+//! `PONTOON_PIPELINES=1` adds the pipelines whose order is checked.
 //! `PONTOON_DISK=1` keeps data on disk in every seed, and `PONTOON_DISK=0` in none.
 //! `PONTOON_ENGINES=61` and `PONTOON_SLOW_STEPS=0` fix every node's number of engines and its threshold for forks.
 //! Deliberately absent: real sockets and threads, the catalog's own group, wiped disks.
@@ -94,6 +95,8 @@ struct Report {
     worked: usize,
     /// Jobs that blocked clients have got.
     awaited: usize,
+    /// Increments whose order across shards was checked.
+    ordered: usize,
     tasks: TaskCounts,
     tier: TierCounts,
     faults: BTreeMap<&'static str, u64>,
@@ -126,6 +129,9 @@ fn run(seed: u64, seconds: u64) -> Report {
     }
     if setting.catalog.level >= DETACHING_FROM {
         clients.takers.start(&mut world);
+    }
+    if !setting.catalog.level.is_first() && (seed.is_multiple_of(3) || env::var_os("PONTOON_PIPELINES").is_some()) {
+        workloads::pipelines::Pipelines::start(&mut world);
     }
     world.schedule(500_000, Due::NextFault);
     if let Some(every_us) = setting.transfer_every_us {
@@ -164,7 +170,12 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
         (0..500).for_each(|_| step(world, clients, None));
     }
     clients.staff.stopped = true;
-    while !(clients.idle() && world.unsettled().is_empty() && workloads::cross_shard::is_over(world) && agreed(world)) {
+    while !(clients.idle()
+        && clients.pipelines.is_idle()
+        && world.unsettled().is_empty()
+        && workloads::cross_shard::is_over(world)
+        && agreed(world))
+    {
         assert!(
             world.now_us < healed_us + HEALED_WITHIN_US + AGREE_WITHIN_US,
             "the replicas do not come together, or a client waits for ever: {:#?}, {:#?}",
@@ -178,6 +189,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     history::check(&clients.operations, &clients.keys.all, (world.now_us + 1, &finals), world.clocks);
     clients.consumers.check(|key, words| ask(world, key, words));
     clients.staff.check(world, |words| ask_in(world, 0, words));
+    clients.pipelines.check(|words| ask_in(world, 0, words));
     let report = report(world, clients);
     if world.catalog.memory.config.policy.evicts() {
         workloads::eviction::squeeze(world, clients);
@@ -331,6 +343,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         consumed: clients.consumers.received(),
         worked: clients.staff.done(),
         awaited: clients.takers.taken(),
+        ordered: clients.pipelines.ordered(),
         tasks: world.task_counts,
         tier: world.tiering.counts,
         faults: world.faults.clone(),
@@ -356,6 +369,7 @@ impl Report {
         self.consumed += other.consumed;
         self.worked += other.worked;
         self.awaited += other.awaited;
+        self.ordered += other.ordered;
         self.tasks.add(other.tasks);
         self.tier.add(other.tier);
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
@@ -416,6 +430,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.coordinated > 2 * count && total.worked as u64 > count, "{total:?}");
+        assert!(total.ordered as u64 > 10 * count, "{total:?}");
         assert!(total.awaited as u64 > 5 * count && total.grouped > count, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use pontoon::cluster_view::health::HealthTimes;
 use pontoon::cluster_view::routing::NodeIndex;
+use pontoon::frontend::OrderLimit;
 use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use pontoon::frontend::limits::WorkerLimits;
 use pontoon::frontend::stats::metrics::WorkerStats;
@@ -13,6 +14,7 @@ use pontoon::frontend::stats::process::Process;
 use pontoon::frontend::{Action, ClientId, ClientRef, ServerState, ServerStats, Session, Settings, Shared, TickRate};
 use pontoon::net::Moment;
 use pontoon::protocol::internal::frame::ReadLevel;
+use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::raft::{LinkError, RaftFrontend};
 use pontoon::topology::{LogTime, SessionId};
@@ -101,6 +103,8 @@ impl World {
         let settings = Settings {
             limits,
             request_limits: Limits::default(),
+            order: OrderLimit::DEFAULT,
+            outage_errors: OutageErrors::default(),
             health: HealthTimes::default(),
             zone,
             name: format!("p{proxy}"),

@@ -9,7 +9,9 @@ use super::cluster_clients::ClusterClientFlags;
 use super::keys::KeyFlags;
 use super::memcached::MemcachedFlags;
 use crate::cli::args::{listen_address, read_level};
+use crate::frontend::OrderLimit;
 use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
 use crate::proxy::{ProxyError, ProxyOptions};
 
@@ -33,6 +35,12 @@ pub struct ClientFlags {
     /// Default read level, which a connection can override: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
     reads: ReadLevel,
+    /// Longest pipeline that keeps its order across shards, which a connection can override: a number of requests, or all
+    #[arg(long, env = "PONTOON_ORDER", value_name = "REQUESTS", default_value_t = OrderLimit::DEFAULT)]
+    order: OrderLimit,
+    /// How Redis clients learn that a shard did not answer in time
+    #[arg(long, env = "PONTOON_OUTAGE_ERRORS", value_name = "STYLE", value_enum, default_value_t)]
+    outage_errors: OutageErrors,
 }
 
 impl ClientFlags {
@@ -56,6 +64,8 @@ impl ClientFlags {
 
     pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {
         (options.admin_listen, options.reads) = (self.admin_listen, self.reads);
+        options.order = self.order;
+        options.outage_errors = self.outage_errors;
         self.memcached.apply(options);
         self.beanstalk.apply(options);
         self.cluster.apply(options)

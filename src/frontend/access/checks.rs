@@ -51,7 +51,7 @@ impl<B: Backend> Frontend<B> {
         let (users, client) = (self.guard.users(), &mut self.clients[id]);
         if let UsersSource::Awaited { expected } = users.source {
             return (spec.id != CommandId::Quit && (expected || depends_on_users(spec, args)))
-                .then(|| self.await_users(id, spec));
+                .then(|| self.block_unrouted(id, spec, args).unwrap_or_else(|| self.await_users(id, spec)));
         }
         if self.guard.throttles(client.reference(id)) {
             return Some(Taken::Later);
@@ -103,7 +103,8 @@ impl<B: Backend> Frontend<B> {
         self.refuse(id, spec, &error)
     }
 
-    fn refuse(&mut self, id: ClientId, spec: &CommandSpec, error: &str) -> Taken {
+    /// Refuses a request. If it is `EXEC`, the transaction is discarded.
+    pub(in crate::frontend) fn refuse(&mut self, id: ClientId, spec: &CommandSpec, error: &str) -> Taken {
         self.env.stats.command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {
             return self.refuse_known(id, error);
@@ -121,7 +122,7 @@ impl<B: Backend> Frontend<B> {
         if !ousted.is_empty() {
             tracing::info!(target: AUDIT, version, connections = ousted.len(), "connections closed because the user configuration no longer allows them");
         }
-        ousted.into_iter().for_each(|id| self.client_ended(id));
+        ousted.into_iter().for_each(|id| self.end_input(id));
     }
 
     /// Revalidates a client against the new users. Returns whether it may stay connected.

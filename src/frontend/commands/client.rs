@@ -31,6 +31,7 @@ impl Call<'_, '_> {
                     self.session.set_no_touch(on);
                 }
             }
+            "order" => self.client_order(),
             "pause" => return self.client_pause(),
             "reads" => self.client_reads(),
             "reply" => self.client_reply(),
@@ -181,6 +182,20 @@ impl Call<'_, '_> {
         let found = self.context.process_info.clients().iter().any(|c| u64::try_from(id) == Ok(c.id) && c.is_blocked);
         self.reply.integer(i64::from(found));
         if found { ConnectionAction::Unblock { id: id.unsigned_abs(), how } } else { ConnectionAction::None }
+    }
+
+    fn client_order(&mut self) {
+        match self.args.len() {
+            2 => self.reply.bulk(self.session.order().to_string().as_bytes()),
+            3 => match String::from_utf8_lossy(self.args.get(2)).parse() {
+                Ok(order) => {
+                    self.session.set_order(order);
+                    self.reply.ok();
+                }
+                Err(_) => self.reply.error(errors::ORDER_LIMIT),
+            },
+            _ => self.subcommand_syntax(),
+        }
     }
 
     fn client_reads(&mut self) {

@@ -29,6 +29,7 @@ pub(super) const CLIENT: Help = &[
     ("LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [...]]", "Describe connections."),
     ("NO-EVICT (ON|OFF)", "Keep this connection when clients use too much memory."),
     ("NO-TOUCH (ON|OFF)", "Do not mark keys as used."),
+    ("ORDER [<requests>|ALL]", "Return or set the longest pipeline that keeps its order across shards."),
     ("PAUSE <timeout> [WRITE|ALL]", "Suspend all commands, or only writes, for <timeout> ms."),
     ("READS [STRONG|SESSION|ANY]", "Return or set the read level of this connection."),
     ("REPLY (ON|OFF|SKIP)", "Choose which replies this connection gets."),

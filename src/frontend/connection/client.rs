@@ -6,8 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::backpressure::Backlog;
+use super::hangup::Hangup;
 use super::outbox::Outbox;
 use crate::frontend::limits::window::Window;
+use crate::frontend::order::PipelineOrder;
 use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{RequestKey, Requests};
 use crate::frontend::{Backend, ClientProtocol, ClientView, ConnectionInfo, Session, Transaction};
@@ -63,6 +65,7 @@ pub struct Client<B: Backend> {
     pub backlog: Backlog,
     /// Whether its next request must wait until all earlier ones are answered.
     pub(in crate::frontend) draining: bool,
+    pub order: PipelineOrder,
     /// The number of answers that must arrive before more of its requests are accepted.
     awaited: u32,
     /// When its next request started waiting for a slot's owner. Deadlines of the requests that arrived since then count from this time.
@@ -76,6 +79,9 @@ pub struct Client<B: Backend> {
     /// Whether `CLIENT PAUSE` is the reason.
     pub(super) is_paused: bool,
     pub(super) blocked: Option<RequestKey>,
+    /// Whether its next request is a blocking command that cannot be routed yet.
+    pub(in crate::frontend) is_blocked_unrouted: bool,
+    pub(in crate::frontend) hangup: Option<Hangup>,
     /// Whether it is to be closed when all is answered and sent.
     pub(super) closing: bool,
     /// When it last read a reply, or last had nothing to read.
@@ -101,6 +107,7 @@ impl<B: Backend> Client<B> {
             in_flight_bytes: 0,
             backlog: Backlog::default(),
             draining: false,
+            order: PipelineOrder::default(),
             awaited: 0,
             waits_since: None,
             transaction_bytes: 0,
@@ -108,6 +115,8 @@ impl<B: Backend> Client<B> {
             stalled: false,
             is_paused: false,
             blocked: None,
+            is_blocked_unrouted: false,
+            hangup: None,
             closing: false,
             progress: now,
             backend,
@@ -175,7 +184,9 @@ impl<B: Backend> Client<B> {
     /// Whether its socket should be read. A blocked client is still read, to detect a disconnect.
     #[inline]
     pub(super) fn wants_input(&self) -> bool {
-        !self.stalled && !self.closing && (self.blocked.is_none() || self.input.len() < BLOCKED_INPUT_BYTES_MAX)
+        (!self.stalled || self.reads_ahead() && self.hangup.is_none())
+            && !self.closing
+            && (self.blocked.is_none() || self.input.len() < BLOCKED_INPUT_BYTES_MAX)
     }
 
     /// Whether it has been without a request or unread replies for longer than `limit`.
@@ -308,7 +319,6 @@ impl<B: Backend> Client<B> {
         self.is_answered() && self.output.is_empty()
     }
 
-    #[cfg(test)]
     pub fn input(&self) -> &[u8] {
         &self.input
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::table::ClientTable;
 use crate::frontend::{Backend, ClientId, Frontend};
 use crate::net::Moment;
-use crate::protocol::internal::identity::CancelHow;
 
 /// A connection is idle after this long without use. A younger connection may still be logging in.
 const QUIET: Duration = Duration::from_millis(500);
@@ -25,12 +24,9 @@ impl<B: Backend> Frontend<B> {
     /// Stops accepting a client's requests, and closes it once they are answered. A blocking command is ended as a timeout, not dropped,
     /// because the shard may have just served it.
     pub fn close_gracefully(&mut self, id: ClientId) {
-        let Some(client) = self.clients.get_mut(id).filter(|client| !client.closing) else { return };
-        client.closing = true;
-        if client.blocked.is_some() {
-            B::end_wait(self, id, CancelHow::Timeout);
+        if self.clients.get(id).is_some_and(|client| !client.closing) {
+            self.close_when_answered(id);
         }
-        self.close_if_done(id);
     }
 
     /// Starts closing all clients, whatever their state.

@@ -18,7 +18,6 @@ use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::stats::load::sampling::count_for_user;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Action, Backend, ClientId, ClientProtocol, Frontend, Session, Taken};
-use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, Form, Limits, Parsed, Span};
 
 /// The parser's scratch buffers, shared by all clients.
@@ -45,12 +44,13 @@ impl<B: Backend> Frontend<B> {
     pub fn client_opened_with(
         &mut self,
         protocol: ClientProtocol,
-        session: Session,
+        mut session: Session,
         address: Option<SocketAddr>,
         local_address: Option<SocketAddr>,
     ) -> ClientId {
         self.env.stats.connections_taken.add(1);
         self.env.stats.connections.set(self.client_count() as u64 + 1);
+        session.start_with_order(self.env.settings.order);
         let client = Client::new(session, self.backend.new_client(), self.env.now);
         let codec = Codec::new(protocol, &self.env.process.beanstalk);
         let window = Window::new(self.env.settings.limits.pipeline_depth_max);
@@ -91,7 +91,11 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn take_input_if_due(&mut self, id: ClientId) {
-        if self.clients.get(id).is_some_and(|client| client.input.len() >= client.input_wanted) {
+        let Some(client) = self.clients.get_mut(id) else { return };
+        if client.reads_ahead() {
+            // The pipeline may be too long for its wait by now.
+            self.clients.revisit(id, &self.env.stats);
+        } else if client.input.len() >= client.input_wanted {
             self.take_input(id);
         }
     }
@@ -104,30 +108,9 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether a client waits in a blocking command, and is not being closed.
     pub fn is_blocked(&self, id: ClientId) -> bool {
-        self.clients.get(id).is_some_and(|client| client.blocked.is_some() && !client.closing)
-    }
-
-    /// Handles EOF from a client. Its requests are still answered, but a blocked client is closed immediately, as in Redis.
-    pub fn client_ended(&mut self, id: ClientId) {
-        let Some(client) = self.clients.get(id) else { return };
-        // A lease or lock that was granted in this turn is released.
-        let waits = client.blocked.is_some() || B::has_unsent_grant(self, id);
-        if waits && !client.codec.times_out_on_eof() {
-            return self.close_client(id);
-        }
-        let client = &mut self.clients[id];
-        client.closing = true;
-        if client.blocked.is_some() {
-            B::end_wait(self, id, CancelHow::Timeout);
-        }
-        self.close_if_done(id);
-    }
-
-    /// Handles a failed client connection.
-    pub fn client_broke(&mut self, id: ClientId) {
-        if self.clients.get(id).is_some() {
-            self.forget_client(id);
-        }
+        self.clients
+            .get(id)
+            .is_some_and(|client| (client.blocked.is_some() || client.is_blocked_unrouted) && !client.closing)
     }
 
     #[inline]
@@ -175,6 +158,7 @@ impl<B: Backend> Frontend<B> {
     /// Frees all of a client's state.
     pub fn forget_client(&mut self, id: ClientId) {
         self.clients.end_waits(id, &self.env.stats);
+        self.forget_batch(id);
         let client = &mut self.clients[id];
         self.guard.forget(client.reference(id));
         self.holds.forget(id);
@@ -211,8 +195,13 @@ impl<B: Backend> Frontend<B> {
     }
 
     pub(in crate::frontend) fn resume_client(&mut self, id: ClientId) {
+        let client = &mut self.clients[id];
+        client.is_blocked_unrouted = false;
+        client.draining &= !client.reads_ahead();
         self.take_input(id);
-        if self.wants_input(id) || self.is_blocked(id) {
+        if self.clients.get(id).is_some_and(|client| client.hangup.is_some() || client.order.is_aborted()) {
+            self.continue_closing(id);
+        } else if self.wants_input(id) || self.is_blocked(id) {
             self.actions.push(Action::ResumeClient(id));
         }
     }
@@ -272,6 +261,7 @@ impl<B: Backend> Frontend<B> {
         let requests_before = self.env.stats.requests.get();
         let (mut taken, mut is_late) = (0, false);
         B::begin_intake(&mut self.clients[id].backend);
+        self.begin_ordering(id);
         while taken < buffer.len() {
             let client = &self.clients[id];
             if client.closing {
@@ -293,6 +283,9 @@ impl<B: Backend> Frontend<B> {
                 match self.take_translated(id, rest, &mut scratch, &mut spans) {
                     Some(0) => break,
                     Some(length) => taken += length,
+                    None if self.skips_wait(id, rest, &mut spans, &mut scratch) => {
+                        keep_turn(&mut self.clients[id], self.env.now)
+                    }
                     None => {
                         is_late = true;
                         break;
@@ -306,11 +299,14 @@ impl<B: Backend> Frontend<B> {
                     let bytes = if form == Form::InPlace { &rest[..consumed] } else { &scratch };
                     let large = shared.filter(|_| form == Form::InPlace && consumed > COPY_BYTES_MAX);
                     let large = large.map(|shared| shared.slice(taken..taken + consumed));
-                    is_late = self.take_request(id, Args::new(bytes, &spans), large) == Taken::Later;
-                    if is_late {
+                    if self.take_request(id, Args::new(bytes, &spans), large) == Taken::Yes {
+                        taken += consumed;
+                    } else if self.skips_wait(id, &rest[consumed..], &mut spans, &mut scratch) {
+                        keep_turn(&mut self.clients[id], self.env.now);
+                    } else {
+                        is_late = true;
                         break;
                     }
-                    taken += consumed;
                 }
                 Ok(Parsed::Empty { consumed }) => taken += consumed,
                 Ok(Parsed::Incomplete { bytes_min }) => {
@@ -337,6 +333,7 @@ impl<B: Backend> Frontend<B> {
         } else if B::RETRIES {
             self.clients[id].stop_waiting();
         }
+        self.end_ordering(id, taken > 0);
         B::end_intake(self, id);
         taken
     }

@@ -16,6 +16,7 @@ use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend, Taken};
 use crate::protocol::command::{CommandSpec, by_id};
 use crate::protocol::internal::txn::NEEDS_LOCKS;
+use crate::protocol::outage::Outage;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{is_error, is_null};
@@ -41,6 +42,10 @@ impl<B: Backend> Frontend<B> {
             Answer::Plain if self.requests[key].delivery.awaited => self.conclude(key, body, large),
             Answer::Plain => self.deliver(key, body, large),
             Answer::Part(whole) => {
+                // `INFO` succeeds without the key counts of a shard.
+                if is_error(body) && !self.requests[whole].scatter_mut().info {
+                    self.note_error(key, body);
+                }
                 self.requests[key].keep_reply(body, large);
                 let scatter = self.requests[whole].scatter_mut();
                 scatter.missing -= 1;
@@ -104,6 +109,7 @@ impl<B: Backend> Frontend<B> {
                     is_null(answer) && by_id(self.requests[key].command.id()).is_some_and(CommandSpec::times_out_empty);
                 return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
             }
+            Answer::Batch(_) => return self.batch_answered(key, answer),
             Answer::Backend(hook) => return hook.answered(self, key, body, large),
             Answer::Plain | Answer::Part(_) | Answer::Scatter(_) => return self.conclude(key, body, large),
         }
@@ -148,6 +154,7 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients[client_id].end_await();
         self.deliver(key, body, large);
+        self.continue_batch(client_id);
         self.consider_resuming(client_id);
     }
 
@@ -157,13 +164,20 @@ impl<B: Backend> Frontend<B> {
         let request = &self.requests[key];
         // Time spent blocked does not count as latency.
         let took = (request.class != CommandClass::Blocking).then(|| self.env.now.since(request.born));
+        let (id, command) = (request.client, request.command);
         let reply = large.as_deref().unwrap_or(body);
-        match self.clients[request.client].protocol() {
+        if is_error(reply)
+            && let Some(instead) = self.review_error(key, reply)
+        {
+            self.env.stats.command_stats.answered(command, took, reply);
+            return self.pass_on_text(key, instead);
+        }
+        match self.clients[id].protocol() {
             ClientProtocol::Redis => {}
             ClientProtocol::Memcached => return self.deliver_to_memcached(key, took, reply),
             ClientProtocol::Beanstalk => return self.deliver_to_beanstalk(key, took, reply),
         }
-        self.env.stats.command_stats.answered(request.command, took, reply);
+        self.env.stats.command_stats.answered(command, took, reply);
         self.pass_on(key, body, large);
     }
 
@@ -217,11 +231,21 @@ impl<B: Backend> Frontend<B> {
         let stats = Arc::clone(&self.env.stats);
         let client = &self.clients[id];
         let (protocol, command) = (client.protocol(), client.session.last_command());
+        let mut failure = Vec::new();
         self.put_here(id, |out| {
             let start = out.len();
             stats.command_stats.watch(out, write);
-            protocol.translate_local(command, out, start);
+            if is_error(&out[start..]) && Outage::of(&out[start..], false).is_some() {
+                failure = out.split_off(start);
+            } else {
+                protocol.translate_local(command, out, start);
+            }
         });
+        if !failure.is_empty() {
+            let mut reply = self.review_local_error(id, &failure).unwrap_or(failure);
+            protocol.translate_local(command, &mut reply, 0);
+            self.put_here(id, |out| out.append(&mut reply));
+        }
     }
 
     /// Like `reply_here`, for bytes that are already in the client's protocol.
@@ -240,8 +264,13 @@ impl<B: Backend> Frontend<B> {
     /// Like [`Self::reply_here`], unless the client has turned replies off.
     pub fn reply_unless_muted(&mut self, id: ClientId, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[id].session.starts_request() {
-            self.reply_here(id, write);
+            return self.reply_here(id, write);
         }
+        // A failure affects the pipeline even if the client is not told.
+        let mut reply = self.clients.take_buffer();
+        write(&mut reply);
+        self.review_local_error(id, &reply);
+        self.clients.recycle(reply);
     }
 
     /// Like [`Self::error_here`], for callers that report the request as accepted.

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use super::subscriptions::{Listening, Tracking, TrackingMode};
 use super::sync::SyncWish;
+use crate::frontend::OrderLimit;
 use crate::frontend::access::Seat;
 use crate::frontend::stats::server_stats::{ClientView, ConnectionInfo};
 use crate::frontend::transaction::Transaction;
@@ -23,6 +24,8 @@ pub struct Session {
     replies: Replies,
     reads: ReadLevel,
     reads_at_start: ReadLevel,
+    order: OrderLimit,
+    order_at_start: OrderLimit,
     no_evict: bool,
     no_touch: bool,
     is_monitor: bool,
@@ -64,6 +67,8 @@ impl Session {
             replies: Replies::On,
             reads,
             reads_at_start: reads,
+            order: OrderLimit::OFF,
+            order_at_start: OrderLimit::OFF,
             no_evict: false,
             no_touch: false,
             is_monitor: false,
@@ -105,6 +110,20 @@ impl Session {
 
     pub const fn reads(&self) -> ReadLevel {
         self.reads
+    }
+
+    pub const fn order(&self) -> OrderLimit {
+        self.order
+    }
+
+    pub(in crate::frontend) const fn set_order(&mut self, order: OrderLimit) {
+        self.order = order;
+    }
+
+    /// Sets the order limit, and makes it the one that `RESET` restores.
+    pub(super) const fn start_with_order(&mut self, order: OrderLimit) {
+        self.order = order;
+        self.order_at_start = order;
     }
 
     /// The effective read level: a read must not be older than the client's watched keys (docs/internals/consistency.md: floors, R3).
@@ -361,6 +380,7 @@ impl Session {
         self.database = 0;
         self.replies = Replies::On;
         self.reads = self.reads_at_start;
+        self.order = self.order_at_start;
         self.no_evict = false;
         self.no_touch = false;
         self.is_monitor = false;

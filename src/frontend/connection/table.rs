@@ -195,8 +195,12 @@ impl<B: Backend> ClientTable<B> {
     /// Resumes a blocked client that has its answer, as after a stall: buffered input is parsed first, then its socket is read again.
     pub(super) fn unblock(&mut self, id: ClientId, stats: &WorkerStats) {
         self.end_waits(id, stats);
-        self[id].stalled = true;
-        stats.stalled.add(1);
+        self.revisit(id, stats);
+    }
+
+    /// Stops reading from a client until it is resumed, later in this turn.
+    pub(in crate::frontend) fn revisit(&mut self, id: ClientId, stats: &WorkerStats) {
+        stats.stalled.add(u64::from(!std::mem::replace(&mut self[id].stalled, true)));
         self.wake(self.reference(id));
     }
 

@@ -70,6 +70,25 @@ impl<B: Backend> Frontend<B> {
         Some(parser.advance(request, input.len()))
     }
 
+    /// Whether `input` starts with at least `count` complete requests.
+    pub(in crate::frontend) fn has_memcached_requests(
+        &self,
+        id: ClientId,
+        mut input: &[u8],
+        count: usize,
+        spans: &mut Vec<Span>,
+        scratch: &mut Vec<u8>,
+    ) -> bool {
+        let mut parser = MemcachedParser::default();
+        for _ in 0..count {
+            match parser.parse(input, self.permissions(id), scratch, spans) {
+                Ok(request) if !input.is_empty() => input = &input[parser.advance(request, input.len())..],
+                _ => return false,
+            }
+        }
+        true
+    }
+
     fn permissions(&self, id: ClientId) -> Permissions {
         let MemcachedPort { may_flush, data_bytes_max, .. } = self.env.process.memcached;
         Permissions { lacks_login: self.guard.lacks_login(&self.clients[id].session), may_flush, data_bytes_max }

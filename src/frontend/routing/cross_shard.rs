@@ -39,7 +39,7 @@ impl<B: Backend> Frontend<B> {
         match self.backend.place(spec, args, selection) {
             Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
                 let first = spec.slots(args, selection).next();
-                self.find_coordinator(id, first)?.ok_or_else(|| self.refuse_without_owner(id))
+                self.find_coordinator(id, first)?.ok_or_else(|| self.take_unrouted(id, spec, args))
             }
             placed => self.accept_place(id, spec, args, placed).map(Destination::Shard),
         }
@@ -58,15 +58,24 @@ impl<B: Backend> Frontend<B> {
         let cross_shard = B::CrossShard::SUPPORT.filter(|it| it.is_available(&self.backend) == Some(true));
         let place = record.and_then(|slot| self.backend.place_of(slot));
         let coordinator = place.zip(cross_shard).map(|(place, it)| Destination::Coordinator(place, it));
-        if planted::is(Bug::TxnOvertakes) {
+        if self.clients[id].order.is_batching() || planted::is(Bug::TxnOvertakes) {
             return Ok(coordinator);
         }
         if self.clients.must_drain(id) { Err(Taken::Later) } else { Ok(coordinator) }
     }
 
-    /// Dispatches a command or a transaction.
+    /// Dispatches a command or a transaction that is being accepted, on its own or in a batch.
     #[inline]
     pub fn launch_to(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
+        let is_batching =
+            B::CrossShard::SUPPORT.is_some() && self.clients[self.requests[key].client].order.is_batching();
+        match destination {
+            Destination::Shard(place) if !is_batching => self.launch(key, place),
+            _ => self.launch_batched(key, destination),
+        }
+    }
+
+    pub(in crate::frontend) fn launch_alone(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
         match destination {
             Destination::Shard(place) => self.launch(key, place),
             Destination::Coordinator(place, cross_shard) => {
@@ -106,7 +115,7 @@ impl<B: Backend> Frontend<B> {
             return self.answer(key, format!("-{text}\r\n").as_bytes(), None);
         };
         self.requests.restart(key);
-        self.launch_to(key, Destination::Coordinator(place, cross_shard));
+        self.launch_alone(key, Destination::Coordinator(place, cross_shard));
     }
 
     /// Fetches key versions with one request per slot, so that each request can follow its slot through a migration.

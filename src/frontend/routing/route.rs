@@ -63,6 +63,11 @@ impl<B: Backend> Frontend<B> {
         if self.pause.holds_request(self.env.now, spec, || &self.clients[id].session) {
             return self.clients.hold_for_pause(id, &self.env.stats);
         }
+        if self.clients[id].needs_ordering()
+            && let Some(taken) = self.keep_order(id, spec, args)
+        {
+            return taken;
+        }
         if B::ExternalServers::SUPPORT.is_some_and(|it| it.could_overtake(self, id, spec))
             && self.clients.must_drain(id)
         {
@@ -157,6 +162,9 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn take_connection(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        if self.waits_to_change_order(id, spec) {
+            return Taken::Later;
+        }
         if needs_views(spec, args)
             && self.peer_views.must_collect(self.clients.reference(id), &self.env, &mut self.actions)
         {
@@ -214,7 +222,7 @@ impl<B: Backend> Frontend<B> {
                 Err(self.clients.postpone(id))
             }
             Ok(place) => Ok(place),
-            Err(Misplaced::NoOwner) => Err(self.refuse_without_owner(id)),
+            Err(Misplaced::NoOwner) => Err(self.take_unrouted(id, spec, args)),
             Err(Misplaced::SeveralShards) => Err(self.refuse_cross_slot(id)),
         }
     }
@@ -239,7 +247,8 @@ impl<B: Backend> Frontend<B> {
         merge: Merge,
         large: Option<Bytes>,
     ) -> Taken {
-        let Some(fan_out) = B::FanOut::SUPPORT.filter(|_| args.len() > 1 + spec.key_step()) else {
+        let is_split = args.len() > 1 + spec.key_step() && !self.clients[id].order.is_batching();
+        let Some(fan_out) = B::FanOut::SUPPORT.filter(|_| is_split) else {
             return self.take_one_shard(id, spec, args, large);
         };
         if merge == Merge::Concatenate {
@@ -358,6 +367,7 @@ impl<B: Backend> Frontend<B> {
     pub fn launch(&mut self, key: RequestKey, place: Place) {
         let request = &mut self.requests[key];
         (request.shard, request.slot) = (place.shard, place.slot);
+        request.has_many_slots = place.many;
         B::launch(self, key, place.many);
     }
 

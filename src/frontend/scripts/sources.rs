@@ -18,6 +18,7 @@ impl<B: Backend> Request<B> {
                 std::slice::from_ref(callee)
             }
             Answer::Exec(plan) => &plan.omitted,
+            Answer::Batch(callees) => callees,
             _ => &[],
         }
     }
@@ -37,7 +38,9 @@ impl<B: Backend> Request<B> {
         }
         let (body, mut spans) = (self.body(), Vec::new());
         let mut rest = match self.answer {
-            Answer::Exec(_) => transaction::split(body, &mut spans).expect("it was written here").requests(),
+            Answer::Exec(_) | Answer::Batch(_) => {
+                transaction::split(body, &mut spans).expect("it was written here").requests()
+            }
             _ => body,
         };
         let mut rewritten = body[..body.len() - rest.len()].to_vec();

@@ -199,6 +199,13 @@ impl Transaction {
         queued || !self.watched.is_empty()
     }
 
+    /// Whether it only runs commands on keys that it names, so that it can be an item of a batch.
+    pub(super) fn can_be_batched(&self) -> bool {
+        let is_special =
+            self.is_watching() || self.is_about_all || self.may_reach_others || self.scripts.changes_registry;
+        !is_special && self.plan().is_some_and(ReplyPlan::is_shards_alone)
+    }
+
     fn refusal(&self) -> Option<&'static str> {
         if self.queue.as_ref().is_none_or(|queue| queue.broken) {
             return Some(errors::EXEC_ABORT);

@@ -178,6 +178,28 @@ impl Keyspace {
         true
     }
 
+    /// Collects the lists to which blocked clients may move an element of this key, directly or through each other.
+    pub fn add_destinations(
+        &self,
+        database: Database,
+        key: &[u8],
+        found: &mut std::collections::BTreeSet<(Database, Vec<u8>)>,
+    ) {
+        let (mut sources, mut spans) = (vec![key.to_vec()], Vec::new());
+        while let Some(source) = sources.pop() {
+            let mut after = None;
+            while let Some((number, waiter)) = self.blocking.waiting.next_for(FullKey::new(database, &source), after) {
+                after = Some(number);
+                let Ok(_) = parse_array(&waiter.request, &mut spans) else { continue };
+                let args = Args::new(&waiter.request, &spans);
+                let moves = resolve(args).is_ok_and(|spec| spec.may_create_list);
+                if moves && found.insert((database, args.get(2).to_vec())) {
+                    sources.push(args.get(2).to_vec());
+                }
+            }
+        }
+    }
+
     pub fn waiter_count(&self) -> u64 {
         self.blocking.waiting.len() as u64
     }

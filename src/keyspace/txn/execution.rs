@@ -10,6 +10,7 @@
 //! - Replies and write sets come only from runs that used no guess up to that point. A wrong guess costs time, and nothing else.
 //! - Every round answers at least the first operation that had no answer.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use super::member::{Interruption, Member, Run};
 use super::part::AttemptPart;
 use super::parts::{Halt, Parts};
 use crate::keyspace::Keyspace;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::TRAVEL_BYTES_MAX;
 use crate::protocol::script::Shortage;
 use crate::topology::{Level, Selection, ShardId, Slot};
@@ -62,6 +64,8 @@ pub struct Execution {
     steps: u64,
     rounds: u32,
     patience: Duration,
+    /// Whether an item of a batch was deferred, so that no later member may run.
+    is_cut: bool,
 }
 
 impl Execution {
@@ -74,7 +78,24 @@ impl Execution {
         let mut parts = Parts::new(members.first().map_or(0, |start| start.seed), level, slots, owner);
         let members = members.into_iter().map(|start| Member::new(start, &mut parts)).collect();
         parts.settle();
-        Self { members, parts, replies: Vec::new(), reply_bytes: 0, steps: 0, rounds: 0, patience: Duration::ZERO }
+        Self {
+            members,
+            parts,
+            replies: Vec::new(),
+            reply_bytes: 0,
+            steps: 0,
+            rounds: 0,
+            patience: Duration::ZERO,
+            is_cut: false,
+        }
+    }
+
+    /// Marks these members as the items of a batch, of which only a prefix commits. An item that fails or takes long is deferred even if
+    /// it is first, because on its own it may need no coordinator, and meet none of these limits.
+    pub fn mark_batch(&mut self, members: Range<usize>) {
+        for member in &mut self.members[members] {
+            member.is_batched = true;
+        }
     }
 
     /// Keeps guesses from locking slots of a shard, because it may be down.
@@ -110,13 +131,14 @@ impl Execution {
     /// Runs as far as the answers allow. Call it again when all parts are locked and have no untried operations.
     ///
     /// When done, it returns a reply for each member. An empty reply means that the member was deferred: it had no effect, and belongs in a
-    /// later group. The first member is never deferred.
+    /// later group. The first member is deferred only if it belongs to a batch.
     pub fn run(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> Option<Vec<Vec<u8>>> {
         let unfinished = &self.members[self.replies.len()..];
         self.parts.begin_run(keyspace, unfinished.iter().map(Member::request_bytes).sum());
         let mut steps = 0;
         for index in self.replies.len()..self.members.len() {
-            if index > 0 && self.parts.is_certain() && self.is_full() {
+            let may_defer = index > 0 || self.members[index].is_batched;
+            if may_defer && self.parts.is_certain() && self.is_full() {
                 self.members[index].roll_back(&mut self.parts);
                 self.replies.resize(self.members.len(), Vec::new());
                 break;
@@ -160,7 +182,7 @@ impl Execution {
 
     const fn is_full(&self) -> bool {
         let is_large = self.reply_bytes + self.parts.bytes() > GROUP_BYTES_MAX;
-        is_large || self.steps > GROUP_STEPS_MAX || self.rounds >= GROUP_ROUNDS_MAX
+        self.is_cut || is_large || self.steps > GROUP_STEPS_MAX || self.rounds >= GROUP_ROUNDS_MAX
     }
 
     fn finish(&mut self, index: usize, result: Result<Vec<u8>, Interruption>) {
@@ -170,6 +192,10 @@ impl Execution {
             failed => {
                 member.roll_back(&mut self.parts);
                 match failed {
+                    _ if member.is_batched => {
+                        self.is_cut = !planted::is(Bug::BatchSkipsItem);
+                        Vec::new()
+                    }
                     Err(cause) if index == 0 || !matches!(cause, Interruption::Halt(_)) => member.failure(&cause),
                     // It may fit when it is first.
                     _ => Vec::new(),

@@ -1,6 +1,6 @@
 //! What group commit needs from the state: the commit record of several requests, and the checks that decide who may share one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::scratch::take_if_present;
 use crate::keyspace::apply::Applied;
@@ -54,7 +54,12 @@ impl Keyspace {
 /// Blocked clients are served after a log entry. Within a group, a later member could therefore take or displace an element that they
 /// were due.
 #[derive(Debug, Default)]
-pub struct AwaitedKeys(BTreeMap<(Database, Vec<u8>), EarlierWrites>);
+pub struct AwaitedKeys {
+    written: BTreeMap<(Database, Vec<u8>), EarlierWrites>,
+    /// The lists that those clients move their elements to.
+    destinations: BTreeSet<(Database, Vec<u8>)>,
+    is_observed: bool,
+}
 
 /// What the operations so far have done to an awaited key.
 #[derive(Debug, Default)]
@@ -122,6 +127,26 @@ fn keeps_entries(args: Args<'_>, count: u64) -> bool {
 }
 
 impl AwaitedKeys {
+    /// Whether an operation could notice that those clients have not been served yet. Another client may see that, because it runs
+    /// concurrently with them. A later request of the same pipeline must not.
+    pub const fn is_observed(&self) -> bool {
+        self.is_observed
+    }
+
+    /// Notes an operation on a key. Returns whether it is a write to an awaited one.
+    fn note_access(&mut self, database: Database, key: &[u8], is_write: bool, keyspace: &Keyspace) -> bool {
+        let is_awaited = keyspace.is_awaited(database, key);
+        if is_awaited || !self.destinations.is_empty() {
+            let name = (database, key.to_vec());
+            let is_written = self.written.contains_key(&name);
+            self.is_observed |= is_written && !is_write || self.destinations.contains(&name);
+            if is_awaited && is_write && !is_written {
+                keyspace.add_destinations(database, key, &mut self.destinations);
+            }
+        }
+        is_awaited && is_write
+    }
+
     /// Notes the next operations. Returns whether one of them may take or displace what an earlier one added for a blocked client.
     pub fn are_taken_by(&mut self, mut operations: &[u8], keyspace: &Keyspace) -> bool {
         if keyspace.waiter_count() == 0 {
@@ -137,22 +162,25 @@ impl AwaitedKeys {
                         continue;
                     }
                     let args = Args::new(request, &spans);
-                    let Some(spec) = resolve(args).ok().filter(|spec| spec.is_write()) else { continue };
+                    let Ok(spec) = resolve(args) else { continue };
                     for (database, key, _) in spec.full_keys(args, selection) {
-                        if keyspace.is_awaited(database, key) {
-                            let earlier = self.0.entry((database, key.to_vec())).or_default();
+                        if self.note_access(database, key, spec.is_write(), keyspace) {
+                            let earlier = self.written.entry((database, key.to_vec())).or_default();
                             let is_only_popped_at = |is_left| keyspace.is_awaited_only_at(database, key, is_left);
                             is_taken |= !earlier.note(spec.waiter_effect, args, request, is_only_popped_at);
                         }
                     }
                 }
                 Operation::Put { database, key, .. } | Operation::Remove { database, key }
-                    if keyspace.is_awaited(database, key) =>
+                    if self.note_access(database, key, true, keyspace) =>
                 {
                     let replaced = EarlierWrites { exist: true, entries: u64::MAX, ..EarlierWrites::default() };
-                    is_taken |= self.0.insert((database, key.to_vec()), replaced).is_some();
+                    is_taken |= self.written.insert((database, key.to_vec()), replaced).is_some();
                 }
-                Operation::Flush { .. } => is_taken |= !self.0.is_empty(),
+                Operation::Lend { database, key, .. } => {
+                    self.note_access(database, key, false, keyspace);
+                }
+                Operation::Flush { .. } => is_taken |= !self.written.is_empty(),
                 Operation::PutDatabase { .. } => is_taken = true,
                 _ => {}
             }

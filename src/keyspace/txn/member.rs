@@ -82,6 +82,7 @@ struct SettledCalls {
 #[derive(Debug)]
 pub(super) struct Member {
     start: ExecutionStart,
+    pub is_batched: bool,
     /// For each watched key, the version queries and the expected version.
     watched: Vec<(Asked, u64)>,
     settled_watches: usize,
@@ -113,6 +114,7 @@ impl Member {
         let selection = start.selection;
         let mut member = Self {
             start,
+            is_batched: false,
             watched: Vec::new(),
             settled_watches: 0,
             begin: None,

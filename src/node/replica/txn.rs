@@ -18,7 +18,7 @@ use crate::protocol::internal::request_kind::{ReadKind, RequestKind, TxnKind, Wr
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{ACROSS_FROM, NOTHING_CAME, TxnMessage};
 use crate::protocol::resp::request::{Args, Span};
-use crate::protocol::script::may_have_calls;
+use crate::protocol::script::{CallHead, may_have_calls};
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot};
 
 /// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
@@ -208,7 +208,17 @@ pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKin
         ExecutionStart { body: body.into(), is_transaction, selection, resp3, slots, seed: cx.turn.seed, date_us: 0 };
     let mut request = TxnRequest::new(named.identity, ticket, cx.turn.now, deadline, start);
     (request.sources, request.is_retry) = (sources, named.retried);
-    request.is_light = body.len() <= LIGHT_BYTES_MAX && !kind.body(body).any_command(cx.turn.spans, may_take_long);
+    request.is_light = !request.is_batch()
+        && body.len() <= LIGHT_BYTES_MAX
+        && !kind.body(body).any_command(cx.turn.spans, may_take_long);
+    if let Some(keyspace) = cx.log.keyspace().filter(|_| request.is_batch() && may_have_calls(body)) {
+        // Only the first item that calls a script carries its source.
+        kind.body(body).any_command(cx.turn.spans, |args| {
+            let given = CallHead::of(args).and_then(|call| Some(keyspace.pin_source(call.sha, call.source?.into())));
+            request.sources.extend(given);
+            false
+        });
+    }
     txn.coordinate(request);
 }
 

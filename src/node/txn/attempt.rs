@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::super::answers::Ticket;
+use super::batch::Batch;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::queue::Group;
 use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
@@ -17,6 +18,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::txn::batch::Pace;
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotList, TxnBody, TxnStep};
 use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
@@ -51,20 +53,16 @@ pub struct TxnRequest {
     pub(super) number: u64,
     /// The strategy of a group that it is the first member of.
     pub(super) approach: Approach,
-    /// The slots that it is known to need, if `start` also has guessed ones.
+    /// The slots that it is known to need, if `start` also has guessed ones, or those of later items.
     pub(super) sure_slots: Option<Vec<Slot>>,
     /// Shards where a full disk or a stuck slot has held up one of its attempts. Its guesses avoid them.
     pub(super) avoided_shards: Vec<ShardId>,
+    pub(super) batch: Option<Box<Batch>>,
 }
 
 impl TxnRequest {
-    pub const fn new(
-        identity: Identity,
-        ticket: Ticket,
-        came: Moment,
-        deadline: Moment,
-        start: ExecutionStart,
-    ) -> Self {
+    pub fn new(identity: Identity, ticket: Ticket, came: Moment, deadline: Moment, mut start: ExecutionStart) -> Self {
+        let batch = Batch::of(&mut start).map(Box::new);
         let approach = Approach::AT_ONCE;
         Self {
             identity,
@@ -78,7 +76,8 @@ impl TxnRequest {
             is_alone: false,
             number: 0,
             approach,
-            sure_slots: None,
+            sure_slots: batch.as_ref().map(|batch| batch.first_slots().into()),
+            batch,
             avoided_shards: Vec::new(),
         }
     }
@@ -164,10 +163,16 @@ impl TxnAttempt {
         level: Level,
         owner: &dyn Fn(Slot) -> ShardId,
     ) -> Self {
-        let mut starts: Vec<ExecutionStart> = group.members.iter().map(|member| member.start.clone()).collect();
+        let mut starts = Vec::new();
+        let mut batches = Vec::new();
+        for member in &group.members {
+            batches.extend(member.is_batch().then(|| starts.len()..starts.len() + member.item_count()));
+            member.put_starts(&mut starts);
+        }
         starts[0].slots.extend(&group.discovered);
         let has_scripts = starts.iter().any(|start| may_have_calls(&start.body));
         let mut execution = Execution::new(starts, level, owner);
+        batches.into_iter().for_each(|items| execution.mark_batch(items));
         group.members.iter().flat_map(|member| &member.avoided_shards).for_each(|shard| execution.avoid(*shard));
         Self {
             deadline: group.members.iter().map(|member| member.deadline).min().unwrap_or_default(),
@@ -410,7 +415,11 @@ impl TxnAttempt {
         AttemptFate::GoesOn
     }
 
-    fn decide(&mut self, mut replies: Vec<Vec<u8>>, actions: &mut TxnActions) {
+    fn decide(&mut self, replies: Vec<Vec<u8>>, actions: &mut TxnActions) {
+        let pace = if self.approach.first.is_some() { Pace::Shrink } else { Pace::Grow };
+        let mut of_items = replies.into_iter();
+        let members = self.group.members.iter().enumerate();
+        let mut replies: Vec<_> = members.map(|(at, member)| member.take_reply(&mut of_items, at == 0, pace)).collect();
         let mut are_deferred = replies.iter().map(Vec::is_empty);
         self.deferred = self.group.members.extract_if(.., |_| are_deferred.next() == Some(true)).collect();
         replies.retain(|reply| !reply.is_empty());

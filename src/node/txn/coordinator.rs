@@ -12,7 +12,7 @@ use super::super::answers::Ticket;
 use super::attempt::{Approach, AttemptFate, TxnAttempt, TxnRequest};
 use super::participant::Participant;
 use super::queue::{Group, Surroundings, TxnQueue};
-use super::{AWAITED_MARK, Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
+use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
 use crate::keyspace::{Applied, ForkedRun};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -201,7 +201,11 @@ impl Coordinator {
         if group.members.is_empty() {
             return self.queue.end(group.id);
         }
-        for TxnRequest { start, .. } in &mut group.members {
+        for member in &mut group.members {
+            if member.shortens_at().is_some_and(|at| context.now >= at) {
+                member.shorten();
+            }
+            let start = &mut member.start;
             // Rate limiters use the time as a unique member, so each script gets its own microsecond.
             start.date_us = self.date_us.max(context.date_ms * 1000);
             self.date_us = start.date_us + calls_max(&start.body) as u64;
@@ -311,12 +315,13 @@ impl Coordinator {
         }
     }
 
-    /// Aborts a group that fails because of an unknown member. Each member is retried alone, without guessed slots.
+    /// Aborts a group that fails because of an unknown member. Each member is retried alone, without guessed slots or later items.
     fn split(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let mut group = self.give_up(number, actions).group;
         self.counts.restarts += 1;
         for member in &mut group.members {
             member.is_alone = true;
+            member.shorten();
             if let Some(slots) = member.sure_slots.take() {
                 member.start.slots = slots;
             }
@@ -377,9 +382,18 @@ impl Coordinator {
             _ => return,
         };
         let mut body = message.body;
-        if let TxnBody::Tried { lock, from, shortage, answers: [AWAITED_MARK, answers @ ..], .. } = message.body {
+        if let TxnBody::Tried {
+            lock,
+            from,
+            shortage,
+            answers: [mark @ (AWAITED_MARK | OBSERVED_MARK), answers @ ..],
+            ..
+        } = message.body
+        {
             body = TxnBody::Tried { name, lock, from, shortage, answers };
-            let mut is_shared = self.preparing(name, context).is_some_and(|group| group.members.len() > 1);
+            let mut is_shared = self
+                .preparing(name, context)
+                .is_some_and(|group| *mark == AWAITED_MARK && group.members.len() > 1 || group.has_batch());
             if planted::is(Bug::GroupOvertakesWaiters) {
                 is_shared = false;
             }
@@ -429,9 +443,9 @@ impl Coordinator {
         actions: &mut TxnActions,
     ) {
         let is_stuck = |member: &TxnRequest| member.start.slots.iter().any(|slot| stuck.contains(slot));
-        let Group { id, members, .. } = &self.attempts[&number].group;
+        let group @ Group { id, members, .. } = &self.attempts[&number].group;
         let (count, stuck_count) = (members.len(), members.iter().filter(|member| is_stuck(member)).count());
-        if count > 1 && stuck_count == 0 {
+        if count > 1 && stuck_count == 0 || group.has_batch() {
             return self.split(number, context, actions);
         }
         self.queue.note_stuck(*id, stuck);
@@ -564,6 +578,7 @@ impl Coordinator {
         }
         again.into_iter().for_each(|(group, approach)| self.begin(group, approach, context, own, actions));
         self.queue.forget_idle_lanes();
+        self.with_queue(context, TxnQueue::shorten_delayed_batches);
         while let Some(request) = self.queue.pop_expired(context.now) {
             let is_silent = self.with_queue(context, |_, around| around.needs_silent_shard(&request));
             actions.refuse(request.ticket, if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked });

@@ -20,6 +20,7 @@
 //! Invariant: a new leader takes part only after it has applied all earlier entries of its log, so it knows every lock and decision.
 
 mod attempt;
+mod batch;
 mod coordinator;
 mod fork;
 mod held;
@@ -62,6 +63,8 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// Precedes the answers of a `Tried` if the operations may change what a blocked client is due. No answer has this tag. A message of its
 /// own could be lost while the answers arrive.
 const AWAITED_MARK: u8 = u8::MAX;
+/// The same if they only observe that the client has not been served yet, which matters within a batch. It needs feature level 3.
+const OBSERVED_MARK: u8 = u8::MAX - 1;
 
 /// The extra time allowed for transmitting a message of this size.
 const fn time_for(bytes: usize) -> Duration {

@@ -13,11 +13,12 @@ use super::super::answers::Ticket;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::held::HeldRequest;
 use super::waiting::{Claim, Claimant, LockWish, WaitingRoom};
-use super::{AWAITED_MARK, Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
+use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::txn::batch::BATCHES_FROM;
 use crate::protocol::internal::txn::{GROUPS_FROM, LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
@@ -59,8 +60,8 @@ struct Tried {
     from: u32,
     on_way_until: Moment,
     awaited: AwaitedKeys,
-    /// Whether an operation may take what was added for a blocked client.
-    takes_awaited: bool,
+    /// Set if an operation may take or observe what was added for a blocked client.
+    mark: Option<u8>,
     /// Set while the latest operations are on a fork, which has the trial and the answers.
     fork: Option<ForkWait>,
     /// Whether any operation was slow, so that the trial may be slow to free.
@@ -71,8 +72,8 @@ impl Tried {
     /// Notes that the latest operations have this many answers.
     fn note_answers(&mut self, count: u32) {
         self.count += count;
-        if self.takes_awaited {
-            self.answers.insert(0, AWAITED_MARK);
+        if let Some(mark) = self.mark {
+            self.answers.insert(0, mark);
         }
     }
 
@@ -349,7 +350,7 @@ impl Participant {
                 from,
                 on_way_until: now,
                 awaited: AwaitedKeys::default(),
-                takes_awaited: false,
+                mark: None,
                 fork: None,
                 is_large: false,
             };
@@ -367,8 +368,11 @@ impl Participant {
         let is_new = tried.fork.is_none() && from == tried.count && !operations.is_empty();
         if is_new {
             (tried.from, tried.answers) = (from, Vec::new());
-            tried.takes_awaited |=
-                context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace);
+            if context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace) {
+                tried.mark = Some(AWAITED_MARK);
+            } else if context.level >= BATCHES_FROM && tried.awaited.is_observed() {
+                tried.mark.get_or_insert(OBSERVED_MARK);
+            }
             let work = (operations, context.slow_steps);
             match self.scratch.try_unless_slow(context.keyspace, &mut tried.trial, work, &mut tried.answers) {
                 Ok(count) => tried.note_answers(count),

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::PATIENCE;
-use super::attempt::TxnRequest;
+use super::attempt::{Approach, TxnRequest};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::topology::{ShardId, Slot, WriteId};
@@ -78,6 +78,11 @@ pub struct Group {
 }
 
 impl Group {
+    /// Whether a member is a batch of several items.
+    pub fn has_batch(&self) -> bool {
+        self.members.iter().any(|member| member.item_count() > 1)
+    }
+
     /// Whether a member may be tied to this shard only by another member's keys, or by an earlier attempt's guess.
     pub fn has_bystander(&self, shard: ShardId, owner: &dyn Fn(Slot) -> ShardId) -> bool {
         let is_shared = self.members.len() > 1 || !self.discovered.is_empty();
@@ -182,6 +187,8 @@ pub struct TxnQueue {
     ready: BTreeSet<LaneKey>,
     /// The lane of each request, by deadline and arrival number.
     deadlines: BTreeMap<(Moment, u64), LaneKey>,
+    /// The same for batches, by the time at which they are shortened.
+    batches: BTreeMap<(Moment, u64), LaneKey>,
     bytes: usize,
     holders: BTreeMap<LaneKey, Holder>,
     running: BTreeMap<u64, Running>,
@@ -204,13 +211,24 @@ impl TxnQueue {
     }
 
     /// Queues a new request. Returns it instead if its lane is too slow for its deadline.
-    pub fn admit(&mut self, request: TxnRequest, around: &Surroundings<'_>) -> Option<TxnRequest> {
+    pub fn admit(&mut self, mut request: TxnRequest, around: &Surroundings<'_>) -> Option<TxnRequest> {
+        if request.is_batch() && self.is_obstructed(&request, around) {
+            request.shorten();
+        }
         let key = self.lane_for(&request, around);
         if self.is_late(&request, key, self.waiting_in(key), around.now) {
             return Some(request);
         }
         self.insert(key, request);
         None
+    }
+
+    /// Whether a request needs a silent shard or a stuck slot, or would be shed.
+    fn is_obstructed(&self, request: &TxnRequest, around: &Surroundings<'_>) -> bool {
+        let key = self.lane_for(request, around);
+        around.needs_silent_shard(request)
+            || self.holders.get(&key).is_some_and(|holder| holder.is_stuck)
+            || self.is_late(request, key, self.waiting_in(key), around.now)
     }
 
     fn waiting_in(&self, key: LaneKey) -> usize {
@@ -284,6 +302,7 @@ impl TxnQueue {
     fn insert(&mut self, key: LaneKey, request: TxnRequest) {
         self.bytes += request.start.body.len();
         self.deadlines.insert((request.deadline, request.number), key);
+        self.batches.extend(request.shortens_at().map(|at| ((at, request.number), key)));
         self.lanes.entry(key).or_default().insert(request.number, request);
         if key.slot.is_none() {
             self.ready.insert(key);
@@ -298,6 +317,9 @@ impl TxnQueue {
             self.ready.remove(&key);
         }
         self.deadlines.remove(&(request.deadline, number));
+        if let Some(at) = request.shortens_at() {
+            self.batches.remove(&(at, number));
+        }
         self.bytes -= request.start.body.len();
         Some(request)
     }
@@ -306,6 +328,17 @@ impl TxnQueue {
     pub fn pop_expired(&mut self, now: Moment) -> Option<TxnRequest> {
         let (&(_, number), &key) = self.deadlines.first_key_value().filter(|((deadline, _), _)| *deadline <= now)?;
         self.remove(key, number)
+    }
+
+    /// Shortens the batches that have waited for long, which may take them out of a lane that does not move.
+    pub fn shorten_delayed_batches(&mut self, around: &Surroundings<'_>) {
+        let delayed = self.batches.range(..=(around.now, u64::MAX)).map(|((_, number), key)| (*key, *number));
+        for (key, number) in Vec::from_iter(delayed) {
+            if let Some(mut request) = self.remove(key, number) {
+                request.shorten();
+                self.put_back(TxnRequest { approach: Approach::AT_ONCE, ..request }, around);
+            }
+        }
     }
 
     /// Forms the next group that may start, which runs until [`Self::end`]. Requests with too little time left go to `shed`.

@@ -120,6 +120,8 @@ pub struct CommandSpec {
     /// `None` unless it is a task queue command.
     pub queue: Option<QueueHandling>,
     pub waiter_effect: WaiterEffect,
+    /// If so, it can wake a blocked `BLMOVE`, which writes to a key that this command does not name.
+    pub may_create_list: bool,
     pub categories: flags::Categories,
     /// Hints for clients that route.
     pub tips: &'static [&'static str],

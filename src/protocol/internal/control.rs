@@ -406,6 +406,12 @@ pub struct ProxyReport {
     /// The feature level whose commands it offers to clients. Reported from level 2 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offered_level: Option<Level>,
+    /// Its `--order`, unless that is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<String>,
+    /// Its `--outage-errors`, unless that is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage_errors: Option<crate::protocol::outage::OutageErrors>,
     #[serde(flatten)]
     pub release: Release,
 }

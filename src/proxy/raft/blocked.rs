@@ -25,7 +25,7 @@ use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
 use crate::keyspace::DETACHING_FROM;
 use crate::net::Moment;
-use crate::protocol::command::CommandId;
+use crate::protocol::command::{CommandId, by_id};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::{Refusal, RefusalReason};
 use crate::protocol::internal::identity::{CancelHow, Identity};
@@ -70,6 +70,18 @@ pub fn sender_of_abandoned(request: &Request, nobody: u64) -> u64 {
         (PendingKind::Cancel { .. }, Some(identity)) => identity.id.session.0 as u64 | 1 << 63,
         _ => nobody,
     }
+}
+
+/// The reply to a blocking command that ends without having taken anything.
+pub fn unserved_reply(request: &Request, how: CancelHow) -> Vec<u8> {
+    let mut reply = Vec::new();
+    let mut writer = ReplyWriter::new(&mut reply, request.resp3);
+    if how == CancelHow::Unblocked {
+        writer.error(errors::UNBLOCKED)
+    } else {
+        writer.null_array()
+    }
+    reply
 }
 
 impl RaftClient {
@@ -173,6 +185,14 @@ impl Frontend<RaftShards> {
     /// Asks the shard to cancel a client's wait. The shard's reply to the blocking request then goes to the client.
     pub(super) fn cancel_wait(&mut self, id: ClientId, how: CancelHow) {
         let Some(wait) = self.clients[id].backend.wait.as_deref().copied() else {
+            // A take that is not sent yet may now fail as early as any other request.
+            let deadline = self.env.now() + self.env.settings().limits.request_deadline;
+            for part in self.clients[id].backend.wait_cross_shard.iter().flat_map(|wait| wait.parts()) {
+                let part = &mut self.requests[part];
+                if part.state == State::Waiting && !part.backend.maybe_taken {
+                    part.deadline = part.deadline.min(deadline);
+                }
+            }
             return self.update_wait(id, |wait, whole, _| wait.cancel(how, whole));
         };
         if wait.cancel.is_some() {
@@ -182,13 +202,7 @@ impl Frontend<RaftShards> {
         let (shard, slot, identity) = (waiting.shard, waiting.slot, waiting.backend.identity);
         if waiting.backend.hands == 0 {
             // It was never sent to a shard.
-            let mut reply = Vec::new();
-            let mut writer = ReplyWriter::new(&mut reply, waiting.resp3);
-            if how == CancelHow::Unblocked {
-                writer.error(errors::UNBLOCKED)
-            } else {
-                writer.null_array()
-            }
+            let reply = unserved_reply(waiting, how);
             self.leave_queue(wait.request);
             self.count_answer(wait.request, Outcome::Ok);
             return self.finish(wait.request, &reply, None);
@@ -213,6 +227,13 @@ impl Frontend<RaftShards> {
                 |_| true,
             );
         }
+    }
+
+    /// The reply to a blocking read whose cancellation was not confirmed in time. Unlike a pop, it cannot have taken anything.
+    pub(super) fn reply_of_failed_read_wait(&self, key: RequestKey) -> Option<Vec<u8>> {
+        let request = &self.requests[key];
+        let how = self.clients[request.client].backend.wait.as_ref().filter(|wait| wait.request == key)?.ending?;
+        (!by_id(request.command.id())?.is_write()).then(|| unserved_reply(request, how))
     }
 
     fn claim_cancel(&mut self, id: ClientId, how: CancelHow, slot: Slot, identity: Identity) -> RequestKey {

@@ -12,6 +12,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use super::blocked::unserved_reply;
 use super::request::PendingKind;
 use super::{Request, Requests};
 use crate::cluster_view::routing::RoutingTable;
@@ -26,8 +27,8 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{NOTHING_CAME, Taking, for_one_key, is_nothing, taking};
+use crate::protocol::outage::Outage;
 use crate::protocol::queue_parts::PartedName;
-use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::{Args, Span, request_of};
 use crate::protocol::{deadlines, errors};
@@ -280,7 +281,13 @@ impl CrossShardWait {
         routing: &RoutingTable,
     ) -> Option<Next<'a>> {
         let (_, number) = self.parts.extract_if(.., |(other, _)| *other == part).next()?;
+        let is_outage = Outage::of(answer, false).is_some();
         Some(match self.stage {
+            // A take from streams needs all of their shards, and would outlast the client's timeout.
+            WaitStage::Looking if is_outage && Command::of(whole).is_of_streams() => {
+                self.has_listened = true;
+                Next::Restart
+            }
             WaitStage::Looking => {
                 self.seen[number] = seen_in(answer);
                 self.parts.is_empty().then(|| self.choose(whole))?
@@ -293,7 +300,8 @@ impl CrossShardWait {
             WaitStage::Taking { is_of_one } => {
                 let reply = answer.strip_prefix(b"*1\r\n").filter(|_| is_of_one).unwrap_or(answer);
                 // A blocked client keeps waiting during an outage.
-                let is_unsent = reply.strip_prefix(b"-").is_some_and(errors::is_not_executed);
+                let is_unsent = reply.strip_prefix(b"-").is_some_and(errors::is_not_executed)
+                    || is_outage && !Command::of(whole).spec.is_write();
                 if is_unsent || is_of_one && is_nothing(reply) {
                     self.has_listened |= is_unsent;
                     self.look(whole, routing)
@@ -316,6 +324,11 @@ impl CrossShardWait {
         (self.has_listened && !is_taking).then(|| unserved(whole, how))
     }
 
+    /// The outstanding requests.
+    pub fn parts(&self) -> impl Iterator<Item = RequestKey> {
+        self.parts.iter().map(|(part, _)| *part)
+    }
+
     /// Forgets the outstanding requests, and returns them.
     pub fn take_parts(&mut self) -> Vec<RequestKey> {
         self.parts.drain(..).map(|(part, _)| part).collect()
@@ -323,14 +336,7 @@ impl CrossShardWait {
 }
 
 fn unserved(whole: &Request, how: CancelHow) -> Next<'static> {
-    let mut reply = Vec::new();
-    let mut writer = ReplyWriter::new(&mut reply, whole.resp3);
-    if how == CancelHow::Unblocked {
-        writer.error(errors::UNBLOCKED)
-    } else {
-        writer.null_array()
-    }
-    Next::Reply(reply.into())
+    Next::Reply(unserved_reply(whole, how).into())
 }
 
 /// Parses the reply to a look: empty for an existing list or sorted set, the last ID for a stream. `None` for a missing key or an error.

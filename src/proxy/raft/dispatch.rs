@@ -11,7 +11,7 @@ use super::request::{PendingKind, SplitParts};
 use super::straying::Turn;
 use super::{RaftShards, Request, delay, pacing};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
-use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
@@ -21,7 +21,6 @@ use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::{ReadLevel, Refusal, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::Named;
-use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::{Epoch, LogTime};
 
 /// Nodes enforce deadlines themselves. The proxy times a request out only after this grace period plus a round trip.
@@ -52,6 +51,9 @@ impl Frontend<RaftShards> {
             if client.backend.held > 0 && !self.requests[key].backend.holds {
                 return;
             }
+            if client.order.is_aborted() && !self.requests[key].backend.kind.is_blocking() {
+                return;
+            }
             if client.window.is_overfull() {
                 if self.waits_for_window(client_id, at, key) {
                     return;
@@ -65,7 +67,9 @@ impl Frontend<RaftShards> {
                     client.backend.intake = Intake::ReadWaits;
                     return;
                 }
-                let logged = queue.decide_logging(&mut self.requests, client.window.depth());
+                let is_ordered = client.is_ordered(&self.requests);
+                queue = &mut client.backend.queues[at];
+                let logged = queue.decide_logging(&mut self.requests, client.window.depth(), is_ordered);
                 self.env.stats().logged_reads.add(logged);
                 request = &self.requests[key];
             }
@@ -97,9 +101,17 @@ impl Frontend<RaftShards> {
             if queue.handed > 0 && node != queue.node {
                 return;
             }
+            if request.write && queue.has_reads_behind_writes() {
+                let is_ordered = client.is_ordered(&self.requests);
+                queue = &mut client.backend.queues[at];
+                if queue.delays_writes(self.backend.links[node].level)
+                    || queue.has_conflicting_read(&self.requests, is_ordered)
+                {
+                    return;
+                }
+            }
             if request.write
                 && (queue.delays_writes(self.backend.links[node].level)
-                    || queue.has_conflicting_read(&self.requests)
                     || queue.pace.slow_start.holds(queue.handed, || {
                         request.backend.read.logging == Logging::Yes || request.has_unbounded_reply()
                     }))
@@ -143,7 +155,8 @@ impl Frontend<RaftShards> {
         let client = &self.clients[client_id];
         if is_exempt
             || self.backpressure.has_output_room(client, self.env.now())
-                && pacing::is_in_window(client, request.shard, &self.requests)
+                && (matches!(request.answer, Answer::Batch(_))
+                    || pacing::is_in_window(client, request.shard, &self.requests))
         {
             return false;
         }
@@ -440,8 +453,7 @@ impl Frontend<RaftShards> {
         self.backend.shard_stats[request.shard.at()].failed.add(1);
         self.note_if_slow(key, 0, original_request);
         self.leave_queue(key);
-        let mut reply = Vec::new();
-        ReplyWriter::new(&mut reply, false).error(&text);
+        let reply = self.reply_of_failed_read_wait(key).unwrap_or_else(|| format!("-{text}\r\n").into());
         self.count_answer(key, outcome);
         self.release_write_id(key);
         self.finish(key, &reply, None);

@@ -195,10 +195,14 @@ impl RequestQueue {
         self.handed > self.handed_writes + self.handed_after_writes || level == Level::FIRST && self.handed_strong > 0
     }
 
-    /// Whether the next request, a write, touches a key of a plain read that was sent behind an earlier write.
-    #[inline]
-    pub fn has_conflicting_read(&mut self, requests: &Requests) -> bool {
-        self.handed_after_writes > 0 && self.sent_reads.get_or_insert_default().block(requests, self.first_waiting)
+    /// Whether a plain read that was sent behind a write is unanswered.
+    pub const fn has_reads_behind_writes(&self) -> bool {
+        self.handed_after_writes > 0
+    }
+
+    /// Whether the next request, a write, conflicts with such a read.
+    pub fn has_conflicting_read(&mut self, requests: &Requests, is_ordered: bool) -> bool {
+        self.sent_reads.get_or_insert_default().block(requests, self.first_waiting, is_ordered)
     }
 
     /// Whether a read sent now would be ordered behind unanswered writes.
@@ -207,8 +211,8 @@ impl RequestQueue {
     }
 
     /// Decides which of the waiting reads are logged, and returns how many are. `depth` is the depth of the client's window.
-    pub fn decide_logging(&self, requests: &mut Requests, depth: u32) -> u64 {
-        decide_logging(requests, (self.first_waiting, self.last), depth)
+    pub fn decide_logging(&self, requests: &mut Requests, depth: u32, is_ordered: bool) -> u64 {
+        decide_logging(requests, (self.first_waiting, self.last), depth, is_ordered)
     }
 
     /// Removes a request, in any state.

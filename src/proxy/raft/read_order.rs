@@ -3,6 +3,9 @@
 //! A plain read is executed again when it is retried. So the rule is that no write is sent while an earlier plain read of one of its keys is
 //! unanswered ([`SentReads`]). That alone would cost a commit for each pair of a read and a write. Therefore a read that already has such a
 //! write queued behind it is *logged*: it is sent like a write, under a write ID, and a retry returns the reply from its place in the log.
+//!
+//! In a pipeline that is promised its order (`is_ordered`), every write conflicts with every read. Another client may see the write, such
+//! as the release of a lock, and then change the key of the read.
 
 use super::request::PendingKind;
 use super::{Request, Requests};
@@ -50,7 +53,7 @@ pub struct SentReads {
 
 impl SentReads {
     /// Whether this write, the next of its queue, has to wait.
-    pub fn block(&mut self, requests: &Requests, write: RequestKey) -> bool {
+    pub fn block(&mut self, requests: &Requests, write: RequestKey, is_ordered: bool) -> bool {
         if self.is_blocking {
             return true;
         }
@@ -67,7 +70,7 @@ impl SentReads {
         let write = &requests[write];
         // A plain read that is retried would show a newer state than a logged one behind it, whatever their keys are.
         self.is_blocking = !write.body().is_empty()
-            && (write.backend.read.logging == Logging::Yes || self.keys.overlaps(write.parsed_body()));
+            && (is_ordered || write.backend.read.logging == Logging::Yes || self.keys.overlaps(write.parsed_body()));
         if planted::is(Bug::WritePassesSentRead) {
             self.is_blocking = false;
         }
@@ -77,7 +80,12 @@ impl SentReads {
 
 /// Decides for all waiting reads of a queue, from `last` back to `first`, whether they are logged. `depth`: that of the client's window.
 /// Returns how many are.
-pub fn decide_logging(requests: &mut Requests, (first, last): (RequestKey, RequestKey), depth: u32) -> u64 {
+pub fn decide_logging(
+    requests: &mut Requests,
+    (first, last): (RequestKey, RequestKey),
+    depth: u32,
+    is_ordered: bool,
+) -> u64 {
     let (mut written, mut spans, mut logged) = (KeySet::default(), Vec::new(), 0);
     let mut key = last;
     loop {
@@ -97,7 +105,9 @@ pub fn decide_logging(requests: &mut Requests, (first, last): (RequestKey, Reque
             return logged;
         }
         // All reads before a logged one are logged too, or it would have to wait for them.
-        if request.write && logged == 0 {
+        if request.write && is_ordered {
+            written.add_all();
+        } else if request.write && logged == 0 {
             written.add(request.parsed_body());
         }
         key = request.backend.previous_in_queue;

@@ -257,7 +257,7 @@ impl Request {
 
     /// Turns it into a cross-shard request that its shard coordinates. It must not have a write ID.
     pub const fn make_cross_shard(&mut self) {
-        let is_transaction = matches!(self.answer, Answer::Exec(_));
+        let is_transaction = matches!(self.answer, Answer::Exec(_) | Answer::Batch(_));
         (self.write, self.backend.many, self.backend.kind) = (true, false, PendingKind::CrossShard { is_transaction });
     }
 

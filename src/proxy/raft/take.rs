@@ -41,8 +41,9 @@ impl CursorRanges for RaftShards {
 impl Frontend<RaftShards> {
     /// Accepts a blocking command.
     pub(super) fn take_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        let waited = self.clients[id].waits_since().map(|since| self.env.now().since(since)).unwrap_or_default();
         let timeout = match blocking_timeout(spec, args) {
-            Ok(timeout) => timeout,
+            Ok(timeout) => timeout.map(|timeout| timeout.saturating_sub(waited)),
             Err(text) => return self.reject(id, text),
         };
         let place = match self.find_destination(id, spec, args) {

@@ -40,7 +40,13 @@ impl Frontend<RedisShards> {
             let request = &self.requests[key];
             let (client, body) = (request.client, RequestBody::Command(request.body()));
             if request.write && expected.end <= sent {
-                written.entry(client).or_default().add(body);
+                let keys = written.entry(client).or_default();
+                // Another client may have seen the write, and changed any key in response.
+                if self.clients[client].is_ordered(&self.requests) {
+                    keys.add_all()
+                } else {
+                    keys.add(body)
+                }
                 if self.clients[client].backend.refused > 0 {
                     self.fail_overtaken(client, request.shard.at(), request.backend.sequence);
                 }

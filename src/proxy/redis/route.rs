@@ -15,6 +15,7 @@ use crate::frontend::{Actions, ClientId, Env, Frontend};
 use crate::protocol::deadlines;
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::identity::CancelHow;
 use crate::proxy::raft::LinkError;
 
 /// The maximum number of idle dedicated connections per server and protocol version.
@@ -286,6 +287,13 @@ impl Frontend<RedisShards> {
             };
             let request = &self.requests[key];
             let (own, client) = (request.backend.own, request.client);
+            // A blocking command waits for a server as long as it would wait for an element.
+            if let Some(is_over) = super::waits::is_over(request, &self.env) {
+                if is_over {
+                    self.end_own_wait(client, CancelHow::Timeout);
+                }
+                continue;
+            }
             let outcome = match request.state {
                 State::Handed if request.write => Outcome::Unknown,
                 _ => Outcome::TimedOut,

@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::Request;
 use super::own::unblocked_reply;
 use crate::frontend::Env;
+use crate::frontend::routing::request::Answer;
+use crate::frontend::routing::route::command_of;
 use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, timeout_position};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
@@ -37,6 +39,13 @@ pub fn prepare_retry(request: &mut Request, error: &[u8], env: &Env) -> Result<(
     // Restart the deadline, because it waits for a leader again.
     (request.born, request.deadline) = (env.now(), env.now() + env.settings().limits.request_deadline);
     Ok(())
+}
+
+/// Whether the own timeout of a blocking command has passed. `None` for other requests, or if the timeout is not known.
+pub fn is_over(request: &Request, env: &Env) -> Option<bool> {
+    let mut spans = Vec::new();
+    let (spec, args) = command_of(request.body(), &mut spans).filter(|_| matches!(request.answer, Answer::Block))?;
+    Some(blocking_timeout(spec, args).ok()?.is_some_and(|timeout| env.now().since(request.born) >= timeout))
 }
 
 fn rest(request: &[u8], waited: Duration) -> Rest {

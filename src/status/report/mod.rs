@@ -308,6 +308,7 @@ impl StatusReport {
             self.shards.iter().filter_map(ShardStatus::contention).collect(),
             scripts.chain(steps).chain(super::subscribers::line(&self.proxies)).collect(),
             other_ports(&self.proxies),
+            proxy_flags(&self.proxies),
             self.balance.lines(),
             self.cluster.map_or_else(Vec::new, |_| super::backup::lines(&self.backups, self.backup.as_ref())),
             self.logins.iter().flat_map(UsersOverview::lines).collect(),
@@ -430,6 +431,18 @@ pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
     let mut found: Vec<ProxyReport> = all.collect::<BTreeMap<_, _>>().into_values().collect();
     found.sort_by(|a, b| (&a.name, &a.from, a.port).cmp(&(&b.name, &b.from, b.port)));
     found
+}
+
+/// One line for each flag with which proxies change what their clients see.
+fn proxy_flags(proxies: &[ProxyReport]) -> Vec<String> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for proxy in proxies {
+        let order = proxy.order.as_ref().map(|limit| format!("--order {limit}"));
+        for flag in order.into_iter().chain(proxy.outage_errors.map(|_| "--outage-errors redis".to_owned())) {
+            *counts.entry(flag).or_default() += 1;
+        }
+    }
+    counts.into_iter().map(|(flag, count)| format!("proxies with {flag}: {count} of {}", proxies.len())).collect()
 }
 
 /// One line for each non-Redis protocol that a proxy serves.

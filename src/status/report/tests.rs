@@ -348,6 +348,8 @@ fn what_leaves_or_is_kept_away_is_told() {
     let (name, run_id, from) = ("proxy".to_owned(), "77".to_owned(), Some("10.0.0.9".to_owned()));
     let proxy = ProxyReport {
         endpoint: None,
+        order: Default::default(),
+        outage_errors: Default::default(),
         tls: Default::default(),
         users: crate::protocol::reports::users::UsersReport::default(),
         name,

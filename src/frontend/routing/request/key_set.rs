@@ -1,6 +1,7 @@
 //! The set of keys that some requests touch, used to detect conflicts with another request of the same client.
 //!
-//! The test is conservative: it ignores databases, and a command that may access undeclared keys counts as touching all keys.
+//! The test is conservative: it ignores databases, and a command that may access undeclared keys, itself or through a blocked client
+//! that it wakes, counts as touching all keys.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -29,6 +30,11 @@ pub struct KeySet {
 }
 
 impl KeySet {
+    /// From now on, every request overlaps the set.
+    pub const fn add_all(&mut self) {
+        self.has_all = true;
+    }
+
     /// Adds the keys of a request.
     pub fn add(&mut self, body: RequestBody<'_>) {
         let hashes = &mut self.hashes;
@@ -72,7 +78,7 @@ fn only_key(body: RequestBody<'_>) -> Option<&[u8]> {
 }
 
 fn names_its_keys(spec: &CommandSpec) -> bool {
-    spec.route != Route::Script && spec.queue.is_none() && !matches!(spec.id, SORT | SORT_RO)
+    spec.route != Route::Script && spec.queue.is_none() && !spec.may_create_list && !matches!(spec.id, SORT | SORT_RO)
 }
 
 /// An identity hasher for values that are already hashes.
@@ -121,6 +127,9 @@ mod tests {
             ("GET b", "COPY a b DB 1", true),
             ("LLEN b", "BLPOP a b 0", true),
             ("SORT_RO a BY weight:*", "SET weight:1 1", true),
+            ("LLEN active", "LPUSH wait job", true),
+            ("EXISTS active", "RENAME staged wait", true),
+            ("LLEN active", "LPOP wait", false),
             ("SCAN 0", "SET a 1", true),
             ("GET a", "FLUSHDB", true),
             ("GET a", "EVAL return 1 b", true),

@@ -85,6 +85,8 @@ pub enum Answer<B: Backend> {
     Exec(Box<ReplyPlan>),
     /// It needs script-specific handling.
     Script(crate::frontend::scripts::ScriptAnswer),
+    /// It is distributed to the items of a batch. Their calls may lack the sources of these scripts.
+    Batch(Box<[std::sync::Arc<crate::frontend::scripts::Callee>]>),
     /// Its client is blocked until it comes.
     Block,
     /// The backend processes it first.
@@ -112,6 +114,8 @@ pub struct Request<B: Backend> {
     pub shard: ShardIndex,
     /// The slot of its first key, where it has keys.
     pub slot: Option<Slot>,
+    /// Whether it was dispatched with keys in further slots.
+    pub has_many_slots: bool,
     pub write: bool,
     /// Whether it runs a script that may access undeclared keys, and would then be rerun under locks.
     pub may_stray: bool,
@@ -146,6 +150,7 @@ impl<B: Backend> Request<B> {
             next: RequestKey::NONE,
             shard: ShardIndex(0),
             slot: None,
+            has_many_slots: false,
             write: false,
             may_stray: false,
             resp3: false,

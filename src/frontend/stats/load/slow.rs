@@ -145,7 +145,7 @@ impl<B: Backend> Frontend<B> {
             Answer::Part(whole) if !lacks_one_part(&self.requests[*whole]) => return,
             // A transaction's commands are timed as a whole.
             Answer::Exec(_) => EXEC,
-            Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) => return,
+            Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) | Answer::Batch(_) => return,
             Answer::Script(ScriptAnswer::Call(callee)) => {
                 named = as_named(request.command.id(), callee, bytes).unwrap_or_default();
                 &named

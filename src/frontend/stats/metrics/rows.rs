@@ -55,7 +55,11 @@ worker_stats! {
         unproven_calls: "unproven_calls", "Script calls and transactions that might access undeclared keys, which limits pipelining";
         repeated_behind_strays: "requests_repeated_behind_scripts", "Pipelined requests sent again because an earlier script call had no effect";
         reroutes: "rerouted_requests", "Requests rerouted because their slots moved to another shard";
-        logged_reads: "logged_reads", "Reads sent through the log because a write to their key was pipelined behind them";
+        unordered_pipelines: "unordered_pipelines", "Times that a pipeline changed slots without waiting, because it exceeded its order limit";
+        batches: "batches", "Batches of pipelined requests sent to a coordinator";
+        batched_requests: "batched_requests", "Requests that committed in a batch";
+        outage_disconnects: "outage_disconnects", "Connections closed because an outage failed one of their requests";
+        logged_reads: "logged_reads", "Reads sent through the log because a conflicting write was pipelined behind them";
         moves_learned: "slot_moves_learned", "Refusals that first revealed a slot's new owner";
         transactions: "transactions", "Transactions submitted for execution";
         transactions_aborted: "transactions_aborted",

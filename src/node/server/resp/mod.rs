@@ -17,12 +17,14 @@ use std::sync::Arc;
 pub use backend::{Clients, NodeFacts};
 
 use crate::cluster_view::health::HealthTimes;
+use crate::frontend::OrderLimit;
 use crate::frontend::access::AccessControl;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
 use crate::frontend::{Frontend, ServerState, ServerStats, Settings, Shared};
 use crate::net::Clock;
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
 use crate::topology::SessionId;
 
@@ -51,6 +53,8 @@ fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Cl
     let settings = Settings {
         limits,
         request_limits: Limits::default(),
+        order: OrderLimit::OFF,
+        outage_errors: OutageErrors::default(),
         health: HealthTimes::default(),
         zone: None,
         name: String::new(),

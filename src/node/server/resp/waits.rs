@@ -1,6 +1,6 @@
 //! Blocking stream reads by clients of a node's own port.
 //!
-//! They block through the log, as a proxy's clients do, but nothing is retried: if the leader fails, the client gets an error. Entries
+//! They block through the log, as a proxy's clients do, but nothing is retried: if the leader fails, the connection closes. Entries
 //! that a consumer group delivers to it after that stay pending. A popped element would be lost, so blocking pops are rejected here.
 
 use std::collections::BTreeMap;

@@ -7,15 +7,15 @@ use crate::protocol::internal::txn::{LockName, SlotList};
 use crate::protocol::script::{CallHead, Sha};
 
 /// A coordinator and a participant, with some keys of each.
-struct Pair {
-    a: Leader,
-    b: Leader,
-    of_a: Vec<String>,
-    of_b: Vec<String>,
+pub(super) struct Pair {
+    pub(super) a: Leader,
+    pub(super) b: Leader,
+    pub(super) of_a: Vec<String>,
+    pub(super) of_b: Vec<String>,
 }
 
 impl Pair {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (a, b) = (Leader::new(A, 2), Leader::new(B, 2));
         let [of_a, of_b] = [A, B].map(|shard| a.keys_of(shard).take(40).collect());
         Self { a, b, of_a, of_b }
@@ -26,7 +26,7 @@ impl Pair {
         self.a.transaction(id, &[format!("INCR {}", self.of_a[in_a]), format!("INCR {}", self.of_b[in_b])])
     }
 
-    fn send(&mut self, id: u64, keys: (usize, usize)) {
+    pub(super) fn send(&mut self, id: u64, keys: (usize, usize)) {
         let request = self.increment(id, keys);
         self.a.txn.coordinate(request);
     }
@@ -41,7 +41,7 @@ impl Pair {
         self.b.tick(time);
     }
 
-    fn run(&mut self, steps: usize) {
+    pub(super) fn run(&mut self, steps: usize) {
         (0..steps).for_each(|_| self.step(Duration::from_millis(10)));
     }
 
@@ -57,7 +57,7 @@ impl Pair {
     }
 
     /// Locks a key of the participant for a coordinator that never answers.
-    fn jam(&mut self, in_b: usize) -> LockName {
+    pub(super) fn jam(&mut self, in_b: usize) -> LockName {
         // All messages go to the other leader here, which is silent about later terms.
         let name = LockName { coordinator: ShardId(9), term: Term(9), attempt: 1, part: 0 };
         let mut room = Vec::new();
@@ -68,12 +68,20 @@ impl Pair {
         name
     }
 
+    /// Blocks a client on a list of the participant.
+    pub(super) fn block_on(&mut self, list: &str) {
+        let identity = Identity { id: WriteId { session: SessionId(2), sequence: 1 }, low: 0, born: TIME };
+        let (link, selection, request) = (WaiterLink(1), Selection::DEFAULT, &request(&["BLPOP", list, "0"]));
+        let block = Entry::Block { time: TIME, seed: 0, resp3: false, identity, link, seen: 0, selection, request };
+        self.b.keyspace.apply(&block, &mut Vec::new()).unwrap();
+    }
+
     fn answered(&self) -> Vec<u64> {
         self.a.replies.keys().copied().collect()
     }
 
     #[track_caller]
-    fn assert_idle(&mut self) {
+    pub(super) fn assert_idle(&mut self) {
         self.run(20);
         assert!(!self.a.txn.is_busy() && !self.b.txn.is_busy() && self.a.keyspace.ledger().decisions().is_empty());
     }
@@ -327,10 +335,7 @@ fn a_blocked_client_is_served_before_a_later_member_can_take_its_element() {
     for (second, reply, grouped) in [("LPOP", "*2 :3 $-1", 0), ("TYPE", "*2 :3 +list", 2)] {
         let mut pair = Pair::new();
         let (hot, list) = (pair.of_a[0].clone(), pair.of_b[1].clone());
-        let identity = Identity { id: WriteId { session: SessionId(2), sequence: 1 }, low: 0, born: TIME };
-        let (link, selection, request) = (WaiterLink(1), Selection::DEFAULT, &request(&["BLPOP", &list, "0"]));
-        let block = Entry::Block { time: TIME, seed: 0, resp3: false, identity, link, seen: 0, selection, request };
-        pair.b.keyspace.apply(&block, &mut Vec::new()).unwrap();
+        pair.block_on(&list);
         pair.send(1, (0, 0));
         for (id, line) in [(2, format!("RPUSH {list} job")), (3, format!("{second} {list}"))] {
             let request = pair.a.transaction(id, &[format!("INCR {hot}"), line]);

@@ -1,5 +1,6 @@
 //! Two leaders, and messages that are lost, late or misdirected: each rule with the interleaving that it prevents.
 
+mod batches;
 mod forks;
 mod groups;
 
@@ -8,6 +9,7 @@ use crate::keyspace::{Applied, Entry, ExecutionStart, Read, ReadAt};
 use crate::protocol::internal::frame::{REQUEST_HEAD_BYTES, RequestHead};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::transaction;
+use crate::protocol::internal::txn::batch;
 use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::topology::{ClusterId, Epoch, Level, LogTime, Selection, SessionId, ShardsConfig, WriteId};
@@ -210,6 +212,9 @@ impl Leader {
 }
 
 fn note_reply(replies: &mut BTreeMap<u64, String>, id: u64, reply: &[u8]) {
+    let of_batch =
+        batch::decode_reply(reply).map(|(pace, items)| [format!("{pace:?} ").into(), items.concat()].concat());
+    let reply = of_batch.as_deref().unwrap_or(reply);
     let words = Vec::from_iter(std::str::from_utf8(reply).unwrap().lines()).join(" ");
     assert_eq!(replies.insert(id, words), None, "request {id} is answered twice");
 }

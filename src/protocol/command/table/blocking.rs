@@ -5,7 +5,7 @@ use super::*;
 
 #[rustfmt::skip]
 pub(super) const BLOCKING: &[CommandSpec] = &[
-    command("blmove", 6).flags(&[Write, DenyOom, Blocking])
+    command("blmove", 6).flags(&[Write, DenyOom, Blocking]).may_create_list()
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List, Blocks])
         .docs(CommandGroup::List, "6.2.0", "O(1)",
             "Moves an element from one list to another and returns it, blocking until one is available."),
@@ -21,7 +21,7 @@ pub(super) const BLOCKING: &[CommandSpec] = &[
         .keys(&[key(1, &[Rw, Access, Delete]).through(-2, 1)]).one_shard().categories(&[List, Blocks])
         .docs(CommandGroup::List, "2.0.0", "O(N) where N is the number of provided keys.",
             "Pops the last element of a list, blocking until one is available."),
-    command("brpoplpush", 4).flags(&[Write, DenyOom, Blocking])
+    command("brpoplpush", 4).flags(&[Write, DenyOom, Blocking]).may_create_list()
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List, Blocks])
         .docs(CommandGroup::List, "2.2.0", "O(1)",
             "Moves the last element of a list to the head of another and returns it, blocking until one is available.")

@@ -35,6 +35,9 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
             command("client|no-touch", 3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "7.2.0", "O(1)",
                     "Keeps the commands of the connection from marking keys as used."),
+            command("client|order", -2).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
+                .docs(CommandGroup::Connection, "7.2.0", "O(1)",
+                    "Returns or sets the longest pipeline that keeps its order across shards."),
             command("client|pause", -3).flags(&[Admin, NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "3.0.0", "O(1)", "Suspends the commands of all connections."),
             command("client|reads", -2).flags(&[NoScript, Loading, Stale]).categories(&[Connection])

@@ -13,7 +13,7 @@ pub(in crate::protocol::command) static SWAPDB_WITHOUT_SHARD: CommandSpec =
 
 #[rustfmt::skip]
 pub(super) const KEYS: &[CommandSpec] = &[
-    command("copy", -3).flags(&[Write, DenyOom])
+    command("copy", -3).flags(&[Write, DenyOom]).may_create_list()
         .keys(&[key(1, &[Ro, Access]), key(2, &[Ow, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "6.2.0", "O(N)", "Copies the value of a key to another key."),
     command("dbsize", 1).flags(&[Read, Fast]).every_shard(Merge::Sum).categories(&[Keyspace])
@@ -54,7 +54,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
     command("keys", 2).flags(&[Read]).every_shard(Merge::Concatenate).categories(&[Keyspace, Dangerous])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .docs(CommandGroup::Generic, "1.0.0", "O(N)", "Returns all keys that match a pattern."),
-    command("move", 3).flags(&[Write, Fast]).level(crate::topology::DATABASES_FROM)
+    command("move", 3).flags(&[Write, Fast]).may_create_list().level(crate::topology::DATABASES_FROM)
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Moves a key to another database."),
     command("object", -2)
@@ -96,10 +96,10 @@ pub(super) const KEYS: &[CommandSpec] = &[
     command("randomkey", 1).flags(&[Read]).every_shard(Merge::AnyOne).categories(&[Keyspace])
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Returns a random key."),
-    command("rename", 3).flags(&[Write])
+    command("rename", 3).flags(&[Write]).may_create_list()
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Ow, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Renames a key, overwriting the destination."),
-    command("renamenx", 3).flags(&[Write, Fast])
+    command("renamenx", 3).flags(&[Write, Fast]).may_create_list()
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Ow, Insert])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Renames a key if the destination does not exist."),
     command("scan", -2).flags(&[Read]).cursor().categories(&[Keyspace])
@@ -124,7 +124,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Generic, "2.6.0", "O(1)",
             "Returns the value of a key, serialized in RDB format."),
-    command("restore", -4).flags(&[Write, DenyOom])
+    command("restore", -4).flags(&[Write, DenyOom]).may_create_list()
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
         .docs(CommandGroup::Generic, "2.6.0", "O(1)",
             "Creates a key from a DUMP payload."),

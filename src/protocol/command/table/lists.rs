@@ -16,7 +16,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
             "Returns the length of a list."),
-    command("lmove", 5).flags(&[Write, DenyOom])
+    command("lmove", 5).flags(&[Write, DenyOom]).may_create_list()
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "6.2.0", "O(1)",
             "Moves an element from one end of a list to an end of another one."),
@@ -32,7 +32,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "6.0.6", "O(N)",
             "Returns the positions of matching elements in a list."),
-    command("lpush", -3).flags(&[Write, DenyOom, Fast]).waiter_effect(WaiterEffect::Pushes { is_left: true })
+    command("lpush", -3).flags(&[Write, DenyOom, Fast]).may_create_list().waiter_effect(WaiterEffect::Pushes { is_left: true })
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
             "Pushes elements to the head of a list."),
@@ -60,12 +60,12 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
             "Pops elements from the tail of a list."),
-    command("rpoplpush", 3).flags(&[Write, DenyOom])
+    command("rpoplpush", 3).flags(&[Write, DenyOom]).may_create_list()
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.2.0", "O(1)",
             "Moves the last element of a list to the head of another one.")
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
-    command("rpush", -3).flags(&[Write, DenyOom, Fast]).waiter_effect(WaiterEffect::Pushes { is_left: false })
+    command("rpush", -3).flags(&[Write, DenyOom, Fast]).may_create_list().waiter_effect(WaiterEffect::Pushes { is_left: false })
         .keys(&[key(1, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
             "Pushes elements to the tail of a list."),

@@ -72,6 +72,7 @@ const fn command(name: &'static str, arity: i8) -> CommandSpec {
         route: Route::Connection,
         queue: None,
         waiter_effect: WaiterEffect::MayTake,
+        may_create_list: false,
         categories: Categories::of(&[Slow]),
         tips: &[],
         group: CommandGroup::Generic,
@@ -113,6 +114,11 @@ impl CommandSpec {
 
     const fn queue(mut self, handling: QueueHandling) -> Self {
         self.queue = Some(handling);
+        self
+    }
+
+    const fn may_create_list(mut self) -> Self {
+        self.may_create_list = true;
         self
     }
 
@@ -207,7 +213,8 @@ mod tests {
     /// What valkey-server 9.1.2 says of the commands on expiring fields, which Redis 7.2 does not have.
     const VALKEY: &str = include_str!("samples/valkey_9_1.txt");
     /// Pontoon's own, besides those for memcached.
-    const NOT_REDIS: [&str; 5] = ["client|reads", "import.held", "import.hold", "import.holder", "import.release"];
+    const NOT_REDIS: [&str; 6] =
+        ["client|order", "client|reads", "import.held", "import.hold", "import.holder", "import.release"];
 
     fn row(spec: &CommandSpec) -> std::string::String {
         let joined = |words: Vec<&str>, separator: &str| {

@@ -27,7 +27,7 @@ pub(super) const REPLICATION: &[CommandSpec] = &[
     admin("psync", -3, &[Admin, NoScript, NoAsyncLoading, NoMulti], "2.8.0", NOT_FOLLOWED),
     admin("replconf", -1, &[Admin, NoScript, Loading, Stale, AllowBusy], "3.0.0", "Accepts a replica's options before SYNC."),
     admin("replicaof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "5.0.0", NOT_FOLLOWED),
-    command("restore-asking", -4).flags(&[Write, DenyOom, Asking]).level(Level(1))
+    command("restore-asking", -4).flags(&[Write, DenyOom, Asking]).may_create_list().level(Level(1))
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
         .docs(CommandGroup::Server, "3.0.0", "O(1)", "RESTORE, as a server of a Redis Cluster sends it."),
     admin("slaveof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "1.0.0", NOT_FOLLOWED).deprecated("5.0.0", "`REPLICAOF`"),

@@ -3,6 +3,7 @@
 //! `operation` defines what runs on locked slots, `message` what leaders exchange, and `step` what they log. `by_key` splits commands that
 //! take from one of several keys.
 
+pub mod batch;
 mod by_key;
 mod directive;
 mod message;

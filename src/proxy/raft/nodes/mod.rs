@@ -508,9 +508,9 @@ impl Frontend<RaftShards> {
     }
 
     pub(super) fn reporter(&mut self) -> Reporter<'_> {
-        let (name, process, server_state) = (&self.env.settings().name, self.env.process(), self.env.server_state());
+        let (settings, process, server_state) = (self.env.settings(), self.env.process(), self.env.server_state());
         let RaftShards { last_report: last, links, offered, .. } = &mut self.backend;
-        Reporter { last, links, name, process, server_state, offered: *offered, now: self.env.now() }
+        Reporter { last, links, settings, process, server_state, offered: *offered, now: self.env.now() }
     }
 
     /// Reports to all nodes that this proxy is shutting down on request.

@@ -11,9 +11,11 @@ use super::link::Links;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::frontend::ServerState;
 use crate::frontend::stats::process::Process;
+use crate::frontend::{OrderLimit, Settings};
 use crate::net::Moment;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::reports::measures::LOADS_FROM;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
@@ -41,7 +43,7 @@ pub struct LastReport {
 pub struct Reporter<'a> {
     pub last: &'a mut LastReport,
     pub links: &'a mut Links,
-    pub name: &'a str,
+    pub settings: &'a Settings,
     pub process: &'a Process,
     pub server_state: &'a ServerState,
     /// The feature level that is offered to clients.
@@ -52,7 +54,7 @@ pub struct Reporter<'a> {
 impl Reporter<'_> {
     fn json(&self) -> Vec<u8> {
         let report = ProxyReport {
-            name: self.name.into(),
+            name: self.settings.name.clone(),
             run_id: self.process.constant.run_id.clone(),
             from: None,
             port: self.process.constant.port,
@@ -65,6 +67,8 @@ impl Reporter<'_> {
             is_exposed: self.process.access.is_exposed,
             is_ending: self.last.is_ending,
             offered_level: Some(self.offered).filter(|level| *level >= OFFER_REPORTED_FROM),
+            order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
+            outage_errors: Some(self.settings.outage_errors).filter(|style| *style != OutageErrors::default()),
             release: Release::own(),
         };
         serde_json::to_vec(&report).expect("a report is plain data")

@@ -14,7 +14,7 @@ fn world() -> (World, ClientId, [String; 2]) {
 
 impl World {
     /// Answers all that any node has got, and returns that.
-    fn answer_all(&mut self, reply: &str) -> Vec<Got> {
+    pub(super) fn answer_all(&mut self, reply: &str) -> Vec<Got> {
         let all =
             (0..3).flat_map(|node| std::mem::take(&mut self.nodes[node].got).into_iter().map(move |got| (node, got)));
         let all: Vec<_> = all.collect();

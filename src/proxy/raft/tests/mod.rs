@@ -1,5 +1,6 @@
 //! The engine among nodes that do as the story says: no socket, no clock, every byte through the real frames.
 
+mod batches;
 mod blocked;
 mod catalog_sync;
 mod cross_shard;
@@ -8,6 +9,8 @@ mod feeds;
 mod load;
 mod moves;
 mod node_addresses;
+mod order;
+mod outages;
 mod pipelines;
 mod retries;
 mod scans;
@@ -28,6 +31,7 @@ use super::{LinkError, RaftFrontend};
 use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::routing::NodeIndex;
 use crate::cluster_view::routing::tests::FILE;
+use crate::frontend::OrderLimit;
 use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::stats::metrics::WorkerStats;
@@ -41,6 +45,7 @@ use crate::protocol::internal::frame::{
 };
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::Limits;
 use crate::topology::{
     Catalog, ClusterId, Incarnation, LogIndex, LogTime, NodeName, Release, ReplicaId, Revision, SessionId, ShardId,
@@ -137,11 +142,17 @@ struct World {
 
 impl World {
     fn with(limits: WorkerLimits) -> Self {
+        Self::with_errors(limits, OutageErrors::default())
+    }
+
+    fn with_errors(limits: WorkerLimits, outage_errors: OutageErrors) -> Self {
         let config = ShardsConfig::parse(FILE, "test").unwrap();
         let catalog = Arc::new(Catalog::found(ClusterId(7), 1, &config, &BTreeMap::new()));
         let settings = Settings {
             limits,
             request_limits: Limits::default(),
+            order: OrderLimit::OFF,
+            outage_errors,
             health: HealthTimes::default(),
             zone: None,
             name: "test".to_owned(),

@@ -22,6 +22,7 @@ use std::time::Duration;
 use super::RedisFrontend;
 use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::OrderLimit;
 use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::stats::metrics::WorkerStats;
@@ -29,6 +30,7 @@ use crate::frontend::stats::process::Process;
 use crate::frontend::{Action, ClientId, ServerState, ServerStats, Session, Settings, Shared};
 use crate::net::{Clock, Moment};
 use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::outage::OutageErrors;
 use crate::protocol::resp::request::{Limits, Span, parse_first, write_array};
 use crate::proxy::raft::LinkError;
 use crate::topology::{LogTime, RedisConfig, SessionId, ShardsFile, Slot};
@@ -148,6 +150,8 @@ impl World {
         let settings = Settings {
             limits,
             request_limits: Limits::default(),
+            order: OrderLimit::OFF,
+            outage_errors: OutageErrors::default(),
             health: HealthTimes::default(),
             zone: None,
             name: "test".to_owned(),

@@ -1,0 +1,154 @@
+//! What a client sees of an outage: the error or a closed connection, and the fate of the requests that waited for the failed one.
+
+use super::{OrderLimit, Stage, reaches_shard};
+use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::routing::route::command_of;
+use crate::frontend::stats::metrics::CommandClass;
+use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend, Taken};
+use crate::planted::{self, Bug};
+use crate::protocol::command::{Category, CommandId, CommandSpec, blocking_timeout, by_id};
+use crate::protocol::errors::Cause;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::outage::{Outage, OutageErrors};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+
+impl<B: Backend> Frontend<B> {
+    /// Inspects the error that a request is about to get. Returns the reply to send instead, if any.
+    #[cold]
+    pub(in crate::frontend) fn review_error(&mut self, key: RequestKey, error: &[u8]) -> Option<Vec<u8>> {
+        let outage = self.note_error(key, error)?;
+        let request = &self.requests[key];
+        let is_blocking = request.class == CommandClass::Blocking
+            && command_of(request.body(), &mut Vec::new()).is_some_and(|(spec, args)| spec.may_wait(args));
+        let reply = self.as_redis_would(request.client, outage, is_blocking)?;
+        if reply.is_empty() {
+            // The client would take a later reply for this one.
+            let mut next = Some(key);
+            while let Some(key) = next {
+                self.requests[key].delivery.muted = true;
+                next = self.requests[key].next.some();
+            }
+        }
+        Some(reply)
+    }
+
+    /// The same for an error that the proxy has produced without sending the request.
+    #[cold]
+    pub(in crate::frontend) fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
+        let outage = Outage::of(error, false)?;
+        self.note_failure(id, None);
+        self.as_redis_would(id, outage, false)
+    }
+
+    /// Notes the error of a request or of a part, if an outage has caused it.
+    #[cold]
+    pub(in crate::frontend) fn note_error<'a>(&mut self, key: RequestKey, error: &'a [u8]) -> Option<Outage<'a>> {
+        let request = &self.requests[key];
+        let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
+        let outage = Outage::of(error, is_script)?;
+        let is_of_one_shard = request.state != State::Scattered && !request.may_stray;
+        if let Some(batch) = &mut self.clients[request.client].order.batch {
+            batch.note_failure(key, error);
+        }
+        self.note_failure(request.client, is_of_one_shard.then_some(request.shard));
+        Some(outage)
+    }
+
+    fn note_failure(&mut self, id: ClientId, shard: Option<ShardIndex>) {
+        let client = &mut self.clients[id];
+        if client.session.order() == OrderLimit::ALL && !planted::is(Bug::PipelineOutlivesFailure) {
+            self.abort_pipeline(id);
+        } else if client.waits_for_order() {
+            client.order.stage = Stage::Released;
+            client.order.failed_shard = shard;
+        }
+    }
+
+    /// Refuses a client's buffered requests, and then closes it. The part of its pipeline that is still unread must not run after a gap.
+    fn abort_pipeline(&mut self, id: ClientId) {
+        if std::mem::replace(&mut self.clients[id].order.stage, Stage::Aborted) != Stage::Aborted {
+            self.env.stats.outage_disconnects.add(1);
+            // Accepted requests are not sent or retried either, so they need not wait for their deadlines.
+            let mut next = self.clients[id].oldest();
+            while let Some(request) = next.map(|key| &mut self.requests[key]) {
+                if matches!(request.state, State::Waiting | State::Refused) && request.class != CommandClass::Blocking {
+                    request.deadline = self.env.now;
+                }
+                next = request.next.some();
+            }
+        }
+        self.clients.revisit(id, &self.env.stats);
+    }
+
+    /// What a restarting Redis would send, if the client is to get that. It is empty if the connection closes instead. Job queues exit
+    /// when a blocking command gets an error that they do not know, so those commands get no other.
+    fn as_redis_would(&mut self, id: ClientId, outage: Outage<'_>, is_blocking: bool) -> Option<Vec<u8>> {
+        let is_wanted = is_blocking || self.env.settings.outage_errors == OutageErrors::Redis;
+        if !is_wanted || self.clients[id].protocol() != ClientProtocol::Redis {
+            return None;
+        }
+        if let Outage::NoEffect(reason) = outage {
+            return Some([b"-LOADING", reason].concat());
+        }
+        self.abort_pipeline(id);
+        self.clients.close_after_replies(id);
+        Some(Vec::new())
+    }
+
+    /// Decides about a request that was buffered behind a failed one. Unless the pipeline is aborted, healthy shards keep serving, and
+    /// the deadlines of requests for the failed shard do not add up.
+    #[cold]
+    pub(super) fn refuse_after_failure(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Option<Taken> {
+        self.clients[id].order.has_skipped = true;
+        let client = &self.clients[id];
+        if client.order.is_aborted() && spec.may_wait(args) {
+            self.clients.close_after_replies(id);
+            return Some(Taken::Yes);
+        }
+        let may_fail =
+            reaches_shard(spec, client.session.in_multi()) && spec.id != CommandId::Watch && !spec.may_wait(args);
+        // Weaker reads need no leader.
+        let needs_leader = spec.is_write() || spec.id == CommandId::Exec || client.session.reads() == ReadLevel::Strong;
+        let is_doomed = |shard| may_fail && needs_leader && self.uses_only_shard(id, spec, args, shard);
+        let is_refused = client.order.is_aborted() || client.order.failed_shard.is_some_and(is_doomed);
+        is_refused.then(|| self.refuse(id, spec, &Cause::EarlierFailure.not_executed()))
+    }
+
+    /// Postpones or refuses a request while the proxy knows too little about the cluster to send it.
+    #[cold]
+    pub(in crate::frontend) fn take_unrouted(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        self.block_unrouted(id, spec, args).unwrap_or_else(|| self.refuse_without_owner(id))
+    }
+
+    /// Keeps a blocking command waiting, up to its own timeout. Returns `None` for other requests.
+    pub(in crate::frontend) fn block_unrouted(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        let client = &mut self.clients[id];
+        if !B::RETRIES
+            || !spec.may_wait(args)
+            || client.session.in_multi()
+            || client.protocol() != ClientProtocol::Redis
+        {
+            return None;
+        }
+        let timeout = blocking_timeout(spec, args).ok()?;
+        let waited = self.env.now.since(client.wait_start(self.env.now));
+        if timeout.is_none_or(|timeout| waited < timeout) {
+            client.is_blocked_unrouted = true;
+            return Some(self.clients.postpone(id));
+        }
+        client.stop_waiting();
+        let resp3 = client.session.resp3();
+        self.reply_unless_muted(id, |out| {
+            let mut reply = ReplyWriter::new(out, resp3);
+            if spec.times_out_empty() { reply.array(0) } else { reply.null_array() }
+        });
+        Some(Taken::Yes)
+    }
+}

@@ -1,0 +1,115 @@
+//! Batches at the proxy: which requests join one, and what becomes of the items that it leaves unanswered.
+
+use super::order::OK;
+use super::*;
+use crate::protocol::internal::txn::batch::{self, BATCHES_FROM, Pace};
+use crate::topology::Level;
+
+const CROSS: &str = "RENAME @a @b;";
+
+fn world(level: Level, limit: &str, lines: &str) -> (World, ClientId) {
+    let mut w = World::new();
+    w.change_catalog(|catalog| catalog.level = level);
+    w.tick(1);
+    let client = w.ordered_client(limit);
+    w.send_together(client, lines);
+    (w, client)
+}
+
+impl World {
+    /// Answers up to `most` items of the next request. Returns how many it has, or 0 if it is not a batch.
+    fn commit_items(&mut self, most: usize, pace: Pace) -> Option<usize> {
+        let node = (0..3).find(|node| !self.nodes[*node].got.is_empty())?;
+        let got = self.take(node);
+        let count = batch::items(&got.body).len();
+        assert!(count == 0 || self.nodes.iter().all(|node| node.got.is_empty()), "a batch is alone in flight");
+        let reply = if count == 0 { OK.into() } else { batch::encode_reply(pace, &vec![OK.into(); count.min(most)]) };
+        self.reply(node, &got, 1, std::str::from_utf8(&reply).unwrap());
+        Some(count)
+    }
+
+    fn batch_sizes(&mut self) -> Vec<usize> {
+        std::iter::from_fn(|| self.commit_items(usize::MAX, Pace::Grow)).collect()
+    }
+}
+
+#[test]
+fn a_cross_shard_request_takes_the_requests_behind_it_along() {
+    for (limit, lines, sizes) in [
+        ("4", CROSS.repeat(300), &[256, 44][..]),
+        ("1", "MULTI; DEL @a; DEL @b; EXEC;".repeat(3), &[3]),
+        ("4", format!("{CROSS} GET @a; MSET @a 1 @b 1; PING; {CROSS}"), &[3, 0]),
+        ("4", format!("{CROSS} BLPOP @a 0; {CROSS}"), &[0, 0, 0]),
+        ("4", format!("{CROSS} SET @a {};", "x".repeat(60_000)).repeat(5), &[9, 0]),
+        ("4", CROSS.to_owned() + &"DEL @a;".repeat(10), &[9, 0, 0]),
+        ("all", "DEL @a; DEL @b;".repeat(2), &[0; 4]),
+        ("all", "DEL @a; DEL @b;".repeat(150), &[0, 256, 43]),
+    ] {
+        let (mut w, c) = world(BATCHES_FROM, limit, &lines);
+        assert_eq!(w.batch_sizes(), sizes, "{lines:.80}");
+        assert_eq!(w.read(c).lines().count(), lines.matches(';').count());
+        w.nothing_left();
+    }
+    assert_eq!(world(Level(2), "all", &CROSS.repeat(6)).0.batch_sizes(), [0; 6]);
+}
+
+#[test]
+fn the_slot_budget_follows_lock_conflicts() {
+    let lines: String = (0..100).map(|at| format!("RENAME {} {};", key_of(0, at), key_of(1, at))).collect();
+    let (mut w, _) = world(BATCHES_FROM, "4", &lines);
+    let sizes = [Pace::Grow, Pace::Shrink, Pace::Grow, Pace::Grow].map(|pace| w.commit_items(100, pace).unwrap());
+    assert_eq!(sizes, [8, 16, 4, 8]);
+}
+
+#[test]
+fn unanswered_items_follow_even_after_a_disconnect() {
+    let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(40));
+    w.engine.client_broke(c);
+    assert_eq!(w.commit_items(5, Pace::Grow), Some(40));
+    assert_eq!(w.commit_items(0, Pace::Singly), Some(35));
+    assert_eq!(w.batch_sizes(), [&[0; 32][..], &[3]].concat());
+    assert!(w.engine.is_drained());
+}
+
+#[test]
+fn a_retry_has_the_same_items_and_an_unknown_outcome_applies_to_all_of_them() {
+    let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(3));
+    let first = w.take(0);
+    w.send_together(c, CROSS);
+    w.elect(0, 2);
+    assert_eq!(w.take(2).body, first.body);
+    w.outwait_deadline();
+    assert_eq!(w.batch_sizes(), [0]);
+    assert_eq!(w.reply_codes(c), "-TIMEOUT -TIMEOUT -TIMEOUT +OK");
+}
+
+#[test]
+fn items_for_healthy_shards_survive_a_dead_coordinator_except_at_all() {
+    for (limit, second) in [("4", "+OK"), ("all", "-UNAVAILABLE")] {
+        let (mut w, c) = world(BATCHES_FROM, limit, "");
+        w.cut(0);
+        w.send_together(c, &format!("{CROSS} DEL @b; {CROSS}"));
+        w.outwait_deadline();
+        w.batch_sizes();
+        assert_eq!(w.reply_codes(c), format!("-UNAVAILABLE {second} -UNAVAILABLE"));
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn a_killed_client_leaves_no_batch_behind() {
+    let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(3));
+    w.engine.close_client(c);
+    assert_eq!(w.batch_sizes(), [3]);
+    w.nothing_left();
+}
+
+#[test]
+fn the_deadlines_of_items_that_go_singly_do_not_add_up() {
+    let (mut w, c) = world(BATCHES_FROM, "4", &format!("{CROSS} DEL @b; DEL @b; DEL @b; DEL @a"));
+    w.cut(1);
+    w.commit_items(1, Pace::Singly);
+    w.outwait_deadline();
+    assert_eq!(w.batch_sizes(), [0]);
+    assert_eq!(w.reply_codes(c), "+OK -UNAVAILABLE -UNAVAILABLE -UNAVAILABLE +OK");
+}
