@@ -12,6 +12,7 @@ mod memcached_access;
 mod memory;
 mod messages;
 mod monitor;
+mod order;
 mod pipelines;
 mod plain;
 mod scripts;

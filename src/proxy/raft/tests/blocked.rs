@@ -154,10 +154,7 @@ fn a_wait_and_its_end_may_both_be_overdue() {
     let (c, _) = w.blocked("1");
     w.cut(0);
     w.pass(13, &[1, 2]);
-    let text = w.read(c);
-    assert!(text.starts_with("-TIMEOUT the outcome of this write is unknown"), "{text}");
-    w.send(c, &["PING"]);
-    assert_eq!(w.read(c), "+PONG\r\n");
+    assert!(w.read(c).is_empty() && w.closed == [c]);
 }
 
 #[test]
@@ -192,7 +189,7 @@ fn an_outcome_that_a_node_does_not_know_is_asked_for_again() {
     let again = w.take(0);
     assert_eq!(again.identity(), got.identity());
     w.refuse(0, &again, RefusalReason::Forgotten, None);
-    assert!(w.read(c).starts_with("-TIMEOUT the outcome of this write is unknown"));
+    assert!(w.read(c).is_empty() && w.closed == [c]);
     w.nothing_left();
 }
 
@@ -325,7 +322,7 @@ fn a_shard_that_does_not_answer_is_not_waited_for_past_the_deadline() {
     w.pass(3, &[0, 1, 2]);
     assert_eq!(w.read(c), "");
     w.pass(1, &[0, 1, 2]);
-    assert!(w.read(c).starts_with("-TIMEOUT the outcome of this write is unknown"));
+    assert!(w.read(c).is_empty() && w.closed == [c]);
     // Should it wait there all the same, it would be served for nobody.
     let (cancel, gone) = (w.take(0), w.take(0));
     assert!(is_cancel(&cancel, CancelHow::Timeout) && is_cancel(&gone, CancelHow::Gone));

@@ -171,7 +171,7 @@ fn info_aborts_no_pipeline_while_a_shard_is_down() {
     let mut w = World::new();
     let c = w.ordered_client("all");
     w.send_together(c, "INFO keyspace");
-    w.outwait_deadline();
+    (0..20).for_each(|_| w.tick(100));
     assert!(w.read(c).contains("# Keyspace") && w.closed.is_empty());
 }
 

@@ -11,7 +11,7 @@ fn a_blocking_command_gets_nil_or_a_closed_connection_but_no_error() {
         ("BRPOP @a 0.1", true, ""),
         ("BRPOP @a @b 0.1", true, "*-1"),
         ("XREAD BLOCK 100 STREAMS @a 0", true, "*-1"),
-        ("XREADGROUP GROUP g c BLOCK 100 STREAMS @a @b > >", true, "*-1"),
+        ("XREADGROUP GROUP g c BLOCK 100 STREAMS @a @b > >", false, "*-1"),
     ] {
         let mut w = World::new();
         w.change_catalog(|catalog| catalog.level = Level::NEWEST);

@@ -231,6 +231,7 @@ fn reset_discard_and_a_broken_connection_leave_nothing_behind() {
     let c = w.client();
     w.says(c, &[&watch, "MULTI", &set]);
     w.engine.client_broke(c);
+    w.answer_all("*1\r\n:7\r\n");
     assert_eq!(w.engine.transaction_bytes(), 0);
     w.nothing_left();
 }

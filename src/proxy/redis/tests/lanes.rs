@@ -76,6 +76,9 @@ fn a_client_whose_own_connection_is_refused_holds_up_nobody() {
     let tried = connects(&mut world, "h:1");
     assert!((2..12).contains(&tried), "{tried} times");
     world.pass(9_200);
+    assert_eq!(world.heard(client), "*-1");
+    world.send(client, &format!("WATCH {a}"));
+    world.pass(10_200);
     let heard = world.heard(client);
     assert!(heard.starts_with("-UNAVAILABLE") && heard.contains("max number of clients"), "{heard}");
 }
@@ -125,4 +128,18 @@ fn a_lane_is_not_given_up_because_its_server_is_slow() {
     world.pass(2_400);
     world.thaw("h:1");
     assert_eq!(world.heard(client), ":1");
+}
+
+#[test]
+fn a_short_pipeline_keeps_its_order_across_servers() {
+    let (a, b) = keys();
+    let mut world = World::new();
+    let client = world.client();
+    assert_eq!(world.asks(client, "CLIENT ORDER 4"), "+OK");
+    world.server("h:1").frozen = true;
+    assert_eq!(world.asks(client, &format!("SET {a} 1\nDEL {b}")), "");
+    assert!(world.done("h:3").is_empty());
+    world.server("h:1").frozen = false;
+    world.pass(50);
+    assert_eq!(world.done("h:3"), [format!("DEL {b}")]);
 }

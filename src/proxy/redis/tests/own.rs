@@ -151,9 +151,9 @@ fn nobody_waits_in_a_group_that_has_the_slot_no_more() {
     assert_eq!(world.heard(client), "", "its slot has stayed");
     world.engine.follow(&swapped());
     world.pass(50);
-    let heard = world.heard(client);
-    assert!(heard.starts_with("-TIMEOUT the outcome of this write is unknown"), "{heard}");
+    assert!(world.heard(client).is_empty() && world.closed == [client]);
     assert!(world.sockets.values().all(|socket| socket.blocked.is_none()), "its server is to notice");
+    let client = world.client();
     world.send(client, &format!("BLPOP {a} 0"));
     assert_eq!(world.done("h:3"), [format!("BLPOP {a} 0")]);
 }

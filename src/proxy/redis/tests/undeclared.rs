@@ -71,6 +71,5 @@ fn a_server_that_is_too_old_for_client_ids_lets_clients_wait_and_watch() {
     assert_eq!(world.asks(other, "CLIENT UNBLOCK 1"), ":1");
     world.engine.unblock(1, crate::protocol::internal::identity::CancelHow::Unblocked);
     world.turn();
-    assert!(world.heard(client).starts_with("-TIMEOUT the outcome of this write is unknown"));
-    assert_eq!(world.asks(client, "PING"), "+PONG");
+    assert!(world.heard(client).is_empty() && world.closed == [client]);
 }
