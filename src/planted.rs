@@ -248,6 +248,24 @@ pub enum Bug {
     BatchSkipsItem,
     /// A batch keeps its later items although they hold up the first, or overtake a blocked client.
     BatchNeverShortened,
+    /// A superseded recovery replaces shards.
+    AnyRecoveryCommits,
+    /// A recovery ignores the entries that a survivor has not applied.
+    SurvivorTailDropped,
+    /// A survivor's copy of a slot displaces the one that a healthy shard serves.
+    UncommittedCopyWins,
+    /// A recovered slot skips as many versions however old its copy is.
+    FixedVersionSkip,
+    /// A shard whose nodes are merely down is replaced.
+    LeaderlessCalledLost,
+    /// A shard is replaced although the outcome of one of its moves is open.
+    RecoveredDuringMove,
+    /// A recovery aborts locks whose transactions have committed.
+    SurvivingDecisionDropped,
+    /// A recovered shard executes the retry of a write that the lost one has executed.
+    RetryOutlivesRecovery,
+    /// `restore --to` takes an expired key for a live one.
+    ExpiredKeyPutBack,
 }
 
 /// Every bug, with its name for `PONTOON_PLANTED`.
@@ -373,6 +391,15 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::UnknownBatchResent, "unknown-batch-resent"),
     (Bug::BatchSkipsItem, "batch-skips-item"),
     (Bug::BatchNeverShortened, "batch-never-shortened"),
+    (Bug::AnyRecoveryCommits, "any-recovery-commits"),
+    (Bug::SurvivorTailDropped, "survivor-tail-dropped"),
+    (Bug::UncommittedCopyWins, "uncommitted-copy-wins"),
+    (Bug::FixedVersionSkip, "fixed-version-skip"),
+    (Bug::LeaderlessCalledLost, "leaderless-called-lost"),
+    (Bug::RecoveredDuringMove, "recovered-during-move"),
+    (Bug::SurvivingDecisionDropped, "surviving-decision-dropped"),
+    (Bug::RetryOutlivesRecovery, "retry-outlives-recovery"),
+    (Bug::ExpiredKeyPutBack, "expired-key-put-back"),
 ];
 
 /// Whether this bug is active. Always `false` in a release build.

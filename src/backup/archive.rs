@@ -1,7 +1,7 @@
 //! A backup's objects by their content: the [`Store`] below it sees only [framed](super::framing) bytes. All calls block.
 
 use super::objects::{self, MANIFESTS};
-use super::store::Place;
+use super::store::{ObjectVersion, Place};
 use super::{BackupError, BackupKey, Store, framing};
 use crate::topology::Level;
 
@@ -83,11 +83,19 @@ impl Archive {
     }
 
     pub(super) fn write(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
-        let bytes = match &self.key {
+        self.store().put(name, self.seal(name, content))
+    }
+
+    /// See [`Place::put_over`].
+    pub(super) fn write_over(&self, name: &str, content: &[u8], version: &ObjectVersion) -> Result<bool, BackupError> {
+        self.store().put_over(name, self.seal(name, content), version)
+    }
+
+    fn seal(&self, name: &str, content: &[u8]) -> Vec<u8> {
+        match &self.key {
             None if self.level < COMPRESSED_FROM => framing::seal_uncompressed(name, content),
             key => framing::seal(name, content, key.as_ref()),
-        };
-        self.store().put(name, bytes)
+        }
     }
 
     /// Runs an operation on a blocking thread.

@@ -1,4 +1,4 @@
-//! Sends the initial snapshot of a restored cluster's shard to its nodes.
+//! Sends the initial snapshot of a restored or recovered shard to its nodes.
 
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
@@ -25,7 +25,8 @@ pub async fn send_snapshot(
     (catalog, shard): (&Catalog, ShardId),
     state: Keyspace,
 ) -> Result<(), BackupError> {
-    let (cluster, limit_bytes, mut links) = (catalog.cluster, catalog.memory.config.limit_bytes, Vec::new());
+    let cluster = catalog.shard(shard).and_then(|shard| catalog.birth_tag(shard)).unwrap_or(catalog.cluster);
+    let (limit_bytes, mut links) = (catalog.memory.config.limit_bytes, Vec::new());
     for target in targets {
         links.push(BackupLink::open(operator, target).await.map_err(BackupError::Unavailable)?);
     }

@@ -15,7 +15,7 @@ use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPosition
 use crate::topology::{LogIndex, ShardId};
 
 /// A part of a snapshot is stored once it reaches this size.
-const PART_BYTES: usize = 8 << 20;
+pub const PART_BYTES: usize = 8 << 20;
 /// The maximum number of passes over a shard's replicas.
 const TRIES_MAX: u32 = 50;
 
@@ -36,7 +36,7 @@ pub struct CopiedSnapshots {
 }
 
 /// Why a snapshot was not taken.
-enum NotTaken {
+pub enum NotTaken {
     /// This replica failed, but another may succeed.
     Replica(String),
     Store(BackupError),
@@ -80,7 +80,7 @@ impl Copier {
         Err(BackupError::Unavailable(format!("a snapshot of {} cannot be read: {trouble}", self.cluster.name(shard))))
     }
 
-    async fn take_from(
+    pub async fn take_from(
         &self,
         target: &Target,
         shard: ShardId,

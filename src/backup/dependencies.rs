@@ -41,6 +41,15 @@ impl Dependencies {
         self.decided.extend(keyspace.ledger().decisions().clone());
     }
 
+    pub fn add_decision(&mut self, lock: LockAt, work: &[u8]) {
+        self.decided.insert(lock, work.into());
+    }
+
+    /// The write set of a lock whose transaction has committed.
+    pub fn decision(&self, lock: LockAt) -> Option<&Arc<[u8]>> {
+        self.decided.get(&lock)
+    }
+
     /// Inspects an entry before it is applied. `is_settled` means that it is early enough for a snapshot to have forgotten its decision.
     pub fn before(&mut self, shard: ShardId, keyspace: &Keyspace, entry: &[u8], is_settled: bool) {
         if let Some(TxnStep::Finish { lock, work }) = Entry::cross_shard_step(entry).and_then(TxnStep::decoded)

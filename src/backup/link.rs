@@ -31,6 +31,11 @@ pub struct ReadCluster {
 }
 
 impl ReadCluster {
+    pub fn new(operator: Operator, file: ShardsConfig, catalog: Catalog) -> Self {
+        let operator = Operator { cluster: Some(catalog.cluster), ..operator };
+        Self { operator, file: Arc::new(file), catalog: watch::Sender::new(Arc::new(catalog)), clock: Clock::system() }
+    }
+
     pub fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalog.borrow())
     }

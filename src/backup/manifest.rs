@@ -7,9 +7,23 @@ use serde::{Deserialize, Serialize};
 use super::losses::Losses;
 use super::objects::{self, MANIFESTS};
 use super::restore_points::RestorePoint;
+use super::store::ObjectVersion;
 use super::{Archive, BackupError};
 use crate::protocol::internal::backup::EntryId;
 use crate::topology::{ClusterId, LogIndex, ShardId, Spread};
+
+/// How often a write of the manifest is tried again because another one came first.
+pub const CONFLICTS_MAX: usize = 10;
+pub const CONTENDED: &str = "another process keeps writing the manifest: stop the other `pontoon backup`";
+
+/// The versions of both stored copies. Read them before the manifest, so that a write which depends on it fails if it is outdated.
+pub struct ManifestVersions([ObjectVersion; 2]);
+
+impl ManifestVersions {
+    pub fn read(archive: &Archive) -> Result<Self, BackupError> {
+        Ok(Self([archive.store().version(MANIFESTS[0])?, archive.store().version(MANIFESTS[1])?]))
+    }
+}
 
 /// The contents of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,9 +172,35 @@ impl Manifest {
     }
 
     /// Writes both copies. The one that is read first is written last, so a crash in between leaves the backup unchanged.
-    pub(super) fn write(&self, archive: &Archive) -> Result<(), BackupError> {
+    /// Returns `false` if another process has written one since `versions` were read.
+    pub(super) fn write_over(&self, archive: &Archive, versions: &ManifestVersions) -> Result<bool, BackupError> {
         let json = serde_json::to_vec(self).expect("numbers are JSON");
-        MANIFESTS.iter().rev().try_for_each(|name| archive.write(name, &json))
+        let write = |copy: usize| archive.write_over(MANIFESTS[copy], &json, &versions.0[copy]);
+        Ok(write(1)? && write(0)?)
+    }
+
+    /// Writes it, unless another process has taken over. This also repairs a stored one that is missing or damaged.
+    pub(super) fn replace(&self, archive: &Archive) -> Result<(), BackupError> {
+        // A conflict may also be with this process's own upload, whose response was lost.
+        for _ in 0..CONFLICTS_MAX {
+            let versions = ManifestVersions::read(archive)?;
+            match Self::find(archive) {
+                Err(damage @ BackupError::Damaged { .. }) => tracing::warn!("the manifest is written again: {damage}"),
+                found => found?.iter().try_for_each(|found| found.check_writer(self.writer().as_slice()))?,
+            }
+            if self.write_over(archive, &versions)? {
+                return Ok(());
+            }
+        }
+        Err(BackupError::Unavailable(CONTENDED.to_owned()))
+    }
+
+    /// The fencing check. An object store has no locks, so a process that finds another writer's manifest yields to that writer.
+    pub(super) fn check_writer(&self, own: &[u32]) -> Result<(), BackupError> {
+        if self.writer().is_some_and(|writer| own.contains(&writer)) {
+            return Ok(());
+        }
+        Err(BackupError::Refused("another `pontoon backup` has taken this backup over".to_owned()))
     }
 
     /// The restorable time ranges, assuming that all damage is known.

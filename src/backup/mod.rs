@@ -25,6 +25,7 @@ mod losses;
 mod manifest;
 mod objects;
 mod recorder;
+pub mod recovery;
 mod replay;
 mod restore_points;
 mod segment;

@@ -93,6 +93,17 @@ impl<'a> Replay<'a> {
     }
 
     pub fn run(&mut self, at_ms: u64) -> Result<RestoredCluster, BackupError> {
+        self.run_to(at_ms)?;
+        Ok(RestoredCluster { at_ms, slots: self.take_slots()? })
+    }
+
+    /// Replays the whole span. Returns the shards with their locks still held, and the known commit decisions.
+    pub fn into_shards(mut self) -> Result<(Vec<(ShardId, Keyspace)>, Dependencies), BackupError> {
+        self.run_to(self.span.until_ms)?;
+        Ok((self.shards.into_iter().map(|(shard, it)| (shard, it.keyspace)).collect(), self.dependencies))
+    }
+
+    fn run_to(&mut self, at_ms: u64) -> Result<(), BackupError> {
         self.load_states()?;
         let (ceiling, floor) = (self.read_segments(at_ms)?, &self.copy.floor);
         // Restoring the latest time includes everything in the backup, whatever the leaders' timestamps.
@@ -105,7 +116,7 @@ impl<'a> Replay<'a> {
                 return Err(self.damaged(format!("the log of shard {shard} ends before what other shards depend on")));
             }
         }
-        Ok(RestoredCluster { at_ms, slots: self.take_slots()? })
+        Ok(())
     }
 
     fn load_states(&mut self) -> Result<(), BackupError> {
@@ -177,7 +188,7 @@ impl<'a> Replay<'a> {
     fn apply_part(&mut self, shard: ShardId, part: &[u8], is_settled: bool) -> Result<(), BlockingError> {
         let it = self.shards.get_mut(&shard).expect("it has an entry");
         self.dependencies.before(shard, &it.keyspace, part, is_settled);
-        it.apply(part, &mut self.reply)?;
+        apply(&mut it.keyspace, part, &mut self.reply)?;
         self.dependencies.after(&it.keyspace, part);
         Ok(())
     }
@@ -234,18 +245,19 @@ fn read(archive: &Archive, name: String, names: &mut Vec<String>) -> Result<Vec<
     bytes
 }
 
-impl Replayed {
-    fn apply(&mut self, bytes: &[u8], reply: &mut Vec<u8>) -> Result<(), BlockingError> {
-        let (entry, keyspace) = (Entry::decode(bytes)?, &mut self.keyspace);
-        keyspace.rise(level_of(bytes[0])?);
-        reply.clear();
-        keyspace.apply_blocking(&entry, reply)?;
-        // Discard the side effects: there are no clients.
-        drop((keyspace.take_garbage(), keyspace.take_served(), keyspace.take_parted()));
-        keyspace.take_notices(|_| ());
-        Ok(())
-    }
+/// Applies one part of a log entry. `reply` is scratch space.
+pub fn apply(keyspace: &mut Keyspace, bytes: &[u8], reply: &mut Vec<u8>) -> Result<(), BlockingError> {
+    let entry = Entry::decode(bytes)?;
+    keyspace.rise(level_of(bytes[0])?);
+    reply.clear();
+    keyspace.apply_blocking(&entry, reply)?;
+    // Discard the side effects: there are no clients.
+    drop((keyspace.take_garbage(), keyspace.take_served(), keyspace.take_parted()));
+    keyspace.take_notices(|_| ());
+    Ok(())
+}
 
+impl Replayed {
     /// The leader's wall-clock time at the next entry, or zero if unknown.
     fn next_date_ms(&self) -> u64 {
         let first = self.waiting.front().and_then(|entry| unpack(entry).next()?.and_then(Entry::decode).ok());

@@ -9,7 +9,7 @@ use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
-use super::commands::backup::args::{BackupArgs, RestoreArgs};
+use super::commands::backup::args::{BackupArgs, RecoverArgs, RestoreArgs};
 use super::commands::reshard::args::ReshardArgs;
 use super::commands::secret::SecretArgs;
 use super::commands::serve::dashboard::DashboardArgs;
@@ -108,8 +108,10 @@ pub enum Command {
     Export(super::commands::export::ExportArgs),
     /// Back up a cluster to a directory or an object store, once or continuously, or check a backup
     Backup(BackupArgs),
-    /// Create the cluster that a shards.toml describes from a backup
+    /// Create a cluster from a backup, or put keys back into a serving one
     Restore(RestoreArgs),
+    /// Save what is left after most disks of a shard or of the catalog are lost
+    Recover(RecoverArgs),
     /// Show what a shards.toml would change
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes

@@ -18,7 +18,7 @@ mod redact;
 
 use std::ffi::OsString;
 use std::future::Future;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use args::{Command, CommandLine};
@@ -87,7 +87,8 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Import(args) => return block_on(commands::import::run(*args)),
         Command::Export(args) => block_on(commands::export::run(&args)),
         Command::Backup(args) => block_on(commands::backup::run(&args)),
-        Command::Restore(args) => block_on(commands::backup::restore::run(&args, log)),
+        Command::Restore(args) => return block_on(commands::backup::restore::run(&args, log)),
+        Command::Recover(args) => block_on(commands::backup::recover::run(&args, log)),
         Command::Verify(args) => return block_on(commands::verify::run(&args)),
     };
     done.map(|()| ExitCode::SUCCESS)
@@ -111,6 +112,17 @@ fn print(text: &str) -> anyhow::Result<()> {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Fails unless the operator answers yes. `instead` says what to do without a terminal.
+fn confirm(question: &str, instead: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(std::io::stdin().is_terminal(), "cannot ask for confirmation: {instead}");
+    let (mut out, mut answer) = (std::io::stdout(), String::new());
+    write!(out, "{question} [y/N] ")?;
+    out.flush()?;
+    std::io::stdin().read_line(&mut answer)?;
+    anyhow::ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "nothing was changed");
+    Ok(())
 }
 
 fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {

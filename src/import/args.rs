@@ -38,6 +38,9 @@ pub struct ImportArgs {
     /// Import into databases that are in use: add only the missing keys, with their current values in the source
     #[arg(long, conflicts_with = "switch")]
     pub merge: bool,
+    /// Makes a merge overwrite existing keys. It still deletes none.
+    #[arg(skip)]
+    pub replace: bool,
     /// Read Redis with SCAN and DUMP instead of replicating it. Concurrent writes may be missed
     #[arg(long, conflicts_with = "switch")]
     pub scan: bool,
@@ -75,15 +78,8 @@ pub struct ImportArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Users and TLS")]
 pub struct LoginFlags {
-    /// User name for the proxy, if not the default user
-    #[arg(long, env = "PONTOON_TO_USER", value_name = "NAME", requires = "to_password_file")]
-    pub to_user: Option<String>,
-    /// File with the password for the proxy
-    #[arg(long, env = "PONTOON_TO_PASSWORD_FILE", value_name = "FILE", hide_env_values = true)]
-    pub to_password_file: Option<PathBuf>,
-    /// Connect to the proxy with TLS: ca.crt in this directory verifies it, and tls.crt and tls.key, if present, identify the client
-    #[arg(long, env = "PONTOON_TO_TLS", value_name = "DIR")]
-    pub to_tls: Option<PathBuf>,
+    #[command(flatten)]
+    pub proxy: ProxyLogin,
     /// User name for the source Redis, if not the default user
     #[arg(long, env = "PONTOON_SOURCE_USER", value_name = "NAME", requires = "source_password_file")]
     pub source_user: Option<String>,
@@ -93,6 +89,50 @@ pub struct LoginFlags {
     /// Connect to the source Redis with TLS, with files as for --to-tls. Without this, rediss:// trusts the system's CAs
     #[arg(long, env = "PONTOON_SOURCE_TLS", value_name = "DIR")]
     pub source_tls: Option<PathBuf>,
+}
+
+/// The authentication and TLS flags for the proxy.
+#[derive(Clone, Debug, Args)]
+pub struct ProxyLogin {
+    /// User name for the proxy, if not the default user
+    #[arg(long, env = "PONTOON_TO_USER", value_name = "NAME", requires = "to_password_file")]
+    pub to_user: Option<String>,
+    /// File with the password for the proxy
+    #[arg(long, env = "PONTOON_TO_PASSWORD_FILE", value_name = "FILE", hide_env_values = true)]
+    pub to_password_file: Option<PathBuf>,
+    /// Connect to the proxy with TLS: ca.crt in this directory verifies it, and tls.crt and tls.key, if present, identify the client
+    #[arg(long, env = "PONTOON_TO_TLS", value_name = "DIR")]
+    pub to_tls: Option<PathBuf>,
+}
+
+impl ImportArgs {
+    /// The flags of a merge whose keys come from this process, and which keeps no state.
+    pub fn merging(to: ProxyAddress, proxy: ProxyLogin, work: WorkFlags) -> Self {
+        Self {
+            source: None,
+            to,
+            pattern: None,
+            keys: None,
+            db: None,
+            merge: true,
+            replace: false,
+            scan: false,
+            compare: None,
+            switch: false,
+            allow_left_out: false,
+            release: false,
+            bytes_per_second: None,
+            state: PathBuf::new(),
+            work,
+            settle_ms: deadlines::LONGEST.as_millis() as u64,
+            json: false,
+            logins: LoginFlags { proxy, source_user: None, source_password_file: None, source_tls: None },
+        }
+    }
+
+    pub const fn keeps_existing(&self) -> bool {
+        self.merge && !self.replace
+    }
 }
 
 /// Where the data comes from.
@@ -149,7 +189,7 @@ impl fmt::Display for ProxyAddress {
     }
 }
 
-fn proxy(text: &str) -> Result<ProxyAddress, String> {
+pub fn proxy(text: &str) -> Result<ProxyAddress, String> {
     let secured = text.strip_prefix("rediss://");
     let address = server(secured.or_else(|| text.strip_prefix("redis://")).unwrap_or(text), 6379)?;
     Ok(ProxyAddress { address, is_tls: secured.is_some() })

@@ -93,7 +93,7 @@ struct JobRecord {
 
 impl ImportJob {
     pub fn new(args: ImportArgs, writes: bool) -> Result<Self> {
-        let logins = &args.logins;
+        let logins = &args.logins.proxy;
         let (password, tls) = (logins.to_password_file.as_deref(), logins.to_tls.as_deref());
         let target = endpoint(args.to.to_string(), logins.to_user.as_deref(), password, tls, args.to.is_tls)?;
         let ping = || target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to));

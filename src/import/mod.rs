@@ -7,6 +7,7 @@
 //! | `redis/` | a running Redis, read by replication or by `SCAN` |
 //! | `files/` | an RDB or an AOF |
 //! | `memcached`, `gobeansdb` | servers that speak memcached's protocol, with `text_protocol` and `key_list` |
+//! | `put_back` | a replayed backup, for `pontoon restore --to` |
 //! | `writer`, `window`, `connection`, `backoff` | pipelined writes to the cluster, with backpressure and retries |
 //! | `job`, `state`, `account`, `evictions`, `meter` | the state that threads share, and the state that persists across runs |
 //! | `advice` | errors and warnings that name a flag |
@@ -27,6 +28,7 @@ pub mod job;
 mod key_list;
 mod memcached;
 pub mod meter;
+pub mod put_back;
 pub mod redis;
 pub mod source;
 mod state;

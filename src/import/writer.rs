@@ -241,7 +241,7 @@ impl<'a> ClusterWriter<'a> {
             return self.send(Purpose::Item, key.database, request);
         }
         let words: [&[u8]; 6] = [b"RESTORE", &key.name, time.as_bytes(), &key.payload, b"ABSTTL", b"REPLACE"];
-        self.send(Purpose::Key, key.database, request_of(&words[..if self.job.args.merge { 5 } else { 6 }]))
+        self.send(Purpose::Key, key.database, request_of(&words[..if self.job.args.keeps_existing() { 5 } else { 6 }]))
     }
 
     /// Builds a large collection under a temporary name in the same slot and then renames it, so that no client sees it half built.
@@ -285,7 +285,7 @@ impl<'a> ClusterWriter<'a> {
         }
         // Without an expiry hold, the key may have just expired.
         if self.failed.is_empty() && self.job.ask(key.database, &[b"EXISTS", draft])?.into_integer()? == 1 {
-            let rename: &[u8] = if self.job.args.merge { b"RENAMENX" } else { b"RENAME" };
+            let rename: &[u8] = if self.job.args.keeps_existing() { b"RENAMENX" } else { b"RENAME" };
             self.send(Purpose::Piece, key.database, request_of(&[rename, draft, &key.name]))?;
         }
         self.drain()

@@ -29,7 +29,7 @@ impl WorkDirectory {
     }
 
     /// Creates it on the first call. It will hold unencrypted data, so only its owner may read it.
-    pub(super) fn open(&self) -> Result<&Path, WorkError> {
+    pub fn open(&self) -> Result<&Path, WorkError> {
         let mut handle = self.handle.lock().expect("no panic");
         if handle.is_none() {
             self.path.parent().into_iter().for_each(remove_abandoned);

@@ -153,6 +153,12 @@ impl Setting {
         }
     }
 
+    /// Two shards that share no node.
+    pub fn of_separate_shards() -> Self {
+        let shards = vec![vec![0, 1, 2], vec![3, 4, 5]];
+        Self { catalog: catalog(6, &shards, Level::NEWEST), shards, ..Self::of_two_shards_at(6, Level::NEWEST) }
+    }
+
     /// Two shards that own all slots, for commands that lock them all.
     pub fn of_all_slots() -> Self {
         let setting = Self::of_two_shards_at(3, Level::NEWEST);

@@ -94,12 +94,22 @@ impl State {
         let Some(key) = request.path.strip_prefix(root).map(|key| key.trim_start_matches('/')) else {
             return Response::error(404, "NoSuchBucket", "The specified bucket does not exist");
         };
+        let tag = self
+            .objects
+            .get(key)
+            .map(|bytes| format!("\"{:x}\"", xxhash_rust::xxh3::xxh3_64(bytes)))
+            .unwrap_or_default();
+        if !["", &tag].contains(&request.header("if-match"))
+            || request.header("if-none-match") == "*" && !tag.is_empty()
+        {
+            return Response::error(412, "PreconditionFailed", "");
+        }
         match request.method.as_str() {
             "PUT" => drop(self.objects.insert(key.to_owned(), request.body.clone())),
             "DELETE" => drop(self.objects.remove(key)),
             _ if key.is_empty() => return self.list(&request.query),
             _ => {
-                let found = self.objects.get(key).map(|bytes| Response::new(200, bytes.clone()));
+                let found = self.objects.get(key).map(|bytes| Response::new(200, bytes.clone()).with("etag", &tag));
                 return found.unwrap_or_else(|| Response::error(404, "NoSuchKey", ""));
             }
         }

@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::operator::{Operator, OperatorConnection, OperatorError, Target};
-use super::{ASK_INTERVAL, Exporter};
+use super::{ASK_INTERVAL, Exporter, NO_LEADER};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::export::{ExportAnswer, ExportContents, ExportPlan, ExportRequest};
 use crate::protocol::reports::verification::MarkId;
-use crate::topology::{Catalog, SLOT_COUNT, ShardId, Term};
+use crate::topology::{Catalog, SLOT_COUNT, ShardId, ShardName, Term};
 
 /// The timeout for asking a node which shards it leads, or telling it which snapshots to retain.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,6 +28,8 @@ pub struct MarkCut {
     pub operator: Operator,
     pub plan: ExportPlan,
     pub shards: Vec<CutShard>,
+    /// The shards without a leader that it leaves out.
+    pub skipped: Vec<(ShardId, ShardName)>,
     id: MarkId,
     /// The nodes that have answered.
     nodes: Vec<Target>,
@@ -62,12 +64,17 @@ enum CutStep {
 
 impl MarkCut {
     /// Makes one attempt at a cut.
-    pub async fn make(exporter: &Exporter) -> Result<Self, String> {
+    pub async fn make(exporter: &Exporter, may_skip: bool) -> Result<Self, String> {
         let (catalog, nodes, mut leaders) = find_leaders(exporter).await?;
+        let leaderless = catalog.data_shards().iter().filter(|shard| leaders.iter().all(|it| it.shard != shard.id));
+        let skipped = Vec::from_iter(leaderless.map(|shard| (shard.id, shard.name.clone())));
+        if let Some((_, name)) = skipped.first().filter(|_| !may_skip || leaders.is_empty()) {
+            return Err(format!("shard {name} {NO_LEADER}"));
+        }
         let Exporter { dialect, functions_only, .. } = *exporter;
         let plan = ExportPlan { dialect, spread: catalog.spread, functions_only };
         let (id, proof) = (MarkId(exporter.entropy.next()), MarkId(exporter.entropy.next()));
-        let mut cut = Self { operator: exporter.operator.clone(), plan, shards: Vec::new(), id, nodes };
+        let mut cut = Self { operator: exporter.operator.clone(), plan, shards: Vec::new(), skipped, id, nodes };
         cut.step(&mut leaders, CutStep::Connect).await?;
         let marked = async {
             cut.step(&mut leaders, CutStep::StandStill).await?;
@@ -119,8 +126,8 @@ impl MarkCut {
     async fn step(&self, leaders: &mut Vec<Leader>, step: CutStep) -> Result<(), String> {
         let (mut steps, operator, id) = (JoinSet::new(), Arc::new(self.operator.clone()), self.id);
         for mut leader in leaders.drain(..) {
-            let operator = Arc::clone(&operator);
-            steps.spawn(async move { (leader.take(step, &operator, id).await, leader) });
+            let (operator, skipped) = (Arc::clone(&operator), Vec::from_iter(self.skipped.iter().map(|it| it.0)));
+            steps.spawn(async move { (leader.take(step, &operator, id, skipped).await, leader) });
         }
         let (outcomes, back): (Vec<_>, Vec<_>) = steps.join_all().await.into_iter().unzip();
         *leaders = back;
@@ -131,7 +138,7 @@ impl MarkCut {
     fn has_each_slot_once(&self) -> Result<(), String> {
         let mut owners = vec![0_u32; SLOT_COUNT];
         self.shards.iter().flat_map(|shard| &shard.contents.slots).for_each(|slot| owners[slot.index()] += 1);
-        match owners.iter().position(|owners| *owners != 1) {
+        match owners.iter().position(|owners| *owners > 1 || *owners == 0 && self.skipped.is_empty()) {
             Some(slot) => Err(format!("{} shards serve slot {slot}", owners[slot])),
             None => Ok(()),
         }
@@ -139,7 +146,13 @@ impl MarkCut {
 }
 
 impl Leader {
-    async fn take(&mut self, step: CutStep, operator: &Operator, id: MarkId) -> Result<(), OperatorError> {
+    async fn take(
+        &mut self,
+        step: CutStep,
+        operator: &Operator,
+        id: MarkId,
+        skipped: Vec<ShardId>,
+    ) -> Result<(), OperatorError> {
         let shard = self.shard;
         let connection = match &mut self.connection {
             Some(connection) => connection,
@@ -153,7 +166,8 @@ impl Leader {
                     _ => Err(self.target.refused("it no longer leads the shard")),
                 };
             }
-            CutStep::StandStill => ExportRequest::StandStill(shard),
+            CutStep::StandStill if skipped.is_empty() => ExportRequest::StandStill(shard),
+            CutStep::StandStill => ExportRequest::StandStillWithout(shard, skipped),
             CutStep::GoOn => ExportRequest::GoOn(shard),
             CutStep::Begin(plan) => ExportRequest::Begin(shard, plan),
         };
@@ -182,7 +196,7 @@ async fn ask(
     }
 }
 
-/// The newest catalog, the nodes that answer, and the leader of each shard.
+/// The newest catalog, the nodes that answer, and the leaders.
 async fn find_leaders(exporter: &Exporter) -> Result<(Catalog, Vec<Target>, Vec<Leader>), String> {
     let Exporter { operator, targets, .. } = exporter;
     let answers = operator.ask_all_within(targets, &ControlRequest::Catalog, NODE_TIMEOUT).await;
@@ -209,7 +223,7 @@ async fn find_leaders(exporter: &Exporter) -> Result<(Catalog, Vec<Target>, Vec<
     for record in catalog.data_shards() {
         let claims = reports.iter().flat_map(|(target, leading)| leading.iter().map(move |it| (target, it)));
         let leader = claims.filter(|(_, it)| it.shard == record.id).max_by_key(|(_, it)| it.term);
-        let (target, _) = leader.ok_or_else(|| format!("shard {} has no leader", record.name))?;
+        let Some((target, _)) = leader else { continue };
         leaders.push(Leader { shard: record.id, target: target.clone(), connection: None, term: None, contents: None });
     }
     Ok((*catalog, reports.into_iter().map(|(target, _)| target).collect(), leaders))

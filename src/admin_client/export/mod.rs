@@ -9,6 +9,7 @@
 
 mod cut;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -19,6 +20,7 @@ use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::internal::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest};
 use crate::protocol::prose::os_reason;
+use crate::topology::{ShardName, Slot};
 
 /// The polling interval while a node's answer is pending.
 const ASK_INTERVAL: Duration = Duration::from_millis(1);
@@ -26,6 +28,9 @@ const ASK_INTERVAL: Duration = Duration::from_millis(1);
 const TRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often nodes are told to retain their snapshots, which otherwise expire after a minute.
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// No shard is skipped before it has had this long to elect a leader.
+const ELECTION_MAX: Duration = Duration::from_secs(2);
+const NO_LEADER: &str = "has no leader";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
@@ -37,6 +42,20 @@ pub enum ExportError {
     Node(OperatorError),
     #[error("{0}")]
     Output(String),
+}
+
+impl ExportError {
+    pub fn lacks_leader(&self) -> bool {
+        matches!(self, Self::NoCut(reason) if reason.ends_with(NO_LEADER))
+    }
+}
+
+/// What an export without some shards lacks.
+#[derive(Debug, serde::Serialize)]
+pub struct MissingData {
+    pub shards: Vec<ShardName>,
+    /// The first and last slot of each range.
+    pub slots: Vec<(Slot, Slot)>,
 }
 
 impl From<OperatorError> for ExportError {
@@ -60,6 +79,8 @@ pub struct Exporter {
     pub dialect: ExportDialect,
     /// Whether to export only the function libraries.
     pub functions_only: bool,
+    /// Whether to leave out the shards that have no leader.
+    pub skips_lost: bool,
     /// The clock for deadlines and the file's timestamp.
     pub clock: Clock,
     /// The source of random mark IDs.
@@ -79,8 +100,9 @@ impl Exporter {
     /// Snapshots all shards. Waits up to `wait_max` for elections and slot migrations to finish.
     pub async fn freeze(&self, wait_max: Duration) -> Result<FrozenCluster, ExportError> {
         let deadline = self.clock.now() + wait_max;
+        let skips_from = self.clock.now() + ELECTION_MAX.min(wait_max.saturating_sub(2 * TRY_INTERVAL));
         let cut = loop {
-            match MarkCut::make(self).await {
+            match MarkCut::make(self, self.skips_lost && self.clock.now() >= skips_from).await {
                 Ok(cut) => break cut,
                 Err(reason) if self.clock.now() + TRY_INTERVAL >= deadline => return Err(ExportError::NoCut(reason)),
                 Err(reason) => tracing::debug!("no cut yet: {reason}"),
@@ -94,6 +116,15 @@ impl Exporter {
 }
 
 impl FrozenCluster {
+    pub fn missing(&self) -> Option<MissingData> {
+        let present = BTreeSet::from_iter(self.cut.shards.iter().flat_map(|shard| &shard.contents.slots));
+        let absent = Vec::from_iter(Slot::all().filter(|slot| !present.contains(slot)));
+        let slots =
+            absent.chunk_by(|a, b| a.index() + 1 == b.index()).map(|run| (run[0], run[run.len() - 1])).collect();
+        let shards = Vec::from_iter(self.cut.skipped.iter().map(|(_, name)| name.clone()));
+        (!shards.is_empty()).then_some(MissingData { shards, slots })
+    }
+
     /// Whether servers before Redis 7.0 cannot load it.
     pub fn needs_redis_7(&self) -> bool {
         self.cut.shards.iter().any(|shard| shard.contents.needs_redis_7)

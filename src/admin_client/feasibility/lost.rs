@@ -5,8 +5,8 @@ use crate::protocol::internal::control::NodeReport;
 use crate::protocol::internal::frame::Role;
 use crate::topology::{Catalog, ReplicaId, ShardRecord};
 
-const ADVICE: &str = "The other shards keep serving. To get all slots back, `pontoon restore` a backup into a new \
-    cluster, or copy what is left with `pontoon import --scan` (docs/alerts/shard-lost.md)";
+const ADVICE: &str = "The other shards keep serving. To get all slots back, run `pontoon recover --in-place` \
+    (docs/alerts/shard-lost.md)";
 
 /// Why the edit is refused, if it empties a lost shard, or empties another shard into a lost one.
 pub fn refusal(before: &Catalog, after: &Catalog, reports: &[NodeReport]) -> Option<String> {
@@ -30,7 +30,7 @@ pub fn refusal(before: &Catalog, after: &Catalog, reports: &[NodeReport]) -> Opt
 }
 
 /// Whether the cluster has given up the disks of so many voters that the rest can never elect a leader.
-fn is_lost(shard: &ShardRecord, reports: &[NodeReport]) -> bool {
+pub fn is_lost(shard: &ShardRecord, reports: &[NodeReport]) -> bool {
     // A replica that has not responded may know of a newer membership.
     let has_reported = |id: ReplicaId| replicas(reports, shard.id).any(|(_, replica)| replica.replica == id);
     let Some((_, best)) = best_replica(reports, shard.id) else { return false };

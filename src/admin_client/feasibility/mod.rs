@@ -10,6 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use self::lost::is_lost;
 use super::operator::{Operator, Target};
 use crate::net::concurrently;
 use crate::protocol::internal::control::{

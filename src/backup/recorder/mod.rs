@@ -20,13 +20,13 @@ use self::reporter::Reporter;
 use self::scrubber::Scrubber;
 use super::link::ReadCluster;
 use super::losses::Losses;
-use super::manifest::{Manifest, TimeSpan};
+use super::manifest::{CONFLICTS_MAX, CONTENDED, Manifest, ManifestVersions, TimeSpan};
 use super::{Archive, BackupError, objects};
 use crate::admin_client::operator::Operator;
-use crate::net::{Clock, Entropy};
+use crate::net::Entropy;
 use crate::protocol::internal::backup::BACKUPS_FROM;
 use crate::protocol::reports::backups::BackupState;
-use crate::topology::{Catalog, ClusterId, ShardsConfig};
+use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
 
 /// The polling interval for the catalog.
 const CATALOG_PAUSE: Duration = Duration::from_millis(500);
@@ -81,6 +81,8 @@ struct Recorder {
     /// What the scrubber has found.
     losses: watch::Sender<Losses>,
     stop: CancellationToken,
+    /// The shards that a recovery reads in another way.
+    skipped: Vec<ShardId>,
 }
 
 /// Starts or resumes a backup of this catalog's cluster, and runs until it is complete or stopped. The cluster knows it as `destination`.
@@ -100,16 +102,27 @@ pub async fn record(
             catalog.level
         )));
     }
-    let operator = Operator { cluster: Some(catalog.cluster), ..operator };
+    let cluster = ReadCluster::new(operator, file, catalog);
+    record_except(Vec::new(), (archive, Some(destination)), cluster, options, stop).await
+}
+
+/// Like `record`, without some shards. A recording without a destination is temporary, and the cluster does not count it as a backup.
+pub(super) async fn record_except(
+    skipped: Vec<ShardId>,
+    (archive, destination): (Archive, Option<String>),
+    cluster: ReadCluster,
+    options: BackupOptions,
+    stop: CancellationToken,
+) -> Result<Recorded, BackupError> {
+    let catalog = cluster.catalog();
     let empty = Manifest::new(0, catalog.cluster, catalog.seed, catalog.spread);
-    let catalog = watch::Sender::new(Arc::new(catalog));
-    let cluster = ReadCluster { operator, file: Arc::new(file), catalog, clock: Clock::system() };
     let mut tasks = JoinSet::new();
     tasks.spawn(follow_catalog(cluster.clone()));
     let (reporter, committed) =
         (Reporter::new(cluster.clone(), destination, options), watch::Sender::new(empty.into()));
     let (writers, found, losses) = Default::default();
-    let mut recorder = Recorder { archive, cluster, options, writers, found, reporter, committed, losses, stop };
+    let mut recorder =
+        Recorder { archive, cluster, options, writers, found, reporter, committed, losses, stop, skipped };
     let mut manifest = recorder.take_over(None).await?;
     tasks.spawn(recorder.check_objects(&mut manifest).await?.run());
     recorder.reporter.stored(&manifest, None);
@@ -140,7 +153,7 @@ impl Recorder {
         if *self.losses.borrow() != manifest.lost {
             manifest.lost = self.losses.borrow().clone();
             let marked = manifest.clone();
-            self.archive().run(move |archive| replace_manifest(archive, &marked)).await?;
+            self.archive().run(move |archive| marked.replace(archive)).await?;
         }
         Ok(scrubber)
     }
@@ -210,7 +223,7 @@ impl Recorder {
                 }
                 Ok(found)
             }
-            (Ok(Some(found)), Some(_)) => check_writer(&found, &self.writers).map(|()| found),
+            (Ok(Some(found)), Some(_)) => found.check_writer(&self.writers).map(|()| found),
         }
     }
 
@@ -222,6 +235,17 @@ impl Recorder {
                 distance.as_secs()
             )));
         }
+        for _ in 0..CONFLICTS_MAX {
+            if let Some(manifest) = self.try_taking_over(last).await? {
+                return Ok(manifest);
+            }
+        }
+        Err(BackupError::Unavailable(CONTENDED.to_owned()))
+    }
+
+    /// Returns `None` if the manifest has changed since it was read.
+    async fn try_taking_over(&mut self, last: Option<&Manifest>) -> Result<Option<Manifest>, BackupError> {
+        let versions = self.archive.run(ManifestVersions::read).await?;
         let (mut manifest, catalog) = (self.find_manifest(last).await?, self.cluster.catalog());
         if manifest.cluster != catalog.cluster {
             return Err(BackupError::Refused(format!(
@@ -244,33 +268,15 @@ impl Recorder {
         manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
         manifest.writers.push((manifest.next_segment, writer));
         manifest.config = Some(catalog.config_text.clone());
-        let take = move |archive: &Archive| {
-            let found = archive.store().list()?;
-            manifest.write(archive)?;
-            Ok((manifest, found))
-        };
-        let (manifest, found) = self.archive().run(take).await?;
-        self.found = found;
+        // A listing may take longer than the other process needs for its next manifest, so retries keep the first.
+        if self.found.is_empty() {
+            self.found = self.archive.run(|archive| archive.store().list()).await?;
+        }
+        let take = move |archive: &Archive| Ok(manifest.write_over(archive, &versions)?.then_some(manifest));
+        let Some(manifest) = self.archive().run(take).await? else { return Ok(None) };
         self.committed.send_replace(Arc::new(manifest.clone()));
-        Ok(manifest)
+        Ok(Some(manifest))
     }
-}
-
-/// The fencing check. An object store has no locks, so a process that finds another writer's manifest yields to that writer.
-fn check_writer(found: &Manifest, own: &[u32]) -> Result<(), BackupError> {
-    let is_own = found.writer().is_some_and(|writer| own.contains(&writer));
-    is_own
-        .then_some(())
-        .ok_or_else(|| BackupError::Refused("another `pontoon backup` has taken this backup over".to_owned()))
-}
-
-/// Writes the manifest, unless another process has taken over. This also repairs a stored one that is missing or damaged.
-fn replace_manifest(archive: &Archive, next: &Manifest) -> Result<(), BackupError> {
-    match Manifest::find(archive) {
-        Err(damage @ BackupError::Damaged { .. }) => tracing::warn!("the manifest is written again: {damage}"),
-        found => found?.iter().try_for_each(|found| check_writer(found, next.writer().as_slice()))?,
-    }
-    next.write(archive)
 }
 
 /// Polls the nodes in turn for a newer catalog.

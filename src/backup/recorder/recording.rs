@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{CLOCK_DISTANCE_MAX, Recorder, expiry, replace_manifest};
+use super::{CLOCK_DISTANCE_MAX, Recorder, expiry};
 use crate::backup::copier::{CopiedSnapshots, Copier};
 use crate::backup::manifest::{BackupSpan, FullCopy, LogEnds, Manifest};
 use crate::backup::restore_points::{RestorePoint, RestorePoints, SealedRestorePoint};
@@ -162,7 +162,10 @@ impl<'a> SpanRecording<'a> {
         }
         let catalog = self.recorder.cluster.catalog();
         self.ends.next_shard = catalog.next_shard;
-        catalog.data_shards().iter().for_each(|shard| self.follow(shard.id, None));
+        let skipped = &self.recorder.skipped;
+        for shard in catalog.data_shards().iter().filter(|shard| !skipped.contains(&shard.id)) {
+            self.follow(shard.id, None);
+        }
     }
 
     fn follow(&mut self, shard: ShardId, last: Option<EntryId>) {
@@ -351,7 +354,7 @@ impl<'a> SpanRecording<'a> {
         let commit = move |archive: &Archive| {
             // List before the fencing check, so that the list has no objects from a process that takes over meanwhile.
             let found = if tidies { archive.store().list()? } else { found };
-            replace_manifest(archive, &next).map(|()| (next, found))
+            next.replace(archive).map(|()| (next, found))
         };
         let (next, found) = self.recorder.archive().run(commit).await?;
         self.recorder.committed.send_replace(Arc::new(next.clone()));

@@ -31,7 +31,8 @@ const REASON_CHARS_MAX: usize = 500;
 #[derive(Clone)]
 pub struct Reporter {
     cluster: ReadCluster,
-    destination: String,
+    /// `None` for a temporary recording, which reports no restore point.
+    destination: Option<String>,
     options: BackupOptions,
     facts: watch::Sender<Facts>,
 }
@@ -70,7 +71,7 @@ impl Facts {
 }
 
 impl Reporter {
-    pub fn new(cluster: ReadCluster, destination: String, options: BackupOptions) -> Self {
+    pub fn new(cluster: ReadCluster, destination: Option<String>, options: BackupOptions) -> Self {
         Self { cluster, destination, options, facts: watch::Sender::default() }
     }
 
@@ -161,6 +162,7 @@ impl Reporter {
         let facts = self.facts.borrow().clone();
         let health = Some(facts.health(&self.options, self.cluster.clock.wall().get()));
         let Facts { backup, stored, next_shard, until_ms, .. } = facts;
+        let until_ms = until_ms.filter(|_| self.destination.is_some());
         let request = ControlRequest::Backup(BackupProgress { backup, stored, next_shard, until_ms, health });
         self.cluster.operator.ask_all_within(&self.cluster.nodes(), &request, PATIENCE).await;
     }
@@ -180,7 +182,7 @@ impl Reporter {
     }
 
     fn own_record(&self) -> BackupRecord {
-        let (facts, destination) = (self.facts.borrow(), self.destination.clone());
+        let (facts, destination) = (self.facts.borrow(), self.destination.clone().unwrap_or_default());
         BackupRecord { id: facts.backup, destination, is_continuous: self.options.follows, until_ms: facts.until_ms }
     }
 
@@ -194,7 +196,7 @@ impl Reporter {
     }
 
     async fn record(&self, supersedes: bool) -> Result<(), String> {
-        if self.cluster.catalog().level < BACKUP_RECORDS_FROM {
+        if self.cluster.catalog().level < BACKUP_RECORDS_FROM || self.destination.is_none() {
             return Ok(());
         }
         let change = BackupChange::Record { record: self.own_record(), supersedes };

@@ -13,12 +13,27 @@ use self::s3::{Environment, S3Bucket};
 use super::BackupError;
 use crate::storage::Disk;
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ObjectVersion {
+    Unknown,
+    Absent,
+    Tagged(String),
+}
+
 /// A directory or a prefix in a bucket.
 pub(super) trait Place: Send + Sync {
     /// Reads an object, or returns `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError>;
     /// Creates or replaces an object. It is durable when this returns.
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError>;
+    /// The version of an object, for `put_over`. A destination that `claim` locks needs none.
+    fn version(&self, _name: &str) -> Result<ObjectVersion, BackupError> {
+        Ok(ObjectVersion::Unknown)
+    }
+    /// Like `put`, but writes nothing and returns `false` if the object is known to have another version by then.
+    fn put_over(&self, name: &str, bytes: Vec<u8>, _version: &ObjectVersion) -> Result<bool, BackupError> {
+        self.put(name, bytes).map(|()| true)
+    }
     fn remove(&self, name: &str) -> Result<(), BackupError>;
     /// The names of all segments and parts, and perhaps others.
     fn list(&self) -> Result<Vec<String>, BackupError>;

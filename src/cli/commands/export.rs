@@ -11,12 +11,12 @@ use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::admin_client::export::{ExportError, Exporter, FrozenCluster};
+use crate::admin_client::export::{ExportError, Exporter, FrozenCluster, MissingData};
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::{print, print_json};
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::export::{ExportCounts, ExportDialect};
-use crate::protocol::prose::size;
+use crate::protocol::prose::{joined, size};
 use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::catalog_of;
 use crate::storage::WholeFile;
@@ -29,6 +29,9 @@ pub struct ExportArgs {
     /// Servers that must be able to load the file
     #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
     loaders: Loaders,
+    /// Leave out the shards that have no leader, and list what is missing
+    #[arg(long)]
+    skip_lost: bool,
     #[command(flatten)]
     files: ClusterFiles,
     #[command(flatten)]
@@ -57,6 +60,8 @@ struct Exported {
     loaded_by: &'static str,
     #[serde(flatten)]
     counts: ExportCounts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing: Option<MissingData>,
 }
 
 pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
@@ -76,14 +81,20 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
         Loaders::Valkey9 => (ExportDialect::Valkey9, "Valkey 9 and later"),
     };
     let (targets, clock, entropy) = (gathered.targets(), Clock::system(), Entropy::system());
-    let exporter = Exporter { operator, targets, dialect, functions_only: false, clock, entropy };
-    let mut frozen = exporter.freeze(Duration::from_millis(args.timeout_ms)).await?;
+    let exporter =
+        Exporter { operator, targets, dialect, functions_only: false, skips_lost: args.skip_lost, clock, entropy };
+    let mut frozen = match exporter.freeze(Duration::from_millis(args.timeout_ms)).await {
+        Err(error) if error.lacks_leader() && args.skip_lost => bail!("{error}; `pontoon recover DIR` needs no leader"),
+        Err(error) if error.lacks_leader() => bail!("{error}; --skip-lost exports the other shards"),
+        frozen => frozen?,
+    };
+    let missing = frozen.missing();
     let needs_redis_7 = dialect == ExportDialect::Plain && frozen.needs_redis_7();
     let written = write(&mut frozen, whole).await;
     frozen.end().await;
     let (bytes, counts) = written.with_context(|| format!("{name} was not written"))?;
     let loaded_by = if needs_redis_7 { "Redis 7.0 and later, and Valkey" } else { loaded_by };
-    let exported = Exported { bytes, loaded_by, counts };
+    let exported = Exported { bytes, loaded_by, counts, missing };
     match (to_stdout, args.output.json) {
         (false, true) => print_json(&exported),
         (false, false) => print(&exported.text()),
@@ -116,6 +127,11 @@ impl Exported {
         ];
         let others = others.into_iter().filter(|(count, ..)| *count > 0);
         lines.extend(others.map(|(count, what, advice)| format!("{what}: {count}{advice}")));
+        if let Some(MissingData { shards, slots }) = &self.missing {
+            lines.extend(shards.iter().map(|name| format!("missing: shard {name}, which has no leader")));
+            let ranges = joined(slots.iter().map(|(first, last)| format!("{first}-{last}")));
+            lines.extend((!slots.is_empty()).then(|| format!("missing slots: {ranges}")));
+        }
         lines.join("\n")
     }
 }

@@ -24,7 +24,7 @@ const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 /// When the output is not a terminal, only one in this many progress lines is printed.
 const LOGGED_ONE_IN: u64 = 10;
 
-const EXIT_LEFT_OUT: u8 = 3;
+pub const EXIT_LEFT_OUT: u8 = 3;
 
 /// The result of a run. The counts cover this run, while `left_out` covers the whole import.
 #[derive(Serialize)]
@@ -45,6 +45,36 @@ struct Outcome {
 pub async fn run(args: ImportArgs) -> Result<ExitCode> {
     let writes = !args.release && (args.switch || args.compare.is_none());
     let job = Arc::new(ImportJob::new(args, writes)?);
+    let began = job.clock.now();
+    let ended = watch(&job, work).await;
+    let (result, comparison) = match ended {
+        Err(error) if error.is::<StopRequested>() => (Ending::Stopped, None),
+        ended => ended?,
+    };
+    let meter = &job.meter;
+    let [keys, kept, commands, libraries] =
+        [&meter.keys, &meter.kept, &meter.commands, &meter.libraries].map(|it| it.load(Relaxed));
+    let (elapsed_ms, left_out) = (job.clock.now().since(began).as_millis() as u64, lock(&job.account).groups());
+    let way_back = if result == Ending::Switched { crate::import::redis::way_back(&job)? } else { Vec::new() };
+    let outcome = Outcome { result, elapsed_ms, keys, kept, commands, libraries, left_out, comparison, way_back };
+    if job.args.json {
+        print_json(&outcome)?
+    } else {
+        print(&outcome.text(&job, writes))?
+    }
+    Ok(match result {
+        Ending::Stopped if !meter.is_following() || job.args.switch => ExitCode::FAILURE,
+        _ if outcome.comparison.is_some_and(|found| found.different > 0) => ExitCode::FAILURE,
+        _ if !outcome.left_out.is_empty() => ExitCode::from(EXIT_LEFT_OUT),
+        _ => ExitCode::SUCCESS,
+    })
+}
+
+/// Runs `work` on its own thread, shows the job's progress, and stops the job at a signal.
+pub async fn watch<T: Send + 'static>(
+    job: &Arc<ImportJob>,
+    work: impl FnOnce(&ImportJob) -> Result<T> + Send + 'static,
+) -> Result<T> {
     let (began, (tell, mut told)) = (job.clock.now(), tokio::sync::oneshot::channel());
     let worker = job.clone();
     std::thread::Builder::new().name("pontoon-import".to_owned()).spawn(move || tell.send(work(&worker)))?;
@@ -73,27 +103,7 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
     if count > 0 && !job.args.json && std::io::stderr().is_terminal() {
         let _ = write!(std::io::stderr(), "\r\x1b[K");
     }
-    let (result, comparison) = match ended {
-        Err(error) if error.is::<StopRequested>() => (Ending::Stopped, None),
-        ended => ended?,
-    };
-    let meter = &job.meter;
-    let [keys, kept, commands, libraries] =
-        [&meter.keys, &meter.kept, &meter.commands, &meter.libraries].map(|it| it.load(Relaxed));
-    let (elapsed_ms, left_out) = (job.clock.now().since(began).as_millis() as u64, lock(&job.account).groups());
-    let way_back = if result == Ending::Switched { crate::import::redis::way_back(&job)? } else { Vec::new() };
-    let outcome = Outcome { result, elapsed_ms, keys, kept, commands, libraries, left_out, comparison, way_back };
-    if job.args.json {
-        print_json(&outcome)?
-    } else {
-        print(&outcome.text(&job, writes))?
-    }
-    Ok(match result {
-        Ending::Stopped if !meter.is_following() || job.args.switch => ExitCode::FAILURE,
-        _ if outcome.comparison.is_some_and(|found| found.different > 0) => ExitCode::FAILURE,
-        _ if !outcome.left_out.is_empty() => ExitCode::from(EXIT_LEFT_OUT),
-        _ => ExitCode::SUCCESS,
-    })
+    ended
 }
 
 fn show(reading: &MeterReading, json: bool, is_logged: bool) -> Result<()> {

@@ -254,10 +254,15 @@ impl Group {
 
     /// An applied entry in its committed form, if it is still in memory.
     pub fn committed_entry(&self, index: LogIndex) -> Option<Committed> {
+        self.logged_entry(index).filter(|_| index <= self.applied().index)
+    }
+
+    /// The same for any entry of the log, even one that may never commit.
+    pub fn logged_entry(&self, index: LogIndex) -> Option<Committed> {
         if let Some(spooled) = self.raw.store().spool.entries(index) {
             return spooled.first().map(Committed::from);
         }
-        let entry = self.raw.store().get(index).filter(|_| index <= self.applied().index)?;
+        let entry = self.raw.store().get(index)?;
         let data = if entry.get_entry_type() == EntryType::EntryNormal { entry.data.clone() } else { Bytes::new() };
         Some(Committed { index, term: Term(entry.term), data })
     }

@@ -19,6 +19,8 @@ const STARTING_MS: u64 = 3000;
 pub struct Connectivity<'a> {
     /// The nodes that responded, with the data directories that the catalog expects.
     pub members: BTreeMap<&'a NodeName, &'a NodeReport>,
+    /// The nodes that responded with another data directory.
+    pub strangers: Vec<&'a NodeName>,
     /// The nodes that did not respond but that other nodes can reach, each with those other nodes.
     pub unseen: BTreeMap<&'a NodeName, Vec<&'a NodeName>>,
     /// Partitioned members, each with the peers that it cannot reach. Chosen greedily, so that few members explain all broken links.
@@ -34,7 +36,8 @@ impl<'a> Connectivity<'a> {
         let is_member =
             |report: &&NodeReport| gathered.catalog.as_ref().is_none_or(|it| !has_other_incarnation(it, report));
         let members = gathered.reports().filter(is_member).map(|report| (&report.node, report)).collect();
-        let mut connectivity = Self { members, ..Self::default() };
+        let strangers = gathered.reports().filter(|it| !is_member(it)).map(|report| &report.node).collect();
+        let mut connectivity = Self { members, strangers, ..Self::default() };
         for answer in gathered.answers.iter().filter(|answer| answer.report.is_err()) {
             let node = &answer.target.node;
             for (hearer, _) in insights.iter().filter(|(_, insight)| insight.vitals.heard.contains(node)) {

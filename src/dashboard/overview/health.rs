@@ -26,7 +26,7 @@ pub struct ShardHealth<'a> {
     pub full: Vec<&'a NodeName>,
     /// The nodes of the remaining replicas that do not count as working: they stopped, have no leader, or are not initialized yet.
     pub idle: Vec<&'a NodeName>,
-    /// Whether so many voters' disks were declared lost that the rest cannot form a majority.
+    /// Whether so many voters' disks were declared lost or replaced that the rest cannot form a majority.
     pub is_unrecoverable: bool,
 }
 
@@ -66,8 +66,9 @@ impl<'a> ShardHealth<'a> {
         };
         let leader = status.leader.as_ref().or(record.all_replicas().find(leads_unseen).map(|replica| &replica.node));
         // A replica that has not responded may know of a newer membership.
-        let all_told = record.all_replicas().all(|replica| replicas.contains_key(&replica.id));
-        let left = record.all_replicas().filter(|replica| voters.contains(&replica.id)).count();
+        let kept = || record.all_replicas().filter(|replica| !connectivity.strangers.contains(&&replica.node));
+        let all_told = kept().all(|replica| replicas.contains_key(&replica.id));
+        let left = kept().filter(|replica| voters.contains(&replica.id)).count();
         let is_unrecoverable = status.lost || leader.is_none() && all_told && left <= voters.len() / 2;
         let (living, working, away, full, idle) = Default::default();
         let mut health =

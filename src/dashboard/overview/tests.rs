@@ -97,7 +97,8 @@ CLIENTS  WAIT: no leader of shard a for 41 s, 100% of all slots; requests: 1,204
 DATA     NOTHING LOST: keep the disks of n2, n3, which may have the last writes of shard a and the
          catalog
 TROUBLE  shard a and the catalog have no leader: requests for 16384 of 16384 slots wait (for 41 s)
-  DO     start n2 or n3, with the old disk: recovery is automatic > alerts/shard-without-leader
+  DO     start n2 or n3, with the old disk: recovery is automatic then. If the disks are gone, see
+         `pontoon recover` > alerts/shard-without-leader
 TROUBLE  node n2 at h2:1 does not answer: connection refused (for 46 s)
   DO     start n2, with its disk mounted: it catches up automatically. If it exits again, check its
          log > alerts/process-gone

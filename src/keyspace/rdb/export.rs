@@ -12,8 +12,9 @@ use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, form, functions};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::stored::Depth;
+use crate::planted::{self, Bug};
 use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan};
-use crate::topology::{Database, Slot};
+use crate::topology::{Database, Slot, Spread};
 
 /// The header and trailer of a file.
 #[derive(Debug, Default)]
@@ -59,9 +60,51 @@ impl Frozen {
         }
     }
 
+    /// Visits the keys that clients can see, and that `wants` selects by database number and name. The visit is complete only if
+    /// [`Frozen::check_reads`] succeeds.
+    pub fn dump_slot<E>(
+        &self,
+        (slot, spread): (Slot, Spread),
+        wants: impl Fn(u32, &[u8]) -> bool,
+        mut visit: impl FnMut(u32, &[u8], DumpedValue) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(data) = self.slot(slot) else { return Ok(()) };
+        for (database, table) in data.tables().filter(|(database, _)| spread.shows(*database)) {
+            let time = data.time(database, self.log_time(), self.header.clock.distance_ms);
+            let (number, records) =
+                (database.number().into(), self.reader.records_from(table, HashPosition(0), Depth::Value));
+            for record in records.filter(|record| wants(number, record.key.as_bytes())) {
+                visit(number, record.key.as_bytes(), DumpedValue::of(&record, time))?;
+            }
+        }
+        Ok(())
+    }
+
     fn library_sources(&self) -> impl Iterator<Item = &[u8]> {
         let table = Database::HIDDEN.home().and_then(|home| self.slot(home)?.table(Database::HIDDEN));
         table.into_iter().flat_map(|table| library_sources(table, self.header.seed))
+    }
+}
+
+/// The value of a key, as far as `RESTORE` can recreate it.
+pub enum DumpedValue {
+    Live { payload: Vec<u8>, expire_at_ms: Option<u64>, has_flags: bool },
+    Expired,
+    Queue,
+}
+
+impl DumpedValue {
+    fn of(record: &Record, time: SlotTime) -> Self {
+        match &record.value {
+            _ if record.is_expired(time.now_ms) && !planted::is(Bug::ExpiredKeyPutBack) => Self::Expired,
+            Value::Hash(hash) if hash.live_len(time.now_ms) == 0 => Self::Expired,
+            Value::Queue(_) => Self::Queue,
+            value => Self::Live {
+                payload: super::dump(value, time),
+                expire_at_ms: record.expire_at.map(|at| time.date_of(at)),
+                has_flags: matches!(value, Value::String(text) if text.has_flags()),
+            },
+        }
     }
 }
 
@@ -191,7 +234,6 @@ fn write_hash_of_redis(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
 mod tests {
     use super::super::super::tests::{apply, whole};
     use super::*;
-    use crate::topology::Spread;
 
     fn exported(state: &Frozen, dialect: ExportDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
         let mut cursor = RdbCursor::new(state, ExportPlan { dialect, spread: Spread::DEFAULT, functions_only: false });
@@ -215,6 +257,23 @@ mod tests {
         for piece_bytes in [1, 7, 300] {
             assert_eq!(exported(&state, ExportDialect::Plain, piece_bytes), (bytes.clone(), counts));
         }
+    }
+
+    #[test]
+    fn an_expired_key_has_no_payload_that_could_delete_a_live_one() {
+        let mut keyspace = whole();
+        for line in ["SET {t}old v PX 1", "HSET {t}hash f v", "HPEXPIRE {t}hash 1 FIELDS 1 f", "SET {t}new v PX 5000"] {
+            apply(&mut keyspace, 1000, line);
+        }
+        let slots = keyspace.into_slots().into_iter().map(|slot| (slot, crate::topology::Epoch(1))).collect();
+        let (state, mut live) =
+            (crate::keyspace::Keyspace::of_slots(0, slots, crate::topology::LogTime(2000)).freeze(), Vec::new());
+        let visit = |_, name: &[u8], value| {
+            live.extend(matches!(value, DumpedValue::Live { .. }).then(|| name.to_vec()));
+            Ok::<_, ()>(())
+        };
+        state.dump_slot((Slot::of_key(b"t"), Spread::DEFAULT), |_, _| true, visit).unwrap();
+        assert_eq!(live, [b"{t}new"]);
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(super) mod tests;
 
 pub use contents::ValueContents;
 use crc64::crc64;
-pub use export::{RdbCursor, RdbFrame};
+pub use export::{DumpedValue, RdbCursor, RdbFrame};
 pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
 pub use write::{dump, dump_string};

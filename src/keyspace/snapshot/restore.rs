@@ -14,6 +14,8 @@ use crate::keyspace::store::address::TableId;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_time::ShardClock;
 use crate::keyspace::{Entry, Keyspace, ReadError, StoredEntry, View};
+use crate::planted::{self, Bug};
+use crate::protocol::internal::backup::{OrphanedLock, ShardSummary};
 use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Epoch, Level, LogTime, ShardId, Slot};
@@ -35,6 +37,21 @@ pub struct RestoredSlot {
 }
 
 impl RestoredSlot {
+    /// A stand-in for a slot of which no copy is left.
+    pub fn empty(slot: Slot) -> Self {
+        Self { slot, data: Arc::new(SlotData::new(Epoch(0))), view: None, distance_ms: 0, date_ms: 0 }
+    }
+
+    /// Its version counter, which is also the source of its fencing tokens.
+    pub fn version(&self) -> u64 {
+        self.data.version()
+    }
+
+    pub fn skip_versions(&mut self, count: u64) {
+        let data = Arc::make_mut(&mut self.data);
+        data.set_versions(data.version() + count, data.last_removal_version());
+    }
+
     /// The epoch under which the old shard owned it.
     pub fn epoch(&self) -> Epoch {
         self.data.epoch
@@ -110,10 +127,38 @@ impl Keyspace {
         })
     }
 
+    /// The wall-clock time at a log time.
+    pub fn date_ms(&self, time: LogTime) -> u64 {
+        time.get().saturating_add_signed(self.wall_distance_ms())
+    }
+
+    pub fn summary(&self, lost: &[ShardId]) -> ShardSummary {
+        let targets = self.exports().filter(|export| export.is_frozen()).map(|export| export.to);
+        let given = self.past().filter_map(|(slot, past)| past.gone.map(|(to, epoch)| (slot, to, epoch)));
+        let locks = self.ledger.locks().iter().map(|(number, lock)| OrphanedLock {
+            number: *number,
+            coordinator: lock.name.coordinator,
+            slots: lock.slots.clone(),
+        });
+        let decisions = self.ledger.decisions().iter().filter(|((shard, _), _)| lost.contains(shard));
+        ShardSummary {
+            moves: self
+                .imports()
+                .map(|import| import.id.source)
+                .chain(targets)
+                .filter(|it| lost.contains(it))
+                .collect(),
+            taken: self.past().map(|(slot, past)| (slot, past.taken)).collect(),
+            given: given.filter(|(_, to, _)| lost.contains(to)).collect(),
+            locks: locks.filter(|lock| lost.contains(&lock.coordinator)).collect(),
+            decisions: decisions.map(|((shard, lock), work)| (*shard, *lock, work.to_vec())).collect(),
+        }
+    }
+
     /// The slots that the shard owns or has frozen.
     pub fn into_slots(self) -> Vec<RestoredSlot> {
         let distance_ms = self.wall_distance_ms();
-        let date_ms = self.log_time().get().saturating_add_signed(distance_ms);
+        let date_ms = self.date_ms(self.log_time());
         let owned = Slot::all().zip(self.slots()).filter_map(|(slot, data)| Some((slot, data.as_ref()?)));
         let frozen = self.exports().flat_map(|export| self.moves.frozen(export)).map(|(slot, data)| {
             let mut data = SlotData::clone(data);
@@ -131,9 +176,26 @@ impl Keyspace {
     ///
     /// It is not tiered, whatever the old shards were. If it has cold keys, it is only good for taking a snapshot.
     pub fn of_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
+        Self::of_slots_ahead(seed, slots, wall, 0)
+    }
+
+    /// Like `of_slots`, for a shard that takes over from a lost one. Proxies may still retry writes that the lost shard has executed, so
+    /// it refuses all that were first sent before now, by the lost shard's clock (docs/internals/recovery.md, L8).
+    pub fn of_lost_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
+        let ahead_ms = slots.iter().map(|(slot, _)| slot.distance_ms.saturating_neg()).fold(0, i64::max);
+        let mut keyspace = Self::of_slots_ahead(seed, slots, wall, ahead_ms);
+        if !planted::is(Bug::RetryOutlivesRecovery) {
+            let now = keyspace.log_time();
+            keyspace.reply_cache.merge_forgotten_until(now);
+        }
+        keyspace
+    }
+
+    /// The log time is at least `ahead_ms` ahead of the wall clock.
+    fn of_slots_ahead(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime, ahead_ms: i64) -> Self {
         // The time of a slot never goes back, and is never ahead of log time.
         let date_ms = slots.iter().map(|(slot, _)| slot.date_ms).fold(wall.get(), u64::max);
-        let ahead_ms = slots.iter().map(|(slot, _)| slot.ahead_ms()).fold(0, i64::max);
+        let ahead_ms = slots.iter().map(|(slot, _)| slot.ahead_ms()).fold(ahead_ms, i64::max);
         let mut keyspace = Self::new(seed);
         keyspace.rise(Level::NEWEST);
         keyspace

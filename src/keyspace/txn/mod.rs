@@ -64,6 +64,13 @@ pub struct SlotLock {
     moment: ShardClock,
 }
 
+impl SlotLock {
+    /// The wall-clock time at which it was taken.
+    pub const fn date_ms(&self) -> u64 {
+        self.moment.time.get().saturating_add_signed(self.moment.distance_ms)
+    }
+}
+
 /// A shard's locks and decisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockLedger {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::removal;
+use super::{backup, removal};
 use crate::admin_client::operator::Target;
 use crate::node::data_dir::NodeDataError;
 use crate::node::replica::Replica;
@@ -107,13 +107,13 @@ async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
     match catalog.nodes.get(&name).map(|record| record.incarnation) {
         None => Ok(()),
         Some(Some(known)) if known == mine => {
-            let node = &mut *shared.borrow_mut();
-            node.check_address(catalog);
+            shared.borrow_mut().check_address(catalog);
             // Removing and adding replicas both require the catalog's copy to be on disk.
             if is_kept {
-                removal::destroy_unlisted(node, catalog);
+                removal::destroy_unlisted(&mut shared.borrow_mut(), catalog);
             }
-            let (first_of, all_came) = if is_kept { take_replicas(node, catalog) } else { (Vec::new(), false) };
+            let (first_of, all_came) = if is_kept { take_replicas(shared, catalog).await } else { (Vec::new(), false) };
+            let node = &mut *shared.borrow_mut();
             for (shard, id) in first_of {
                 tokio::task::spawn_local(stand(Rc::clone(shared), shard, id));
             }
@@ -147,19 +147,23 @@ async fn register(shared: &SharedNode, name: NodeName, incarnation: Incarnation)
 }
 
 /// Creates the replicas assigned to this node. Returns those that should lead first, and whether there was disk space for all.
-fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId)>, bool) {
-    let name = node.name.clone();
+async fn take_replicas(shared: &SharedNode, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId)>, bool) {
+    let name = shared.borrow().name.clone();
     let (mut first_of, mut all_came) = (Vec::new(), true);
     for (shard, record) in catalog.replicas_on(&name) {
-        if node.supervisor.replica_id(shard.id).is_some() || node.removals.is_under_way(shard.id) {
+        if shared.borrow().supervisor.replica_id(shard.id).is_some() || shared.borrow().removals.is_under_way(shard.id)
+        {
             continue;
         }
         let born_here = shard.birth.iter().any(|b| b.id == record.id);
-        let made = if born_here && shard.id != ShardId::CATALOG {
-            node.data.give_birth(catalog, shard, record.id)
+        let made = if born_here && shard.seeded.is_some() {
+            backup::seed_replica(shared, catalog, shard, record.id).await
+        } else if born_here && shard.id != ShardId::CATALOG {
+            shared.borrow_mut().data.give_birth(catalog, shard, record.id)
         } else {
-            node.data.newcomer(shard, record.id)
+            shared.borrow_mut().data.newcomer(shard, record.id)
         };
+        let node = &mut *shared.borrow_mut();
         match made {
             Ok(mut replica) => {
                 if born_here && shard.birth_slots.is_empty() {
@@ -187,8 +191,9 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
             }
         }
     }
-    if all_came {
-        forget_births(node);
+    // The snapshots of a recovery arrive before the catalog has their shards (L7).
+    if all_came && catalog.recovery.is_none() && shared.borrow().supervisor.revision() == catalog.revision {
+        forget_births(&shared.borrow());
     }
     (first_of, all_came)
 }

@@ -7,15 +7,14 @@ use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::export::{ExportAnswer, ExportRequest};
 use crate::protocol::internal::frame::Kind;
 use crate::protocol::reports::verification::MarkId;
+use crate::topology::ShardId;
 
 pub fn answer(node: &mut Node, id: MarkId, question: ExportRequest, to: Requester) {
     const NOT_KEPT: &str = "it no longer holds the snapshot that is being exported";
     let now = node.clock.now();
     match question {
-        ExportRequest::StandStill(shard) => node.engines().post(shard, move |it| {
-            let still = it.engine.stand_still(shard, id, it.now).ok_or("the shard cannot be paused now");
-            send(to, still.map(|term| term.map_or(ExportAnswer::Pending, ExportAnswer::Still)), &[]);
-        }),
+        ExportRequest::StandStill(shard) => pause(node, (shard, id), Vec::new(), to),
+        ExportRequest::StandStillWithout(shard, skipped) => pause(node, (shard, id), skipped, to),
         ExportRequest::GoOn(shard) => node.engines().post(shard, move |it| {
             let still = it.engine.go_on(shard, id, it.now).ok_or("the shard did not stay paused for long enough");
             send(to, still.map(ExportAnswer::Still), &[]);
@@ -35,6 +34,13 @@ pub fn answer(node: &mut Node, id: MarkId, question: ExportRequest, to: Requeste
             Some(NextPiece::Bytes(piece)) => send(to, Ok(ExportAnswer::Piece), &piece),
         },
     }
+}
+
+fn pause(node: &Node, (shard, id): (ShardId, MarkId), skipped: Vec<ShardId>, to: Requester) {
+    node.engines().post(shard, move |it| {
+        let still = it.engine.stand_still(shard, (id, &skipped), it.now).ok_or("the shard cannot be paused now");
+        send(to, still.map(|term| term.map_or(ExportAnswer::Pending, ExportAnswer::Still)), &[]);
+    });
 }
 
 /// Sends the reply, and the raw bytes that follow it.

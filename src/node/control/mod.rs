@@ -26,6 +26,8 @@ use crate::node::answers::{Answers, Ticket};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedSlot, SlotUsage, Welcome};
 use crate::protocol::internal::frame::{FrameError, Kind, RefusalReason, put_numbered, split_numbered};
 use crate::protocol::reports::verification::SlotKeys;
+use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
+use crate::topology::catalog::recovery::RECOVERY_FROM;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ReplicaId, ShardId};
 
 const NO_REPLICA: &str = "it has no replica of the shard";
@@ -139,7 +141,11 @@ fn dispatch(node: &mut Node, shared: &SharedNode, from: Requester, request: Cont
         }
         ControlRequest::ChangeBackups { change } => {
             let ticket = from.ticket(node);
-            backup::change(node, ticket, change);
+            backup::propose_from(BACKUP_RECORDS_FROM, node, ticket, &CatalogCommand::ChangeBackups { change });
+        }
+        ControlRequest::Recover { step } => {
+            let ticket = from.ticket(node);
+            backup::propose_from(RECOVERY_FROM, node, ticket, &CatalogCommand::Recover { step });
         }
         ControlRequest::OfferResults { shard, results } => {
             from.reply_in(node, shard, move |it| orphans::take_offer(it, shard, &results));

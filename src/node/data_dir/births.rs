@@ -1,7 +1,6 @@
-//! The initial snapshots of the shards of a cluster that is restored from a backup. They arrive before the cluster exists, and have their
-//! own directory.
+//! The initial snapshots of shards that are restored or recovered. They arrive before their shards exist, and have their own directory.
 //!
-//! Each names its cluster, so no other cluster ever uses the remains of a failed restore. A shard whose snapshot is missing is an error,
+//! Each names its cluster or its recovery, so the remains of a failed command are never used. A shard whose snapshot is missing is an error,
 //! never an empty shard.
 //!
 //! The keys of a tiered shard go straight into a store, which its initial snapshot names. Its replica takes that store over, so
@@ -12,9 +11,10 @@ use std::path::PathBuf;
 use super::{NodeData, NodeDataError, ReceiveError, Receiver, SnapshotDir};
 use crate::consensus::SnapshotPoint;
 use crate::node::machine::Machine;
-use crate::node::tier::ReplicaFiles;
-use crate::storage::{SnapshotWriter, StorageError, snapshot};
-use crate::topology::{ClusterId, ReplicaId, ShardId};
+use crate::node::replica::Replica;
+use crate::node::tier::{ReplicaFiles, ReplicaStore};
+use crate::storage::{RecoveredGroup, SnapshotWriter, StorageError, snapshot};
+use crate::topology::{Catalog, ClusterId, ReplicaId, ShardId, ShardRecord};
 
 /// Writes an initial snapshot. All methods block. If it is dropped before it is finished, it leaves nothing on disk.
 pub enum BirthWriter {
@@ -53,6 +53,34 @@ impl BirthWriter {
     }
 }
 
+/// The first state of a replica, which is on disk as that replica's snapshot.
+pub struct Newborn {
+    point: SnapshotPoint,
+    machine: Machine,
+    stored_bytes: u64,
+}
+
+impl Newborn {
+    pub(super) fn store(
+        snapshots: &SnapshotDir,
+        (shard, id): (ShardId, ReplicaId),
+        point: SnapshotPoint,
+        mut machine: Machine,
+    ) -> Result<Self, NodeDataError> {
+        let mut stored_bytes = 0;
+        if let Machine::Data(keyspace) = &mut machine
+            && let Some(store) = ReplicaStore::of(keyspace).cloned()
+        {
+            snapshots.adopt((shard, id), &point, keyspace, &store)?.remove()?;
+            stored_bytes = store.usage().bytes;
+        } else if let Some(state) = machine.freeze() {
+            let (_, replaced) = snapshots.write(shard, id, &point, state.pieces())?;
+            replaced.remove()?;
+        }
+        Ok(Self { point, machine, stored_bytes })
+    }
+}
+
 impl NodeData {
     /// The initial snapshots of a cluster, for another thread.
     pub fn births(&self, cluster: ClusterId) -> SnapshotDir {
@@ -68,9 +96,41 @@ impl NodeData {
         Ok(shards)
     }
 
-    pub(super) fn birth_state(&self, cluster: ClusterId, shard: ShardId) -> Result<Machine, NodeDataError> {
-        let loaded = self.births(cluster).read(shard)?;
-        loaded.map(|(_, machine, _)| machine).ok_or_else(|| NodeDataError::Lost { shard, dir: self.births_dir() })
+    /// The slow part of [`give_birth`](Self::give_birth), for another thread. `None` if there is no initial snapshot to load.
+    pub fn seeding(
+        &self,
+        catalog: &Catalog,
+        shard: &ShardRecord,
+        id: ReplicaId,
+    ) -> Result<Option<impl FnOnce() -> Result<Newborn, NodeDataError> + use<>>, NodeDataError> {
+        let is_new = !self.dir.is_bootstrapped(shard.id, id)
+            && !self.unclaimed.contains_key(&shard.id.0)
+            && !snapshot::groups(self.dir.disk(), &self.dir.snapshot_dir())?.contains(&shard.id.0);
+        Ok(catalog.birth_tag(shard).filter(|_| is_new).map(|tag| self.birth_loader(tag, shard, id)))
+    }
+
+    pub(super) fn birth_loader(
+        &self,
+        tag: ClusterId,
+        shard: &ShardRecord,
+        id: ReplicaId,
+    ) -> impl FnOnce() -> Result<Newborn, NodeDataError> + use<> {
+        let (births, snapshots) = (self.births(tag), self.snapshots());
+        let (point, shard) = (SnapshotPoint::birth(shard.birth.iter().map(|replica| replica.id)), shard.id);
+        move || {
+            let (_, machine, _) = births.read(shard)?.ok_or(NodeDataError::Lost { shard, dir: births.dir })?;
+            Newborn::store(&snapshots, (shard, id), point, machine)
+        }
+    }
+
+    /// Writes the bootstrap mark. A crash between the snapshot and the mark leaves a replica that recovers normally.
+    pub fn bear(
+        &mut self,
+        replica @ (shard, id, _): (ShardId, ReplicaId, usize),
+        newborn: Newborn,
+    ) -> Result<Replica, NodeDataError> {
+        self.dir.mark_bootstrapped(shard, id)?;
+        self.revive(replica, newborn.point, newborn.machine, RecoveredGroup::default(), newborn.stored_bytes)
     }
 
     pub(super) fn births_dir(&self) -> PathBuf {

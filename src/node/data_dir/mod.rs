@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::engine::{OldCopy, TICK};
 use super::machine::{Machine, MachineError};
 use super::replica::Replica;
-use super::tier::{Budget, ReplicaFiles, ReplicaStore};
+use super::tier::{Budget, ReplicaFiles};
 use crate::consensus::{Group, GroupOptions, HardState, LogEntry, RestoreError, Restored, SnapshotPoint};
 use crate::keyspace::Keyspace;
 use crate::net::Entropy;
@@ -33,7 +33,7 @@ use crate::topology::{
 use snapshots::Loaded;
 use stores::StoreDir;
 
-pub use births::BirthWriter;
+pub use births::{BirthWriter, Newborn};
 pub use snapshots::{ReceiveError, Receiver, SnapshotDir};
 
 const CATALOG_DOCUMENT: &str = "catalog";
@@ -436,16 +436,17 @@ impl NodeData {
         if let Some(replica) = self.restore(shard.id, id, shard.place(id))? {
             return Ok(replica);
         }
-        let point = SnapshotPoint::birth(shard.birth.iter().map(|r| r.id));
-        if catalog.restored_from.is_some() && !shard.birth_slots.is_empty() {
-            let state = self.birth_state(catalog.cluster, shard.id)?;
-            return self.bear((shard.id, id, shard.place(id)), point, state);
+        if let Some(tag) = catalog.birth_tag(shard) {
+            let newborn = self.birth_loader(tag, shard, id)()?;
+            return self.bear((shard.id, id, shard.place(id)), newborn);
         }
+        let point = SnapshotPoint::birth(shard.birth.iter().map(|r| r.id));
         let mut keyspace = Keyspace::new(catalog.seed);
         for range in &shard.birth_slots {
             (range.first..=range.last).filter_map(Slot::new).for_each(|slot| keyspace.own(slot, range.epoch));
         }
-        self.bear((shard.id, id, shard.place(id)), point, Machine::Data(keyspace.into()))
+        let newborn = Newborn::store(&self.snapshots(), (shard.id, id), point, Machine::Data(keyspace.into()))?;
+        self.bear((shard.id, id, shard.place(id)), newborn)
     }
 
     /// Bootstraps the catalog's group of a new cluster here.
@@ -473,30 +474,11 @@ impl NodeData {
         }
         // Write the bootstrap mark first: a node that joined the cluster and crashed before that could never create it.
         let cluster = catalog.cluster;
-        let replica = self.bear((ShardId::CATALOG, first.id, 0), point, Machine::Catalog(Arc::new(catalog)))?;
+        let machine = Machine::Catalog(Arc::new(catalog));
+        let newborn = Newborn::store(&self.snapshots(), (ShardId::CATALOG, first.id), point, machine)?;
+        let replica = self.bear((ShardId::CATALOG, first.id, 0), newborn)?;
         self.dir.join_cluster(cluster)?;
         Ok(replica)
-    }
-
-    /// Writes the snapshot, then the bootstrap mark. A crash between them leaves a replica that recovers normally.
-    fn bear(
-        &mut self,
-        (shard, id, place): (ShardId, ReplicaId, usize),
-        point: SnapshotPoint,
-        mut machine: Machine,
-    ) -> Result<Replica, NodeDataError> {
-        let mut stored_bytes = 0;
-        if let Machine::Data(keyspace) = &mut machine
-            && let Some(store) = ReplicaStore::of(keyspace).cloned()
-        {
-            self.snapshots().adopt((shard, id), &point, keyspace, &store)?.remove()?;
-            stored_bytes = store.usage().bytes;
-        } else if let Some(state) = machine.freeze() {
-            let (_, replaced) = self.snapshots().write(shard, id, &point, state.pieces())?;
-            replaced.remove()?;
-        }
-        self.dir.mark_bootstrapped(shard, id)?;
-        self.revive((shard, id, place), point, machine, RecoveredGroup::default(), stored_bytes)
     }
 
     /// Creates a replica that joins a shard, and is empty until the leader sends a snapshot. Recovers the replica if it already exists.

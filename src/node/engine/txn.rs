@@ -38,10 +38,10 @@ impl Engine {
     }
 
     /// Pauses new cross-shard work on a leader. Returns `Some(None)` while work is draining, then its term. `None` if it cannot pause.
-    pub fn stand_still(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Option<Term>> {
+    pub fn stand_still(&mut self, shard: ShardId, pause: (MarkId, &[ShardId]), now: Moment) -> Option<Option<Term>> {
         self.is_active = true;
         let (txn, log) = self.replicas.get_mut(&shard)?.txn_mut();
-        let is_still = txn.stand_still(id, log.keyspace()?, now, self.conditions.round_trip)?;
+        let is_still = txn.stand_still(pause, log.keyspace()?, now, self.conditions.round_trip)?;
         Some(is_still.then(|| log.group().term()))
     }
 

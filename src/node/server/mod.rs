@@ -95,6 +95,7 @@ pub struct Node {
     pub wake: Rc<Notify>,
     /// State retained for `pontoon verify`.
     pub marks: Marks,
+    pub upload_lock: super::control::backup::UploadLock,
     /// Requests from new data directories to replace old ones.
     pub claims: Claims,
     /// Checks of `shards.toml` changes that are about to be proposed.

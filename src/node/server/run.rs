@@ -322,6 +322,7 @@ async fn open(
         sockets: Sockets::default(),
         wake: Rc::new(Notify::new()),
         marks: Marks::default(),
+        upload_lock: Default::default(),
         claims: Claims::default(),
         preflight: Preflight::default(),
         upgrade: Upgrade::default(),

@@ -89,12 +89,15 @@ impl Coordinator {
     }
 
     pub fn is_busy(&self) -> bool {
-        self.has_begun_any() || !self.finished.is_empty() || self.waiting() > 0
+        self.has_begun_any(&[]) || !self.finished.is_empty() || self.waiting() > 0
     }
 
-    /// Whether a transaction is in progress, or a participant has not acknowledged its commit yet.
-    pub fn has_begun_any(&self) -> bool {
-        !(self.attempts.is_empty() && self.paused.is_empty() && self.unfinished.is_empty())
+    /// Whether a transaction is in progress, or a participant has not acknowledged its commit yet. What may be waiting for a `skipped`
+    /// shard does not count.
+    pub fn has_begun_any(&self, skipped: &[ShardId]) -> bool {
+        self.attempts.values().any(|attempt| attempt.locks().all(|(shard, ..)| !skipped.contains(&shard)))
+            || !self.paused.is_empty() && skipped.is_empty()
+            || self.unfinished.keys().any(|(shard, _)| !skipped.contains(shard))
     }
 
     pub fn note_heard(&mut self, shard: ShardId) {

@@ -465,7 +465,10 @@ impl TwoPhaseCommit {
         for effect in std::mem::take(&mut self.effects) {
             match effect {
                 Effect::Locked(lock) => self.participant.locked(lock, context, &mut self.actions),
-                Effect::Decided(attempt) => self.coordinator.decided(attempt, context, &mut self.actions),
+                Effect::Decided(attempt) => {
+                    self.end_standstill_at_commit();
+                    self.coordinator.decided(attempt, context, &mut self.actions);
+                }
                 Effect::Finished(lock) => self.participant.finished(lock, &mut self.actions),
                 Effect::Forked(fork) if !fork.is_awaited() => {
                     self.actions.0.push(TxnAction::Discard(Garbage::of(fork)))

@@ -9,6 +9,7 @@ use super::{Phase, TwoPhaseCommit};
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::protocol::reports::verification::MarkId;
+use crate::topology::ShardId;
 
 /// The longest pause on a local network, which is well within a transaction's deadline.
 const STANDSTILL_MAX: Duration = Duration::from_secs(1);
@@ -21,21 +22,44 @@ pub(super) struct LeaderStandstill {
     id: MarkId,
     until: Moment,
     is_over: bool,
+    /// Whether it has drained except for work that waits for skipped shards.
+    ignores_work: bool,
 }
 
 impl TwoPhaseCommit {
     /// Starts or continues the pause. Returns whether all work in progress has drained, or `None` if this replica does not lead, is
     /// paused for another mark, or the pause has expired.
-    pub fn stand_still(&mut self, id: MarkId, keyspace: &Keyspace, now: Moment, round_trip: Duration) -> Option<bool> {
+    ///
+    /// Work that waits for a `skipped` shard would never drain. If any of it commits after all, the pause ends.
+    pub fn stand_still(
+        &mut self,
+        (id, skipped): (MarkId, &[ShardId]),
+        keyspace: &Keyspace,
+        now: Moment,
+        round_trip: Duration,
+    ) -> Option<bool> {
         let until = now + STANDSTILL_MAX + round_trip * STANDSTILL_ROUND_TRIPS;
         self.end_standstill_by(now);
         let standstill = match self.standstill {
             _ if self.phase != Phase::Leading => return None,
             Some(it) if it.id == id || !it.is_over => it,
-            _ => *self.standstill.insert(LeaderStandstill { id, until, is_over: false }),
+            _ => *self.standstill.insert(LeaderStandstill { id, until, is_over: false, ignores_work: false }),
         };
-        let is_moving = self.participant.is_freezing() || keyspace.exports().any(|export| export.is_frozen());
-        (standstill.id == id && !standstill.is_over).then(|| !self.coordinator.has_begun_any() && !is_moving)
+        let is_moving = self.participant.is_freezing()
+            || keyspace.exports().any(|export| export.is_frozen() && !skipped.contains(&export.to));
+        if standstill.id != id || standstill.is_over {
+            return None;
+        }
+        let is_drained = !self.coordinator.has_begun_any(skipped) && !is_moving;
+        self.standstill = Some(LeaderStandstill { ignores_work: is_drained && !skipped.is_empty(), ..standstill });
+        Some(is_drained)
+    }
+
+    /// Called when a commit decision has been applied.
+    pub(super) fn end_standstill_at_commit(&mut self) {
+        if let Some(standstill) = &mut self.standstill {
+            standstill.is_over |= standstill.ignores_work;
+        }
     }
 
     /// Ends the pause. Returns whether it was still in effect.

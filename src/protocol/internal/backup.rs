@@ -1,4 +1,4 @@
-//! The protocol of `pontoon backup` and `pontoon restore`, on a dedicated connection ([`Kind::Backup`](super::frame::Kind::Backup)).
+//! The protocol of `pontoon backup`, `restore` and `recover`, on a dedicated connection ([`Kind::Backup`](super::frame::Kind::Backup)).
 //!
 //! Each request has one response, and only one request is in flight. The client therefore sets the pace (backpressure), and nothing queues
 //! up at the node. When the connection closes, the node drops the snapshot or partial file that it kept for it.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::reports::backups::BackupHealth;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
-use crate::topology::{ClusterId, Level, LogIndex, ShardId, Term};
+use crate::topology::{ClusterId, Epoch, Level, LogIndex, ShardId, Slot, Term};
 
 pub const BACKUPS_FROM: Level = Level(1);
 /// The approximate number of log or snapshot bytes in one response.
@@ -44,6 +44,12 @@ wire_enum! {
         End { checksum: u32 } = 5,
         /// Like `Birth`, for a tiered shard. The node stores its keys as they arrive, and sizes its cache by the cluster's memory limit.
         TieredBirth { cluster: ClusterId, shard: ShardId, limit_bytes: u64 } = 6,
+        /// Reads one entry, committed or not, skipping its first `skip` bytes. Past the end of the log, it only asks where that is.
+        Tail { shard: ShardId, index: LogIndex, skip: u64 } = 7,
+        /// Takes a [`ShardSummary`], whose JSON is then read with `Next`. `lost` is a sequence of shard IDs.
+        Summary { shard: ShardId, lost: &'a [u8] } = 8,
+        /// The next chunk of a write set that a lost coordinator has committed. After the last one, the shard's leader logs it.
+        Finish { shard: ShardId, coordinator: ShardId, lock: u64, is_last: bool, work: &'a [u8] } = 9,
     }
 }
 
@@ -63,6 +69,10 @@ wire_enum! {
         /// A chunk of the snapshot. An empty chunk marks the end.
         Piece { bytes: &'a [u8] } = 5,
         Done = 6,
+        /// The end of the log, and a chunk of the requested entry.
+        Logged { last: EntryId, has_more: bool, bytes: &'a [u8] } = 7,
+        /// The summary reflects everything that was acknowledged `age` ago, if that is known.
+        Summarized { age: Option<Duration> } = 8,
     }
 }
 
@@ -83,3 +93,25 @@ pub struct BackupProgress {
 
 /// A position in the log of each shard.
 pub type LogPositions = BTreeMap<ShardId, LogIndex>;
+
+/// What a healthy shard has to do with the lost ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardSummary {
+    /// The lost shards that it has an import from, or a frozen export to.
+    pub moves: Vec<ShardId>,
+    /// The highest epoch under which it has owned each slot.
+    pub taken: Vec<(Slot, Epoch)>,
+    /// The slots that it has given to a lost shard.
+    pub given: Vec<(Slot, ShardId, Epoch)>,
+    /// The locks that lost coordinators hold in it.
+    pub locks: Vec<OrphanedLock>,
+    /// The write sets that it has committed for lost participants: the shard, the lock and the write set.
+    pub decisions: Vec<(ShardId, u64, Vec<u8>)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrphanedLock {
+    pub number: u64,
+    pub coordinator: ShardId,
+    pub slots: Vec<Slot>,
+}

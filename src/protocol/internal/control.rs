@@ -160,6 +160,8 @@ pub enum ControlRequest {
     Backup(super::backup::BackupProgress),
     /// Records or retires a backup in the catalog. Answered with [`ControlReply::Decided`].
     ChangeBackups { change: crate::topology::catalog::backups::BackupChange },
+    /// Proposes a step of `pontoon recover --in-place` to the catalog. Answered with [`ControlReply::Decided`].
+    Recover { step: crate::topology::catalog::recovery::RecoveryStep },
     /// Submits task results that a replica collected while it had no leader. The shard's leader answers with [`ControlReply::Settled`].
     OfferResults {
         /// The shard that owns the tasks' slots.

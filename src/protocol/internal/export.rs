@@ -36,6 +36,8 @@ pub enum ExportRequest {
     /// Quiesces the shard for at most a second: it starts no cross-shard transaction and freezes no slot. Answered with
     /// [`ExportAnswer::Still`] when none is in progress, otherwise with [`ExportAnswer::Pending`].
     StandStill(ShardId),
+    /// The same, but work that waits for these leaderless shards does not count.
+    StandStillWithout(ShardId, Vec<ShardId>),
     /// Resumes both. Answered with [`ExportAnswer::Still`] if the shard stayed quiesced until now.
     GoOn(ShardId),
     /// Retains the snapshots at these marks for another minute, for these shards only.

@@ -64,6 +64,7 @@ impl<B: BackendLinks> Worker<B> {
             targets: catalog.nodes.iter().map(|(node, it)| Target::at(node.clone(), it.addr.clone())).collect(),
             dialect: ExportDialect::Plain,
             functions_only: wish.functions_only,
+            skips_lost: false,
             clock: self.clock.clone(),
             entropy: Entropy::system(),
         };

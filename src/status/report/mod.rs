@@ -82,6 +82,9 @@ pub struct StatusReport {
     balance: HostLeaders,
     /// A note about an unfinished upgrade.
     upgrade: Option<String>,
+    /// Whether `pontoon recover --in-place` has begun, and has not replaced its shards yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    recovering: bool,
 }
 
 /// A file that differs from the accepted one.
@@ -215,6 +218,7 @@ impl StatusReport {
             tls: gathered.tls_survey(),
             files: files(gathered),
             logins: UsersOverview::accepted(gathered),
+            recovering: gathered.catalog.as_ref().is_some_and(|catalog| catalog.recovery.is_some()),
             memory: MemoryStatus::of(gathered),
             backup: BackupStatus::of(gathered, &backups),
             backups,
@@ -259,7 +263,9 @@ impl StatusReport {
         let busy = self.nodes.iter().filter(|node| node.cpu.as_ref().is_some_and(NodeCpu::lacks_cpus));
         let busy =
             named(busy.map(|node| &node.name)).map(|nodes| format!("all CPUs of {nodes} are busy: add nodes or CPUs"));
-        lost.chain(stopped)
+        let recovering = "a recovery has begun: if `pontoon recover --in-place` was interrupted, run it again";
+        lost.chain(self.recovering.then(|| recovering.to_owned()))
+            .chain(stopped)
             .chain(busy)
             .chain(locks)
             .chain(detached)

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backups::BackupChange;
 use super::memory::MemoryChange;
+use super::recovery::RecoveryStep;
 use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
 use crate::topology::{
     Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
@@ -63,6 +64,8 @@ pub enum CatalogCommand {
     SetMemory { change: MemoryChange },
     /// Records or retires a backup. Requires feature level 2.
     ChangeBackups { change: BackupChange },
+    /// A step in the replacement of lost shards. Requires feature level 3.
+    Recover { step: RecoveryStep },
     /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
     /// command and stops when it reaches it.
     Raise {
@@ -123,6 +126,7 @@ impl Catalog {
             CatalogCommand::EvictLeaders { node, evicted } => self.apply_evict(node, *evicted),
             CatalogCommand::SetMemory { change } => self.apply_memory(*change),
             CatalogCommand::ChangeBackups { change } => self.apply_backup(change),
+            CatalogCommand::Recover { step } => self.apply_recovery(step),
             CatalogCommand::Raise { level, version } => self.apply_raise(*level, *version),
         }
     }

@@ -48,6 +48,7 @@ impl Catalog {
             memory: MemoryRecord::of_file(config.memory, Revision(0)),
             restored_from: None,
             backups: Vec::new(),
+            recovery: None,
         };
         for node in &config.nodes {
             let incarnation = incarnations.get(&node.name).copied();
@@ -76,6 +77,7 @@ impl Catalog {
             leaving: Vec::new(),
             leaving_since: Revision(0),
             members_at: LogIndex(0),
+            seeded: None,
         });
         self.next_shard = self.next_shard.next();
     }

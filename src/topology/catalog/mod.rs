@@ -12,6 +12,7 @@ pub mod backups;
 pub mod decision;
 mod founding;
 pub(super) mod memory;
+pub mod recovery;
 mod registration;
 mod reports;
 
@@ -30,6 +31,7 @@ use super::{
 };
 use backups::BackupRecord;
 use memory::MemoryRecord;
+use recovery::RecoveryRun;
 
 /// A node as the catalog knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +140,9 @@ pub struct ShardRecord {
     /// The position of the shard's log at which its members were last reported.
     #[serde(default)]
     pub members_at: LogIndex,
+    /// Set if it replaces a lost shard: the recovery whose snapshot it is bootstrapped from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeded: Option<RecoveryRun>,
 }
 
 /// The cluster's replicated metadata. Serialized as JSON in the catalog's log, its snapshots, and on the wire.
@@ -190,6 +195,9 @@ pub struct Catalog {
     /// The continuous backups and the newest one-off backup, by destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupRecord>,
+    /// The recovery that may upload snapshots, until it has replaced its shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryRun>,
 }
 
 impl Serialize for Catalog {
@@ -350,6 +358,7 @@ impl Catalog {
             raised,
             memory,
             backups,
+            recovery,
             restored_from: _,
             slots: _,
             revision: _,
@@ -359,7 +368,7 @@ impl Catalog {
             && (shards, targets, retired) == (&other.shards, &other.targets, &other.retired)
             && (next_shard, next_replica, memory) == (&other.next_shard, &other.next_replica, &other.memory)
             && (spread, level, raised, access) == (&other.spread, &other.level, &other.raised, &other.access)
-            && (script_steps, backups) == (&other.script_steps, &other.backups)
+            && (script_steps, backups, recovery) == (&other.script_steps, &other.backups, &other.recovery)
     }
 
     /// The JSON of the catalog's log, snapshots and copies.

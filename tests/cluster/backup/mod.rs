@@ -4,6 +4,7 @@ mod bucket;
 mod directory;
 mod disk;
 mod moments;
+mod recovery;
 mod secrets;
 mod watched;
 

@@ -92,7 +92,7 @@ fn a_lost_shard_is_not_removed() {
     cluster.start_node_with("n2", "--disk-lost");
     until("the shard is lost", || (cluster.shard("b")["lost"] == true).then_some(()).ok_or_else(String::new));
     let (is_done, output) = run(&cluster, "reshard remove-shard b --yes --force");
-    assert!(!is_done && output.contains("shard `b` is lost") && output.contains("pontoon restore"), "{output}");
+    assert!(!is_done && output.contains("shard `b` is lost") && output.contains("pontoon recover"), "{output}");
     let drained = read(&cluster).replace("version = 1", "version = 2") + "weight = 0\n";
     save_in_vain(&cluster, &drained, "shard `b` is lost");
     cluster.abandon();

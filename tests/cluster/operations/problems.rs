@@ -92,7 +92,7 @@ fn slots_that_stand_and_a_shard_that_is_lost_are_told() {
         await_text(&["true"], || cluster.shard("b")["lost"].to_string());
     };
     // This cannot be fixed, but it is not reported while the node is down.
-    let seen = scene.provoke(&[("shard-lost", "shard b is lost", "pontoon restore")], lose, |it, ()| kill(it, "n3"));
+    let seen = scene.provoke(&[("shard-lost", "shard b is lost", "recover --in-place")], lose, |it, ()| kill(it, "n3"));
     assert_eq!(seen["data"]["word"], "LOST");
     scene.cluster.abandon();
 }

@@ -36,13 +36,14 @@ pub enum Blow {
     Both,
     Proxies,
     Cut,
+    Disks(super::lost_shard::Loss),
 }
 
 const BLOWS: [Blow; 5] = [Blow::SourceLeader, Blow::TargetLeader, Blow::Both, Blow::Proxies, Blow::Cut];
 
 /// What makes slots move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Story {
+pub enum Story {
     /// All slots of the first shard are to be at the second.
     Move,
     /// Like `Move`, but the edit is reverted during the copy.
@@ -57,7 +58,7 @@ enum Story {
     SourceRemoved,
 }
 
-const POINTS: [(Point, Story); 22] = [
+pub const POINTS: [(Point, Story); 22] = [
     (Point::ExportStartLogged, Story::Move),
     (Point::StartSent, Story::Move),
     (Point::ImportStartLogged, Story::Move),
@@ -97,6 +98,15 @@ pub struct Trap {
 }
 
 impl Trap {
+    pub fn armed(point: Point, blow: Blow, late: bool) -> Self {
+        failpoints::take();
+        Self { point, blow, late, reached: BTreeMap::new(), sprung: false, armed: true, struck_us: None }
+    }
+
+    pub const fn has_struck(&self) -> bool {
+        self.struck_us.is_some()
+    }
+
     pub const fn is_sprung(&self) -> bool {
         self.sprung
     }
@@ -127,6 +137,7 @@ impl World {
             Blow::SourceLeader => self.crash(source),
             Blow::TargetLeader => self.crash(target),
             Blow::Both => [source, target].into_iter().for_each(|node| self.crash(node)),
+            Blow::Disks(loss) => loss.strike(self),
             Blow::Proxies => {
                 for proxy in 0..self.proxies.len() {
                     self.end_proxy(proxy);
@@ -174,9 +185,7 @@ fn run(seed: u64, point: Point, story: Story, blow: Blow, late: bool) -> bool {
     let mut setting = Setting::of_two_shards(3 + (seed % 3) as usize);
     setting.limits = Limits { leases_per_mille: random.within(0, 1) * 1000, ..setting.limits };
     let mut world = World::new(random, &setting);
-    failpoints::take();
-    let (reached, sprung, armed, struck_us) = (BTreeMap::new(), false, false, None);
-    world.trap = Some(Trap { point, blow, late, reached, sprung, armed, struck_us });
+    world.trap = Some(Trap { armed: false, ..Trap::armed(point, blow, late) });
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
     let mut clients = Clients::new(&mut world, setting.clients, setting.think_max_us);
@@ -203,7 +212,7 @@ fn trap(world: &mut World) -> &mut Trap {
 }
 
 /// Plays the scenario. Its failpoint may be reached before it ends.
-fn tell(world: &mut World, clients: &mut Clients, story: Story) {
+pub fn tell(world: &mut World, clients: &mut Clients, story: Story) {
     match story {
         Story::Move | Story::Back | Story::BackUnheard | Story::TargetRemoved | Story::TargetRemovedUnheard => {
             world.propose(|draft| draft.weigh(&[0, 1]));

@@ -7,4 +7,5 @@ pub mod contention;
 pub mod distance;
 pub mod expiry;
 pub mod handoff;
+mod lost_shard;
 mod story;

@@ -12,7 +12,7 @@ const WITHIN_US: u64 = 10_000_000;
 
 pub struct Story {
     pub world: World,
-    clients: Clients,
+    pub(super) clients: Clients,
 }
 
 impl Story {

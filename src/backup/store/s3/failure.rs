@@ -21,6 +21,8 @@ pub enum Remedy {
     ChangeRequest,
     /// The object does not exist.
     TreatAsAbsent,
+    /// The condition of a write does not hold.
+    Reread,
     GiveUp,
 }
 
@@ -94,6 +96,7 @@ fn remedy(status: StatusCode, code: &str) -> Remedy {
         | (_, "SlowDown" | "RequestLimitExceeded" | "InternalError" | "ServiceUnavailable" | "IDPCommunicationError")
         | (_, "OperationAborted" | "ConditionalRequestConflict" | "PriorRequestNotComplete") => Remedy::Retry,
         _ if code.contains("Throttl") => Remedy::Retry,
+        (412, _) => Remedy::Reread,
         (400 | 501, _) => Remedy::ChangeRequest,
         (408 | 429 | 500.., _) => Remedy::Retry,
         _ => Remedy::GiveUp,

@@ -15,13 +15,14 @@ mod transport;
 mod web_proxy;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{ObjectStoreExt, PutPayload, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig, UpdateVersion};
 use tokio::runtime::Runtime;
 
 use self::address::Address;
@@ -30,7 +31,7 @@ use self::failure::{Failure, Remedy};
 use self::settings::AwsSettings;
 pub use self::settings::Environment;
 use self::transport::{Transport, Truncated};
-use super::Place;
+use super::{ObjectVersion, Place};
 use crate::backup::BackupError;
 use crate::backup::objects::DATA_PREFIXES;
 use crate::net::Clock;
@@ -49,6 +50,8 @@ pub struct S3Bucket {
     prefix: String,
     /// The last dialect that worked.
     dialect: Mutex<Dialect>,
+    /// Whether the store has turned out to reject conditional writes.
+    lacks_conditions: AtomicBool,
     credentials: Credentials,
     transport: Transport,
     /// Drives the connections. `None` only while the bucket is dropped.
@@ -84,6 +87,7 @@ impl S3Bucket {
         Ok(Self {
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             dialect: Mutex::new(Dialect { address, sends_checksum }),
+            lacks_conditions: AtomicBool::new(false),
             credentials,
             transport,
             runtime: Some(runtime.map_err(|error| error.to_string())?),
@@ -101,17 +105,25 @@ impl S3Bucket {
         name: &str,
         request: impl AsyncFn(AmazonS3) -> object_store::Result<T> + Sync,
     ) -> Result<Option<T>, BackupError> {
-        let runtime = self.runtime.as_ref().expect("the bucket is not being dropped");
-        let work = || runtime.block_on(self.retry(method == "PUT", &request));
-        // The caller's thread may belong to another runtime, where `block_on` panics.
-        let done =
-            std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, work).map(|it| it.join()));
-        let done = done.map_err(|error| BackupError::Unavailable(format!("cannot start a thread: {error}")))?;
-        match done.unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+        match self.block_on(method == "PUT", request) {
             Ok(done) => Ok(Some(done)),
             Err(failure) if failure.remedy == Remedy::TreatAsAbsent && matches!(method, "GET" | "DELETE") => Ok(None),
             Err(failure) => Err(BackupError::Unavailable(format!("{method} /{name}: {failure}"))),
         }
+    }
+
+    fn block_on<T: Send>(
+        &self,
+        is_upload: bool,
+        request: impl AsyncFn(AmazonS3) -> object_store::Result<T> + Sync,
+    ) -> Result<T, Failure> {
+        let runtime = self.runtime.as_ref().expect("the bucket is not being dropped");
+        let work = || runtime.block_on(self.retry(is_upload, &request));
+        // The caller's thread may belong to another runtime, where `block_on` panics.
+        let done =
+            std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, work).map(|it| it.join()));
+        let done = done.map_err(|error| Failure::fatal(format!("cannot start a thread: {error}")))?;
+        done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     async fn retry<T>(
@@ -146,7 +158,9 @@ impl S3Bucket {
                     continue;
                 }
                 Remedy::ChangeRequest => return Err(first_refusal.unwrap_or(failure)),
-                Remedy::UseVirtualHost | Remedy::TreatAsAbsent | Remedy::GiveUp => return Err(failure),
+                Remedy::UseVirtualHost | Remedy::TreatAsAbsent | Remedy::Reread | Remedy::GiveUp => {
+                    return Err(failure);
+                }
             }
             match pauses.next().filter(|_| clock.now().since(start) < RETRIES_MAX) {
                 Some(pause) => tokio::time::sleep(Duration::from_millis(pause)).await,
@@ -224,6 +238,46 @@ impl Place for S3Bucket {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
         let (path, payload) = (self.path(name), PutPayload::from(bytes));
         self.request("PUT", name, async |client: AmazonS3| client.put(&path, payload.clone()).await).map(drop)
+    }
+
+    fn version(&self, name: &str) -> Result<ObjectVersion, BackupError> {
+        if self.lacks_conditions.load(Relaxed) {
+            return Ok(ObjectVersion::Unknown);
+        }
+        let path = self.path(name);
+        // The response to a `HEAD` has no error code.
+        let get = async |client: AmazonS3| {
+            let found = client.get(&path).await?;
+            let tag = found.meta.e_tag.clone().filter(|tag| !tag.is_empty());
+            found.bytes().await.map(|_| tag.map_or(ObjectVersion::Unknown, ObjectVersion::Tagged))
+        };
+        Ok(self.request("GET", name, get)?.unwrap_or(ObjectVersion::Absent))
+    }
+
+    fn put_over(&self, name: &str, bytes: Vec<u8>, version: &ObjectVersion) -> Result<bool, BackupError> {
+        let mode = match version {
+            ObjectVersion::Unknown => None,
+            ObjectVersion::Absent => Some(PutMode::Create),
+            ObjectVersion::Tagged(tag) => {
+                Some(PutMode::Update(UpdateVersion { e_tag: Some(tag.clone()), version: None }))
+            }
+        };
+        let Some(mode) = mode.filter(|_| !self.lacks_conditions.load(Relaxed)) else {
+            return self.put(name, bytes).map(|()| true);
+        };
+        let (path, payload) = (self.path(name), PutPayload::from(bytes.clone()));
+        let put = async |client: AmazonS3| client.put_opts(&path, payload.clone(), mode.clone().into()).await;
+        let Err(failure) = self.block_on(true, put) else { return Ok(true) };
+        if !matches!(failure.remedy, Remedy::Reread | Remedy::TreatAsAbsent | Remedy::ChangeRequest) {
+            return Err(BackupError::Unavailable(format!("PUT /{name}: {failure}")));
+        } else if self.version(name)? != *version {
+            return Ok(false);
+        }
+        // The condition holds, so the store does not understand it.
+        self.put(name, bytes)?;
+        self.lacks_conditions.store(true, Relaxed);
+        tracing::warn!("the store has no conditional writes, so never run two backups to it at once: {failure}");
+        Ok(true)
     }
 
     fn remove(&self, name: &str) -> Result<(), BackupError> {

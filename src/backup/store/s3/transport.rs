@@ -79,6 +79,16 @@ impl Transport {
 
     /// Returns the body of a successful response. `server` names the other side in errors, which never quote `secret`.
     pub async fn send(&self, server: &str, request: HttpRequest, secret: &str) -> Result<Vec<u8>, Failure> {
+        self.exchange(server, request, secret).await.map(|(body, _)| body)
+    }
+
+    /// The same, with the response's `ETag`. A weak one, from a gateway that compresses, would match no condition.
+    async fn exchange(
+        &self,
+        server: &str,
+        request: HttpRequest,
+        secret: &str,
+    ) -> Result<(Vec<u8>, Option<HeaderValue>), Failure> {
         let url = Url::parse(&request.uri().to_string()).map_err(|error| Failure::fatal(error.to_string()))?;
         let proxy = self.proxies.as_ref().map_or(Ok(None), |proxies| proxies.choose(&url)).map_err(Failure::fatal)?;
         let origin = |url: &Url| url.origin().ascii_serialization();
@@ -105,7 +115,8 @@ impl Transport {
         // A store that has already sent its status reports an error in the body. No object of a backup starts like XML.
         let is_error = body.starts_with(b"<") && memchr::memmem::find(&body, b"<Error>").is_some();
         if head.status.is_success() && !is_error {
-            return Ok(body);
+            let is_strong = |tag: &&HeaderValue| tag.to_str().is_ok_and(|tag| !tag.starts_with("W/"));
+            return Ok((body, head.headers.get(ETAG).filter(is_strong).cloned()));
         }
         let secrets: Vec<&str> = sent.iter().flatten().filter_map(|it| it.to_str().ok()).chain([secret]).collect();
         Err(Failure::of_response(&format!("{server}{via}"), head.status, &head.headers, &body, &secrets))
@@ -113,14 +124,14 @@ impl Transport {
 
     async fn send_to_store(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let is_listing = request.method() == Method::GET && request.uri().query().is_some();
-        let body = self.send("the store", request, "").await?;
+        let (body, tag) = self.exchange("the store", request, "").await?;
         if is_listing {
             return listing(&body);
         }
-        // The library requires these two headers, which a gateway may drop. A backup uses neither.
+        // The library requires these two headers, which a gateway may drop.
         let length = HeaderValue::from(body.len());
         let mut response = HttpResponse::new(body.into());
-        response.headers_mut().extend([(CONTENT_LENGTH, length), (ETAG, HeaderValue::from_static("\"\""))]);
+        response.headers_mut().extend([(CONTENT_LENGTH, length), (ETAG, tag.unwrap_or(HeaderValue::from_static("")))]);
         Ok(response)
     }
 }

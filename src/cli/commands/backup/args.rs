@@ -1,5 +1,6 @@
-//! The flags of `pontoon backup` and `pontoon restore`.
+//! The flags of `pontoon backup`, `pontoon restore` and `pontoon recover`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +9,9 @@ use clap::Args;
 use crate::backup::{BackupError, BackupKey, times};
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
+use crate::import::args::{ProxyAddress, ProxyLogin, proxy};
 use crate::status::cluster_files::ClusterFiles;
+use crate::topology::DATABASE_NUMBERS;
 use crate::topology::flag_values::rate;
 use crate::workspace::WorkFlags;
 
@@ -70,6 +73,67 @@ pub struct RestoreArgs {
     /// Point in time to restore, like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400 [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = times::moment)]
     pub at: Option<u64>,
+    #[command(flatten)]
+    pub key: KeyFlag,
+    #[command(flatten)]
+    pub work: WorkFlags,
+    #[command(flatten)]
+    pub files: ClusterFiles,
+    #[command(flatten)]
+    pub store: StoreFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    #[command(flatten)]
+    pub live: LiveFlags,
+}
+
+/// The flags of `pontoon restore --to`.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Into a serving cluster")]
+pub struct LiveFlags {
+    /// Add the missing keys through this proxy (rediss://HOST:PORT with TLS) instead of creating a cluster
+    #[arg(long, value_name = "HOST:PORT", value_parser = proxy)]
+    pub to: Option<ProxyAddress>,
+    /// Restore only keys that match this pattern
+    #[arg(long = "match", value_name = "GLOB", requires = "to")]
+    pub pattern: Option<OsString>,
+    /// Restore only this database
+    #[arg(long, value_name = "N", requires = "to", value_parser = clap::value_parser!(u32).range(..i64::from(DATABASE_NUMBERS)))]
+    pub db: Option<u32>,
+    /// Also overwrite keys that exist
+    #[arg(long, requires = "to")]
+    pub replace: bool,
+    /// Count the keys and write nothing
+    #[arg(long, requires = "to")]
+    pub dry_run: bool,
+    /// Rate limit for writes to the cluster, like 16mb
+    #[arg(long, value_name = "BYTES", requires = "to", value_parser = rate)]
+    pub bytes_per_second: Option<u64>,
+    #[command(flatten)]
+    pub login: ProxyLogin,
+}
+
+/// `pontoon recover`.
+#[derive(Clone, Debug, Args)]
+pub struct RecoverArgs {
+    /// Write a backup for a new cluster here: a directory, or s3://BUCKET/PREFIX. It must not hold a backup yet
+    #[arg(value_name = "DIR", required_unless_present = "in_place", conflicts_with = "in_place")]
+    pub url: Option<String>,
+    /// Replace the lost shards while the others keep serving
+    #[arg(long)]
+    pub in_place: bool,
+    /// With --in-place: do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Also read this backup of the cluster, and take from it the slots of which no newer copy survives
+    #[arg(long, value_name = "URL")]
+    pub from: Option<String>,
+    /// Accept that slots without any copy start empty
+    #[arg(long)]
+    pub empty: bool,
+    /// Milliseconds to wait for a healthy shard that cannot be read
+    #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub timeout_ms: u64,
     #[command(flatten)]
     pub key: KeyFlag,
     #[command(flatten)]

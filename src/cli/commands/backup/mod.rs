@@ -1,6 +1,8 @@
 //! `pontoon backup`: takes or checks a backup and prints the result. The implementation is in `backup/`.
 
 pub mod args;
+mod put_back;
+pub mod recover;
 pub mod restore;
 mod retire;
 mod settings;

@@ -3,26 +3,30 @@
 //! simply be rerun.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use serde::Serialize;
 
 use super::args::RestoreArgs;
-use super::{settings, workspace};
+use super::{put_back, settings, workspace};
 use crate::admin_client::operator::{Operator, Target};
-use crate::backup::{self, Archive, BackupError, Manifest, Store, times};
+use crate::backup::{self, Archive, BackupError, Manifest, RestoredCluster, Store, times};
 use crate::cli::commands::init;
 use crate::cli::print;
 use crate::cli::process::logging::Log;
 use crate::cluster_view::config_file;
-use crate::keyspace::{Keyspace, RestoredSlot};
+use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED};
 use crate::net::{Clock, Entropy};
 use crate::protocol::prose::size;
 use crate::status::gather::{Gathered, gather};
-use crate::topology::{Catalog, ClusterId, Database, Level, ShardId, ShardsConfig, Spread};
+use crate::topology::{Catalog, ClusterId, Database, Level, LogTime, ShardId, ShardsConfig, Spread};
+use crate::workspace::Workspace;
 
 /// The nodes get another 30 seconds of loading time for each multiple of this size.
 const LOADED_BYTES: u64 = 256 << 20;
+/// Fencing tokens rise even if the old cluster has recovered a shard in place this often since the restored time.
+const LATER_RECOVERIES_MAX: u64 = 16;
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -36,7 +40,14 @@ struct Restored {
     warnings: Vec<String>,
 }
 
-pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
+pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
+    match &args.live.to {
+        Some(proxy) => put_back::run(args, proxy, log).await,
+        None => create_cluster(args, log).await.map(|()| ExitCode::SUCCESS),
+    }
+}
+
+async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let config = config_file::load_cluster_edit(&args.files.config)?;
     let store = Store::open(&args.url, args.store.cloud_credentials)?;
     let archive = Archive::new(store, args.key.read()?);
@@ -48,36 +59,60 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
         bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
     }
     let mut workspace = workspace(&args.work)?;
-    let restored = backup::restore(&archive, &manifest, args.at, &mut workspace).map_err(|error| match error {
-        BackupError::Refused(_) => anyhow::anyhow!("{}: {error}\n{}", args.url, times::span_lines(&manifest.times())),
-        BackupError::Damaged { .. } => {
-            anyhow::anyhow!("{}: {error}; `pontoon backup --check` shows what can still be restored", args.url)
-        }
-        BackupError::Unavailable(_) => anyhow::anyhow!("{}: {error}", args.url),
-    })?;
+    let mut restored = replay((&archive, &args.url), &manifest, args.at, &mut workspace)?;
+    for slot in &mut restored.slots {
+        slot.skip_versions(LATER_RECOVERIES_MAX * VERSIONS_SKIPPED);
+    }
     check_databases(&restored.slots, manifest.spread, config.spread)?;
     let mut catalog = Catalog::found(ClusterId(Entropy::system().next_u128()), manifest.seed, &config, &incarnations);
     (catalog.level, catalog.restored_from) = (Level::NEWEST, Some(manifest.cluster));
-    let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots));
+    let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots, Clock::system().wall()));
     check_memory(&catalog, &states, &gathered)?;
     let [keys, bytes] = states.values().fold([0, 0], |sum, it| [sum[0] + it.usage().keys, sum[1] + it.usage().bytes]);
     // Warn first: the command may fail or be interrupted after the cluster exists.
     let warnings = settings::not_restored(manifest.config.as_deref(), &config);
     warn(args, &warnings, manifest.config.is_some())?;
-    send(operator, &config, &catalog, states).await?;
+    send(operator, &config, &catalog, states).await.context("no cluster was created")?;
     drop(workspace);
     init::create(operator, &config, &catalog).await?;
-    let leaders = || init::await_leaders(operator, &config, catalog.cluster, true, std::time::Duration::ZERO, log);
+    await_loaded(operator, &config, (catalog.cluster, true), bytes, log).await?;
+    let (cluster, shards) = (catalog.cluster, config.shards.len());
+    let (at, bytes) = (times::date(at_ms), size(bytes));
+    let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
+    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)
+}
+
+/// [`backup::restore`], with advice in its errors.
+pub(super) fn replay(
+    (archive, url): (&Archive, &str),
+    manifest: &Manifest,
+    at_ms: Option<u64>,
+    workspace: &mut Workspace,
+) -> anyhow::Result<RestoredCluster> {
+    backup::restore(archive, manifest, at_ms, workspace).map_err(|error| match error {
+        BackupError::Refused(_) => anyhow::anyhow!("{url}: {error}\n{}", times::span_lines(&manifest.times())),
+        BackupError::Damaged { .. } => {
+            anyhow::anyhow!("{url}: {error}; `pontoon backup --check` shows what can still be restored")
+        }
+        BackupError::Unavailable(_) => anyhow::anyhow!("{url}: {error}"),
+    })
+}
+
+/// Waits until all shards have leaders, allowing for the time that their nodes need to load `bytes`.
+pub(super) async fn await_loaded(
+    operator: &Operator,
+    config: &ShardsConfig,
+    (cluster, is_new): (ClusterId, bool),
+    bytes: u64,
+    log: &Log,
+) -> anyhow::Result<()> {
+    let leaders = || init::await_leaders(operator, config, cluster, is_new, std::time::Duration::ZERO, log);
     for _ in 0..bytes / LOADED_BYTES {
         if leaders().await.is_ok() {
             break;
         }
     }
-    leaders().await?;
-    let (cluster, shards) = (catalog.cluster, config.shards.len());
-    let (at, bytes) = (times::date(at_ms), size(bytes));
-    let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
-    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)
+    leaders().await
 }
 
 fn warn(args: &RestoreArgs, warnings: &[String], has_old_file: bool) -> anyhow::Result<()> {
@@ -113,15 +148,16 @@ fn check_databases(slots: &[RestoredSlot], old: Spread, new: Spread) -> anyhow::
 }
 
 /// Builds the initial keyspace of each shard that starts with slots.
-fn states(catalog: &Catalog, slots: Vec<RestoredSlot>) -> BTreeMap<ShardId, Keyspace> {
+pub(super) fn states(catalog: &Catalog, slots: Vec<RestoredSlot>, wall: LogTime) -> BTreeMap<ShardId, Keyspace> {
     let mut of_shards: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
     for restored in slots {
         let range = catalog.range_of(restored.slot);
         of_shards.entry(range.owner).or_default().push((restored, range.epoch));
     }
-    let wall = Clock::system().wall();
     let build = |(shard, slots)| {
-        let mut state = Keyspace::of_slots(catalog.seed, slots, wall);
+        let is_recovered = catalog.shard(shard).is_some_and(|it| it.seeded.is_some());
+        let build = if is_recovered { Keyspace::of_lost_slots } else { Keyspace::of_slots };
+        let mut state = build(catalog.seed, slots, wall);
         if catalog.memory.config.has_disk() {
             state.begin_tiered();
         }
@@ -131,7 +167,11 @@ fn states(catalog: &Catalog, slots: Vec<RestoredSlot>) -> BTreeMap<ShardId, Keys
 }
 
 /// Rejects a restore that exceeds a node's limit: the node would evict the restored keys, or refuse writes.
-fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> anyhow::Result<()> {
+pub(super) fn check_memory(
+    catalog: &Catalog,
+    states: &BTreeMap<ShardId, Keyspace>,
+    gathered: &Gathered,
+) -> anyhow::Result<()> {
     let (config, was_on_disk) = (catalog.memory.config, states.values().any(|state| state.view().is_some()));
     for report in gathered.reports() {
         let own = catalog.replicas_on(&report.node).filter_map(|(shard, _)| states.get(&shard.id));
@@ -157,7 +197,7 @@ fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathere
 }
 
 /// Sends the snapshots one shard at a time, to all of the shard's nodes concurrently.
-async fn send(
+pub(super) async fn send(
     operator: &Operator,
     config: &ShardsConfig,
     catalog: &Catalog,
@@ -167,7 +207,7 @@ async fn send(
         let shard = catalog.shard(id).context("states are of the catalog's shards")?;
         let targets = shard.birth.iter().filter_map(|replica| Target::of_node(catalog, config, &replica.node));
         let sent = backup::send_snapshot(operator, &Vec::from_iter(targets), (catalog, id), state).await;
-        sent.with_context(|| format!("no cluster was created: the snapshot of shard `{}` was not sent", shard.name))?;
+        sent.with_context(|| format!("the snapshot of shard `{}` was not sent", shard.name))?;
     }
     Ok(())
 }

@@ -7,7 +7,6 @@ pub mod args;
 mod cores;
 pub mod handout;
 
-use std::io::{BufRead, IsTerminal, Write};
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -233,19 +232,8 @@ async fn propose(
 
 /// Asks for confirmation, unless `--yes` was given.
 fn agreed(options: &ReshardOptions) -> anyhow::Result<bool> {
-    if options.yes {
-        return Ok(true);
+    if !options.yes {
+        crate::cli::confirm("Continue?", "`--yes` makes the edit, `--dry-run` only shows it")?;
     }
-    if !std::io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation: `--yes` makes the edit, `--dry-run` only shows it");
-    }
-    let mut out = std::io::stdout();
-    write!(out, "Continue? [y/N] ")?;
-    out.flush()?;
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    if matches!(answer.trim(), "y" | "Y" | "yes") {
-        return Ok(true);
-    }
-    bail!("nothing was changed")
+    Ok(true)
 }

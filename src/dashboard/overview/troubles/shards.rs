@@ -8,6 +8,7 @@ use crate::dashboard::overview::health::ShardHealth;
 use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
+use crate::topology::catalog::recovery::RECOVERY_FROM;
 
 /// An election among available voters is not a problem until it has taken this long.
 const ELECTION_MS: u64 = 1000;
@@ -94,9 +95,27 @@ fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
         false => "most disks were replaced, and the remaining ones are not a majority",
     };
     let says = format!("{} {} lost: {why}", subject(&shards), by_count(&shards, "is", "are"));
-    let advice = "it cannot recover automatically: keep all old disks, and restore a backup into a new cluster by \
-        `pontoon restore`";
+    let advice = way_out(facts, &shards);
     Some(Trouble::new(TroubleKind::ShardLost, about(&shards), says, advice).since(facts.leaderless_since(&shards)))
+}
+
+/// Names the command that leads out of a loss. A disk that was not declared lost may only be unmounted, so that comes first.
+fn way_out(facts: &ClusterFacts<'_>, lost: &[&ShardHealth<'_>]) -> String {
+    let is_in_place = facts.status.level >= RECOVERY_FROM && !lost.iter().any(|shard| shard.is_catalog());
+    let had_replica = |node: &&&NodeName| lost.iter().any(|shard| shard.record.any_replica_on(node).is_some());
+    let first = match named(facts.connectivity.strangers.iter().filter(had_replica)) {
+        Some(nodes) => {
+            let restart = if is_in_place { " restart with --disk-lost," } else { "" };
+            format!("if a disk of {nodes} is only unmounted, stop that node and mount it. Otherwise{restart}")
+        }
+        None => "it cannot recover by itself:".to_owned(),
+    };
+    let command = if is_in_place {
+        "`pontoon recover --in-place`, which first shows what may be lost"
+    } else {
+        "`pontoon recover DIR`, and then `pontoon restore` that backup into a new cluster"
+    };
+    format!("{first} keep all old disks, and run {command}")
 }
 
 /// The remedy for whatever keeps a shard's replicas from working, other than a node being down.
@@ -120,7 +139,11 @@ fn leaderless(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
                 };
                 cures.reduce(|one, other| one + ", or " + &other).unwrap_or_else(wait)
             }
-            lacking if lacking <= shard.away.len() => start(lacking),
+            lacking if lacking <= shard.away.len() => {
+                return Some(
+                    start(lacking) + ": recovery is automatic then. If the disks are gone, see `pontoon recover`",
+                );
+            }
             _ => return Some("most of the voters have stopped: check what their nodes report".to_owned()),
         };
         Some(cure + ": recovery is automatic")

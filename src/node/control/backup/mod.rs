@@ -1,4 +1,4 @@
-//! Serves a connection of `pontoon backup` or `pontoon restore` (`protocol::internal::backup`), one request at a time.
+//! Serves a connection of `pontoon backup`, `restore` or `recover` (`protocol::internal::backup`), one request at a time.
 //!
 //! The shard's engine only copies entries and freezes the state. Background threads read and write the snapshots.
 //!
@@ -6,6 +6,7 @@
 
 mod births;
 mod entries;
+mod recovery;
 
 use std::io;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::births::Arriving;
+pub use self::births::UploadLock;
+pub use self::recovery::seed_replica;
 use super::{NO_REPLICA, registration};
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::keyspace::ReadError;
@@ -25,12 +28,11 @@ use crate::node::answers::Ticket;
 use crate::node::replica::Replica;
 use crate::node::server::{Node, SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;
-use crate::protocol::internal::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupRequest};
+use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest};
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::wire::Wire;
-use crate::topology::catalog::backups::{BACKUP_RECORDS_FROM, BackupChange};
-use crate::topology::{CatalogCommand, LogIndex, ShardId};
+use crate::topology::{CatalogCommand, Level, LogIndex, ShardId};
 
 /// How long the peer may be silent. It may be waiting for its backup store.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
@@ -43,6 +45,8 @@ struct Conversation {
     arriving: Option<Arriving>,
     /// The block of a spool that is being read, and its shard.
     spooled: Option<(ShardId, Arc<[LogEntry]>)>,
+    /// The chunks so far of a write set.
+    work: Vec<u8>,
 }
 
 /// Serves requests until the connection ends. `first` is the first request, and `unread` holds the bytes after it.
@@ -71,14 +75,13 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
     }
 }
 
-/// Proposes a change to the catalog's record of the backups.
-pub fn change(node: &mut Node, ticket: Ticket, change: BackupChange) {
+/// Proposes a command that the catalog's replicas know from feature level `needed` on.
+pub fn propose_from(needed: Level, node: &mut Node, ticket: Ticket, command: &CatalogCommand) {
     let level = node.supervisor.level();
-    if level >= BACKUP_RECORDS_FROM {
-        return registration::propose(node, ticket, &CatalogCommand::ChangeBackups { change });
+    if level >= needed {
+        return registration::propose(node, ticket, command);
     }
-    let reply =
-        ControlReply::Error(format!("backups are recorded from level {BACKUP_RECORDS_FROM}, and it is at {level}"));
+    let reply = ControlReply::Error(format!("that needs level {needed}, and it is at {level}"));
     super::answer(node, ticket, &reply);
 }
 
@@ -88,7 +91,6 @@ impl Conversation {
         match BackupRequest::decoded(question).ok_or("the request cannot be parsed")? {
             BackupRequest::Log { backup, shard, after, skip } => {
                 self.read_spool(shared, shard, after.map(|after| after.index.next())).await?;
-                check_level(&shared.borrow())?;
                 let spooled = self.spooled.as_ref().map(|(_, entries)| Arc::clone(entries)).unwrap_or_default();
                 let read =
                     move |replica: &mut Replica, now| entries::answer(replica, backup, after, skip, &spooled, now);
@@ -108,6 +110,24 @@ impl Conversation {
             }
             BackupRequest::Put { bytes } => {
                 self.arriving = Some(self.arriving.take().ok_or(NO_BIRTH)?.put(bytes).await?);
+            }
+            BackupRequest::Tail { shard, index, skip } => {
+                return with_replica(shared, shard, move |replica, _| recovery::read_tail(replica, index, skip)).await;
+            }
+            BackupRequest::Summary { shard, lost } => {
+                let [answer, json] = recovery::summarize(shared, shard, ShardId::all_in(lost).collect()).await?;
+                let (sender, pieces) = mpsc::channel(json.len().div_ceil(ANSWERED_BYTES));
+                for piece in json.chunks(ANSWERED_BYTES) {
+                    sender.try_send(Ok(piece.to_vec())).expect("all pieces fit");
+                }
+                self.pieces = Some(pieces);
+                return Ok(answer);
+            }
+            BackupRequest::Finish { shard, coordinator, lock, is_last, work } => {
+                self.work.extend_from_slice(work);
+                if is_last {
+                    recovery::finish(shared, (shard, coordinator), lock, &std::mem::take(&mut self.work));
+                }
             }
             BackupRequest::End { checksum } => self.arriving.take().ok_or(NO_BIRTH)?.end(checksum).await?,
         }
@@ -135,7 +155,6 @@ impl Conversation {
     }
 
     async fn freeze(&mut self, shared: &SharedNode, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {
-        check_level(&shared.borrow())?;
         let freeze = move |replica: &Replica| {
             let (keyspace, index) = (replica.log().trusted_state()?, replica.applied());
             if index < at_least || replica.log().backlog().is_within_entry() {
@@ -175,9 +194,4 @@ async fn with_replica<R: Send + 'static>(
 ) -> Result<R, String> {
     let result = shared.borrow().call(shard, move |it| call(it.engine.replica_mut(shard).ok_or(NO_REPLICA)?, it.now));
     Ok(result.await.ok_or("it is shutting down")??)
-}
-
-fn check_level(node: &Node) -> Result<(), String> {
-    let level = node.supervisor.level();
-    if level < BACKUPS_FROM { Err(format!("backups need level {BACKUPS_FROM}, and it is at {level}")) } else { Ok(()) }
 }

@@ -351,14 +351,18 @@ fn behind_a_request_that_waits_for_a_lock_all_of_its_client_do() {
 #[test]
 fn who_stands_still_ends_what_it_has_begun_and_begins_nothing() {
     let ((mut a, mut b), id) = (pair_deciding(), MarkId(1));
-    assert_eq!(a.txn.stand_still(id, &a.keyspace, a.now, Duration::ZERO), Some(false));
-    assert_eq!(a.txn.stand_still(MarkId(2), &a.keyspace, a.now, Duration::ZERO), None, "for one at a time");
+    assert_eq!(a.txn.stand_still((id, &[]), &a.keyspace, a.now, Duration::ZERO), Some(false));
+    assert_eq!(a.txn.stand_still((MarkId(2), &[]), &a.keyspace, a.now, Duration::ZERO), None, "for one at a time");
     a.add(10);
-    assert_eq!(a.txn.stand_still(id, &a.keyspace, a.now, Duration::ZERO), Some(false), "the other's work is not done");
+    assert_eq!(
+        a.txn.stand_still((id, &[]), &a.keyspace, a.now, Duration::ZERO),
+        Some(false),
+        "the other's work is not done"
+    );
     a.tell(&mut b);
     b.commit();
     b.tell(&mut a);
-    assert_eq!(a.txn.stand_still(id, &a.keyspace, a.now, Duration::ZERO), Some(true));
+    assert_eq!(a.txn.stand_still((id, &[]), &a.keyspace, a.now, Duration::ZERO), Some(true));
     assert_eq!([a.count(), b.count()], ["1"; 2]);
     // Nobody comes back.
     a.tick(Duration::from_secs(1));

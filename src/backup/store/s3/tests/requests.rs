@@ -135,3 +135,28 @@ fn a_web_proxy_gets_its_password_and_errors_do_not() {
     assert!(error.contains(&format!("through the web proxy {} answers 403", proxy.endpoint)), "{error}");
     round_trip(&open(&store, &[&variables[..], &[("NO_PROXY", "other, S3.localhost")]].concat()));
 }
+
+#[test]
+fn a_delayed_write_does_not_overwrite_a_newer_one() {
+    let store = FakeS3::start(|_| None);
+    let bucket = open(&store, &[]);
+    for content in ["first", "second"] {
+        let version = bucket.version("manifest").unwrap();
+        assert_eq!(bucket.put_over("manifest", content.into(), &version), Ok(true));
+        assert_eq!(bucket.put_over("manifest", "delayed".into(), &version), Ok(false));
+        assert_eq!(bucket.get("manifest"), Ok(Some(content.into())));
+    }
+}
+
+#[test]
+fn a_store_that_rejects_conditions_gets_plain_writes() {
+    for (status, code) in [(501, "NotImplemented"), (400, "InvalidArgument"), (412, "PreconditionFailed")] {
+        let store =
+            FakeS3::start(move |it| (!it.header("if-match").is_empty()).then(|| Response::error(status, code, "")));
+        let bucket = open(&store, &[]);
+        for content in ["first", "second", "third"] {
+            assert_eq!(bucket.put_over("manifest", content.into(), &bucket.version("manifest").unwrap()), Ok(true));
+        }
+        assert_eq!(count(&store, |request| request.body == b"third"), 1);
+    }
+}

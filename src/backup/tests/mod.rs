@@ -1,5 +1,7 @@
 //! Backups of made-up logs whose clocks disagree, on a disk that crashes. Real clusters are in `tests/cluster/backup/`.
 
+mod recovery;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -204,7 +206,7 @@ impl World {
         self.manifest.next_segment += 1;
         let span = &mut self.manifest.spans[0];
         (span.until_ms, span.end_segment) = (self.now_ms, self.manifest.next_segment);
-        self.manifest.write(&self.archive)
+        self.manifest.replace(&self.archive)
     }
 
     /// All slots in one shard, as if it were that moment.
@@ -334,7 +336,7 @@ fn a_check_names_each_damaged_object_and_the_moments_that_are_left() {
     world.manifest.keep_from(second - 1);
     assert_eq!(world.manifest.times()[0].from_ms, first);
     world.manifest.keep_from(u64::MAX);
-    world.manifest.write(&world.archive).unwrap();
+    world.manifest.replace(&world.archive).unwrap();
     let (store, orphans_until_ms) = (world.archive.store(), Some(1));
     assert!(Manifest { orphans_until_ms, ..world.manifest.clone() }.others(store.list().unwrap(), 0).is_empty());
     world.manifest.others(store.list().unwrap(), 0).iter().for_each(|name| store.remove(name).unwrap());
@@ -361,7 +363,7 @@ fn the_manifest_a_check_and_a_restore_agree_on_what_is_left_after_any_two_losses
         flip(&world);
         world.manifest.lost =
             Losses::of(&world.archive, &world.manifest, |name| lost.iter().any(|it| *it == name)).unwrap();
-        world.manifest.write(&world.archive).unwrap();
+        world.manifest.replace(&world.archive).unwrap();
         let (found, is_current) = (checked(&world), world.manifest.is_current());
         assert_eq!(found.spans, world.manifest.times(), "{lost:?}");
         assert_eq!(

@@ -1,0 +1,68 @@
+//! `pontoon restore --to`: replays a backup locally, and [puts its keys back](crate::import::put_back) into a serving cluster.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use serde::Serialize;
+
+use super::args::{LiveFlags, RestoreArgs};
+use super::{restore, workspace};
+use crate::backup::{Archive, Manifest, Store, times};
+use crate::cli::commands::import::{EXIT_LEFT_OUT, watch};
+use crate::cli::process::logging::Log;
+use crate::import::account::LeftOutGroup;
+use crate::import::args::{ImportArgs, ProxyAddress};
+use crate::import::job::ImportJob;
+use crate::import::lock;
+use crate::import::put_back::{self, PutBackCounts};
+use crate::keyspace::Keyspace;
+use crate::protocol::prose::count_of;
+use crate::topology::Epoch;
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct PutBackOutcome {
+    at_ms: u64,
+    dry_run: bool,
+    #[serde(flatten)]
+    counts: PutBackCounts,
+    left_out: Vec<LeftOutGroup>,
+}
+
+pub async fn run(args: &RestoreArgs, proxy: &ProxyAddress, log: &Log) -> Result<ExitCode> {
+    let LiveFlags { pattern, db, replace, dry_run, bytes_per_second, login, .. } = args.live.clone();
+    let archive = Archive::new(Store::open(&args.url, args.store.cloud_credentials)?, args.key.read()?);
+    let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
+    let merging = ImportArgs::merging(proxy.clone(), login, args.work.clone());
+    let job = Arc::new(ImportJob::new(ImportArgs { pattern, db, replace, bytes_per_second, ..merging }, false)?);
+    let mut workspace = workspace(&args.work)?;
+    log.say(&format!("replaying {}", args.url));
+    let restored = restore::replay((&archive, &args.url), &manifest, args.at, &mut workspace)?;
+    log.say(&format!("reading the keys of {}", times::date(restored.at_ms)));
+    let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
+    let state = Keyspace::of_slots(manifest.seed, slots, job.clock.wall()).freeze();
+    let counts = watch(&job, move |job| put_back::run(job, &state, manifest.spread, dry_run)).await?;
+    let outcome = PutBackOutcome { at_ms: restored.at_ms, dry_run, counts, left_out: lock(&job.account).groups() };
+    args.output.show(&outcome, &outcome.text())?;
+    Ok(if outcome.left_out.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_LEFT_OUT) })
+}
+
+impl PutBackOutcome {
+    fn text(&self) -> String {
+        let PutBackCounts { keys, replaced, kept, expired } = self.counts;
+        let mut text: String = self.left_out.iter().map(|group| group.line() + "\n").collect();
+        text += if self.dry_run { "would restore " } else { "restored " };
+        text += &count_of(keys as usize, "key");
+        for (count, one, more) in [
+            (replaced, "of them replaces an existing key", "of them replace existing keys"),
+            (kept, "exists and is kept (--replace overwrites it)", "exist and are kept (--replace overwrites them)"),
+            (expired, "has expired", "have expired"),
+        ] {
+            if count > 0 {
+                text += &format!("; {count} {}", if count == 1 { one } else { more });
+            }
+        }
+        text
+    }
+}

@@ -1,0 +1,130 @@
+//! The ways out of a disaster: `recover`, `export --skip-lost` and `restore --to`.
+
+use redis::{Commands, Connection};
+use serde_json::{Value, json};
+
+use super::{done, empty_nodes, refused};
+use crate::support::{Cluster, TINY_MEMORY, await_text, config_text, free_ports, printed, until_true, wipe};
+
+const KEYS: usize = 200;
+
+fn keys() -> Vec<String> {
+    (0..KEYS).map(|number| format!("k{number}")).collect()
+}
+
+fn filled(nodes: usize, shards: &[&[usize]], memory: &str) -> (Cluster, Connection) {
+    let cluster = Cluster::start_with(nodes, &(config_text(1, &free_ports(nodes), shards) + memory), &[]);
+    let mut client = cluster.connect();
+    let () = client.mset(&Vec::from_iter(keys().into_iter().zip(0..KEYS))).unwrap();
+    cluster.await_health();
+    (cluster, client)
+}
+
+fn assert_all_keys(client: &mut Connection) {
+    assert_eq!(client.mget(keys()), Ok(Vec::from_iter(0..KEYS)));
+}
+
+/// Takes fencing tokens in all shards.
+fn tokens(client: &mut Connection, member: &str) -> Vec<u64> {
+    let join = |group| redis::cmd("GROUP.JOIN").arg(group).arg(member).arg(60_000).query(client).unwrap();
+    (0..10).map(join).collect()
+}
+
+fn assert_tokens_rise(client: &mut Connection, before: &mut Vec<u64>) {
+    let now = tokens(client, &format!("m{}", before.iter().sum::<u64>()));
+    assert!(now.iter().zip(&*before).all(|(now, before)| now > before), "{before:?}, then {now:?}");
+    *before = now;
+}
+
+fn lose(cluster: &mut Cluster, nodes: &[&str], advice: &str) {
+    nodes.iter().for_each(|node| wipe(cluster, node));
+    nodes.iter().for_each(|node| cluster.start_node_with(node, "--disk-lost"));
+    await_text(&[advice], || printed(&cluster.run(&["status"])));
+}
+
+#[test]
+fn a_survivor_and_a_healthy_shard_are_copied_without_the_catalog() {
+    for memory in ["", TINY_MEMORY] {
+        let (mut old, mut client) = filled(3, &[&[3], &[1, 2, 3]], memory);
+        let (mut issued, rescue) = (tokens(&mut client, "first"), old.data("rescue"));
+        lose(&mut old, &["n1", "n2"], "`pontoon recover DIR`");
+        let recover = ["recover", rescue.to_str().unwrap()];
+        let text = done(&old.run(&recover));
+        assert!(text.contains("shard a: healthy") && text.contains("keys from n3; writes after"), "{text}");
+        refused(&old.run(&recover), "it holds a backup");
+
+        let mut new = empty_nodes(1, &[&[1]]);
+        done(&new.run(&["restore", recover[1]]));
+        new.start_proxy(&[]);
+        assert_all_keys(&mut new.connect());
+        assert_tokens_rise(&mut new.connect(), &mut issued);
+        new.end();
+        old.abandon();
+    }
+}
+
+#[test]
+fn a_lost_shard_is_skipped_by_an_export_and_replaced_in_place() {
+    for memory in ["", TINY_MEMORY] {
+        let (mut cluster, mut client) = filled(5, &[&[1, 2, 3], &[3, 4, 5]], memory);
+        let (mut issued, file) = (tokens(&mut client, "first"), cluster.data("rest.rdb"));
+        lose(&mut cluster, &["n4", "n5"], "`pontoon recover --in-place`");
+        let export = |flags: &[&str]| cluster.run(&[&["export", file.to_str().unwrap()], flags].concat());
+        refused(&export(&["--timeout-ms=1"]), "--skip-lost");
+        let exported: Value = serde_json::from_str(&done(&export(&["--skip-lost", "--json"]))).unwrap();
+        assert_eq!(exported["missing"], json!({"shards": ["b"], "slots": [[8192, 16383]]}));
+
+        refused(&cluster.run(&["recover", "--in-place"]), "--yes");
+        assert!(done(&cluster.run(&["recover", "--in-place", "--yes"])).contains("shard b serves 8192 slots again"));
+        assert_tokens_rise(&mut client, &mut issued);
+        assert_eq!(done(&cluster.run(&["recover", "--in-place"])), "no shard is lost\n");
+        for node in ["n3", "n4", "n5"] {
+            cluster.nodes.get_mut(node).unwrap().kill();
+            cluster.start_node(node);
+        }
+        cluster.await_health();
+        assert_all_keys(&mut client);
+        cluster.end();
+    }
+}
+
+#[test]
+fn a_shard_without_a_survivor_comes_from_a_backup_or_starts_empty() {
+    let (mut cluster, mut client) = filled(4, &[&[1], &[4]], "");
+    let backup = cluster.data("backup");
+    done(&cluster.run(&["backup", backup.to_str().unwrap()]));
+    let mut issued = tokens(&mut client, "first");
+    for (flag, has_all) in [("--empty".to_owned(), false), (format!("--from={}", backup.display()), true)] {
+        lose(&mut cluster, &["n4"], "`pontoon recover --in-place`");
+        refused(&cluster.run(&["recover", "--in-place", "--yes"]), "no copy of 8192 slots");
+        done(&cluster.run(&["recover", "--in-place", "--yes", &flag]));
+        assert_eq!(client.exists::<_, usize>(keys()).unwrap() == KEYS, has_all);
+        assert_tokens_rise(&mut client, &mut issued);
+    }
+    cluster.end();
+}
+
+#[test]
+fn deleted_keys_are_put_back_and_none_is_overwritten_unasked() {
+    let (cluster, mut client) = filled(1, &[&[1], &[1]], TINY_MEMORY);
+    let backup = cluster.data("backup");
+    tokens(&mut client, "first");
+    let () = client.set_ex("k-brief", "old", 3).unwrap();
+    done(&cluster.run(&["backup", backup.to_str().unwrap()]));
+    until_true("the key has expired", || client.exists("k-brief") == Ok(false));
+    redis::pipe().cmd("FLUSHDB").mset(&[("k0", "new"), ("k-brief", "new")]).exec(&mut client).unwrap();
+    let command = ["restore", backup.to_str().unwrap(), "--to", &cluster.proxies[0].address];
+    let restore = |flags: &[&str]| cluster.run(&[&command, flags].concat());
+
+    let dry_run = restore(&["--dry-run"]);
+    assert_eq!(dry_run.status.code(), Some(3));
+    for part in ["10 left out: queues and groups", "would restore 199 keys; 1 exists and is kept"] {
+        assert!(printed(&dry_run).contains(part), "{}", printed(&dry_run));
+    }
+    assert!(done(&restore(&["--match=k?"])).starts_with("restored 9 keys"));
+    assert_eq!(client.get("k0"), Ok("new".to_owned()));
+    assert!(done(&restore(&["--match=k*", "--replace"])).starts_with("restored 200 keys; 10 of them replace"));
+    assert_all_keys(&mut client);
+    assert_eq!(client.get("k-brief"), Ok("new".to_owned()));
+    cluster.end();
+}
