@@ -30,6 +30,9 @@ spec:
           secret: {secretName: pontoon, defaultMode: 0440}
         - name: key
           secret: {secretName: pontoon-backup-key, defaultMode: 0440, optional: true}
+        # With `disk`, `backup --check` needs up to twice the size of the data here. Use a volume claim if the machine has less.
+        - name: work
+          emptyDir: {}
       containers:
         - name: backup
           image: pontoon
@@ -48,3 +51,4 @@ spec:
           volumeMounts:
             - {name: files, mountPath: /etc/pontoon, readOnly: true}
             - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
+            - {name: work, mountPath: /var/tmp}
