@@ -55,7 +55,7 @@ pub use blocking::{DETACHING_FROM, Served, WaiterLink};
 pub use commands::hyperloglog::test_hyperloglog;
 pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueAttention, QueueStep};
 pub use error::{EntryError, SnapshotError};
-pub use eviction::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
+pub use eviction::{ColdReads, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
 pub use fork::{SLOW_STEPS, SlowLimit};
 pub use migration::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
@@ -77,7 +77,7 @@ pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
 pub use stored::{
     BlockingError, Change, Checkpoint, Commit, Depth, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
-    ReadError, StoredEntry, TIERED_FROM, View, exceeds_working_set,
+    ReadError, StoredEntry, TIERED_FROM, View,
 };
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, ForkedPrepare, ForkedRun, LockLedger, Prepared,

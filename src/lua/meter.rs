@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use super::{LuaResult, Raised};
 
-/// Costs in steps. An instruction costs 1, and no step should take more than 20 ns, which `benches/micro/lua/main.rs` measures.
+/// Costs in steps. An instruction costs 1, and no step should take more than 20 ns, which `benches/micro/lua/mod.rs` measures.
 pub mod price {
     pub const CALL: usize = 2;
     /// Added to `CALL` for a call from native code: `pcall`, a metamethod, or a sort comparator.

@@ -80,6 +80,35 @@ pub const WORKING_SET: &str =
     "OOM the values of this request exceed the working set limit; ask for fewer keys at a time";
 pub const UNREADABLE: &str = "ERR the data cannot be read from disk; see the node's log";
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+/// The limit for which a write is rejected. The numbers are in the log, and all but the first need feature level 3.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SizeLimit {
+    Memory = 0,
+    Value = 1,
+    Request = 2,
+    Queues = 3,
+}
+
+impl SizeLimit {
+    pub const ALL: [Self; 4] = [Self::Memory, Self::Value, Self::Request, Self::Queues];
+    pub const NAMED_FROM: crate::topology::Level = crate::topology::Level(3);
+
+    /// Clients match the start of this text.
+    pub fn error(self, is_transaction: bool) -> String {
+        let text = OUT_OF_MEMORY.to_owned()
+            + match self {
+                Self::Memory => "",
+                Self::Value => {
+                    " A value has reached the working set limit and cannot grow; shrink it, or raise `limit`"
+                }
+                Self::Request => " The values of this request exceed the working set limit; use fewer keys at a time",
+                Self::Queues => " Queues and groups have reached their half of `limit`; finish tasks, or raise it",
+            };
+        if is_transaction { exec_abort(&text) } else { text }
+    }
+}
+
 /// OBJECT IDLETIME under an LFU policy.
 pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. \
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";

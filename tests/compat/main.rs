@@ -257,7 +257,10 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     } else {
         &[".proxies[].users", ".tls.processes[].links"]
     };
-    still_there("status-keys.txt", absent, || status_keys(&config));
+    // Proxies report their offer from level 2, which came with format 3.
+    let is_below_level_2 = sample.file_name().unwrap().to_string_lossy().starts_with(['1', '2']);
+    let absent_until_upgrade: &[&str] = if is_below_level_2 { &[".proxies[].offered_level"] } else { &[] };
+    still_there("status-keys.txt", &[absent, absent_until_upgrade].concat(), || status_keys(&config));
     // Written in turn by the old release and this one.
     let names: Vec<String> = (0..100).map(|number| format!("now:{number}")).collect();
     let pairs: Vec<(&String, &str)> = names.iter().map(|name| (name, "new")).collect();
@@ -275,6 +278,7 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
         let output = command.args(["upgrade", "--finish", "--config"]).arg(&config).output().unwrap();
         if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
     });
+    still_there("status-keys.txt", absent, || status_keys(&config));
     redis::cmd("MSET").arg(&pairs).exec(&mut connection).unwrap();
     redis::cmd("DEL").arg(&names).exec(&mut connection).unwrap();
     answers_are_as_written(&mut connection, expected);

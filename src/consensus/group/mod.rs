@@ -2,6 +2,7 @@
 
 mod acknowledgment;
 mod catch_up;
+mod damage;
 mod durable_term;
 mod elections;
 mod member_changes;
@@ -116,6 +117,7 @@ pub struct Group {
     terms: DurableTerm,
     /// The last entry that no member needs, according to the leader's last heartbeat.
     told_unneeded: LogIndex,
+    damage: damage::Damage,
     /// A non-member wants the entries after this one.
     kept_after: Option<LogIndex>,
     /// Like `kept_after`, for an active reader, which gets a larger window.
@@ -183,6 +185,7 @@ impl Group {
             acknowledged: LastAcknowledgment::default(),
             terms: DurableTerm::of(hard_state.term),
             told_unneeded: LogIndex(0),
+            damage: damage::Damage::default(),
             kept_after: None,
             read_after: None,
         })
@@ -206,6 +209,7 @@ impl Group {
         if refused {
             return;
         }
+        self.note_damage(&message);
         if message.get_msg_type() == MessageType::MsgHeartbeat {
             self.told_unneeded = LogIndex(message.index);
         }
@@ -270,7 +274,7 @@ impl Group {
         let progress = self.progress();
         let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
         let in_step = progress.iter().filter(|p| p.is_in_step(committed) && among.contains(&p.id));
-        let among: Vec<ReplicaId> = in_step.map(|p| p.id).collect();
+        let among: Vec<ReplicaId> = in_step.map(|p| p.id).filter(|id| !self.damage.has(*id)).collect();
         let to = LeaderView { me, members, progress: &progress, committed }.successor(&among)?;
         self.transfer(to);
         Some(to)

@@ -207,11 +207,11 @@ impl Group {
     /// Requests a snapshot from the leader, and accepts no entries until it arrives. Call this repeatedly until then.
     pub fn request_snapshot(&mut self) {
         let raft = &mut self.raw.raft;
-        if raft.raft_log.last_term() == raft.term {
+        if raft.raft_log.last_term() == raft.term && !self.damage.has(crate::topology::ReplicaId(raft.leader_id)) {
             // Fails while no leader is known, or if a request is already pending.
             let _ = self.raw.request_snapshot();
         } else {
-            // A new leader may need this replica in order to commit up to the requested index.
+            // A new leader may need this replica in order to commit up to the requested index, and a damaged one has no snapshot.
             raft.pending_request_snapshot = raft::INVALID_INDEX;
         }
     }
@@ -272,6 +272,7 @@ impl Group {
     /// A heartbeat gets the last index that no member needs, so that followers need not keep those entries in case they become leader.
     /// Safety does not depend on this: a member that needs a compacted entry gets a snapshot.
     pub fn annotate(&self, message: &mut Message) {
+        self.damage.attach(message);
         match message.get_msg_type() {
             MessageType::MsgHeartbeat => message.index = self.unneeded_by_members().map_or(0, |index| index.0),
             MessageType::MsgRequestVoteResponse => self.voter_times.attach(message),

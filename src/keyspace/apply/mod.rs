@@ -254,8 +254,8 @@ impl Apply<'_> {
             Entry::Split { seed, resp3, identity, body, .. } => {
                 self.apply_split(identity, body, spans, seed, resp3, out)
             }
-            Entry::Reject { transaction, identity, parts, .. } => {
-                Ok(self.apply_reject(identity, transaction, parts, out))
+            Entry::Reject { transaction, limit, identity, parts, .. } => {
+                Ok(self.apply_reject(identity, &limit.error(transaction), parts, out))
             }
             Entry::Guard { after, slot, identity, .. } => {
                 self.apply_guard(identity, after, slot);

@@ -6,6 +6,7 @@
 //!
 //! The node decides when and how much to evict (`node/engine/eviction.rs`).
 
+mod cold_reads;
 mod last_access;
 mod reads;
 mod sampling;
@@ -23,6 +24,7 @@ use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy};
 
+pub use cold_reads::ColdReads;
 pub use last_access::{LastAccess, Stamp};
 pub use sampling::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 
@@ -34,6 +36,8 @@ pub struct Eviction {
     policy: EvictionPolicy,
     /// When the state was loaded. This stands in for the last access of keys not used since.
     loaded: Stamp,
+    /// Set in a tiered shard, once its policy has needed it.
+    cold_reads: Option<ColdReads>,
     /// Reads not yet reported to the other replicas.
     reads: RefCell<Vec<u8>>,
     /// Set in a scratch keyspace. Its reads look like logged ones, but no other replica sees them.
@@ -73,7 +77,7 @@ impl Victim {
 impl Eviction {
     /// The state for a fork, which stamps accesses alike and evicts nothing.
     pub fn fork(&self) -> Self {
-        Self { policy: self.policy, loaded: self.loaded, ..Self::default() }
+        Self { policy: self.policy, loaded: self.loaded, cold_reads: self.cold_reads.clone(), ..Self::default() }
     }
 
     /// The policy of this replica's node. No reply of apply may depend on it.
@@ -84,6 +88,17 @@ impl Eviction {
     /// When a key was last used, and how often.
     pub fn stamp_of(&self, record: &Record) -> Stamp {
         record.accessed.get().or(self.loaded)
+    }
+
+    /// The same, including the reads before its record was last dropped.
+    fn stamp_with_cold_reads(&self, address: Address, record: &Record, now_ms: u64) -> Stamp {
+        let own = self.stamp_of(record);
+        let rank = |it: &Stamp| (self.policy.is_lfu().then(|| it.frequency(now_ms)), u64::MAX - it.idle_ms(now_ms));
+        self.cold_reads
+            .as_ref()
+            .and_then(|reads| reads.get(address))
+            .filter(|read| rank(read) > rank(&own))
+            .unwrap_or(own)
     }
 }
 
@@ -102,6 +117,13 @@ impl Keyspace {
         if std::mem::replace(&mut self.eviction.policy, policy) != policy {
             self.eviction.sampler.take();
             self.eviction.reads.take();
+        }
+    }
+
+    /// Starts to use the node's table, if the policy ranks keys by their use.
+    pub fn remember_cold_reads(&mut self, table: impl FnOnce() -> ColdReads) {
+        if self.eviction.policy.is_lru() || self.eviction.policy.is_lfu() {
+            self.eviction.cold_reads.get_or_insert_with(table);
         }
     }
 

@@ -27,7 +27,10 @@ impl Eviction {
 
     #[inline(never)]
     fn track_read(&self, store: &Store, database: Database, record: &Record, now_ms: u64, is_logged: bool) {
-        let before = self.stamp_of(record);
+        let address = || Address { slot: database.slot(record.key.as_bytes()), database, position: record.position };
+        let continues_count = self.cold_reads.is_some() && self.policy().is_lfu();
+        let before =
+            if continues_count { self.stamp_with_cold_reads(address(), record, now_ms) } else { self.stamp_of(record) };
         let (after, is_news) = if self.policy().is_lfu() {
             let after = before.count(now_ms, store.draw());
             (after, after != before)
@@ -35,10 +38,12 @@ impl Eviction {
             (Stamp::at(now_ms), self.policy().is_lru() && before.idle_ms(now_ms) > now_ms % REPORT_INTERVAL_MS)
         };
         record.accessed.set(after);
+        if let Some(cold_reads) = self.cold_reads.as_ref().filter(|_| is_news) {
+            cold_reads.set(address(), after, now_ms);
+        }
         let mut reads = self.reads.borrow_mut();
         if is_news && (!is_logged || self.is_scratch) && reads.len() < UNREPORTED_BYTES_MAX {
-            Address { slot: database.slot(record.key.as_bytes()), database, position: record.position }
-                .encode(&mut reads);
+            address().encode(&mut reads);
             reads.push(after.counter().unwrap_or(0));
         }
     }
@@ -62,6 +67,7 @@ impl Keyspace {
     pub(in crate::keyspace) fn track_reads_for(&mut self, state: &Self) {
         self.set_policy(state.eviction.policy);
         (self.eviction.is_scratch, self.eviction.loaded) = (true, state.eviction.loaded);
+        self.eviction.cold_reads.clone_from(&state.eviction.cold_reads);
     }
 
     /// Counts the reads of a scratch keyspace or a fork as this replica's own, including those of records that either has copied.
@@ -76,12 +82,15 @@ impl Keyspace {
     pub fn merge_reads(&self, reads: &[u8], clock: LogTime) {
         let now_ms = clock.max(self.log_time()).get();
         for (address, counter) in reads.chunks_exact(READ_BYTES).filter_map(Address::decode) {
+            let merged = |known: Option<Stamp>| {
+                let frequency = || known.map_or(0, |known| known.frequency(now_ms)).max(counter[0]);
+                if self.eviction.policy.is_lfu() { Stamp::counted(now_ms, frequency()) } else { Stamp::at(now_ms) }
+            };
             for record in self.records_at(address) {
-                record.accessed.set(if self.eviction.policy.is_lfu() {
-                    Stamp::counted(now_ms, self.eviction.stamp_of(record).frequency(now_ms).max(counter[0]))
-                } else {
-                    Stamp::at(now_ms)
-                });
+                record.accessed.set(merged(Some(self.eviction.stamp_of(record))));
+            }
+            if let Some(cold_reads) = &self.eviction.cold_reads {
+                cold_reads.set(address, merged(cold_reads.get(address)), now_ms);
             }
         }
     }

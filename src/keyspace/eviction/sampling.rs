@@ -121,8 +121,8 @@ const fn greatest_common_divisor(one: u64, other: u64) -> u64 {
 }
 
 impl Eviction {
-    fn worth(&self, record: &Record, data: &SlotData, clock: LogTime, random: &mut Random) -> u64 {
-        let stamp = self.stamp_of(record);
+    fn worth(&self, cell: Cell, record: &Record, data: &SlotData, clock: LogTime, random: &mut Random) -> u64 {
+        let stamp = self.stamp_with_cold_reads(cell.address(record.position), record, clock.get());
         let recency = || (u64::MAX >> u8::BITS) - stamp.idle_ms(clock.get());
         match self.policy() {
             policy if policy.is_lru() => recency(),
@@ -204,7 +204,7 @@ impl Keyspace {
             let Some(data) = self.slot(cell.slot) else { continue };
             self.visit(cell, data, is_volatile, |record| {
                 sample.push(SampledKey {
-                    worth: self.eviction.worth(record, data, clock, random),
+                    worth: self.eviction.worth(cell, record, data, clock, random),
                     bytes: record.bytes(),
                     victim: Victim { address: cell.address(record.position), version: record.version },
                 });

@@ -124,6 +124,12 @@ impl Keyspace {
         }
     }
 
+    /// The size of the records at an address, if the view may lack their last change.
+    pub fn dirty_bytes_at(&self, address: Address) -> u64 {
+        let table = self.table_at(address).filter(|table| table.is_dirty(address.position));
+        table.map_or(0, |table| table.records_at(address.position).map(Record::bytes).sum())
+    }
+
     fn stamp_at(&self, address: Address) -> Option<Stamp> {
         self.records_at(address).next().map(|record| record.accessed.get())
     }

@@ -218,6 +218,11 @@ impl TableChanges {
 }
 
 impl Commit {
+    /// The address and the size of each record that it writes.
+    pub fn records(&self) -> impl Iterator<Item = (crate::keyspace::Address, u64)> {
+        self.tables.iter().flat_map(|table| table.records.iter().map(|it| (table.id.address(it.position), it.bytes())))
+    }
+
     /// A part of a store's first checkpoint, without the root.
     pub(super) fn of_new_tables(number: u64, mut tables: Vec<TableChanges>) -> Self {
         tables.sort_unstable_by_key(|changes| changes.id);

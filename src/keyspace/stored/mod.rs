@@ -14,6 +14,7 @@ mod blocking;
 mod cache;
 mod checkpoint;
 mod expiry;
+mod growth;
 pub(super) mod ingest;
 pub(super) mod layout;
 mod needs;
@@ -32,7 +33,7 @@ pub use checkpoint::{Change, Checkpoint, Commit, Generations, Opened};
 pub use expiry::DueKeys;
 pub use needs::{Need, Needs};
 pub use reader::Reader;
-pub use working_set::{WorkingSet, exceeds_working_set};
+pub use working_set::WorkingSet;
 
 use crate::topology::Level;
 

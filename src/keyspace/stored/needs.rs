@@ -13,10 +13,10 @@ use crate::keyspace::store::table::SMALL_BYTES_MAX;
 use crate::keyspace::txn::take_if_present;
 use crate::keyspace::{Entry, Keyspace, QueueStep, Step, Store};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, swapped_databases};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, swapped_databases};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction;
-use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep};
+use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep, taking};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, LogTime, Selection, Slot};
@@ -42,6 +42,8 @@ pub struct Needs {
     pub value_bytes: u64,
     pub largest_bytes: u64,
     pub uses_queue: bool,
+    /// Whether it may read or copy whole values.
+    pub(super) is_bulky: bool,
     /// Whether it must run on a fork with blocking reads, because it finds its keys only as it runs.
     pub blocks: bool,
     /// The whole databases that it uses. The fork fetches them.
@@ -93,6 +95,7 @@ impl Needs {
         let Some(table) = table.filter(|table| depth == Depth::Head || table.sums().keys <= SWAPPED_KEYS_MAX) else {
             return;
         };
+        self.is_bulky = true;
         self.database_bytes += if depth == Depth::Value { table.sums().held.bytes() } else { 0 };
         if !table.has_all_values() {
             self.databases.push((database, depth));
@@ -111,6 +114,7 @@ impl Needs {
         let Ok(spec) = resolve(args) else { return };
         let depth = depth_of(spec, args).max(least);
         self.uses_queue |= spec.queue.is_some();
+        let bytes_before = self.value_bytes;
         for (database, key, _) in spec.full_keys(args, selection) {
             self.add_key(store, database, key, depth);
             // Before a command runs, each of its keys is checked for expiry in the selected database, even the target of `COPY ... DB`.
@@ -118,6 +122,8 @@ impl Needs {
                 self.add_key(store, selection.database, key, Depth::Head);
             }
         }
+        let uses_large = self.value_bytes - bytes_before > SMALL_BYTES_MAX as u64;
+        self.is_bulky |= least == Depth::Value || uses_large && !is_frugal(spec);
         match spec.id {
             CommandId::Scan | CommandId::Keys | CommandId::RandomKey => self.blocks = true,
             // Rolling one of these back during a slot move visits every key of the slot.
@@ -161,8 +167,12 @@ impl Needs {
         }
     }
 
-    pub(in crate::keyspace) fn add_operation(&mut self, store: &Store, operation: Operation<'_>) {
+    /// `is_metered` means that a script pays for it.
+    pub(in crate::keyspace) fn add_operation(&mut self, store: &Store, operation: Operation<'_>, is_metered: bool) {
         match operation {
+            Operation::Command { selection, request, .. } if !is_metered => {
+                self.blocks |= self.add_body(store, RequestBody::Command(request), selection, Depth::Head);
+            }
             Operation::Command { selection, request, .. }
             | Operation::Probe { selection, request, .. }
             | Operation::Survey { selection, request, .. }
@@ -170,7 +180,10 @@ impl Needs {
                 // An operation cannot be repeated, so a script in it must not miss.
                 self.blocks |= self.add_body(store, RequestBody::Command(request), selection, Depth::Value);
             }
-            Operation::Lend { database, key, .. } => self.add_key(store, database, key, Depth::Value),
+            Operation::Lend { database, key, .. } => {
+                self.is_bulky = true;
+                self.add_key(store, database, key, Depth::Value);
+            }
             Operation::Put { database, key, .. }
             | Operation::Remove { database, key }
             | Operation::Version { database, key } => self.add_key(store, database, key, Depth::Head),
@@ -182,7 +195,7 @@ impl Needs {
     }
 
     fn add_txn_step(&mut self, store: &Store, step: TxnStep<'_>) {
-        let mut add_work = |work: &[u8]| Operation::all_in(work).for_each(|it| self.add_operation(store, it));
+        let mut add_work = |work: &[u8]| Operation::all_in(work).for_each(|it| self.add_operation(store, it, false));
         match step {
             TxnStep::Finish { work, .. } => add_work(work),
             TxnStep::Decide { decisions, .. } | TxnStep::DecideGroup { decisions, .. } => {
@@ -247,6 +260,12 @@ impl Needs {
     }
 }
 
+/// Whether a command uses only a few elements of its collections.
+fn is_frugal(spec: &CommandSpec) -> bool {
+    use CommandGroup::{Hash, List, Set, SortedSet, Stream};
+    spec.flags.has(Flag::Fast) && matches!(spec.group, Hash | List | Set | SortedSet | Stream) || taking(spec).is_some()
+}
+
 fn depth_of(spec: &CommandSpec, args: Args<'_>) -> Depth {
     match spec.name {
         "del" | "unlink" | "exists" | "touch" | "type" | "watch" | "ttl" | "pttl" | "expiretime" | "pexpiretime" => {
@@ -284,9 +303,10 @@ impl Keyspace {
         self.gather(|needs, it| {
             let mut rest = operations;
             loop {
-                if take_if_present::<Directive<'_>>(&mut rest).is_none() {
+                let directive = take_if_present::<Directive<'_>>(&mut rest);
+                if matches!(directive, None | Some(Directive::Meter { .. })) {
                     let Some(operation) = Operation::take(&mut rest) else { return };
-                    needs.add_operation(it, operation);
+                    needs.add_operation(it, operation, directive.is_some());
                 }
             }
         })

@@ -11,10 +11,17 @@ use crate::keyspace::store::address::Address;
 
 /// A value of any size may be used together with this much of others.
 const BESIDE_LARGEST_BYTES: u64 = 1 << 20;
+/// Commands that only take or count elements may use this many times as much, so that workers can drain several full lists.
+const FRUGAL_FACTOR: u64 = 3;
 
-/// Whether values of this total size exceed the limit.
-pub fn exceeds_working_set(bytes: u64, largest_bytes: u64, limit_bytes: u64) -> bool {
-    bytes > limit_bytes.max(largest_bytes + BESIDE_LARGEST_BYTES)
+impl Needs {
+    pub fn exceeds_working_set(&self, limit_bytes: u64) -> bool {
+        exceeds((self.value_bytes, self.largest_bytes), limit_bytes, self.is_bulky)
+    }
+}
+
+fn exceeds((bytes, largest_bytes): (u64, u64), limit_bytes: u64, is_bulky: bool) -> bool {
+    bytes / if is_bulky { 1 } else { FRUGAL_FACTOR } > limit_bytes.max(largest_bytes + BESIDE_LARGEST_BYTES)
 }
 
 /// The large values that have been used so far.
@@ -23,6 +30,7 @@ pub struct WorkingSet {
     used: BTreeSet<Address>,
     bytes: u64,
     largest_bytes: u64,
+    is_bulky: bool,
 }
 
 impl WorkingSet {
@@ -33,7 +41,8 @@ impl WorkingSet {
                 (self.bytes, self.largest_bytes) = (self.bytes + bytes, self.largest_bytes.max(bytes));
             }
         }
-        !exceeds_working_set(self.bytes + sizes.database_bytes, self.largest_bytes, keyspace.working_set_bytes())
+        self.is_bulky |= sizes.is_bulky;
+        !exceeds((self.bytes + sizes.database_bytes, self.largest_bytes), keyspace.working_set_bytes(), self.is_bulky)
     }
 }
 

@@ -185,7 +185,7 @@ impl ScratchKeyspace {
             if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
                 *steps += trial.follow(directive, state, scratch, answers);
             } else if let Some(operation) = Operation::take(&mut rest) {
-                let is_ready = !scratch.is_tiered() || trial.fetch_for(operation, scratch);
+                let is_ready = !scratch.is_tiered() || trial.fetch_for(operation, steps_max.is_some(), scratch);
                 let mut is_slow =
                     |most| trial.refusal.is_none() && scratch.is_slow_operation(operation, most, &mut spans);
                 if slow_steps.is_some_and(|most| !is_ready || is_slow(most)) {
@@ -264,8 +264,8 @@ pub fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
 
 impl Prepared {
     /// Whether an operation can be answered: its keys are in memory, or it is refused. Blocks only if `scratch` may.
-    fn fetch_for(&mut self, operation: Operation<'_>, scratch: &mut Keyspace) -> bool {
-        let add = |needs: &mut Needs, it: &Keyspace| needs.add_operation(it, operation);
+    fn fetch_for(&mut self, operation: Operation<'_>, is_metered: bool, scratch: &mut Keyspace) -> bool {
+        let add = |needs: &mut Needs, it: &Keyspace| needs.add_operation(it, operation, is_metered);
         if self.refusal.is_none() && scratch.may_exceed_working_set() {
             let Some(sizes) = scratch.fetch_sizes(add) else { return false };
             self.refusal = (!self.working_set.admits(scratch, sizes)).then_some(OperationAnswer::NoRoom);

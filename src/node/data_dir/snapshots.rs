@@ -252,13 +252,19 @@ impl SnapshotDir {
             return Ok(None);
         }
         if let Some(number) = description.store {
-            let store = self.stores.open(shard, number)?;
-            let (keyspace, point) = store.open()?;
-            return Ok(Some((
-                Description { point, ..description },
-                Machine::Data(Box::new(keyspace)),
-                store.usage().bytes,
-            )));
+            return match self.stores.open(shard, number).and_then(|store| Ok((store.open()?, store.usage().bytes))) {
+                Ok(((keyspace, point), bytes)) => {
+                    Ok(Some((Description { point, ..description }, Machine::Data(Box::new(keyspace)), bytes)))
+                }
+                // The log is intact, and continues from the position in this file.
+                Err(error @ (StorageError::Damaged { .. } | StorageError::Missing { .. }))
+                    if self.birth_of.is_none() =>
+                {
+                    tracing::error!(%shard, "stored data is damaged, so this replica will be rebuilt from the leader; check the disk, and restore from a backup if no other replica is intact: {error}");
+                    Ok(Some((description, Machine::Empty, 0)))
+                }
+                Err(error) => Err(error.into()),
+            };
         }
         let mut loader = MachineLoader::new(shard);
         while let Some(piece) = reader.next_piece()? {

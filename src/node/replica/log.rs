@@ -17,6 +17,8 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::FeedPosition;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
 
+const DAMAGE_ANNOUNCED_FROM: Level = Level(3);
+
 /// A Raft group with its state machine. All other parts of a replica read it.
 pub struct AppliedLog {
     shard: ShardId,
@@ -40,7 +42,7 @@ pub struct AppliedLog {
 
 impl AppliedLog {
     pub(super) fn new(shard: ShardId, id: ReplicaId, group: Group, machine: Machine) -> Self {
-        Self {
+        let mut log = Self {
             shard,
             id,
             state_index: group.applied().index,
@@ -55,7 +57,12 @@ impl AppliedLog {
             written: None,
             unwritten: None,
             needs_reset: false,
+        };
+        if log.has_lost_state() {
+            log.group.stand_back(true);
+            log.group.decline(true);
         }
+        log
     }
 
     pub(in crate::node) const fn shard(&self) -> ShardId {
@@ -164,7 +171,9 @@ impl AppliedLog {
     /// Starts or stops acting as leader. Returns whether it did either.
     pub(super) fn follow_leadership(&mut self, turn: &Turn<'_>) -> bool {
         self.clock.follow_election(&mut self.group, &self.machine, self.level, turn.now);
-        let leads = self.group.leads_surely() && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
+        let leads = self.group.leads_surely()
+            && !self.has_lost_state()
+            && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
         if leads == self.is_leading() {
             return false;
         }
@@ -215,7 +224,13 @@ impl AppliedLog {
     }
 
     pub const fn is_damaged(&self) -> bool {
-        self.damaged.is_some()
+        self.damaged.is_some() || self.has_lost_state()
+    }
+
+    /// Whether its store did not open. It keeps its log and its vote, but must not lead until it has received a snapshot.
+    #[inline]
+    pub const fn has_lost_state(&self) -> bool {
+        !self.machine.is_readable() && self.state_index.0 > 0
     }
 
     pub(super) const fn note_damage(&mut self, now: Moment) {
@@ -237,7 +252,7 @@ impl AppliedLog {
     /// Whether divergence allows reading the state. A leader's may always be read, even if it differs from an earlier leader's.
     #[inline]
     pub(super) const fn is_trusted(&self) -> bool {
-        !self.has_diverged() || self.is_leading()
+        !self.divergence.is_found() && self.damaged.is_none() || self.is_leading()
     }
 
     /// Whether there is a state that may be read.
@@ -248,6 +263,7 @@ impl AppliedLog {
 
     /// Called periodically. A diverged follower requests a snapshot, and a leader returns the checksum entry that is due, if any.
     pub(super) fn check_divergence(&mut self, turn: &Turn<'_>) -> Option<Entry<'static>> {
+        self.group.announce_damage(self.is_damaged() && self.entry_level() >= DAMAGE_ANNOUNCED_FROM);
         if self.is_leading() {
             let (index, sum) = self.divergence.sum_to_log(&self.machine, self.group.term(), turn.now)?;
             return Some(Entry::ScriptSum { time: self.clock_at(turn.now, turn.wall), index, sum });

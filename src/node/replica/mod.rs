@@ -260,8 +260,8 @@ impl Replica {
             _ => {}
         }
         if is_tiered
-            && self.tier.parking.take_oversized(&request.ticket)
-            && writing::reject_if_sure(request, kind, context!(self, turn))
+            && let Some(limit) = self.tier.parking.take_oversized(&request.ticket)
+            && writing::reject_if_sure(request, kind, limit, context!(self, turn))
         {
             return;
         }

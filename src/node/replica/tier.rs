@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Context, Incoming, REMOVALS_MAX, Replica, Tick, Turn};
-use crate::keyspace::{Address, Entry, Keyspace, Needs, TIERED_FROM, exceeds_working_set, unpack};
+use crate::keyspace::{Address, Entry, Keyspace, Needs, TIERED_FROM, unpack};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::{EngineAction, EngineOptions, Room, ShardRoom, memory};
@@ -13,7 +13,7 @@ use crate::node::reads::Stream;
 use crate::node::tier::{Line, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
-use crate::protocol::errors;
+use crate::protocol::errors::{self, SizeLimit};
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -109,7 +109,7 @@ impl Replica {
     }
 
     fn exceeds_working_set(&self, needs: &Needs) -> bool {
-        exceeds_working_set(needs.value_bytes, needs.largest_bytes, self.tier.verdict().working_set_bytes)
+        needs.exceeds_working_set(self.tier.verdict().working_set_bytes)
     }
 
     /// Enforces the limits on what must be in memory at once. Returns `false` if the request has been answered.
@@ -123,11 +123,22 @@ impl Replica {
                 return false;
             }
             RequestKind::Write(kind) => {
-                let is_full =
-                    needs.largest_bytes >= verdict.working_set_bytes || needs.uses_queue && verdict.are_queues_full;
-                if exceeds || is_full && memory::request_adds(kind, request.body, turn.spans) {
-                    self.tier.parking.note_oversized(request.ticket, request.deadline);
-                }
+                let grows = |it: &Keyspace| {
+                    it.grows_full_value(kind.body(request.body), request.head.selection, verdict.working_set_bytes)
+                };
+                let limit = if exceeds {
+                    SizeLimit::Request
+                } else if needs.largest_bytes >= verdict.working_set_bytes && self.keyspace().is_some_and(grows) {
+                    SizeLimit::Value
+                } else if needs.uses_queue
+                    && verdict.are_queues_full
+                    && memory::request_adds(kind, request.body, turn.spans)
+                {
+                    SizeLimit::Queues
+                } else {
+                    return true;
+                };
+                self.tier.parking.note_oversized(request.ticket, limit, request.deadline);
             }
             _ => {}
         }

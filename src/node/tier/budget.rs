@@ -6,7 +6,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::keyspace::Keyspace;
+use super::HotValues;
+use crate::keyspace::{ColdReads, Keyspace};
 use crate::net::Moment;
 use crate::node::engine::TICK;
 use crate::node::engine::memory::Memory;
@@ -19,6 +20,8 @@ const DIRTY_ADDRESSES_MAX: u64 = 500_000;
 const LOG_BYTES_MAX: u64 = 1 << 30;
 /// A round frees this fraction of the records' memory beyond the excess, so that rounds are rare.
 const MARGIN_ONE_IN: u64 = 64;
+/// The access times of cold keys take this fraction of the limit, on top of it.
+const COLD_READS_ONE_IN: u64 = 32;
 /// The time between rounds, in which idle replicas get a turn.
 const ROUND: Duration = TICK.saturating_mul(2);
 /// The time between rounds while the excess is above a sixteenth.
@@ -39,6 +42,7 @@ struct OfNode {
     round_began: Moment,
     /// The fraction of its clean records that each replica drops in this round.
     fraction: f64,
+    cold_reads: Option<ColdReads>,
 }
 
 /// What a replica, or all of them, ask of the node.
@@ -49,16 +53,20 @@ pub(super) struct Load {
     queue_bytes: u64,
     /// The data of replicas that have not finished their first checkpoint.
     unconverted_bytes: u64,
+    /// How much of that they already had when `disk` was set.
+    inherited_bytes: u64,
     /// The number of replicas that can take a checkpoint. The fields below count only those.
     fit: u64,
     dirty_bytes: u64,
+    /// The dirty bytes of [`HotValues`].
+    hot_bytes: u64,
     writing_bytes: u64,
     dirty_addresses: u64,
     log_bytes: u64,
 }
 
 impl Load {
-    pub fn of(keyspace: &Keyspace, log_bytes: u64, is_fit: bool) -> Self {
+    pub fn of(keyspace: &Keyspace, hot_values: &mut HotValues, log_bytes: u64, is_fit: bool) -> Self {
         let replies = keyspace.reply_cache_usage().bytes;
         if keyspace.view().is_none() {
             let bytes = keyspace.usage().bytes;
@@ -69,7 +77,12 @@ impl Load {
         let load = Self { resident_bytes, clean_bytes: usage.clean_bytes(), queue_bytes, ..Self::default() };
         let (dirty_bytes, writing_bytes, dirty_addresses) =
             (usage.dirty_bytes, usage.writing_bytes, usage.dirty_addresses);
-        if is_fit { Self { fit: 1, dirty_bytes, writing_bytes, dirty_addresses, log_bytes, ..load } } else { load }
+        let hot_bytes = hot_values.bytes(keyspace, dirty_bytes);
+        if is_fit {
+            Self { fit: 1, dirty_bytes, hot_bytes, writing_bytes, dirty_addresses, log_bytes, ..load }
+        } else {
+            load
+        }
     }
 
     const fn replace(&mut self, before: &Self, after: &Self) {
@@ -77,6 +90,8 @@ impl Load {
         self.clean_bytes = self.clean_bytes - before.clean_bytes + after.clean_bytes;
         self.queue_bytes = self.queue_bytes - before.queue_bytes + after.queue_bytes;
         self.unconverted_bytes = self.unconverted_bytes - before.unconverted_bytes + after.unconverted_bytes;
+        self.inherited_bytes = self.inherited_bytes - before.inherited_bytes + after.inherited_bytes;
+        self.hot_bytes = self.hot_bytes - before.hot_bytes + after.hot_bytes;
         self.fit = self.fit - before.fit + after.fit;
         self.dirty_bytes = self.dirty_bytes - before.dirty_bytes + after.dirty_bytes;
         self.writing_bytes = self.writing_bytes - before.writing_bytes + after.writing_bytes;
@@ -129,23 +144,32 @@ impl Budget {
         limit_bytes / 4
     }
 
+    pub fn working_set_bytes(limit_bytes: u64, slack_bytes: u64) -> u64 {
+        (limit_bytes / 4).max(slack_bytes)
+    }
+
     fn judge(&self, own: &Load, node: &Load, limit: u64) -> Verdict {
         let (slack, records) = (self.slack_bytes, limit - Self::cache_bytes(limit));
         // The replicas with the most go first. Each that begins lowers the total.
         let is_over = |own: u64, all: u64, most: u64| all > most && own * node.fit >= all;
-        let is_behind = node.dirty_bytes + node.writing_bytes > (limit / 2).max(slack / 2)
-            || node.unconverted_bytes > 0 && node.resident_bytes > limit + (limit / 8).max(slack);
+        // Hot values stay dirty in up to two thirds of the memory. The thresholds apply to the other records, and to the rest of it.
+        let spared = node.hot_bytes.min(limit / 3 * 2);
+        let own_spared = (u128::from(own.hot_bytes) * u128::from(spared) / u128::from(node.hot_bytes.max(1))) as u64;
+        let (dirty_bytes, room) = (node.dirty_bytes - spared, limit - spared);
+        // The data may have been far above the limit when both were set. Making writers wait would not shrink it.
+        let is_behind = dirty_bytes + node.writing_bytes > (room / 2).max(slack / 2)
+            || node.unconverted_bytes - node.inherited_bytes > (limit / 8).max(slack) && node.resident_bytes > limit;
         // While memory is ample, a large value that keeps changing need not be written again and again.
         let is_tight = is_behind || node.resident_bytes > records - records / 4;
         Verdict {
-            wants_checkpoint: is_tight && is_over(own.dirty_bytes, node.dirty_bytes, limit / 4)
+            wants_checkpoint: is_tight && is_over(own.dirty_bytes - own_spared, dirty_bytes, room / 4)
                 || is_over(own.dirty_addresses, node.dirty_addresses, DIRTY_ADDRESSES_MAX)
                 || is_over(own.log_bytes, node.log_bytes, (limit / 4).max(slack).min(LOG_BYTES_MAX)),
             is_behind,
             is_short: node.resident_bytes - node.unconverted_bytes > records + (limit / 8).max(slack / 2),
             fetch_bytes: (limit / 8).max(slack / 2) / node.fit.max(1),
             are_queues_full: node.queue_bytes > (limit / 2).max(slack),
-            working_set_bytes: (limit / 4).max(slack),
+            working_set_bytes: Self::working_set_bytes(limit, slack),
         }
     }
 }
@@ -191,7 +215,15 @@ impl Share {
         self.owed_bytes = if freed_bytes == 0 { 0 } else { self.owed_bytes.saturating_sub(freed_bytes) };
     }
 
-    pub fn update(&mut self, load: Load, now: Moment) {
+    /// The node's table, which is allocated when a policy first needs it.
+    pub fn cold_reads(&self) -> ColdReads {
+        let bytes = self.budget.memory.resident_limit_bytes().max(self.budget.slack_bytes) / COLD_READS_ONE_IN;
+        lock(&self.budget.node).cold_reads.get_or_insert_with(|| ColdReads::new(bytes)).clone()
+    }
+
+    pub fn update(&mut self, mut load: Load, now: Moment) {
+        let inherited = if self.load.unconverted_bytes == 0 { u64::MAX } else { self.load.inherited_bytes };
+        load.inherited_bytes = load.unconverted_bytes.min(inherited);
         // A node whose catalog is older than its log knows of no limit yet.
         let limit = Some(self.budget.memory.resident_limit_bytes()).filter(|limit| *limit > 0).unwrap_or(u64::MAX / 4);
         let mut node = lock(&self.budget.node);
@@ -201,5 +233,34 @@ impl Share {
             self.owed_bytes = (load.clean_bytes as f64 * node.fraction).ceil() as u64;
         }
         self.verdict = self.budget.judge(&load, &node.load, limit);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hot_values_cause_no_checkpoint_while_they_fit_and_writers_never_wait_without_one() {
+        let judge = |hot_bytes, others: u64| {
+            let load =
+                Load { fit: 1, resident_bytes: 900, dirty_bytes: hot_bytes + others, hot_bytes, ..Load::default() };
+            let verdict = Budget::default().judge(&load, &load, 1200);
+            assert!(verdict.wants_checkpoint || !verdict.is_behind);
+            verdict.wants_checkpoint
+        };
+        let loads = [(0, 301), (400, 0), (800, 50), (400, 201), (1100, 0)];
+        assert_eq!(loads.map(|(hot, others)| judge(hot, others)), [true, false, false, true, true]);
+    }
+
+    #[test]
+    fn only_growth_makes_writers_wait_for_the_first_checkpoint() {
+        let mut share = Share::default();
+        let is_behind = |bytes| {
+            share
+                .update(Load { resident_bytes: bytes, unconverted_bytes: bytes, ..Load::default() }, Moment::default());
+            share.budget.judge(&share.load, &share.load, 800).is_behind
+        };
+        assert_eq!([5000, 5100, 5101].map(is_behind), [false, false, true]);
     }
 }

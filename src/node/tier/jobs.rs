@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ReplicaFiles, ReplicaStore};
+use super::{HotValues, ReplicaFiles, ReplicaStore};
 use crate::consensus::SnapshotPoint;
 use crate::keyspace::{Checkpoint, Commit, DueKeys, Fetch, Fetched, Keyspace, Random, Victim, View};
 use crate::net::Moment;
@@ -76,7 +76,7 @@ pub(super) enum Outcome {
     Checkpoint {
         point: SnapshotPoint,
         /// Set if the store has the changes.
-        committed: Option<(Commit, Arc<dyn View>)>,
+        committed: Option<(HotValues, Commit, Arc<dyn View>)>,
         /// Whether a restart would find them too.
         published: Result<Replaced, StorageError>,
         usage: Option<Usage>,
@@ -161,7 +161,7 @@ fn write(
             published: files.publish(replica, &point, &store),
             point,
             usage: Some(store.usage()),
-            committed: Some((commit, store.view())),
+            committed: Some((HotValues::after(&commit), commit, store.view())),
         },
         Err(error) => {
             files.remove_unused_stores(replica.0);

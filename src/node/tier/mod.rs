@@ -12,6 +12,7 @@
 
 mod budget;
 mod fetches;
+mod hot_values;
 mod jobs;
 mod parking;
 mod pins;
@@ -33,6 +34,7 @@ use crate::storage::store::Usage;
 use crate::topology::{LogIndex, LogTime, ReplicaId, ShardId};
 use budget::{Load, Share};
 use fetches::Fetches;
+use hot_values::HotValues;
 use jobs::{Outcome, Task};
 use pins::Pins;
 use upkeep::Upkeep;
@@ -87,7 +89,7 @@ pub struct TierStats {
 enum Pending {
     Fetched(Vec<Fetched>, Duration),
     /// `None` if the store is unchanged.
-    Checkpoint(Option<(Commit, Arc<dyn View>)>),
+    Checkpoint(Option<(HotValues, Commit, Arc<dyn View>)>),
     Due(DueKeys),
 }
 
@@ -101,6 +103,7 @@ pub struct Tier {
     random: Random,
     fetches: Fetches,
     pins: Pins,
+    hot_values: HotValues,
     upkeep: Upkeep,
     pub(super) parking: Parking,
     /// Takes a number of addresses, and finds that many with expired keys.
@@ -126,6 +129,7 @@ impl Tier {
             random: Random::new(0),
             fetches: Fetches::default(),
             pins: Pins::default(),
+            hot_values: HotValues::default(),
             upkeep: Upkeep::default(),
             parking: Parking::default(),
             expired: Search::Idle,
@@ -214,7 +218,7 @@ impl Tier {
     /// Updates the node's totals. `log_bytes` is what a restart would replay. A replica that cannot take a checkpoint is not `fit`.
     pub(super) fn weigh(&mut self, keyspace: &Keyspace, log_bytes: u64, is_fit: bool, now: Moment) {
         self.stored_bytes = self.stored_bytes.max(keyspace.cache_usage().disk_only_bytes);
-        self.share.update(Load::of(keyspace, log_bytes, is_fit), now);
+        self.share.update(Load::of(keyspace, &mut self.hot_values, log_bytes, is_fit), now);
     }
 
     /// Withdraws the replica from the node's totals.
@@ -342,7 +346,8 @@ impl Tier {
                 Pending::Fetched(fetched, took) => {
                     self.fetches.install(keyspace, (fetched, took), &mut self.parking, now)
                 }
-                Pending::Checkpoint(Some((commit, view))) => {
+                Pending::Checkpoint(Some((hot_values, commit, view))) => {
+                    self.hot_values = hot_values;
                     keyspace.finish_checkpoint(&commit, view);
                     self.garbage.add(commit);
                     self.is_checkpointing = false;
@@ -364,6 +369,7 @@ impl Tier {
 
     /// Ends a turn: drops what the node's memory has no room for, and queues the jobs that may start.
     pub(super) fn work(&mut self, keyspace: &mut Keyspace, clock: LogTime, now: Moment) {
+        keyspace.remember_cold_reads(|| self.share.cold_reads());
         let owed = self.share.owed_bytes();
         if owed > 0 {
             self.share.pay(keyspace.shrink(owed, DROPS_MAX, clock, &mut self.random));

@@ -10,6 +10,7 @@ use crate::node::answers::Ticket;
 use crate::node::forks::ParkedRequest;
 use crate::node::reads::{Stream, stream_of};
 use crate::planted::{self, Bug};
+use crate::protocol::errors::SizeLimit;
 
 /// This many requests of a line have their keys fetched at the same time.
 const WINDOW: usize = 64;
@@ -59,7 +60,7 @@ pub struct Parking {
     /// The lines that have something to do.
     ready: VecDeque<Stream>,
     /// Admitted writes that must be rejected for the size of their values, with their deadlines.
-    oversized: Vec<(Ticket, Moment)>,
+    oversized: Vec<(Ticket, SizeLimit, Moment)>,
     hits: u64,
     misses: u64,
 }
@@ -117,18 +118,18 @@ impl Parking {
         lines.map(|(_, line)| line).collect()
     }
 
-    pub fn note_oversized(&mut self, ticket: Ticket, deadline: Moment) {
-        self.oversized.push((ticket, deadline));
+    pub fn note_oversized(&mut self, ticket: Ticket, limit: SizeLimit, deadline: Moment) {
+        self.oversized.push((ticket, limit, deadline));
     }
 
     #[inline]
-    pub fn take_oversized(&mut self, ticket: &Ticket) -> bool {
-        !self.oversized.is_empty() && self.oversized.extract_if(.., |(other, _)| other == ticket).count() > 0
+    pub fn take_oversized(&mut self, ticket: &Ticket) -> Option<SizeLimit> {
+        self.oversized.extract_if(.., |(other, ..)| other == ticket).last().map(|(_, limit, _)| limit)
     }
 
     /// Forgets the oversized writes that were refused for another reason.
     pub fn expire_oversized(&mut self, now: Moment) {
-        self.oversized.retain(|(_, deadline)| now < *deadline);
+        self.oversized.retain(|(.., deadline)| now < *deadline);
     }
 
     pub const fn count(&mut self, is_hit: bool) {

@@ -1,7 +1,11 @@
-//! Warns if the nodes or the shards do not suit the setting `disk`. No I/O.
+//! Warns if the nodes, the shards or the keys do not suit the setting `disk`.
 
-use crate::protocol::internal::control::NodeReport;
+use crate::admin_client::feasibility::Transition;
+use crate::admin_client::operator::Operator;
+use crate::node::tier::{Budget, SLACK_BYTES};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::prose::{named, size};
+use crate::status::gather::Gathered;
 use crate::topology::{Catalog, NodeName, ShardRecord};
 
 /// A full compaction or a transfer handles a whole shard, so a shard should stay below 1/N of `disk`, and below this size.
@@ -53,6 +57,39 @@ fn large_shards(catalog: &Catalog) -> Option<String> {
         named(large().map(|shard| &shard.name))?,
         size(advised)
     ))
+}
+
+/// Names the big keys that are too large to grow after an edit that sets `disk` or lowers `limit`.
+pub async fn full_keys(operator: &Operator, gathered: &Gathered, transition: Transition<'_>) -> Vec<String> {
+    let bytes_max = |catalog: &Catalog| {
+        let config = catalog.memory.config;
+        let limits =
+            gathered.reports().map(|report| report.own_limits.unwrap_or_default().limit_bytes(config.limit_bytes));
+        limits
+            .min()
+            .filter(|_| config.has_disk())
+            .map_or(u64::MAX, |limit| Budget::working_set_bytes(limit, SLACK_BYTES))
+    };
+    let most = bytes_max(transition.after);
+    if most >= bytes_max(transition.before) {
+        return Vec::new();
+    }
+    let mut warnings = Vec::new();
+    for answer in operator.ask_all(&gathered.targets(), &ControlRequest::Measures).await {
+        let Ok(ControlReply::Measures(measures)) = answer else { continue };
+        warnings.extend(measures.big_keys.iter().filter(|it| it.bytes >= most).map(|it| {
+            format!(
+                "{} `{}` in database {} has {}, and could not grow: the working set limit would be {}. Split it, or \
+                 set `limit` to more than four times its size",
+                it.kind,
+                it.key,
+                it.database,
+                size(it.bytes),
+                size(most)
+            )
+        }));
+    }
+    warnings
 }
 
 #[cfg(test)]

@@ -314,6 +314,7 @@ pub async fn estimate_plan(
         }
         (estimate.memory_warnings, estimate.lacks_memory) = (found.warnings, !found.hindrances.is_empty());
         estimate.memory_warnings.extend(disk::warnings(transition.after, &reports));
+        estimate.memory_warnings.extend(disk::full_keys(operator, gathered, transition).await);
         if estimate.lacks_memory {
             estimate.waits.get_or_insert_default().extend(found.hindrances);
         }

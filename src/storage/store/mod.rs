@@ -1,5 +1,5 @@
 //! An ordered map of byte keys and values that may be larger than memory. It changes only by whole commits, and is read through
-//! immutable views. [`lsm`] keeps it in files, and [`model`] in memory. `docs/internals/store.md` has the measurements.
+//! immutable views. [`lsm`] keeps it in files, and [`model`] in memory. `docs/internals/store.md` has the design.
 //!
 //! A store has no log and no threads. Its owner batches changes into commits, and calls [`Store::maintain`] in the background.
 

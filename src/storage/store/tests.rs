@@ -459,3 +459,44 @@ fn commits_are_refused_until_compaction_catches_up() {
     settle(&store, &live(3, 0)).unwrap();
     write().unwrap();
 }
+
+#[test]
+fn a_filter_needs_no_room_in_a_partition_of_the_cache_and_reads_need_no_filter() {
+    for (cache_bytes, has_filter) in [(16 << 10, true), (1 << 10, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Stores::new(StoreOptions { cache_bytes, ..StoreOptions::default() }).create(dir.path()).unwrap();
+        commit(&store, (0..5000).map(|half| (key(0, 2 * half), Some("v".into())))).unwrap();
+        let view = store.view();
+        assert_eq!((0..100).any(|position| view.is_surely_absent(&key(0, position))), has_filter);
+        assert!((0..100).all(|position| view.get(&key(0, position)).unwrap().is_some() == (position % 2 == 0)));
+    }
+}
+
+#[test]
+fn the_blobs_of_half_empty_files_are_moved() {
+    let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(1));
+    let (store, model) = (stores().create(dir.path()).unwrap(), ModelStore::default());
+    let written = Vec::from_iter((0..POSITIONS).map(|position| (key(0, position), value(random, BLOB_BYTES_MIN))));
+    for store in [&store as &dyn Store, &model] {
+        commit(store, written.clone()).unwrap();
+        commit(store, (0..POSITIONS).step_by(2).map(|position| (key(0, position), None))).unwrap();
+    }
+    let (old, live) = (files(&dir.path().join("blobs")), live((POSITIONS / 2 * BLOB_BYTES_MIN) as u64, 0));
+    assert!(store.maintain(&live).unwrap() && store.maintain(&live).unwrap());
+    assert!(files(dir.path()).is_disjoint(&old));
+    compare(&*store.view(), &*model.view(), &live, random).unwrap();
+}
+
+#[test]
+fn the_files_of_other_programs_are_neither_damage_nor_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    small_store(dir.path());
+    for round in 1..=2 {
+        fs::create_dir(dir.path().join("tables/@eaDir")).unwrap();
+        for name in ["version", "tables/@eaDir/a", "tables/Thumbs.db", "blobs/Thumbs.db", "blobs/0.bak", "blobs/00"] {
+            fs::write(dir.path().join(name), "theirs").unwrap();
+        }
+        assert!(stores().open(dir.path()).unwrap().view().get(ROOT).unwrap().is_some());
+        assert_eq!(files(&dir.path().join("foreign")).len(), 6 * round);
+    }
+}

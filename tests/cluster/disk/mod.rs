@@ -1,5 +1,6 @@
 //! Clusters with `disk`, which hold ten times their memory limit.
 
+mod cliffs;
 mod sample;
 
 use std::fs;

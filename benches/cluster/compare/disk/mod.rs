@@ -22,6 +22,7 @@
 //! | `LIMIT_MB` | `limit` in MiB (64). All amounts of data scale with it, but the goals and floors are meant for 256 |
 //! | `ROUNDS`, `SECONDS` | the number of rounds (3), and the length of each measured load (2) |
 //! | `VALUES` | the value sizes to measure, of `100,4096,65536` |
+//! | `WARM=1` | the files stay in the page cache |
 //! | `DIRECT=1` | reads go to the node's own port. Writes always use the proxy, which retries them under backpressure |
 //! | `PONTOON` | the program to measure |
 //! | `BEFORE`, `RELEASE` | the program from before `disk`, and release 0.2.0: a path, or a commit to build |
@@ -56,7 +57,7 @@ const MEDIUM: usize = 4 << 10;
 const LARGE: usize = 64 << 10;
 /// The parts that run on the data of each value size.
 const PARTS_BY_SIZE: [(usize, &[&str]); 3] = [
-    (SMALL, &["startup", "cold", "calls", "hot", "overwrite"]),
+    (SMALL, &["startup", "cold", "calls", "hot", "writes", "overwrite"]),
     (MEDIUM, &["cold", "writes"]),
     (LARGE, &["calls", "replica", "operations", "overwrite"]),
 ];

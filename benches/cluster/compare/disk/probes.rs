@@ -93,8 +93,11 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| if is_dir(&entry) { files(&entry.path()) } else { vec![entry.path()] }).collect()
 }
 
-/// Keeps evicting the files below `dir` from the page cache during `work`.
+/// Keeps evicting the files below `dir` from the page cache during `work`, unless `WARM` is set.
 pub fn uncached<T>(dir: &Path, work: impl FnOnce() -> T) -> T {
+    if std::env::var_os("WARM").is_some() {
+        return work();
+    }
     let evict = || {
         for file in files(dir).into_iter().filter_map(|path| File::open(path).ok()) {
             // SAFETY: the call takes no pointers.

@@ -142,7 +142,12 @@ pub fn hot(bench: &mut Bench, pontoon: &Pontoon, hot: &Selection, cold: &Selecti
 pub fn writes(bench: &mut Bench, pontoon: &Pontoon, kvrocks: &Kvrocks, data: &DataSet, cold: &Selection) {
     let (subjects, span, new) = ([pontoon.subject(), kvrocks.subject()], bench.span, data.new_keys());
     subjects.iter().for_each(|subject| await_idle(subject.process, PAUSE));
-    let cases = [("new", &new, Target { goal: 1.0, floor: 0.5 }), ("cold", cold, Target { goal: 0.7, floor: 0.3 })];
+    let of_cold = if std::env::var_os("WARM").is_some() {
+        Target { goal: 2.0, floor: 1.0 }
+    } else {
+        Target { goal: 0.7, floor: 0.3 }
+    };
+    let cases = [("new", &new, Target { goal: 1.0, floor: 0.5 }), ("cold", cold, of_cold)];
     for (kind, keys, target) in cases {
         compare(bench, &format!("durable SETs/s of {kind} keys, {data}"), target, &subjects, |subject| {
             let rate = uncached(&subject.files, || per_second(keys, subject.write_port, Op::Set, span));

@@ -38,6 +38,7 @@ use crate::keyspace::fields::put_numbers;
 use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
 use crate::keyspace::store::address::Address;
 use crate::keyspace::stored::TIERED_FROM;
+use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::reports::verification::MarkId;
@@ -106,7 +107,7 @@ pub enum Entry<'a> {
     /// A request or transaction rejected for lack of memory. The leader decides this, never apply (docs/internals/consistency.md: pure
     /// apply, R6). The error is cached under the write ID, so that a retry cannot execute after the writes that followed the request.
     /// `identity` is that of part zero, and [`put_rejected`] writes the `parts`.
-    Reject { time: LogTime, transaction: bool, identity: Identity, parts: &'a [u8] },
+    Reject { time: LogTime, transaction: bool, limit: SizeLimit, identity: Identity, parts: &'a [u8] },
     /// Directly precedes the write with this `identity`, whose first key is in `slot`. Unless the session's write `after` has taken effect,
     /// it caches [`SKIPPED`](crate::protocol::internal::txn::SKIPPED) as the write's reply, so that the write is never executed.
     Guard { time: LogTime, after: u64, slot: Slot, identity: Identity },
@@ -313,8 +314,8 @@ impl<'a> Entry<'a> {
                 put_named(out, *seed, *resp3, Some(identity), *seen, *selection, request);
             }
             Self::Detach { link, .. } => out.extend(link.iter().flat_map(|link| link.0.to_le_bytes())),
-            Self::Reject { transaction, identity, parts, .. } => {
-                out.push(u8::from(*transaction));
+            Self::Reject { transaction, limit, identity, parts, .. } => {
+                out.push(u8::from(*transaction) | (*limit as u8) << 1);
                 identity.encode(out);
                 out.extend_from_slice(parts);
             }
@@ -392,13 +393,14 @@ impl<'a> Entry<'a> {
                 })
             }
             KIND_REJECT => {
-                let ([transaction], rest) = take(rest)?;
+                let ([flags], rest) = take(rest)?;
                 let (identity, parts) = take::<IDENTITY_BYTES>(rest)?;
-                if transaction > 1 || rejected(parts).any(|part| part.is_none()) {
+                let limit = SizeLimit::ALL.get(usize::from(flags >> 1));
+                let Some(&limit) = limit.filter(|_| rejected(parts).all(|part| part.is_some())) else {
                     return Err(EntryError::Malformed("a rejection of nothing"));
-                }
+                };
                 let identity = Identity::decode(&identity);
-                Ok(Self::Reject { time, transaction: transaction == 1, identity, parts })
+                Ok(Self::Reject { time, transaction: flags & 1 == 1, limit, identity, parts })
             }
             KIND_GUARD => {
                 let (after, rest) = take(rest)?;

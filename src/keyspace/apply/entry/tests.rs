@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::keyspace::WaiterLink;
+use crate::protocol::errors::SizeLimit;
 use crate::topology::{SessionId, WriteId};
 
 fn examples() -> [Entry<'static>; 17] {
@@ -66,7 +67,7 @@ fn examples() -> [Entry<'static>; 17] {
             body: b"\0\0*1\r\n$8\r\nFLUSHALL\r\n",
         },
         Entry::Move { time, step: Step::Freeze { number: 3, round: 9 } },
-        Entry::Reject { time, transaction: true, identity, parts: b"\x02\0\0\0\x09\0" },
+        Entry::Reject { time, limit: SizeLimit::Memory, transaction: true, identity, parts: b"\x02\0\0\0\x09\0" },
         Entry::Tick { time },
         Entry::Clock { time, distance_ms: -300_000 },
         Entry::Sweep { time, slot, keys_max: 100 },

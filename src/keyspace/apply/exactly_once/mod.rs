@@ -125,13 +125,7 @@ impl Apply<'_> {
     }
 
     /// Caches an out-of-memory error as the reply to each part that has no reply yet.
-    pub(super) fn apply_reject(
-        &mut self,
-        identity: Identity,
-        transaction: bool,
-        parts: &[u8],
-        out: &mut Vec<u8>,
-    ) -> Applied {
+    pub(super) fn apply_reject(&mut self, identity: Identity, text: &str, parts: &[u8], out: &mut Vec<u8>) -> Applied {
         let parts = || rejected(parts).flatten();
         if let Some((_, slot)) = parts().find(|(_, slot)| !self.has(*slot)) {
             return Applied::NotOwner(slot);
@@ -141,8 +135,6 @@ impl Apply<'_> {
         if parts().any(|(ordinal, _)| forgotten(ordinal)) {
             return Applied::Forgotten;
         }
-        let text = errors::OUT_OF_MEMORY;
-        let text = if transaction { &errors::exec_abort(text) } else { text };
         let mut all = Applied::Repeated;
         for (ordinal, slot) in parts() {
             let applied = self.once(Some(part_of(identity, ordinal)), Some(slot), out, |_, out| {

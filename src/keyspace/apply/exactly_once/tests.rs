@@ -3,6 +3,7 @@
 use crate::keyspace::tests::whole;
 use crate::keyspace::{Applied, CachedAnswer, Entry, Keyspace, Loader, Reply, put_rejected};
 use crate::protocol::errors;
+use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::split::put_ordinal;
 use crate::protocol::internal::transaction;
@@ -356,7 +357,10 @@ fn r9_a_write_rejected_for_memory_is_not_executed_after_later_writes() {
     put_rejected(&mut parts, 3, other);
     let reject = |k: &mut Keyspace, sequence, transaction| {
         let parts = if transaction { &parts[..6] } else { &parts };
-        apply(k, &Entry::Reject { time: NOW, transaction, identity: identity(sequence), parts })
+        apply(
+            k,
+            &Entry::Reject { time: NOW, limit: SizeLimit::Memory, transaction, identity: identity(sequence), parts },
+        )
     };
     let full = format!("-{}\r\n", errors::OUT_OF_MEMORY);
     assert_eq!(
@@ -373,12 +377,31 @@ fn r9_a_write_rejected_for_memory_is_not_executed_after_later_writes() {
     assert_eq!(write(&mut k, 40, "INCR a").1, ":1\r\n");
     parts.truncate(6);
     assert_eq!(
-        apply(&mut k, &Entry::Reject { time: NOW, transaction: false, identity: identity(40), parts: &parts }),
+        apply(
+            &mut k,
+            &Entry::Reject {
+                time: NOW,
+                limit: SizeLimit::Memory,
+                transaction: false,
+                identity: identity(40),
+                parts: &parts
+            }
+        ),
         (Applied::Repeated, ":1\r\n".to_owned())
     );
     let mut none = Keyspace::new(1);
     assert_eq!(
-        apply(&mut none, &Entry::Reject { time: NOW, transaction: false, identity: identity(1), parts: &parts }).0,
+        apply(
+            &mut none,
+            &Entry::Reject {
+                time: NOW,
+                limit: SizeLimit::Memory,
+                transaction: false,
+                identity: identity(1),
+                parts: &parts
+            }
+        )
+        .0,
         Applied::NotOwner(slot)
     );
     assert_eq!(none.reply_cache_usage().replies, 0);

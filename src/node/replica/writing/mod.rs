@@ -16,7 +16,7 @@ use crate::node::blocked::Blocked;
 use crate::node::engine::memory::{self, Memory};
 use crate::node::engine::{Room, ShardRoom};
 use crate::planted::{self, Bug};
-use crate::protocol::errors;
+use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::request_kind::{Named, WriteKind};
@@ -97,7 +97,7 @@ impl Admission {
         // A retry may already have been executed, so it must not be told that it was not.
         let is_sure = !kind.is_retried() && !was_taken(kind, cx.log);
         if self.memory.is_full_for(&growth) && is_sure && memory::request_adds(kind, body, cx.turn.spans) {
-            return reject(request, kind, cx);
+            return reject(request, kind, SizeLimit::Memory, cx);
         }
         if self.memory.is_eviction_behind()
             && (memory::request_adds(kind, body, cx.turn.spans) || scripts::may_call(kind, body))
@@ -223,17 +223,23 @@ fn is_forgotten(kind: &WriteKind, time: LogTime, log: &AppliedLog) -> bool {
 
 /// Rejects a write for lack of memory, unless it may already have been executed. Returns whether it did.
 #[cold]
-pub fn reject_if_sure(request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
+pub fn reject_if_sure(request: &Incoming<'_>, kind: &WriteKind, limit: SizeLimit, cx: &mut Context<'_, '_>) -> bool {
     let is_sure = !kind.is_retried() && !was_taken(kind, cx.log);
     if is_sure {
-        reject(request, kind, cx);
+        let is_named = cx.log.entry_level() >= SizeLimit::NAMED_FROM;
+        reject(request, kind, if is_named { limit } else { SizeLimit::Memory }, cx);
     }
     is_sure
 }
 
 /// Rejects a write for lack of memory. If it has a write ID, the rejection goes through the log, in order with its client's other
 /// writes. So a retry after memory is freed does not execute behind them.
-fn reject(&Incoming { head, body, ticket, deadline }: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) {
+fn reject(
+    &Incoming { head, body, ticket, deadline }: &Incoming<'_>,
+    kind: &WriteKind,
+    limit: SizeLimit,
+    cx: &mut Context<'_, '_>,
+) {
     cx.counts.out_of_memory += 1;
     let transaction = matches!(kind, WriteKind::Transaction(_));
     if let Some(&Named { identity, .. }) = kind.named() {
@@ -241,14 +247,12 @@ fn reject(&Incoming { head, body, ticket, deadline }: &Incoming<'_>, kind: &Writ
         if !parts.is_empty() {
             let time = cx.clock();
             propose_guard(kind, head.slot, time, cx);
-            let entry = Entry::Reject { time, transaction, identity, parts: &parts };
+            let entry = Entry::Reject { time, transaction, limit, identity, parts: &parts };
             return cx.proposals.push_entry(&entry, cx.log.entry_level(), Some(EntryWaiter::new(ticket, deadline)));
         }
     }
     // The error is an ordinary reply, not a refusal, so the client's later requests are still accepted.
     cx.turn.scratch.clear();
-    let text = errors::OUT_OF_MEMORY;
-    let text = if transaction { &errors::exec_abort(text) } else { text };
-    ReplyWriter::new(cx.turn.scratch, false).error(text);
+    ReplyWriter::new(cx.turn.scratch, false).error(&limit.error(transaction));
     cx.turn.answers.reply(ticket, cx.log.state_index(), cx.turn.scratch);
 }

@@ -1,9 +1,10 @@
 //! Decides what to compact and how fast, and drops retired keys.
 //!
-//! Leveled compaction keeps the runs few, but does not bound the space. It reaches a retired key only if writes push it there, and it can
-//! move a file's live blobs only if it happens to merge all tables that point into that file. So a store whose files have grown too large
+//! Leveled compaction keeps the runs few, but does not bound the space. It reaches a retired key only if writes push it there, and it
+//! moves no blobs. So a store whose files have grown too large
 //! for its live data is compacted in full. If the first pass finds much garbage in blob files, a second one follows and moves their blobs.
 
+use std::collections::HashSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use lsm_tree::compaction::filter::Context;
-use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
+use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, PullDown, Verdict};
 use lsm_tree::{AbstractTree, AnyTree, SeqNo};
 
 use super::view::LsmView;
@@ -25,7 +26,7 @@ const LEVEL_RATIO: f32 = 8.0;
 /// A full compaction starts when the files are this much larger than the live data needs.
 const GROWTH_MAX: f64 = 1.6;
 /// A blob file with this share of garbage is rewritten. Below `1 - 1 / GROWTH_MAX`, or full compactions could repeat forever.
-pub const BLOB_GARBAGE_MAX: f32 = 0.36;
+const BLOB_GARBAGE_MAX: f64 = 0.36;
 /// On a nearly full disk, one starts when this share of the files has become garbage.
 const SCARCE_ONE_IN: u64 = 16;
 /// Compaction pauses less as the runs pile up, and not at all from this many on.
@@ -68,9 +69,7 @@ impl Compactor {
 
     /// Returns whether there may be more to do.
     pub fn step(&mut self, tree: &AnyTree, view: &LsmView, live: &Live) -> Result<bool, StorageError> {
-        if self.checked.is_none() {
-            view.load_filters(None);
-        }
+        view.load_filters(None);
         if self.checked != Some(view.version()) {
             view.check_links()?;
             self.checked = Some(view.version());
@@ -79,7 +78,7 @@ impl Compactor {
         self.compact(tree, view, live).map_err(failed("compact the store", &self.filters.directory.path))
     }
 
-    // Views need no old versions, hence `SeqNo::MAX`. The library could panic if it kept two blobs of one key and moved both.
+    // Views need no old versions, hence `SeqNo::MAX`.
     fn compact(&mut self, tree: &AnyTree, view: &LsmView, live: &Live) -> lsm_tree::Result<bool> {
         let &Live { bytes: live, is_space_scarce, .. } = live;
         let (usage, file_bytes) = (view.usage(), self.filters.directory.stores.options.file_bytes);
@@ -123,7 +122,16 @@ impl Compactor {
         {
             return Ok(false);
         }
-        tree.major_compact(stores.options.file_bytes, SeqNo::MAX)?;
+        let view = LsmView::of(tree, &self.filters.directory);
+        let files = view.stale_blob_files(BLOB_GARBAGE_MAX)?;
+        *self.filters.stale.lock().expect("no panic") = (!files.is_empty()).then_some(StaleBlobs { view, files });
+        let compacted = tree.major_compact(stores.options.file_bytes, SeqNo::MAX);
+        self.filters.stale.lock().expect("no panic").take();
+        compacted?;
+        // Only the next merge removes the blob files that have become unused. These two levels are empty now.
+        if tree.stale_blob_bytes() > 0 {
+            tree.compact(Arc::new(PullDown(1, 2)), SeqNo::MAX)?;
+        }
         // Level 0 has what was committed meanwhile.
         let version = tree.current_version();
         let tables = version.iter_levels().skip(1).flat_map(|level| level.iter()).flat_map(|run| run.iter());
@@ -137,11 +145,28 @@ impl Compactor {
 pub struct Filters {
     directory: AssertUnwindSafe<Arc<Directory>>,
     is_retired: Mutex<Arc<KeyFilter>>,
+    stale: Mutex<Option<StaleBlobs>>,
+}
+
+/// The files whose blobs a full compaction moves, one at a time. A filter is not told where a blob is, so it looks that up in `view`.
+struct StaleBlobs {
+    view: LsmView,
+    files: HashSet<u64>,
+}
+
+impl StaleBlobs {
+    fn has(&self, item: &ItemAccessor<'_>) -> bool {
+        item.is_indirection() && self.view.blob_file_of(item.key()).is_some_and(|file| self.files.contains(&file))
+    }
 }
 
 impl Filters {
     pub(super) fn new(directory: Arc<Directory>) -> Self {
-        Self { directory: AssertUnwindSafe(directory), is_retired: Mutex::new(Arc::new(|_| false)) }
+        Self {
+            directory: AssertUnwindSafe(directory),
+            is_retired: Mutex::new(Arc::new(|_| false)),
+            stale: Mutex::default(),
+        }
     }
 }
 
@@ -152,18 +177,20 @@ impl Factory for Filters {
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
         let is_retired = self.is_retired.lock().expect("no panic").clone();
-        Box::new(Filter { directory: self.directory.0.clone(), is_retired, resumed: now() })
+        let stale = self.stale.lock().expect("no panic").take();
+        Box::new(Filter { directory: self.directory.0.clone(), is_retired, stale, resumed: now() })
     }
 }
 
 struct Filter {
     directory: Arc<Directory>,
     is_retired: Arc<KeyFilter>,
+    stale: Option<StaleBlobs>,
     resumed: Instant,
 }
 
 impl Filter {
-    /// Leaves the disk to the log for a while. Counts time, because a filter cannot see which blobs are moved, or how large they are.
+    /// Leaves the disk to the log for a while.
     fn pace(&mut self) -> io::Result<()> {
         let worked = now() - self.resumed;
         if worked >= WORK {
@@ -179,7 +206,13 @@ impl Filter {
 impl CompactionFilter for Filter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         self.pace()?;
-        Ok(if (self.is_retired)(item.key()) { Verdict::Destroy } else { Verdict::Keep })
+        Ok(if (self.is_retired)(item.key()) {
+            Verdict::Destroy
+        } else if self.stale.as_ref().is_some_and(|stale| stale.has(&item)) {
+            Verdict::ReplaceValue(item.value()?)
+        } else {
+            Verdict::Keep
+        })
     }
 
     fn finish(self: Box<Self>) {

@@ -5,6 +5,7 @@
 //! vN          the manifest, which lists all tables and blob files
 //! tables/ID
 //! blobs/ID
+//! foreign/    what other programs have left in the store
 //! ```
 
 use std::collections::HashSet;
@@ -49,17 +50,50 @@ pub fn remove_temporaries(dir: &Path) -> Result<(), StorageError> {
     remove_if(dir, |path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".tmp")))
 }
 
-/// Removes tables and blob files. `needed` names them by their folder and ID.
-pub fn remove_all_but(dir: &Path, needed: &HashSet<(&str, u64)>) -> Result<(), StorageError> {
-    let id = |path: &Path| path.file_name()?.to_str()?.parse().ok();
+/// The library refuses to open a store with a file such as `Thumbs.db` among its own, and takes any name with a `v` for a manifest.
+#[allow(clippy::disallowed_methods, reason = "the library's files are outside of the simulation")]
+pub fn move_foreign_aside(dir: &Path) -> Result<(), StorageError> {
+    for folder in ["", TABLES_FOLDER, BLOBS_FOLDER] {
+        for path in list(&dir.join(folder))? {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let number = if folder.is_empty() { name.strip_prefix('v') } else { Some(&*name) };
+            if number.is_some_and(|number| parse_id(number).is_none() || path.is_dir()) {
+                let aside = dir.join("foreign");
+                let mut names = (1_u32..).map(|copy| aside.join(format!("{copy}-{name:.200}")));
+                let target = names.find(|it| !it.exists()).expect("there is no end of names");
+                fs::create_dir_all(&aside)
+                    .and_then(|()| fs::rename(&path, &target))
+                    .map_err(io_failed("move", &path))?;
+                tracing::warn!("{} is not part of the store, and was moved to {}", path.display(), target.display());
+            }
+        }
+    }
+    Ok(())
+}
+
+fn parse_id(name: &str) -> Option<u64> {
+    name.parse().ok().filter(|id: &u64| id.to_string() == name)
+}
+
+/// Removes tables and blob files, after calling `close` for each. `needed` names them by their folder and ID.
+pub fn remove_all_but(
+    dir: &Path,
+    needed: &HashSet<(&str, u64)>,
+    close: impl Fn((&'static str, u64)),
+) -> Result<(), StorageError> {
     [TABLES_FOLDER, BLOBS_FOLDER].into_iter().try_for_each(|folder| {
-        remove_if(&dir.join(folder), |path| id(path).is_some_and(|id| !needed.contains(&(folder, id))))
+        let file = |path: &Path| Some((folder, parse_id(path.file_name()?.to_str()?)?));
+        remove_if(&dir.join(folder), |path| file(path).filter(|file| !needed.contains(file)).map(&close).is_some())
     })
 }
 
-fn remove_if(dir: &Path, is_unneeded: impl Fn(&Path) -> bool) -> Result<(), StorageError> {
+fn list(dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let list = || fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<PathBuf>>>();
-    let paths = list().map_err(io_failed("list the directory", dir))?;
+    list().map_err(io_failed("list the directory", dir))
+}
+
+fn remove_if(dir: &Path, is_unneeded: impl Fn(&Path) -> bool) -> Result<(), StorageError> {
+    let paths = list(dir)?;
     let mut unneeded = paths.iter().filter(|path| is_unneeded(path));
     unneeded.try_for_each(|path| fs::remove_file(path).map_err(io_failed("remove the file", path)))
 }

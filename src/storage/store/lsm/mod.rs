@@ -3,6 +3,7 @@
 //! The library writes and compacts. A commit ingests one sorted run, so its memtables stay empty. Reads bypass its locks and its snapshots
 //! (`view.rs`), so it never has to keep an old version of a key or of the tree. It uses the real file system, not a [`Disk`].
 
+mod blooms;
 mod compaction;
 mod factory;
 mod files;
@@ -18,12 +19,13 @@ use std::{io, thread};
 use arc_swap::ArcSwap;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::file::BLOBS_FOLDER;
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, KvSeparationOptions, SeqNo};
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, KvSeparationOptions, SeqNo, TreeId};
 
 use super::{BLOB_BYTES_MIN, Change, Live, Store, View};
 use crate::planted::{self, Bug};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
+use blooms::BloomBudget;
 use compaction::{Compactor, Filters};
 use view::LsmView;
 
@@ -39,7 +41,7 @@ const UNCHECKED_BYTES: usize = 1 << 20;
 /// The settings for all stores of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
-    /// The cache for filters, indexes and small values.
+    /// Indexes and small values may take half of this, and filters up to three quarters.
     pub cache_bytes: u64,
     /// How many files stay open for reads.
     pub open_files: usize,
@@ -59,6 +61,7 @@ impl Default for StoreOptions {
 pub struct Stores {
     options: StoreOptions,
     cache: Arc<Cache>,
+    blooms: BloomBudget,
     descriptors: Arc<DescriptorTable>,
     /// Held during a full compaction, which needs free space for a second copy of its store.
     full_compaction: Mutex<()>,
@@ -97,7 +100,8 @@ impl Stores {
     pub fn new(options: StoreOptions) -> Arc<Self> {
         Arc::new(Self {
             options,
-            cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
+            cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes / 2)),
+            blooms: BloomBudget::new(options.cache_bytes - options.cache_bytes / 4),
             descriptors: Arc::new(DescriptorTable::new(options.open_files)),
             full_compaction: Mutex::default(),
             in_use: Mutex::default(),
@@ -121,9 +125,19 @@ impl Stores {
             files::check_manifest(path)?;
         }
         files::require(&path.join(BLOBS_FOLDER))?;
+        files::move_foreign_aside(path)?;
         let store = LsmStore::open(directory)?;
         files::remove_temporaries(path)?;
         Ok(store)
+    }
+
+    /// Drops the cached descriptor of a file, which would keep its space in use after its removal.
+    fn close(&self, tree: TreeId, (folder, id): (&str, u64)) {
+        if folder == BLOBS_FOLDER {
+            self.descriptors.remove_for_blob_file(&(tree, id).into());
+        } else {
+            self.descriptors.remove_for_table(&(tree, id).into());
+        }
     }
 
     /// A second tree would remove the files of the first one's views, and reuse their names.
@@ -147,10 +161,10 @@ impl LsmStore {
         let blobs = KvSeparationOptions::default()
             .separation_threshold(BLOB_BYTES_MIN as u32)
             .file_target_size(stores.options.file_bytes)
-            .staleness_threshold(compaction::BLOB_GARBAGE_MAX)
-            .age_cutoff(1.0);
+            // The library moves no blobs: it would open all stale files at once, and hold a value of each.
+            .age_cutoff(0.0);
         let next_seqno = lsm_tree::SequenceNumberCounter::default();
-        // Nothing is pinned, so that the cache bounds the memory. Filters are whole, so that one cache lookup answers for a table.
+        // Nothing is pinned, so that the cache bounds the memory. Filters are whole, so that one lookup answers for a table.
         let tree = Config::new(path, next_seqno.clone(), Default::default())
             .use_cache(stores.cache.clone())
             .use_descriptor_table(Some(stores.descriptors.clone()))
@@ -199,7 +213,8 @@ impl LsmStore {
         {
             let views: Vec<_> = self.views.lock().expect("no panic").iter().filter_map(Weak::upgrade).collect();
             let needed = views.iter().flat_map(|view| view.files()).collect();
-            self.has_leftovers.store(files::remove_all_but(&self.directory.path, &needed).is_err(), Relaxed);
+            let close = |file| self.directory.stores.close(self.tree.id(), file);
+            self.has_leftovers.store(files::remove_all_but(&self.directory.path, &needed, close).is_err(), Relaxed);
         }
         result
     }
@@ -319,6 +334,15 @@ fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(lsm_tree::Err
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_commit_closes_the_files_that_it_removes() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), StoreOptions { file_bytes: 1, ..StoreOptions::default() });
+        let store = Stores::new(options).create(dir.path()).unwrap();
+        let changes = (0..5).map(|key| Ok((vec![key].into(), Some(vec![0; BLOB_BYTES_MIN].into()))));
+        store.commit(&mut changes.chain([Err(StorageError::damaged(dir.path(), 0, "a test"))])).unwrap_err();
+        assert_eq!(store.tree.table_file_cache_size(), 0);
+    }
 
     #[test]
     fn the_last_view_of_a_closed_store_closes_its_files() {

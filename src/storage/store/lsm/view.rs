@@ -6,18 +6,18 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, Bytes};
 use lsm_tree::file::{BLOBS_FOLDER, TABLES_FOLDER};
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
-use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{AbstractTree, AnyTree, BlobFile, InternalValue, SeqNo, Slice, Table, TreeId, ValueType};
+use lsm_tree::{AbstractTree, AnyTree, BlobFile, InternalValue, Slice, Table, TreeId, ValueType};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::blooms::BloomFilter;
 use super::{Directory, failed};
 use crate::storage::error::StorageError;
 use crate::storage::store::{Bounds, Entries, KeyFilter, Usage, View};
@@ -34,6 +34,8 @@ pub struct LsmView {
     version: u64,
     /// The newest first. The tables of a run are sorted, and do not overlap.
     runs: Vec<Vec<Table>>,
+    /// By table.
+    filters: HashMap<u64, OnceLock<Arc<BloomFilter>>>,
     blobs: HashMap<u64, BlobFile>,
     bytes: u64,
     /// Last, so that the directory stays claimed until the files above have been deleted.
@@ -47,6 +49,7 @@ impl LsmView {
             tree: tree.id(),
             version: version.id(),
             runs: version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect(),
+            filters: version.iter_tables().map(|table| (table.id(), OnceLock::new())).collect(),
             blobs: version.blob_files.iter().map(|file| (file.id(), file.clone())).collect(),
             bytes: version.iter_levels().map(|level| level.size()).sum::<u64>() + version.blob_files.on_disk_size(),
             directory: directory.clone(),
@@ -63,12 +66,13 @@ impl LsmView {
         tables.chain(self.blobs.keys().map(|&id| (BLOBS_FOLDER, id)))
     }
 
-    /// Reads the filters into the cache, except those that an earlier view had.
+    /// Takes the filters that it lacks from an earlier view, or else from disk.
     pub fn load_filters(&self, earlier: Option<&Self>) {
-        let known: HashSet<u64> = earlier.into_iter().flat_map(Self::tables).map(Table::id).collect();
-        for table in self.tables().filter(|table| !known.contains(&table.id())) {
-            // Any lookup loads the filter. An error recurs in the first read that needs this table.
-            let _ = table.get(table.metadata.key_range.min(), SeqNo::MAX, 0);
+        for table in self.tables().filter(|table| self.filters[&table.id()].get().is_none()) {
+            let known = earlier.and_then(|earlier| earlier.filters.get(&table.id())?.get().cloned());
+            if let Some(filter) = known.or_else(|| self.directory.stores.blooms.load(table)) {
+                self.filters[&table.id()].get_or_init(|| filter);
+            }
         }
     }
 
@@ -91,10 +95,48 @@ impl LsmView {
 
     /// The tables that may have this key, the newest first.
     fn candidates(&self, key: &[u8]) -> impl Iterator<Item = &Table> {
+        let hash = Bloom::get_hash(key);
         self.runs.iter().filter_map(move |run| {
             let table = run.get(run.partition_point(|table| &table.metadata.key_range.max()[..] < key))?;
-            table.metadata.key_range.contains_key(key).then_some(table)
+            let is_excluded = || self.filters[&table.id()].get().is_some_and(|filter| filter.excludes(hash));
+            (table.metadata.key_range.contains_key(key) && !is_excluded()).then_some(table)
         })
+    }
+
+    fn entry(&self, key: &[u8]) -> Result<Option<InternalValue>, StorageError> {
+        let find = |table: &Table| {
+            // `Table::get` would read the filter again.
+            let key = Slice::from(key);
+            Some(table.range(key.clone()..=key).next()?.map_err(failed("read the file", &table.path)))
+        };
+        Ok(self.candidates(key).find_map(find).transpose()?.filter(|entry| !entry.is_tombstone()))
+    }
+
+    /// The blob file that has a key's value, if it is in one and its table can be read.
+    pub fn blob_file_of(&self, key: &[u8]) -> Option<u64> {
+        let entry = self.entry(key).ok()??;
+        (entry.key.value_type == ValueType::Indirection).then(|| varints(&entry.value)[1])
+    }
+
+    /// The blob files of which the tables leave at least this share unused.
+    pub fn stale_blob_files(&self, garbage_share: f64) -> lsm_tree::Result<HashSet<u64>> {
+        let mut linked = HashMap::<u64, (u64, u64)>::new();
+        for table in self.tables() {
+            for link in table.list_blob_file_references()?.into_iter().flatten() {
+                let (blobs, bytes) = linked.entry(link.blob_file_id).or_default();
+                *blobs = blobs.saturating_add(link.len as u64);
+                *bytes = bytes.saturating_add(link.on_disk_bytes);
+            }
+        }
+        let mut stale = HashSet::new();
+        for (id, (blobs, bytes)) in linked {
+            if let Some(file) = self.blobs.get(&id).filter(|file| blobs < file.len())
+                && bytes as f64 <= (1.0 - garbage_share) * file.path().metadata()?.len() as f64
+            {
+                stale.insert(id);
+            }
+        }
+        Ok(stale)
     }
 
     fn value(&self, entry: InternalValue) -> Result<Bytes, StorageError> {
@@ -109,7 +151,7 @@ impl LsmView {
             let file = self.open_blob_file(id)?;
             Ok(lsm_tree::file::read_exact(&file, offset, BLOB_HEADER_BYTES + key.len() + len as usize)?)
         };
-        // Blobs bypass the cache, from which they would push the filters.
+        // Blobs bypass the cache, from which they would push the indexes.
         let blob = Bytes::from_owner(read().map_err(failed("read the file", path))?);
         let (checksum, content) = ((&blob[BLOB_CHECKSUM_AT..]).get_u128_le(), blob.slice(BLOB_HEADER_BYTES..));
         if xxh3_128(&content) != checksum || !content.starts_with(key) {
@@ -132,13 +174,7 @@ impl LsmView {
 
 impl View for LsmView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let hash = Bloom::get_hash(key);
-        for table in self.candidates(key) {
-            if let Some(entry) = table.get(key, SeqNo::MAX, hash).map_err(failed("read the file", &table.path))? {
-                return (!entry.is_tombstone()).then(|| self.value(entry)).transpose();
-            }
-        }
-        Ok(None)
+        self.entry(key)?.map(|entry| self.value(entry)).transpose()
     }
 
     fn range<'a>(&'a self, bounds: Bounds<'a>, wanted: &'a KeyFilter) -> Entries<'a> {
@@ -161,12 +197,7 @@ impl View for LsmView {
     }
 
     fn is_surely_absent(&self, key: &[u8]) -> bool {
-        let hash = Bloom::get_hash(key);
-        self.candidates(key).all(|table| {
-            let cached =
-                table.regions.filter.and_then(|at| table.cache.get_block((self.tree, table.id()).into(), at.offset()));
-            cached.is_some_and(|block| matches!(FilterBlock::new(block).maybe_contains_hash(hash), Ok(false)))
-        })
+        self.candidates(key).next().is_none()
     }
 
     fn usage(&self) -> Usage {
@@ -180,9 +211,7 @@ impl Drop for LsmView {
     /// The library leaves a closed tree's files open in the shared cache, so removing its directory would not free their space.
     fn drop(&mut self) {
         if self.directory.is_closed.load(Relaxed) {
-            let descriptors = &self.directory.stores.descriptors;
-            self.tables().for_each(|table| descriptors.remove_for_table(&(self.tree, table.id()).into()));
-            self.blobs.keys().for_each(|&id| descriptors.remove_for_blob_file(&(self.tree, id).into()));
+            self.files().for_each(|file| self.directory.stores.close(self.tree, file));
         }
     }
 }
