@@ -123,10 +123,12 @@ fn edit_end(args: Args<'_>, length: u64) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::keyspace::tests::{apply, whole};
+    use crate::topology::Level;
 
     #[test]
     fn a_full_value_takes_every_write_but_those_that_grow_it() {
         let mut keyspace = whole();
+        keyspace.rise(Level::NEWEST);
         for number in 0..50 {
             for line in ["HSET h # 9", "RPUSH l #", "XADD s * f #", "ZADD z 1 #"] {
                 apply(&mut keyspace, 1000, &line.replace('#', &format!("element-{number:02}")));

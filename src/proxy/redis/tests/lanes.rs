@@ -139,7 +139,6 @@ fn a_short_pipeline_keeps_its_order_across_servers() {
     world.server("h:1").frozen = true;
     assert_eq!(world.asks(client, &format!("SET {a} 1\nDEL {b}")), "");
     assert!(world.done("h:3").is_empty());
-    world.server("h:1").frozen = false;
-    world.pass(50);
+    world.thaw("h:1");
     assert_eq!(world.done("h:3"), [format!("DEL {b}")]);
 }
