@@ -4,6 +4,8 @@
 //! A file is only a proposal: no process acts on it before the catalog has accepted it. The file at startup is treated as an edit, since it
 //! may have been edited while the process was down.
 //!
+//! A [draft](WatchEvent::Draft) that removes or weakens something of the accepted file is proposed only once it has rested.
+//!
 //! A proposal that cannot be applied yet, because a node does not respond, is retried until it can.
 //!
 //! Invariants: at most one proposal is in flight; a newer edit replaces an undecided one; each problem is logged once.
@@ -16,10 +18,10 @@ use tokio::sync::watch;
 
 use super::operator::{Operator, Target};
 use crate::cluster_view::config_file::is_fresh;
-use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent};
+use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::tls::Keyring;
 use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED};
-use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig, ShardsFile};
 
 /// The delay before an undecided proposal is retried.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,6 +76,8 @@ pub struct Reload<C> {
     catalog: C,
     /// The edit that is not decided yet.
     pending: Option<ShardsConfig>,
+    /// Whether that edit may be only the first part of the file.
+    is_draft: bool,
     last_trouble: Option<String>,
     /// The last valid contents, which provide fallback addresses for nodes that are not at their accepted ones.
     file: watch::Sender<ShardsConfig>,
@@ -96,6 +100,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             catalog,
             file: watch::Sender::new(config.clone()),
             pending: Some(config).filter(|config| config.beyond.is_none() && !may_be_half),
+            is_draft: false,
             last_trouble: None,
             is_edit: false,
             trouble,
@@ -138,9 +143,11 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
 
     fn take(&mut self, event: WatchEvent) {
         let file = &self.path;
+        let is_draft = matches!(event, WatchEvent::Draft(_));
         match event {
-            WatchEvent::Changed(changed) => match changed.cluster(file) {
+            WatchEvent::Changed(changed) | WatchEvent::Draft(changed) => match changed.cluster(file) {
                 Ok(config) => {
+                    self.is_draft = is_draft;
                     self.last_trouble = None;
                     // The same text is reported again if the file was unreadable for a while, or recently modified at startup.
                     if config.text != self.file.borrow().text {
@@ -153,6 +160,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                 }
                 Err(error) => self.take(WatchEvent::Rejected(error)),
             },
+            WatchEvent::Rested => self.is_draft = false,
             WatchEvent::Rejected(error) => {
                 self.pending = None;
                 // An invalid file has no version, so the problem never becomes outdated.
@@ -167,6 +175,16 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
     /// Tries to get a decision on the pending edit. Returns whether it is decided.
     async fn advance(&mut self) -> bool {
         let (Some(config), Some(catalog)) = (&self.pending, (self.catalog)()) else { return false };
+        if self.is_draft
+            && config.version > catalog.version
+            && let Some(reduction) = reduction_of(&catalog, config)
+        {
+            if self.last_trouble.as_ref() != Some(&reduction) {
+                log_wait(&self.path, config.version, &reduction);
+                self.last_trouble = Some(reduction);
+            }
+            return false;
+        }
         // The catalog's leader may run a release that does not check this.
         let opening = (catalog.level < CONFIRMATIONS_FROM).then(|| catalog.unconfirmed_opening(config)).flatten();
         let outcome = match (standing(&catalog, config), opening) {
@@ -233,6 +251,14 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
     }
 }
 
+/// What a file removes from the accepted one, or weakens.
+fn reduction_of(catalog: &Catalog, file: &ShardsConfig) -> Option<String> {
+    match catalog.accepted() {
+        Some(accepted) => ShardsFile::from(file.clone()).reduction_of(&accepted.into()),
+        None => Some("follows a file that this release cannot read".to_owned()),
+    }
+}
+
 /// The problem to report for a file with this outcome, and the highest accepted version up to which it applies. An old copy left on disk
 /// is harmless, but an old version that was just written is an edit that has no effect.
 fn trouble_of(version: u64, outcome: &CatalogOutcome, is_edit: bool) -> Option<(u64, String)> {
@@ -261,7 +287,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::topology::{ClusterId, ShardsFile};
+    use crate::topology::ClusterId;
 
     fn file(version: u64) -> ShardsConfig {
         let shard = "[[node]]\nname = \"n1\"\naddr = \"h:1\"\n[[shard]]\nname = \"a\"\nnodes = [\"n1\"]\n";

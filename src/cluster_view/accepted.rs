@@ -11,7 +11,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use super::config_file::{all_may_read, load_known};
+use super::config_file::{all_may_read, is_fresh, load_known};
+use super::watcher::{REST, log_wait};
 use crate::protocol::prose::os_reason;
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::{FileRead, read_small};
@@ -45,6 +46,21 @@ impl AcceptedFile {
     /// Loads the configuration to apply: the operator's file, or else the saved copy together with the reason for rejecting that file.
     pub fn load(&self, config: &Path) -> Result<(ShardsFile, Option<String>), ConfigError> {
         self.judge(load_known(config))
+    }
+
+    /// Waits while the operator's file may be half written: it was just modified, and lacks something that the saved copy has.
+    pub async fn await_rest(&self, config: &Path) {
+        let Some(last) = self.read().map(ShardsFile::Redis) else { return };
+        let mut rested = None;
+        while let Ok(file @ ShardsFile::Redis(_)) = load_known(config)
+            && is_fresh(config)
+            && rested.as_deref() != Some(file.text())
+            && let Some(reduction) = file.reduction_of(&last)
+        {
+            log_wait(&config.display().to_string(), file.version(), &reduction);
+            rested = Some(file.text().to_owned());
+            tokio::time::sleep(REST).await;
+        }
     }
 
     /// Like `load`, for a file that was already read. Falls back to the saved copy if the file is a forbidden edit, invalid or missing.

@@ -7,12 +7,17 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::accepted::AcceptedFile;
-use super::watcher::{ConfigWatcher, WatchEvent};
+use super::security::ServerCertificates;
+use super::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::tls::Keyring;
 use crate::topology::config::listed;
 use crate::topology::{RedisConfig, ShardsFile};
+
+/// How often the TLS files for the servers are checked for changes.
+const CERTIFICATES_POLL: Duration = Duration::from_secs(2);
 
 /// The applied configuration and its reload status, for reporting.
 #[derive(Clone, Debug)]
@@ -31,7 +36,10 @@ pub struct Follow<F> {
     accepted: AcceptedFile,
     watcher: ConfigWatcher,
     followed: Followed,
+    /// A draft that is not applied until it has rested.
+    waiting: Option<RedisConfig>,
     keyring: Keyring,
+    certificates: ServerCertificates,
     report: F,
 }
 
@@ -43,6 +51,7 @@ impl<F: Fn(&Followed)> Follow<F> {
         config: Arc<RedisConfig>,
         accepted: AcceptedFile,
         keyring: Keyring,
+        certificates: ServerCertificates,
         report: F,
     ) -> std::io::Result<Self> {
         let watcher = ConfigWatcher::start(path, Some(&config.text))?;
@@ -50,36 +59,64 @@ impl<F: Fn(&Followed)> Follow<F> {
         let followed = Followed { config, remapped: None, trouble: None };
         report(&followed);
         let (path, file) = (path.to_owned(), path.display().to_string());
-        Ok(Self { path, file, accepted, watcher, followed, keyring, report })
+        Ok(Self { path, file, accepted, watcher, followed, waiting: None, keyring, certificates, report })
     }
 
     /// Runs until the watcher stops.
     pub async fn run(mut self) {
-        while let Some(event) = self.watcher.next().await {
-            self.take(event);
+        loop {
+            match tokio::time::timeout(CERTIFICATES_POLL, self.watcher.next()).await {
+                Ok(Some(event)) => self.take(event),
+                Ok(None) => return,
+                Err(_) => self.certificates.refresh(&self.followed.config),
+            }
         }
     }
 
     fn take(&mut self, event: WatchEvent) {
         let file = &self.file;
         match event {
-            WatchEvent::Changed(changed) => match *changed {
-                ShardsFile::Redis(config) => return self.judge(config),
-                ShardsFile::Cluster(_) => self.refuse(
-                    "its shards are no longer groups of Redis servers: restart the proxy to use shards on nodes",
-                ),
-            },
-            WatchEvent::Rejected(error) => self.refuse(&error.to_string()),
+            WatchEvent::Changed(changed) => return self.take_edit(*changed, false),
+            WatchEvent::Draft(draft) => return self.take_edit(*draft, true),
+            WatchEvent::Rested => {
+                if let Some(config) = self.waiting.take() {
+                    return self.judge(config);
+                }
+            }
+            WatchEvent::Rejected(error) => {
+                self.waiting = None;
+                self.refuse(&error.to_string());
+            }
             WatchEvent::Gone => tracing::warn!("{file} is gone; keeping the current configuration"),
             WatchEvent::Back => tracing::info!("{file} is back"),
         }
         (self.report)(&self.followed);
     }
 
+    fn take_edit(&mut self, edit: ShardsFile, is_draft: bool) {
+        let current = ShardsFile::Redis(RedisConfig::clone(&self.followed.config));
+        let reduction = edit.reduction_of(&current).filter(|_| is_draft);
+        self.waiting = None;
+        match (edit, reduction) {
+            (ShardsFile::Redis(config), Some(reduction)) => {
+                log_wait(&self.file, config.version, &reduction);
+                self.waiting = Some(config);
+            }
+            (ShardsFile::Redis(config), None) => self.judge(config),
+            (ShardsFile::Cluster(_), _) => {
+                self.refuse(
+                    "its shards are no longer groups of Redis servers: restart the proxy to use shards on nodes",
+                );
+                (self.report)(&self.followed);
+            }
+        }
+    }
+
     fn judge(&mut self, config: RedisConfig) {
         let version = config.version;
         let lack = self.keyring.load().report().lack(config.access, "this proxy");
-        match lack.map_or_else(|| config.may_follow(&self.followed.config), Err) {
+        let allowed = lack.map_or_else(|| config.may_follow(&self.followed.config), Err);
+        match allowed.and_then(|remapped| self.certificates.load(&config).map(|()| remapped)) {
             Err(reason) => self.refuse(&format!("version {version} is refused: {reason}")),
             Ok(remapped) => {
                 self.keyring.update(|credentials| credentials.access = config.access);

@@ -115,8 +115,8 @@ pub struct Shared {
 pub enum Action {
     /// Open a backend connection to this address, and report the result.
     Connect(NodeIndex, String),
-    /// Like `Connect`, but if the name resolves to several addresses, start with the one at this index.
-    ConnectInTurn(NodeIndex, String, usize),
+    /// Like `Connect`, but if the name resolves to several addresses, start with the one at this index. Use TLS if it has a target.
+    ConnectInTurn(NodeIndex, String, usize, Option<Box<crate::topology::config::TlsTarget>>),
     /// Probe this node of this cluster at this address, in addition to the existing connection, and report if it responds.
     Probe(NodeIndex, Box<Target>, Option<ClusterId>),
     /// Close this backend connection, or cancel the connect. It is already treated as lost.

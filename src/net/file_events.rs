@@ -1,8 +1,9 @@
 //! File system events for one file, following symlinks: whether it changed, and whether its writer has finished.
 //!
 //! `notify` watches three things: the directory that names the file, the directory that holds it behind symlinks, and the file itself, which
-//! is all that works for a file that is mounted alone. A file is complete when its writer has closed it, or when it arrived by a rename or
-//! a changed symlink. Only Linux reports a close, and only for local writers. Elsewhere the writer's state is [`Writer::Unknown`].
+//! is all that works for a file that is mounted alone. A file is complete when it arrived by a rename or a changed symlink. One that its
+//! writer has closed may be opened again. Only Linux reports a close, and only for local writers. Elsewhere the writer's state is
+//! [`Writer::Unknown`].
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,10 +19,12 @@ pub enum Writer {
     /// The events do not show it.
     #[default]
     Unknown,
-    /// It has modified the file and still has it open.
+    /// It has modified the file, and no close has followed. None ever may: `truncate(2)` needs no open file.
     Writing,
-    /// The file is complete.
-    Done,
+    /// It has written the file in place and closed it. A script may still append to it.
+    Closed,
+    /// It has put a complete file in place.
+    Replaced,
 }
 
 pub struct FileEvents {
@@ -41,6 +44,8 @@ struct Seen {
     /// Where the path leads, or led last.
     real: Option<PathBuf>,
     writer: Writer,
+    /// The file's length when it last had no writer.
+    length: Option<u64>,
     /// Whether the file may have changed since the last call of [`FileEvents::writer`].
     has_news: bool,
 }
@@ -63,6 +68,7 @@ impl FileEvents {
         });
         let mut events = Self { path: path.to_owned(), watcher: watcher.ok(), watched: BTreeSet::new(), seen };
         events.writer();
+        lock(&events.seen.0).length = length_of(path);
         events
     }
 
@@ -77,7 +83,8 @@ impl FileEvents {
         let mut seen = lock(&self.seen.0);
         // A symlink has a new target. If a file took the symlink's place instead, its own events tell whether it is complete.
         if real.is_some() && real != named && seen.real.is_some() && seen.real != real {
-            seen.writer = Writer::Done;
+            seen.writer = Writer::Replaced;
+            seen.length = length_of(&self.path);
         }
         seen.real = real.or(seen.real.take());
         (seen.named, seen.has_news) = (named, false);
@@ -87,7 +94,7 @@ impl FileEvents {
     /// Forgets a writer that is done, once its content is known.
     pub fn rest(&mut self) {
         let mut seen = lock(&self.seen.0);
-        if seen.writer == Writer::Done && !seen.has_news {
+        if seen.writer != Writer::Writing && !seen.has_news {
             seen.writer = Writer::Unknown;
         }
     }
@@ -125,11 +132,16 @@ impl Seen {
             return !is_write && path.is_symlink();
         }
         self.writer = match event.kind {
-            EventKind::Access(AccessKind::Close(AccessMode::Write))
-            | EventKind::Modify(ModifyKind::Name(RenameMode::To)) => Writer::Done,
-            EventKind::Modify(ModifyKind::Data(_)) if reports_closes(path) => Writer::Writing,
+            EventKind::Access(AccessKind::Close(AccessMode::Write)) => Writer::Closed,
+            EventKind::Modify(ModifyKind::Name(RenameMode::To)) => Writer::Replaced,
+            EventKind::Modify(ModifyKind::Data(_)) if reports_closes(path) => match self.writer {
+                _ if length_of(path) != self.length => Writer::Writing,
+                // Setting only the modification time is reported as a write, and no close follows.
+                Writer::Replaced => Writer::Closed,
+                writer => writer,
+            },
             // A symlink is complete as soon as it exists.
-            EventKind::Create(_) if path.is_symlink() => Writer::Done,
+            EventKind::Create(_) if path.is_symlink() => Writer::Replaced,
             EventKind::Create(_) | EventKind::Modify(ModifyKind::Data(_)) => Writer::Unknown,
             // If a complete file is still there, the event is about the inode that it has just replaced.
             EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(RenameMode::From))
@@ -139,8 +151,17 @@ impl Seen {
             }
             _ => self.writer,
         };
+        if matches!(self.writer, Writer::Closed | Writer::Replaced)
+            && !matches!(event.kind, EventKind::Modify(ModifyKind::Metadata(_)))
+        {
+            self.length = length_of(path);
+        }
         true
     }
+}
+
+fn length_of(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|file| file.len())
 }
 
 fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {

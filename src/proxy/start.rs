@@ -21,6 +21,7 @@ use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::follow::Follow;
 use crate::cluster_view::health::HealthTimes;
+use crate::cluster_view::security::ServerCertificates;
 use crate::frontend::OrderLimit;
 use crate::frontend::access::AccessControl;
 use crate::frontend::limits::WorkerLimits;
@@ -152,7 +153,7 @@ pub enum ProxyError {
     Listen { flag: &'static str, address: SocketAddr, reason: String },
     #[error("cannot watch {file}: {reason}")]
     Watch { file: String, reason: String },
-    /// The proxy lacks the credentials that `[access]` requires.
+    /// The proxy lacks the credentials that `[access]` or a shard's `tls` requires.
     #[error("{0}")]
     Access(String),
     /// The memcached port is enabled, but the shards are Redis servers.
@@ -411,7 +412,10 @@ fn follower(
         ShardsFile::Redis(config) => {
             let (process, workers) = (process.clone(), workers.to_vec());
             let (config, accepted) = (Arc::new(config.clone()), options.accepted.clone());
-            let follow = Follow::start(&options.config, config, accepted, options.keyring.clone(), move |followed| {
+            let keyring = options.keyring.clone();
+            let mut certificates = ServerCertificates::new(keyring.clone());
+            certificates.load(&config).map_err(ProxyError::Access)?;
+            let follow = Follow::start(&options.config, config, accepted, keyring, certificates, move |followed| {
                 process.set_followed(followed.clone());
                 // A worker that has stopped can be ignored.
                 for worker in &workers {

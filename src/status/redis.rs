@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::plan::access::AccessPlan;
 use super::users::{UsersOverview, UsersPlan};
+use crate::cluster_view::security::tls_client;
 use crate::net::concurrently;
 use crate::net::resp_client::{Endpoint, Limits, reason};
 use crate::protocol::prose::{joined, login_refusal, table};
@@ -18,7 +19,7 @@ use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::write_array;
 use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
 use crate::proxy::redis::refusal::refuses_connection;
-use crate::topology::config::{Login, Remapped, listed};
+use crate::topology::config::{Login, Remapped, TlsTarget, listed};
 use crate::topology::{HostPort, RedisConfig, RedisShard, ShardName};
 
 /// The timeout for querying a server.
@@ -48,6 +49,7 @@ pub struct GroupShare {
     pub name: ShardName,
     weight: u32,
     servers: Vec<String>,
+    tls: bool,
     pub first_slot: Option<u16>,
     pub last_slot: Option<u16>,
 }
@@ -175,6 +177,7 @@ fn shares(config: &RedisConfig) -> Vec<GroupShare> {
             name: shard.name.clone(),
             weight: shard.weight,
             servers: shard.servers.iter().map(ToString::to_string).collect(),
+            tls: shard.tls.is_some(),
             first_slot: run.map(|run| run.first),
             last_slot: run.map(|run| run.last),
         }
@@ -207,6 +210,11 @@ impl RedisStatus {
             }
         }
         text += &(table(&["shard", "slots", "server", "role", "offset", "remark"], rows).join("\n") + "\n");
+        let encrypted: Vec<_> = self.shards.iter().filter(|shard| shard.share.tls).collect();
+        if !encrypted.is_empty() {
+            text +=
+                &format!("TLS to the servers of: {}\n", joined(encrypted.iter().map(|it| it.share.name.to_string())));
+        }
         if let Some(reason) = &self.refused {
             text.push_str(&format!(
                 "the file has an edit that is refused, and version {} is followed: {reason}\n",
@@ -276,7 +284,9 @@ async fn ask_all(shard: &Arc<RedisShard>, addrs: Vec<HostPort>) -> Vec<ServerSta
 async fn ask(shard: Arc<RedisShard>, addr: HostPort) -> ServerStatus {
     let addr_text = addr.to_string();
     let mut status = ServerStatus { addr: addr_text, role: None, offset: None, problem: None, seen: None, run: None };
-    match exchange(&addr, shard.login.as_ref(), [&["INFO", "server"], &["ROLE"]]).await {
+    match exchange(&addr, shard.tls_target(&status.addr, false), shard.login.as_ref(), [&["INFO", "server"], &["ROLE"]])
+        .await
+    {
         Err(problem) => status.problem = Some(problem),
         Ok([info, reply]) => match ServerRole::parse(&reply) {
             Some(role) => {
@@ -301,20 +311,28 @@ async fn ask_sentinel(shard: Arc<RedisShard>, addr: HostPort) -> SentinelStatus 
     let sentinels = shard.sentinels.as_ref().expect("it is one of them");
     let master = sentinels.master.as_str();
     let questions: [&[&str]; 2] = [&["SENTINEL", "MASTER", master], &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", master]];
-    let (named, problem) = match exchange(&addr, sentinels.login.as_ref(), questions).await {
-        Err(problem) => (None, Some(problem)),
-        Ok([_, leads]) if is_error(&leads) => (None, Some(text_of(&leads))),
-        Ok([known, leads]) => match NamedServer::parse(&leads, &known) {
-            None => (None, Some(format!("it knows no group `{master}`"))),
-            named => (named, None),
-        },
-    };
+    let (named, problem) =
+        match exchange(&addr, shard.tls_target(&addr_text, true), sentinels.login.as_ref(), questions).await {
+            Err(problem) => (None, Some(problem)),
+            Ok([_, leads]) if is_error(&leads) => (None, Some(text_of(&leads))),
+            Ok([known, leads]) => match NamedServer::parse(&leads, &known) {
+                None => (None, Some(format!("it knows no group `{master}`"))),
+                named => (named, None),
+            },
+        };
     SentinelStatus { addr: addr_text, names: named.as_ref().map(|named| named.addr.clone()), problem, named }
 }
 
 /// Authenticates and sends two commands. Fails with the server's error if it rejects the login or the connection.
-async fn exchange(addr: &HostPort, login: Option<&Login>, questions: [&[&str]; 2]) -> Result<[Vec<u8>; 2], String> {
-    let endpoint = Endpoint { address: addr.to_string(), login: Vec::new(), tls: None, limits: LIMITS };
+async fn exchange(
+    addr: &HostPort,
+    tls: Option<TlsTarget>,
+    login: Option<&Login>,
+    questions: [&[&str]; 2],
+) -> Result<[Vec<u8>; 2], String> {
+    let tls = tls.map(|target| tls_client(&target.given, target.tls.directory.as_deref())).transpose();
+    let tls = tls.map_err(|error| format!("{error:#}"))?;
+    let endpoint = Endpoint { address: addr.to_string(), login: Vec::new(), tls, limits: LIMITS };
     let (login, mut requests) = (login.map(Login::words), Vec::new());
     for words in login.iter().map(Vec::as_slice).chain(questions) {
         write_array(&mut requests, words.iter().map(|word| word.as_bytes()));

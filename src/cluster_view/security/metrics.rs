@@ -14,7 +14,11 @@ pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
         ("tls_handshakes", "Successful client TLS handshakes", &counts.handshakes),
         ("tls_handshake_failures", "Client TLS handshakes that failed or timed out", &counts.handshakes_failed),
         ("plain_clients_refused", "Clients refused for connecting without TLS", &counts.plain_refused),
-        ("link_handshake_failures", "Link handshakes in which the peer did not prove the secret", &counts.links_failed),
+        (
+            "link_handshake_failures",
+            "Link handshakes in which the peer did not prove the secret, and failed handshakes with Redis servers",
+            &counts.links_failed,
+        ),
     ] {
         registry.register(name, meaning, ConstCounter::new(count.load(Ordering::Relaxed)));
     }

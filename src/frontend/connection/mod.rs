@@ -12,6 +12,7 @@ pub(super) mod pause;
 pub mod pushes;
 pub mod replies;
 pub(super) mod session;
+pub mod subscriber_counts;
 pub mod subscription_quota;
 pub mod subscriptions;
 pub mod sync;

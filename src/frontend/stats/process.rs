@@ -13,6 +13,7 @@ use crate::cluster_view::admin::LostLines;
 use crate::cluster_view::follow::Followed;
 use crate::frontend::access::AccessControl;
 use crate::frontend::access::visitors::Visitors;
+use crate::frontend::connection::subscriber_counts::HiddenSubscribers;
 use crate::frontend::locked;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
 use crate::frontend::protocols::memcached::MemcachedPort;
@@ -33,6 +34,7 @@ pub struct Process {
     /// The clients that connected without TLS even though it has a certificate.
     pub without_tls: Visitors,
     pub access: AccessControl,
+    pub hidden_subscribers: HiddenSubscribers,
     pub memcached: MemcachedPort,
     pub beanstalk: BeanstalkPort,
     /// The numbers of those ports, by protocol name.
@@ -78,6 +80,7 @@ impl Process {
             keyring,
             without_tls,
             access,
+            hidden_subscribers: HiddenSubscribers::default(),
             memcached: MemcachedPort::default(),
             beanstalk: BeanstalkPort::default(),
             other_ports: BTreeMap::new(),

@@ -8,10 +8,11 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Error};
 
 use super::certificate::{AUTHORITIES, CHAIN, CertificateError, certificates, certified_key};
-use super::session::explained;
+use super::session::{TlsSession, explained};
 use super::trust::{ServerVerifier, Trust};
 use super::validity;
 use crate::protocol::reports::tls::CertificateReport;
+use crate::topology::config::TlsTarget;
 
 /// A client's TLS settings for one server, and for the servers that it discovers through that one.
 #[derive(Debug)]
@@ -71,23 +72,35 @@ impl TlsClient {
     /// Redis refers to other servers by IP address, while their certificates usually have only the name that clients are given. So the
     /// certificate may be for either that name or the host of `address`.
     pub fn handshake(&self, address: &str, socket: &mut (impl Read + Write)) -> io::Result<ClientConnection> {
+        let mut session = self.begin(self.given.clone(), address)?;
+        session.complete_io(socket).map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(failure) => self.explain(failure),
+            None => error,
+        })?;
+        Ok(session)
+    }
+
+    /// A session for a non-blocking socket, whose handshake has yet to run. The target's names replace the one given to [`Self::new`].
+    pub fn connect(self: &Arc<Self>, target: &TlsTarget) -> io::Result<Box<TlsSession>> {
+        Ok(TlsSession::of_client(self.begin(server_name(&target.given)?, &target.address)?, Arc::clone(self)))
+    }
+
+    fn begin(&self, given: ServerName<'static>, address: &str) -> io::Result<ClientConnection> {
         // Only the connection's own name is sent as SNI, and only if it is not an IP address.
         let (name, alias) = match server_name(address)? {
-            host @ ServerName::DnsName(_) => (host, self.given.clone()),
-            host => (self.given.clone(), host),
+            host @ ServerName::DnsName(_) => (host, given),
+            host => (given, host),
         };
         let mut config = self.config.clone();
         let verifier = ServerVerifier { trust: self.trust.clone(), alias: Some(alias) };
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
-        let mut session = ClientConnection::new(Arc::new(config), name).map_err(|error| explained(&error))?;
-        session.complete_io(socket).map_err(|error| self.explain(error))?;
-        Ok(session)
+        ClientConnection::new(Arc::new(config), name).map_err(|error| explained(&error))
     }
 
-    fn explain(&self, error: io::Error) -> io::Error {
+    pub(super) fn explain(&self, error: &Error) -> io::Error {
         use rustls::CertificateError::{BadSignature, UnknownIssuer};
-        match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-            Some(Error::InvalidCertificate(UnknownIssuer | BadSignature)) if self.uses_system_authorities => {
+        match error {
+            Error::InvalidCertificate(UnknownIssuer | BadSignature) if self.uses_system_authorities => {
                 let problem = if self.trust.is_empty() {
                     "this system has no CA certificates"
                 } else {
@@ -95,8 +108,7 @@ impl TlsClient {
                 };
                 io::Error::other(format!("{problem}: name a directory that has its CA's certificate as {AUTHORITIES}"))
             }
-            Some(failure) => explained(failure),
-            None => error,
+            _ => explained(error),
         }
     }
 }

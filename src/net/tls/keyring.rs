@@ -3,6 +3,7 @@
 //! It is read when a connection starts and on ticks, never per request. Until a process knows the policy that the cluster has accepted, it
 //! enforces the one in its local file.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +12,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustls::ServerConfig;
 use tokio::sync::watch;
 
-use super::{Certificate, Fingerprint, LinkKey, NO_CERTIFICATE};
+use super::{Certificate, Fingerprint, LinkKey, NO_CERTIFICATE, TlsClient};
 use crate::protocol::reports::tls::TlsReport;
-use crate::topology::config::{AccessConfig, LinkPolicy};
+use crate::topology::config::{AccessConfig, LinkPolicy, ServerTls};
 use crate::topology::{Catalog, Level};
 
 /// The maximum number of distinct warnings between two calls of [`Keyring::forget_complaints`], so that peers cannot flood the log.
@@ -31,6 +32,8 @@ pub struct TlsCredentials {
     /// Why the current certificate files are not in use, if they are not.
     pub certificate_trouble: Option<String>,
     pub access: AccessConfig,
+    /// The loaded TLS settings for Redis servers.
+    pub servers: BTreeMap<ServerTls, Arc<TlsClient>>,
     /// The accepted file version that the policy comes from, and the cluster's feature level.
     accepted: Option<(u64, Level)>,
 }
@@ -81,7 +84,7 @@ pub struct TlsCounts {
     pub handshakes_failed: AtomicU64,
     /// Clients that were refused for not using TLS.
     pub plain_refused: AtomicU64,
-    /// Links that failed to authenticate with the secret.
+    /// Links that failed to authenticate with the secret, and failed handshakes with Redis servers.
     pub links_failed: AtomicU64,
 }
 

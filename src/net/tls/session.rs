@@ -7,10 +7,11 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use rustls::{AlertDescription, CertificateError, ClientConnection, Connection, Error, ServerConnection};
 
-use super::{Fingerprint, LinkKey, TlsCredentials};
+use super::{Fingerprint, LinkKey, TlsClient, TlsCredentials};
 
 /// The most that may be read from a connection before it is known to be TLS. rustls accepts this much in one call.
 pub const FIRST_READ_BYTES: usize = 4096;
@@ -24,6 +25,8 @@ const READ_BYTES_MAX: usize = 256 * 1024;
 pub struct TlsSession {
     connection: Connection,
     key: Option<Fingerprint>,
+    /// The settings of a connection to a server that presents a certificate.
+    client: Option<Arc<TlsClient>>,
     handshake_bytes: usize,
     /// Decrypted bytes that did not fit in the caller's buffer.
     surplus: VecDeque<u8>,
@@ -48,12 +51,19 @@ impl TlsSession {
         Box::new(Self {
             connection,
             key,
+            client: None,
             handshake_bytes: 0,
             surplus,
             is_ended: false,
             is_drained: false,
             sealed_bytes: 0,
         })
+    }
+
+    pub(super) fn of_client(connection: ClientConnection, client: Arc<TlsClient>) -> Box<Self> {
+        let mut session = Self::new(connection, None);
+        session.client = Some(client);
+        session
     }
 
     /// Creates the connecting end of a link.
@@ -89,6 +99,7 @@ impl TlsSession {
                 // Send the alert, in case the peer is still connected.
                 let _ = self.send(&mut socket);
                 return Err(match (&self.connection, &error) {
+                    _ if let Some(client) = &self.client => client.explain(&error),
                     (Connection::Client(_), Error::AlertReceived(AlertDescription::HandshakeFailure)) => {
                         io::Error::other("it has no secret")
                     }

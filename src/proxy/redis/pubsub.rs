@@ -15,7 +15,7 @@ use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::next_request;
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::reply_scan::is_error;
+use crate::protocol::resp::reply_scan::{elements, integer, is_error};
 use crate::protocol::resp::request::Args;
 use crate::proxy::raft::LinkError;
 use crate::topology::Slot;
@@ -74,8 +74,8 @@ impl Frontend<RedisShards> {
         if let Some(later) = self.await_earlier_messages(id) {
             return later;
         }
-        let (backend, now) = (&mut self.backend, self.env.now());
-        let reply = backend.subscriptions.unsubscribe(id, &mut self.clients[id], kind, args, &mut backend.links, now);
+        let (backend, env) = (&mut self.backend, &self.env);
+        let reply = backend.subscriptions.unsubscribe(id, &mut self.clients[id], kind, args, &mut backend.links, env);
         self.update_special_routing(id);
         self.env.stats().answered_here.add(1);
         self.reply_unless_muted(id, |out| out.extend_from_slice(&reply));
@@ -126,7 +126,7 @@ impl Frontend<RedisShards> {
             {
                 if let Some(request) = request {
                     let id = self.requests[request].client;
-                    let reply = self.backend.subscriptions.confirm_oldest(shard, id, &mut self.clients[id]);
+                    let reply = self.backend.subscriptions.confirm_oldest(shard, id, &mut self.clients[id], &self.env);
                     self.update_special_routing(id);
                     self.answer_with(request, reply);
                 }
@@ -150,7 +150,7 @@ impl Frontend<RedisShards> {
 
     /// Ends all of a client's subscriptions.
     pub(super) fn unsubscribe_all(&mut self, id: ClientId) {
-        self.backend.subscriptions.leave(id, &mut self.clients[id], &mut self.backend.links, self.env.now());
+        self.backend.subscriptions.leave(id, &mut self.clients[id], &mut self.backend.links, &self.env);
     }
 
     /// Disconnects the current and pending subscribers of sharded channels that moved to another group, so that they resubscribe there.
@@ -220,6 +220,30 @@ impl Frontend<RedisShards> {
         for (link, reason) in backend.subscriptions.feeds.tick(is_unused, &mut backend.links, &backend.servers, env) {
             self.give_up_link(link, &reason);
         }
+    }
+
+    /// Corrects a server's reply to `PUBSUB NUMSUB` or `SHARDNUMSUB`, which counts each worker once. `None` for any other request.
+    #[inline(never)]
+    pub(super) fn recount_subscribers(&self, key: RequestKey, reply: &[u8]) -> Option<Vec<u8>> {
+        const NAME: &[u8] = b"\n$6\r\npubsub\r";
+        let mut request = self.requests[key].body();
+        request[memchr::memchr(b'\n', request)?..].get(..NAME.len()).filter(|name| name.eq_ignore_ascii_case(NAME))?;
+        let mut spans = Vec::new();
+        let args = Args::new(next_request(&mut request, &mut spans)?, &spans);
+        let is_sharded = args.is(1, "shardnumsub");
+        let pairs = elements(reply);
+        if !is_sharded && !args.is(1, "numsub") || pairs.len() != 2 * (args.len() - 2) {
+            return None;
+        }
+        let mut corrected = Vec::new();
+        let mut writer = ReplyWriter::new(&mut corrected, false);
+        writer.array(pairs.len());
+        for (channel, pair) in args.from(2).zip(pairs.chunks(2)) {
+            let hidden = self.env.process().hidden_subscribers.of(is_sharded, channel);
+            writer.bulk(channel);
+            writer.integer(integer(pair[1])?.saturating_add_unsigned(hidden));
+        }
+        Some(corrected)
     }
 
     /// Refuses a data command from a RESP2 subscriber.

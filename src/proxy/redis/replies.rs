@@ -354,6 +354,13 @@ impl Frontend<RedisShards> {
         if self.clients[client].backend.refused > 0 {
             self.fail_overtaken(client, shard, sequence);
         }
+        // `PUBSUB` is routed like a write.
+        if body[0] == b'*'
+            && self.requests[key].write
+            && let Some(corrected) = self.recount_subscribers(key, body)
+        {
+            return self.finish(key, &corrected, None);
+        }
         self.finish(key, body, large);
     }
 

@@ -19,7 +19,7 @@ use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota};
 use crate::frontend::connection::subscriptions::write_change;
 use crate::frontend::routing::request::RequestKey;
-use crate::frontend::{ClientId, ShardMap};
+use crate::frontend::{ClientId, Env, ShardMap};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -125,13 +125,17 @@ impl Subscriptions {
         self.names[kind as usize].get(name).copied()
     }
 
-    fn set_subscriber(&mut self, place: u32, id: ClientId, listens: bool) {
+    fn set_subscriber(&mut self, place: u32, id: ClientId, listens: bool, env: &Env) {
         let topic = &mut self.topics[place as usize];
         let is_change = if listens { topic.clients.insert(id) } else { topic.clients.remove(&id) };
         if is_change {
             let (is_pattern, is_shared) =
                 (topic.name.0 == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
             self.quota.count(id, Subscription { name: &topic.name.1, is_pattern, is_shared }, listens);
+            if is_shared && !is_pattern {
+                let is_sharded = topic.name.0 == SubscriptionKind::Sharded;
+                env.process().hidden_subscribers.change(is_sharded, &topic.name.1, listens);
+            }
         }
     }
 
@@ -243,7 +247,7 @@ impl Subscriptions {
     }
 
     /// Subscribes the client of a queue's oldest request, unless a server refused one of its topics. Returns the reply.
-    pub fn confirm_oldest(&mut self, shard: Option<usize>, id: ClientId, client: &mut Client) -> Vec<u8> {
+    pub fn confirm_oldest(&mut self, shard: Option<usize>, id: ClientId, client: &mut Client, env: &Env) -> Vec<u8> {
         let (places, mut reply) = (self.waiting[&shard][0].topics.clone(), Vec::new());
         let mut writer = ReplyWriter::new(&mut reply, client.session.resp3());
         if let Some(text) = places.iter().find_map(|place| self.topics[*place as usize].refusal.as_ref()) {
@@ -251,7 +255,7 @@ impl Subscriptions {
             return reply;
         }
         for place in places {
-            self.set_subscriber(place, id, true);
+            self.set_subscriber(place, id, true, env);
             let (kind, name) = &self.topics[place as usize].name;
             let own = client.backend.topics.get_or_insert_default().of(*kind);
             own.insert(place);
@@ -288,7 +292,7 @@ impl Subscriptions {
         kind: SubscriptionKind,
         args: Args<'_>,
         links: &mut Links,
-        now: Moment,
+        env: &Env,
     ) -> Vec<u8> {
         let mut topics = client.backend.topics.take().unwrap_or_default();
         let (own, mut reply) = (topics.of(kind), Vec::new());
@@ -304,8 +308,8 @@ impl Subscriptions {
         }
         for name in names {
             if let Some(place) = self.find(kind, &name).filter(|place| own.remove(place)) {
-                self.set_subscriber(place, id, false);
-                self.remove_if_unused(place, links, now);
+                self.set_subscriber(place, id, false, env);
+                self.remove_if_unused(place, links, env.now());
             }
             write_change(&mut writer, kind.words()[1], Some(&name), own.len());
         }
@@ -314,11 +318,11 @@ impl Subscriptions {
     }
 
     /// Ends all of a client's subscriptions.
-    pub fn leave(&mut self, id: ClientId, client: &mut Client, links: &mut Links, now: Moment) {
+    pub fn leave(&mut self, id: ClientId, client: &mut Client, links: &mut Links, env: &Env) {
         let Some(own) = client.backend.topics.take() else { return };
         for place in own.shared.into_iter().chain(own.sharded) {
-            self.set_subscriber(place, id, false);
-            self.remove_if_unused(place, links, now);
+            self.set_subscriber(place, id, false, env);
+            self.remove_if_unused(place, links, env.now());
         }
     }
 }

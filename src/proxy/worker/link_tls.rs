@@ -1,4 +1,5 @@
-//! TLS on a worker's node links, authenticated with the cluster's secret: handshakes, and secret rotation while serving.
+//! TLS on a worker's node links, authenticated with the cluster's secret: handshakes, and secret rotation while serving. Links to Redis
+//! servers use certificates instead, and never fall back to plaintext.
 //!
 //! The engine learns of a link once its handshake is complete. While plaintext links are allowed, the attempt after a failed handshake is
 //! plaintext. A link that is plaintext or uses an older secret is kept until a probe shows that its node accepts the current secret. The
@@ -6,6 +7,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::client_tls::Handshakes;
@@ -42,6 +44,12 @@ impl<B: BackendLinks> Worker<B> {
     pub(super) fn secure_link(&mut self, node: NodeIndex) -> bool {
         match is_blocked(self.link_handshake(node)) {
             Ok(is_blocked) => !is_blocked,
+            // The backend logs why a server cannot be used.
+            Err(error) if self.links[node.at()].server_tls.is_some() => {
+                self.shared.process.keyring.counts().links_failed.fetch_add(1, Ordering::Relaxed);
+                self.link_broke(node, &LinkError::Socket(format!("TLS: {}", os_reason(&error))));
+                false
+            }
             Err(error) => {
                 let peer = self.links[node.at()].stream.as_ref().and_then(|stream| stream.peer_addr().ok());
                 self.shared.process.keyring.link_failed(peer, &error);
@@ -53,6 +61,12 @@ impl<B: BackendLinks> Worker<B> {
 
     fn link_handshake(&mut self, node: NodeIndex) -> io::Result<()> {
         let (link, unproven) = (&mut self.links[node.at()], &mut self.tls.unproven);
+        if let (None, Some(target)) = (&link.tls, &link.server_tls) {
+            let credentials = self.shared.process.keyring.load();
+            let client =
+                credentials.servers.get(&target.tls).ok_or_else(|| io::Error::other("its settings have changed"))?;
+            link.tls = Some(client.connect(target)?);
+        }
         if link.tls.is_none() {
             let (credentials, has_failed) = (self.shared.process.keyring.load(), unproven.contains(&node));
             link.tls = match (credentials.link_key(), credentials.admits_link(None)) {
@@ -106,7 +120,9 @@ impl<B: BackendLinks> Worker<B> {
         let mut has_probed = false;
         for at in (1..=count).map(|step| (last + step) % count) {
             let (node, link) = (NodeIndex(at as u32), &self.links[at]);
-            let Some(stream) = link.stream.as_ref().filter(|_| link.is_open) else { continue };
+            let Some(stream) = link.stream.as_ref().filter(|_| link.is_open && link.server_tls.is_none()) else {
+                continue;
+            };
             let proven = link.tls.as_ref().and_then(|session| session.key());
             if !credentials.admits_link(proven) {
                 self.link_broke(

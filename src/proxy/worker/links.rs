@@ -19,6 +19,7 @@ use crate::protocol::prose::os_reason;
 use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;
 use crate::topology::ClusterId;
+use crate::topology::config::TlsTarget;
 
 /// The maximum number of reads per node and turn, so that one node cannot stall the others.
 const READS_PER_TURN_MAX: u32 = 16;
@@ -35,6 +36,8 @@ pub struct LinkSocket {
     pub(super) stream: Option<TcpStream>,
     /// Its TLS session, from the start of the handshake.
     pub(super) tls: Option<Box<TlsSession>>,
+    /// Set for a Redis server that is reached with TLS.
+    pub(super) server_tls: Option<Box<TlsTarget>>,
     /// Whether the engine was told that it is connected.
     pub(super) is_open: bool,
     pub(super) attempt: u64,
@@ -77,13 +80,13 @@ impl LinkSocket {
 
 impl<B: BackendLinks> Worker<B> {
     /// Starts connecting. An immediate failure is reported later, by [`Self::report_failed_links`].
-    pub(super) fn connect(&mut self, node: NodeIndex, addr: String, turn: usize) {
+    pub(super) fn connect(&mut self, node: NodeIndex, addr: String, turn: usize, server_tls: Option<Box<TlsTarget>>) {
         if self.links.len() <= node.at() {
             self.links.resize_with(node.at() + 1, LinkSocket::default);
         }
         let attempt = self.next_attempt;
         self.next_attempt += 1;
-        self.links[node.at()] = LinkSocket { attempt, turn, ..LinkSocket::default() };
+        self.links[node.at()] = LinkSocket { attempt, turn, server_tls, ..LinkSocket::default() };
         if let Ok(addr) = addr.parse() {
             return self.resolved(node, attempt, Ok(vec![addr]));
         }

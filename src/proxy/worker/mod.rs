@@ -309,8 +309,8 @@ impl<B: BackendLinks> Worker<B> {
     fn carry_out_actions(&mut self) {
         for action in self.engine.take_actions() {
             match action {
-                Action::Connect(node, addr) => self.connect(node, addr, 0),
-                Action::ConnectInTurn(node, addr, turn) => self.connect(node, addr, turn),
+                Action::Connect(node, addr) => self.connect(node, addr, 0, None),
+                Action::ConnectInTurn(node, addr, turn, tls) => self.connect(node, addr, turn, tls),
                 Action::Probe(node, target, cluster) => self.probe_address(node, *target, cluster),
                 Action::Disconnect(node) => self.disconnect(node),
                 Action::CloseClient(client) => self.close_client(client),

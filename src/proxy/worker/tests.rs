@@ -137,7 +137,7 @@ fn the_addresses_of_a_name_are_tried_from_the_one_whose_turn_it_is() {
     let there = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let addrs: Vec<SocketAddr> = there.iter().map(|listener| listener.local_addr().unwrap()).collect();
     for turn in 0..3 {
-        worker.connect(NODE, "no port".to_owned(), turn);
+        worker.connect(NODE, "no port".to_owned(), turn, None);
         // The true answer for that name may come at any moment, and is to be for an earlier attempt.
         let attempt = worker.next_attempt;
         (worker.links[0].attempt, worker.next_attempt) = (attempt, attempt + 1);

@@ -16,6 +16,7 @@ mod memory;
 pub mod nearest;
 mod parse;
 mod redis;
+mod reduction;
 mod room;
 mod scripts;
 mod shard;
@@ -30,7 +31,9 @@ pub use confirmation::{CONFIRMATIONS_FROM, Confirmations, Risk, unconfirmed_open
 pub use error::{ConfigError, LineColumn};
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
-pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, SlotRun, listed};
+pub use redis::{
+    Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
+};
 pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX};
 pub use shard::ShardSettings;
 pub use user::{DEFAULT_USER, UserConfig, UserList};

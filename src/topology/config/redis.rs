@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -42,6 +43,8 @@ const SHARD_KEYS: Keys = Keys::of_first_release(&[
     "sentinel_master",
     "sentinel_username",
     "sentinel_password",
+    "tls",
+    "sentinel_tls",
 ]);
 const KIND: &str = "redis";
 /// The cure for an edit of an outdated copy.
@@ -78,8 +81,38 @@ pub struct RedisShard {
     pub weight: u32,
     /// The credentials for the servers, if needed.
     pub login: Option<Login>,
+    /// `None` for plaintext connections.
+    pub tls: Option<ServerTls>,
     /// The sentinels, which also report which server is the master.
     pub sentinels: Option<Sentinels>,
+}
+
+/// TLS to Redis servers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServerTls {
+    /// The directory with the CA's certificate and the client's own. Without one, the system's CAs are trusted.
+    pub directory: Option<PathBuf>,
+}
+
+/// How to open a TLS connection to one server or sentinel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsTarget {
+    pub tls: ServerTls,
+    pub address: String,
+    /// The address in the file whose host the certificate may name instead. It differs for a server that only sentinels report.
+    pub given: String,
+}
+
+impl RedisShard {
+    /// The TLS settings for one of its servers or sentinels, unless the connection is plaintext.
+    pub fn tls_target(&self, address: &str, is_sentinel: bool) -> Option<TlsTarget> {
+        let (tls, listed) = match &self.sentinels {
+            Some(sentinels) if is_sentinel => (sentinels.tls.clone()?, &sentinels.addrs),
+            _ => (self.tls.clone()?, &self.servers),
+        };
+        let given = listed.iter().find(|listed| listed.to_string() == address).or(listed.first())?;
+        Some(TlsTarget { tls, address: address.to_owned(), given: given.to_string() })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +123,7 @@ pub struct Sentinels {
     pub master: String,
     /// The credentials for the sentinels, if needed.
     pub login: Option<Login>,
+    pub tls: Option<ServerTls>,
 }
 
 /// Credentials for a Redis server.
@@ -319,10 +353,11 @@ impl Reader<'_> {
                 .map_or_else(Vec::new, |value| self.servers(value, "servers", name.unwrap_or("?"), &mut addresses));
             let weight = self.weight(section);
             let login = self.login(section, "username", "password");
-            let sentinels = self.sentinels(section, name.unwrap_or("?"));
+            let tls = section.get("tls").and_then(|value| self.server_tls(value, "tls"));
+            let sentinels = self.sentinels(section, name.unwrap_or("?"), tls.as_ref());
             if let (Some(name), Some(weight)) = (name, weight) {
                 let name = ShardName::new(name);
-                shards.push(RedisShard { name, servers, weight, login, sentinels });
+                shards.push(RedisShard { name, servers, weight, login, tls, sentinels });
             }
         }
         let all_read = !sections.is_empty() && shards.len() == sections.len();
@@ -362,13 +397,27 @@ impl Reader<'_> {
         password.map(|password| Login { username, password: Secret(password) })
     }
 
-    fn sentinels(&mut self, section: &Section<'_>, shard: &str) -> Option<Sentinels> {
+    fn server_tls(&mut self, value: &Spanned<DeValue<'_>>, key: &str) -> Option<ServerTls> {
+        match (value.get_ref().as_bool(), value.get_ref().as_str().map(Path::new)) {
+            (Some(is_on), _) => is_on.then_some(ServerTls { directory: None }),
+            (_, Some(directory)) if directory.is_absolute() => Some(ServerTls { directory: Some(directory.into()) }),
+            _ => {
+                let rule = format!(
+                    "`{key}` is true (to trust the system's CAs), false, or the absolute path of a directory with ca.crt"
+                );
+                self.broken(value.span().start, rule);
+                None
+            }
+        }
+    }
+
+    fn sentinels(&mut self, section: &Section<'_>, shard: &str, tls: Option<&ServerTls>) -> Option<Sentinels> {
         let named = section.get("sentinel_master");
         let Some(value) = section.get("sentinels") else {
             if let Some(value) = named {
                 self.broken(value.span().start, "`sentinel_master` is what `sentinels` call the group: there are none");
             }
-            for key in ["sentinel_username", "sentinel_password"] {
+            for key in ["sentinel_username", "sentinel_password", "sentinel_tls"] {
                 if let Some(value) = section.get(key) {
                     self.broken(value.span().start, format!("`{key}` is for `sentinels`: there are none"));
                 }
@@ -379,7 +428,8 @@ impl Reader<'_> {
         // One sentinel watches many groups.
         let addrs = self.servers(value, "sentinels", shard, &mut Definitions::default());
         let master = named.and_then(|value| self.word(value, "sentinel_master")).map(|word| word.text.to_owned());
-        Some(Sentinels { addrs, master: master.unwrap_or_else(|| shard.to_owned()), login })
+        let tls = section.get("sentinel_tls").map_or(tls.cloned(), |value| self.server_tls(value, "sentinel_tls"));
+        Some(Sentinels { addrs, master: master.unwrap_or_else(|| shard.to_owned()), login, tls })
     }
 }
 
@@ -478,6 +528,14 @@ mod tests {
                 format!("version = 1\n{good}sentinels = [\"s:1\"]\nsentinel_username = \"u\"\n"),
                 "8:21: a `sentinel_username` needs a `sentinel_password`",
             ),
+            (
+                format!("version = 1\n{good}tls = \"certs\"\n"),
+                "7:7: `tls` is true (to trust the system's CAs), false, or the absolute path of a directory with ca.crt",
+            ),
+            (
+                format!("version = 1\n{good}sentinel_tls = true\n"),
+                "7:16: `sentinel_tls` is for `sentinels`: there are none",
+            ),
             (format!("version = 1\n{good}sentinels = []\n"), "7:13: `sentinels` needs at least one address"),
             (format!("version = 1\n{}", shard("a", 0)), "6:10: every shard has weight 0: no shard would own the slots"),
         ] {
@@ -514,5 +572,18 @@ mod tests {
         let text = "version = 1\n".to_owned() + &shard("a", 1) + &shard("b", 1);
         let more = text.replace("version = 1", "version = 2").replace("\"h:7097\"", "\"h:1\", \"h:2\"");
         assert_eq!(redis(&more).may_follow(&redis(&text)), Ok(vec![]));
+    }
+
+    #[test]
+    fn sentinels_share_the_tls_setting_and_a_discovered_server_may_have_a_listed_name() {
+        let target = |keys: &str, address, is_sentinel| {
+            let text = format!("version = 1\n{}sentinels = ['s:1']\n{keys}", shard("a", 1));
+            let target = redis(&text).shards[0].tls_target(address, is_sentinel)?;
+            Some((target.tls.directory, target.given))
+        };
+        assert_eq!(target("tls = false", "h:7097", false), None);
+        assert_eq!(target("tls = true", "10.0.0.1:1", false), Some((None, "h:7097".to_owned())));
+        assert_eq!(target("tls = '/certs'", "s:1", true), Some((Some("/certs".into()), "s:1".to_owned())));
+        assert_eq!(target("tls = true\nsentinel_tls = false", "s:1", true), None);
     }
 }

@@ -38,9 +38,15 @@ impl Watched {
         self.home.path().join(name)
     }
 
+    async fn event(&mut self) -> WatchEvent {
+        tokio::time::timeout(DEADLINE, self.watcher.next()).await.expect("an event").expect("a watcher")
+    }
+
+    /// The next change, whether it is a draft or final.
     async fn next(&mut self) -> String {
-        match tokio::time::timeout(DEADLINE, self.watcher.next()).await.expect("an event").expect("a watcher") {
-            WatchEvent::Changed(config) => match *config {
+        match self.event().await {
+            WatchEvent::Rested => Box::pin(self.next()).await,
+            WatchEvent::Changed(config) | WatchEvent::Draft(config) => match *config {
                 ShardsFile::Cluster(config) if config.shards.len() != 1 => {
                     format!("version {} of {} shards", config.version, config.shards.len())
                 }
@@ -90,6 +96,28 @@ async fn half_of_it_in_the_place_of_a_link_is_no_edit_either() {
     assert!(early.is_err(), "{early:?}");
     drop(writer);
     assert_eq!(file.next().await, "version 2");
+}
+
+#[tokio::test]
+async fn only_a_file_written_in_place_has_to_rest() {
+    let mut file = Watched::plain();
+    let began = Instant::now();
+    fs::write(file.at("shards.toml"), text(2)).unwrap();
+    assert!(matches!(file.event().await, WatchEvent::Draft(_)));
+    assert!(matches!(file.event().await, WatchEvent::Rested));
+    assert!(began.elapsed() >= REST);
+    fs::write(file.at("new"), text(3)).unwrap();
+    fs::rename(file.at("new"), file.at("shards.toml")).unwrap();
+    assert!(matches!(file.event().await, WatchEvent::Changed(_)));
+}
+
+#[tokio::test]
+async fn replaced_and_then_given_a_modification_time() {
+    let mut file = Watched::plain();
+    fs::write(file.at("new"), text(22)).unwrap();
+    fs::rename(file.at("new"), file.at("shards.toml")).unwrap();
+    assert!(std::process::Command::new("touch").arg("-cm").arg(file.at("shards.toml")).status().unwrap().success());
+    assert_eq!(file.next().await, "version 22");
 }
 
 #[tokio::test]

@@ -138,3 +138,25 @@ fn a_client_hears_its_own_message_before_its_subscription_ends() {
     let patterns: Vec<String> = (0..=10_000).map(|number| number.to_string()).collect();
     assert!(client.ask(&format!("PSUBSCRIBE {}", patterns.join(" "))).starts_with("-ERR too many subscriptions"));
 }
+
+#[test]
+fn numsub_counts_clients_and_not_workers() {
+    let servers = [RedisServer::start(&[]), RedisServer::start(&[])];
+    let proxy = Proxy::start(&file(1, "", &[&[&servers[0]], &[&servers[1]]]), &[]);
+    let mut subscribers: Vec<_> = (0..7).map(|_| proxy.client()).collect();
+    for subscriber in &mut subscribers {
+        subscriber.ask("SUBSCRIBE news");
+        subscriber.ask("PSUBSCRIBE news");
+    }
+    for subscriber in &mut subscribers[..5] {
+        subscriber.ask("SSUBSCRIBE news");
+    }
+    let mut asker = proxy.client();
+    assert_eq!(asker.ask("pubsub numsub other news"), "*4 $5 other :0 $4 news :7");
+    assert_eq!(asker.ask("PUBSUB SHARDNUMSUB news"), "*2 $4 news :5");
+    subscribers[0].ask("UNSUBSCRIBE");
+    subscribers.truncate(4);
+    crate::support::until_true("three remain", || asker.ask("PUBSUB NUMSUB news") == "*2 $4 news :3");
+    subscribers.clear();
+    crate::support::until_true("none remains", || asker.ask("PUBSUB NUMSUB news") == "*2 $4 news :0");
+}

@@ -12,6 +12,7 @@ use crate::proxy::{self, ProxyOptions};
 
 pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     let accepted = args.accepted.map_or_else(|| AcceptedFile::beside(&args.files.config), AcceptedFile::at);
+    accepted.await_rest(&args.files.config).await;
     let (file, refused) = accepted.load(&args.files.config)?;
     config_file::warn_if_exposed(&file, &args.files.config);
     if let Some(reason) = refused {

@@ -141,8 +141,9 @@ impl Frontend<RedisShards> {
         (self.backend.shards[at].database, self.backend.shards[at].group) = (database, at);
         let before = std::mem::replace(&mut self.backend.shards[at].config, config.clone());
         self.backend.shards[at].listed = true;
-        let sentinels_login = |of: &RedisShard| of.sentinels.as_ref().and_then(|sentinels| sentinels.login.clone());
-        let other_login = [before.login != config.login, sentinels_login(&before) != sentinels_login(config)];
+        let sentinels_login = |of: &RedisShard| of.sentinels.as_ref().map(|it| (it.login.clone(), it.tls.clone()));
+        let servers_differ = before.login != config.login || before.tls != config.tls;
+        let other_login = [servers_differ, sentinels_login(&before) != sentinels_login(config)];
         let wanted: Vec<String> = config.servers.iter().map(ToString::to_string).collect();
         let watched: Vec<String> =
             config.sentinels.iter().flat_map(|s| s.addrs.iter().map(ToString::to_string)).collect();

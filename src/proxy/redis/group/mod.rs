@@ -178,7 +178,8 @@ impl RedisShards {
             self.servers[server].backoffs[usize::from(resp3)].begun(key);
         }
         let (node, server) = (NodeIndex(key as u32), &self.servers[server]);
-        actions.push(Action::ConnectInTurn(node, server.addr.clone(), server.address.turn(usage)));
+        let tls = self.shards[server.shard].config.tls_target(&server.addr, server.sentinel).map(Box::new);
+        actions.push(Action::ConnectInTurn(node, server.addr.clone(), server.address.turn(usage), tls));
         key
     }
 

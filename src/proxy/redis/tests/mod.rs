@@ -232,7 +232,7 @@ impl World {
 
     fn carry_out(&mut self, order: Action) {
         match order {
-            Action::ConnectInTurn(node, addr, turn) => {
+            Action::ConnectInTurn(node, addr, turn, _) => {
                 let led = self.leads_to.get(addr.as_str()).map(|addrs| addrs[turn % addrs.len()].to_owned());
                 let addr = led.unwrap_or(addr);
                 match self.servers.get_mut(&addr) {
