@@ -266,6 +266,14 @@ pub enum Bug {
     RetryOutlivesRecovery,
     /// `restore --to` takes an expired key for a live one.
     ExpiredKeyPutBack,
+    /// A snapshot is dropped if its sender was deposed during the transfer.
+    TransferEndsWithTerm,
+    /// A leader counts a snapshot as received while it is still arriving.
+    InheritedTransferMatches,
+    /// A slot that lists its removals misses one, so `WATCH` overlooks a key that came and went.
+    RecentRemovalUnnoted,
+    /// `WATCH` overlooks a field that expires before `EXEC`.
+    FieldExpiryUnwatched,
 }
 
 /// Every bug, with its name for `PONTOON_PLANTED`.
@@ -400,6 +408,10 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::SurvivingDecisionDropped, "surviving-decision-dropped"),
     (Bug::RetryOutlivesRecovery, "retry-outlives-recovery"),
     (Bug::ExpiredKeyPutBack, "expired-key-put-back"),
+    (Bug::TransferEndsWithTerm, "transfer-ends-with-term"),
+    (Bug::InheritedTransferMatches, "inherited-transfer-matches"),
+    (Bug::RecentRemovalUnnoted, "recent-removal-unnoted"),
+    (Bug::FieldExpiryUnwatched, "field-expiry-unwatched"),
 ];
 
 /// Whether this bug is active. Always `false` in a release build.

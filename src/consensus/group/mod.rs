@@ -9,6 +9,7 @@ mod member_changes;
 mod read_index;
 mod ready;
 mod succession;
+mod transfer;
 mod voter_time;
 
 use std::collections::VecDeque;
@@ -118,6 +119,7 @@ pub struct Group {
     /// The last entry that no member needs, according to the leader's last heartbeat.
     told_unneeded: LogIndex,
     damage: damage::Damage,
+    transfers: transfer::Transfers,
     /// A non-member wants the entries after this one.
     kept_after: Option<LogIndex>,
     /// Like `kept_after`, for an active reader, which gets a larger window.
@@ -186,6 +188,7 @@ impl Group {
             terms: DurableTerm::of(hard_state.term),
             told_unneeded: LogIndex(0),
             damage: damage::Damage::default(),
+            transfers: transfer::Transfers::default(),
             kept_after: None,
             read_after: None,
         })
@@ -215,6 +218,9 @@ impl Group {
         }
         match message.get_msg_type() {
             MessageType::MsgReadIndex if self.is_confirmed_by_sender(&message) => return self.answer_at_once(message),
+            MessageType::MsgSnapshot if message.term < self.raw.raft.term => {
+                return self.step_earlier_snapshot(message);
+            }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
             MessageType::MsgRequestVoteResponse => self.voter_times.receive(&message),
             MessageType::MsgTimeoutNow => self.invited_to = Some(Term(message.term + 1)),
@@ -223,15 +229,24 @@ impl Group {
         let from = ReplicaId(message.from);
         let is_mine = message.context.starts_with(&self.boot_nonce.to_le_bytes());
         let unanswered = self.raw.raft.pending_read_count();
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
-            self.step_heartbeat_response(message);
+        if self.transfers.are_affected_by(&message) {
+            self.step_during_transfer(message);
         } else {
-            let _ = self.raw.step(message);
+            self.step_raw(message);
         }
         if is_mine && self.raw.raft.pending_read_count() < unanswered {
             self.read_requests.quickest.get_or_insert(from);
         }
         self.note_transfer();
+    }
+
+    #[inline]
+    fn step_raw(&mut self, message: Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            self.step_heartbeat_response(message);
+        } else {
+            let _ = self.raw.step(message);
+        }
     }
 
     /// Whether a non-leader's message would make this follower forget a leader that is still active. Such a message is a stale
@@ -303,6 +318,10 @@ impl Group {
 
     /// Reports whether the snapshot sent to `replica` arrived.
     pub fn report_snapshot(&mut self, replica: ReplicaId, arrived: bool) {
+        // The report is about an earlier attempt.
+        if self.transfers.is_inherited(replica) {
+            return;
+        }
         let status = if arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
         self.raw.report_snapshot(replica.0, status);
     }

@@ -206,6 +206,10 @@ impl Group {
 
     /// Requests a snapshot from the leader, and accepts no entries until it arrives. Call this repeatedly until then.
     pub fn request_snapshot(&mut self) {
+        // The arriving snapshot answers the pending request, whoever leads by now.
+        if self.is_receiving() && self.raw.raft.pending_request_snapshot != raft::INVALID_INDEX {
+            return;
+        }
         let raft = &mut self.raw.raft;
         if raft.raft_log.last_term() == raft.term && !self.damage.has(crate::topology::ReplicaId(raft.leader_id)) {
             // Fails while no leader is known, or if a request is already pending.
@@ -273,6 +277,7 @@ impl Group {
     /// Safety does not depend on this: a member that needs a compacted entry gets a snapshot.
     pub fn annotate(&self, message: &mut Message) {
         self.damage.attach(message);
+        self.transfers.attach(message);
         match message.get_msg_type() {
             MessageType::MsgHeartbeat => message.index = self.unneeded_by_members().map_or(0, |index| index.0),
             MessageType::MsgRequestVoteResponse => self.voter_times.attach(message),

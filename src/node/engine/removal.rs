@@ -38,7 +38,7 @@ impl Engine {
         if !is_named {
             return;
         }
-        if self.snapshots.is_writing(shard) || replica.snapshots().is_receiving() {
+        if self.snapshots.is_writing(shard) || replica.group().is_receiving() {
             return self.removals.delayed.push((shard, id));
         }
         let mut replica = self.replicas.remove(&shard).expect("just seen");

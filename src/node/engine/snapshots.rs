@@ -14,8 +14,9 @@ use crate::node::lock;
 use crate::node::machine::Machine;
 use crate::node::replica::Replica;
 use crate::planted::{self, Bug};
-use crate::topology::{LogIndex, NodeName, ReplicaId, ShardId};
+use crate::topology::{Level, LogIndex, NodeName, ReplicaId, ShardId};
 
+const TRANSFERS_INHERITED_FROM: Level = Level(3);
 /// After a snapshot ran out of disk space, none is written or received for that shard for this many ticks.
 const PAUSE_TICKS: u64 = 400;
 /// The pause after a checkpoint that failed. It is short, because writers may be waiting for the next one.
@@ -218,27 +219,28 @@ impl Engine {
             return Err("the replica does not need it");
         }
         // Two snapshots at the same index would be written to the same file.
-        if replica.snapshots().is_receiving() || self.snapshots.is_writing(shard) {
+        if replica.group().is_receiving() || self.snapshots.is_writing(shard) {
             return Err("the replica is writing another snapshot");
         }
         if self.snapshots.finds_no_room(shard, self.ticks) {
             return Err("its disk was recently full");
         }
-        replica.snapshots_mut().set_receiving(true);
+        let tells_leaders = replica.log().level() >= TRANSFERS_INHERITED_FROM;
+        replica.group_mut().begin_receiving(point.index, tells_leaders);
         Ok(())
     }
 
     /// Cancels a transfer that [`begin_receiving`](Self::begin_receiving) accepted but that did not complete.
     pub fn stop_receiving(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.snapshots_mut().set_receiving(false);
+            replica.group_mut().stop_receiving();
         }
     }
 
     /// Called when a received snapshot is on disk and loaded. `message` has its log position.
     pub fn snapshot_received(&mut self, shard: ShardId, message: Message, state: Machine, bytes: u64) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        replica.snapshots_mut().set_receiving(false);
+        replica.group_mut().stop_receiving();
         let point = snapshot_point(&message);
         replica.group_mut().step(message);
         // The group may no longer need it. It stays on disk for the next start either way.

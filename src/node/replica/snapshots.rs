@@ -1,4 +1,4 @@
-//! A replica's snapshots: the one that it is receiving, those taken at marks, and when the next is due on disk, to bound recovery time.
+//! A replica's snapshots: the one that it has received, those taken at marks, and when the next is due on disk, to bound recovery time.
 //!
 //! Bytes alone do not bound the time: a short script or `SORT ... STORE` can take a thousand times as long as a `SET`.
 
@@ -32,7 +32,6 @@ pub struct ReplicaSnapshots {
     /// The size of the last snapshot on disk.
     stored_bytes: u64,
     since: SinceSnapshot,
-    is_receiving: bool,
     /// A received snapshot and its index, kept until the Raft group has processed its snapshot message.
     staged: Option<(LogIndex, Machine)>,
     /// Snapshots taken at marks, which the engine has not collected yet.
@@ -82,18 +81,9 @@ impl ReplicaSnapshots {
         self.stored_bytes = bytes;
     }
 
-    pub const fn is_receiving(&self) -> bool {
-        self.is_receiving
-    }
-
     /// Whether a received snapshot is about to replace the state.
     pub const fn is_staged(&self) -> bool {
         self.staged.is_some()
-    }
-
-    /// Marks the start or the end of a transfer from another node.
-    pub const fn set_receiving(&mut self, is_receiving: bool) {
-        self.is_receiving = is_receiving;
     }
 
     /// Keeps a received snapshot, which takes `bytes` on disk, until the Raft group has it installed.

@@ -316,7 +316,7 @@ impl Replica {
 
     /// Whether its state is worth writing. One that is receiving a snapshot is about to have a newer one on disk.
     pub fn is_fit(&self) -> bool {
-        !self.snapshots.is_receiving()
+        !self.log.group().is_receiving()
             && !self.snapshots.is_staged()
             && !self.log.has_failed()
             && !self.log.has_diverged()

@@ -1,6 +1,7 @@
 //! Raft groups without disks or nodes, in event orders that those rarely produce.
 
 mod distance;
+mod transfer;
 
 use raft::{GetEntriesContext, Storage};
 
@@ -34,6 +35,8 @@ struct Trio {
     answered: Vec<u64>,
     /// How many messages went to each.
     sent_to: [usize; 5],
+    /// If set, snapshots wait here for the test to deliver them.
+    snapshots: Option<Vec<Message>>,
 }
 
 const WRITE: Bytes = Bytes::from_static(b"x");
@@ -69,7 +72,7 @@ fn group_with(number: u64, election_ticks: usize) -> Group {
 impl Trio {
     fn of_groups(groups: Vec<Group>) -> Self {
         let (unsynced, answered) = (Vec::new(), Vec::new());
-        Self { groups, cut_off: None, slow_disk: None, unsynced, answered, sent_to: [0; 5] }
+        Self { groups, cut_off: None, slow_disk: None, unsynced, answered, sent_to: [0; 5], snapshots: None }
     }
 
     /// The first replica leads.
@@ -98,7 +101,8 @@ impl Trio {
             let mut group_actions = GroupActions::default();
             for (group, number) in self.groups.iter_mut().zip(1..) {
                 while group.collect(&mut group_actions) {
-                    group_actions.messages.iter_mut().for_each(|message| group.annotate(message));
+                    let held = group_actions.held.iter_mut().flat_map(|held| &mut held.messages);
+                    group_actions.messages.iter_mut().chain(held).for_each(|message| group.annotate(message));
                     said.append(&mut group_actions.messages);
                     for held in group_actions.held.drain(..) {
                         if self.slow_disk == Some(number) {
@@ -113,6 +117,9 @@ impl Trio {
             self.answered.extend(group_actions.reads.iter().map(|read| read.context));
             said.iter().for_each(|message| self.sent_to[message.to as usize - 1] += 1);
             said.retain(|message| ![message.from, message.to].map(Some).contains(&self.cut_off));
+            if let Some(snapshots) = &mut self.snapshots {
+                snapshots.extend(said.extract_if(.., |message| message.get_msg_type() == MessageType::MsgSnapshot));
+            }
             if said.is_empty() {
                 return;
             }

@@ -1,0 +1,87 @@
+//! Snapshot transfers that outlive the term of their sender.
+
+use super::*;
+
+/// The first replica is sending a snapshot to the third. Returns that message.
+fn transferring() -> (Trio, Message) {
+    let mut trio = Trio::led();
+    trio.snapshots = Some(Vec::new());
+    trio.cut_off = Some(3);
+    write(&mut trio, 1);
+    (1..=2).for_each(|number| trio.of(number).compact(0));
+    trio.cut_off = None;
+    trio.tick(LEASE_TICKS);
+    let [snapshot] = <[Message; 1]>::try_from(offers(&mut trio)).unwrap();
+    let index = LogIndex(snapshot.get_snapshot().get_metadata().index);
+    trio.of(3).begin_receiving(index, true);
+    (trio, snapshot)
+}
+
+fn write(trio: &mut Trio, leader: u64) -> LogIndex {
+    let (last, _) = trio.of(leader).propose([WRITE]).unwrap();
+    trio.exchange();
+    last
+}
+
+fn offers(trio: &mut Trio) -> Vec<Message> {
+    std::mem::take(trio.snapshots.as_mut().unwrap())
+}
+
+fn deliver(trio: &mut Trio, snapshot: Message) {
+    trio.of(3).stop_receiving();
+    trio.of(3).step(snapshot);
+    trio.tick(LEASE_TICKS);
+}
+
+#[test]
+fn a_new_leader_waits_for_the_transfer_that_its_predecessor_began() {
+    let (mut trio, snapshot) = transferring();
+    hand_to(&mut trio, 1, 2);
+    let last = write(&mut trio, 2);
+    trio.tick(ELECTION);
+    assert!(offers(&mut trio).is_empty());
+
+    deliver(&mut trio, snapshot);
+    assert!(offers(&mut trio).is_empty());
+    assert_eq!(trio.of(3).applied().index, last);
+}
+
+#[test]
+fn a_snapshot_is_installed_while_no_leader_is_known() {
+    let (mut trio, snapshot) = transferring();
+    let index = LogIndex(snapshot.get_snapshot().get_metadata().index);
+    trio.of(3).raw.raft.become_follower(snapshot.term + 1, raft::INVALID_ID);
+    trio.of(3).stop_receiving();
+    trio.of(3).step(snapshot);
+    trio.exchange();
+    assert_eq!(trio.of(3).last_index(), index);
+}
+
+#[test]
+fn an_inherited_transfer_counts_for_nothing_and_is_replaced_if_it_breaks() {
+    let (mut trio, _) = transferring();
+    let held = trio.of(3).last_index();
+    hand_to(&mut trio, 1, 2);
+    trio.tick(LEASE_TICKS);
+    assert!(trio.of(2).transfers.is_inherited(id(3)));
+    assert!(trio.of(2).raw.raft.prs().get(3).unwrap().matched <= held.0);
+
+    trio.of(3).stop_receiving();
+    let last = write(&mut trio, 2);
+    trio.tick(LEASE_TICKS);
+    let [second] = <[Message; 1]>::try_from(offers(&mut trio)).unwrap();
+    assert_eq!(second.from, 2);
+    deliver(&mut trio, second);
+    assert_eq!(trio.of(3).applied().index, last);
+}
+
+#[test]
+fn a_leader_that_lacks_the_entries_after_the_snapshot_sends_its_own() {
+    let (mut trio, _) = transferring();
+    write(&mut trio, 1);
+    trio.tick(2);
+    trio.of(2).compact(0);
+    hand_to(&mut trio, 1, 2);
+    trio.tick(LEASE_TICKS);
+    assert!(offers(&mut trio).iter().any(|offer| offer.from == 2));
+}

@@ -1,0 +1,110 @@
+//! Lets a snapshot transfer outlive the term of its sender.
+//!
+//! A snapshot holds only committed state, so it stays valid in every later term. But raft-rs drops a message of an earlier term, and a new
+//! leader would start its own transfer and release the entries that follow the first one. So:
+//!
+//! - The receiver installs a snapshot of an earlier term.
+//! - While it receives one, its responses carry the snapshot's index, in a field that raft-rs uses only for votes.
+//! - A leader that would send a snapshot *inherits* that transfer instead: it waits for it, and retains the entries after its index.
+//!
+//! Invariant: an inherited transfer never raises a match index. When the mark disappears, the leader probes at the snapshot's index.
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{INVALID_ID, INVALID_INDEX, SnapshotStatus, StateRole};
+
+use super::Group;
+use crate::planted::{self, Bug};
+use crate::topology::{LogIndex, ReplicaId};
+
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    /// The index of the snapshot that is arriving, and whether leaders are told.
+    incoming: Option<(LogIndex, bool)>,
+    /// The followers whose transfers this leader has inherited.
+    inherited: Vec<ReplicaId>,
+}
+
+fn is_response(message: &Message) -> bool {
+    matches!(message.get_msg_type(), MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
+}
+
+impl Transfers {
+    pub fn attach(&self, message: &mut Message) {
+        if let Some((index, true)) = self.incoming
+            && is_response(message)
+        {
+            message.commit_term = index.0;
+        }
+    }
+
+    /// Whether a message starts, continues or may end an inherited transfer.
+    #[inline]
+    pub fn are_affected_by(&self, message: &Message) -> bool {
+        (message.commit_term != 0 || !self.inherited.is_empty()) && is_response(message)
+    }
+
+    pub fn is_inherited(&self, follower: ReplicaId) -> bool {
+        self.inherited.contains(&follower)
+    }
+}
+
+impl Group {
+    /// Notes that a snapshot at `index` is arriving.
+    pub const fn begin_receiving(&mut self, index: LogIndex, tells_leaders: bool) {
+        self.transfers.incoming = Some((index, tells_leaders));
+    }
+
+    pub const fn stop_receiving(&mut self) {
+        self.transfers.incoming = None;
+    }
+
+    pub const fn is_receiving(&self) -> bool {
+        self.transfers.incoming.is_some()
+    }
+
+    /// Handles a snapshot whose sender has been deposed.
+    pub(super) fn step_earlier_snapshot(&mut self, mut message: Message) {
+        let raft = &mut self.raw.raft;
+        if planted::is(Bug::TransferEndsWithTerm) || raft.state == StateRole::Leader {
+            return;
+        }
+        if raft.leader_id == INVALID_ID {
+            raft.become_follower(raft.term, INVALID_ID);
+            raft.restore(message.take_snapshot());
+        } else {
+            // The current leader has all committed entries, so it could have sent the same snapshot. It gets the acknowledgment.
+            (message.from, message.term) = (raft.leader_id, raft.term);
+            let _ = self.raw.step(message);
+        }
+    }
+
+    /// Steps a response, and inherits or ends the transfer that it reports.
+    #[cold]
+    pub(super) fn step_during_transfer(&mut self, message: Message) {
+        let (from, arriving) = (ReplicaId(message.from), message.commit_term);
+        if self.raw.raft.state != StateRole::Leader {
+            self.transfers.inherited.clear();
+        }
+        if arriving == 0 && self.transfers.is_inherited(from) {
+            self.transfers.inherited.retain(|other| *other != from);
+            self.raw.report_snapshot(from.0, SnapshotStatus::Finish);
+        }
+        self.step_raw(message);
+        // Without the entries after it, that snapshot is of no use.
+        if arriving == 0 || arriving < self.raw.store().log_start().0 || arriving > self.last_index().0 {
+            return;
+        }
+        let is_offer = |queued: &mut Message| queued.get_msg_type() == MessageType::MsgSnapshot && queued.to == from.0;
+        if self.raw.raft.msgs.extract_if(.., is_offer).count() > 0
+            && let Some(progress) = self.raw.raft.mut_prs().get_mut(from.0)
+        {
+            progress.pending_snapshot = arriving;
+            progress.pending_request_snapshot = INVALID_INDEX;
+            if planted::is(Bug::InheritedTransferMatches) {
+                progress.matched = arriving;
+            }
+            self.transfers.inherited.retain(|other| *other != from);
+            self.transfers.inherited.push(from);
+        }
+    }
+}
