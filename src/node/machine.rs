@@ -107,7 +107,7 @@ impl Machine {
                 keyspace.rise(level_of(data[0]).map_err(|e| unreadable(&e))?);
                 let is_step = matches!(entry, Entry::Move { .. });
                 let applied = match limit {
-                    Some(_) => keyspace.apply(&entry, out).map_err(|e| unreadable(&e))?,
+                    Some(limit) => keyspace.apply_in_place(&entry, limit, out).map_err(|e| unreadable(&e))?,
                     None => keyspace.apply_blocking(&entry, out).map_err(|error| match error {
                         BlockingError::Entry(error) => unreadable(&error),
                         BlockingError::Read(error) => error.into(),

@@ -45,6 +45,8 @@ pub struct Scope<'a> {
     pub writer: Option<&'a WriteId>,
     /// Set for the write set of a cross-shard transaction. It was prepared without waiters, and has to do the same now.
     pub hides_waiters: bool,
+    /// Set while a cross-shard transaction is prepared, on a copy that will be discarded.
+    pub is_scratch: bool,
 }
 
 /// Where a read or write command comes from.
@@ -68,6 +70,7 @@ impl Scope<'_> {
         reply_end: usize::MAX,
         writer: None,
         hides_waiters: false,
+        is_scratch: false,
     };
 }
 

@@ -14,7 +14,7 @@ use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
-use crate::keyspace::value::{Collection, Hash, Text, Value};
+use crate::keyspace::value::{Collection, Hash, RangeEditor, Text, Value};
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, Selection, Slot};
@@ -175,6 +175,22 @@ impl KeyWriter<'_> {
         })?
     }
 
+    /// Modifies ranges of a string in place, starting from an empty one if the key is absent. The caller must have checked the key's type.
+    pub fn edit_ranges<R>(&mut self, key: &[u8], change: impl FnOnce(&mut RangeEditor<'_>) -> (Changed, R)) -> R {
+        if self.peek(key).is_none() {
+            let mut bytes = Vec::new();
+            let (_, result) = change(&mut RangeEditor::InPlace(&mut bytes));
+            self.put(key, Value::String(Text::raw(bytes)), None);
+            return result;
+        }
+        let may_overlay = self.scope.is_scratch;
+        let edited = self.edit(key, |value| {
+            let Value::String(text) = value else { unreachable!("the command has checked the type") };
+            text.edit_ranges(may_overlay, change)
+        });
+        edited.expect("the key was there a moment ago")
+    }
+
     /// Modifies a collection in place, starting from an empty one if the key is absent, and removes the key if it ends up empty. The caller
     /// must have checked the key's type ([`WriteCall::collection`](super::call::WriteCall)).
     pub fn edit_collection<C: Collection, R>(&mut self, key: &[u8], change: impl FnOnce(&mut C) -> (Changed, R)) -> R {
@@ -258,7 +274,13 @@ impl KeyWriter<'_> {
         self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
         self.state.recorder.changed(key, self.scope.writer);
         self.state.blocking.note_removed(key);
-        self.state.store.change(slot, key.database, |data| data.remove_as(position, key, removal))
+        let is_tracked = self.tracks_removal_of(key);
+        self.state.store.change(slot, key.database, |data| {
+            if is_tracked {
+                data.track_removals();
+            }
+            data.remove_as(position, key, removal)
+        })
     }
 
     /// Lazy expiry: removes an expired key, or some of its expired fields. Commands do not see the remaining ones, and sweeps remove them.
@@ -276,10 +298,17 @@ impl KeyWriter<'_> {
             record.into_iter().for_each(|record| self.state.garbage.discard(record.into_value()));
             self.notify_expired(self.selected(key), expire_at);
         } else {
-            let removed = self.edit_collection(key, |hash: &mut Hash| {
-                (Changed::Yes, hash.remove_expired(now_ms, EXPIRED_FIELDS_MAX))
-            });
-            meter::spend(removed * meter::BUILD_STEPS);
+            let remove = |keys: &mut Self| {
+                let removed = keys.edit_collection(key, |hash: &mut Hash| {
+                    (Changed::Yes, hash.remove_expired(now_ms, EXPIRED_FIELDS_MAX))
+                });
+                meter::spend(removed * meter::BUILD_STEPS);
+            };
+            if self.removal_by_expiry() == Removal::ExpiryKeepingVersions {
+                self.keeping_version(key, remove);
+            } else {
+                remove(self);
+            }
             self.notify(EventClass::Hash, "hexpired", key);
         }
         self.scope.writer = writer;

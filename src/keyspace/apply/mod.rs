@@ -59,7 +59,7 @@ pub enum Applied {
     Forgotten,
     /// A blocking command whose client was presumed disconnected. It consumed nothing.
     Cancelled,
-    /// A script used a cold key, and was undone. Pass the entry to [`Keyspace::apply_blocking`] on a fork, before any other entry.
+    /// A script used a cold key or turned out to be slow, and was undone. Pass the entry to [`Keyspace::apply_blocking`] on a fork, before any other entry.
     Missed,
 }
 
@@ -73,7 +73,7 @@ pub enum Read {
     Unsettled,
     /// It calls a script whose source is not here; nothing was appended.
     NoSource,
-    /// A script used a cold key; nothing was appended. Pass the read to [`Keyspace::read_blocking`] on a fork.
+    /// A script used a cold key or turned out to be slow; nothing was appended. Pass the read to [`Keyspace::read_blocking`] on a fork.
     Missed,
 }
 

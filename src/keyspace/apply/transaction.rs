@@ -16,7 +16,10 @@ use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::transaction::{EncodedTransaction, split};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
-use crate::topology::{Selection, Slot};
+use crate::topology::{Level, Selection, Slot};
+
+/// Below this feature level, the undo log copies a long string that a command beside a script changes. Scripts pay for what it has not saved.
+const PARTS_KEPT_FROM: Level = Level(3);
 
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
 
@@ -48,9 +51,8 @@ impl Apply<'_> {
         if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans, &mut has_scripts) {
             return Applied::NotOwner(slot);
         }
-        // An expired field counts as a change to its hash.
         for (database, key, _) in transaction.watched() {
-            self.keys().within(database).remove_if_expired(key);
+            self.keys().within(database).settle_watched(key);
         }
         let mut reply = ReplyWriter::new(out, resp3);
         let holds = |(database, key, watched)| {
@@ -64,7 +66,14 @@ impl Apply<'_> {
         let mut apply_all = |apply: &mut Self, out: &mut Vec<u8>| {
             ReplyWriter::new(out, resp3).array(transaction.count());
             transaction.find_map(apply.scope.selection, spans, |args, selection| {
+                if has_scripts
+                    && apply.level() >= PARTS_KEPT_FROM
+                    && let Ok(spec) = resolve(args)
+                {
+                    apply.entry.journal.keep_parts_for(&apply.state.store, selection.database, spec, args);
+                }
                 apply.with(Scope { selection, ..apply.scope }).apply_parsed(args, seeds.next(), resp3, out);
+                apply.entry.journal.end_command();
                 apply.entry.budget.is_stopped().then_some(())
             });
         };

@@ -18,6 +18,7 @@ use crate::keyspace::commands::bits;
 use crate::keyspace::migration::Moves;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::garbage::Garbage;
+use crate::keyspace::store::recent_removals::RecentRemovals;
 use crate::keyspace::store::record::{ExpireAt, Key, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::stored::Depth;
@@ -63,6 +64,7 @@ struct Counters {
     absent: Option<u64>,
     /// Whether `removals` lists the key's bucket.
     is_listed: bool,
+    recent_removals: Option<Arc<RecentRemovals>>,
 }
 
 /// How a journal ends.
@@ -185,8 +187,8 @@ impl Journal {
         let data = store.slot(key.slot()).expect("ownership is checked before anything changes");
         let absent = data.removals.as_ref().map(|removals| removals.version(store.position(key.bytes)));
         let is_listed = data.removals.as_ref().is_some_and(|removals| removals.lists(store.position(key.bytes)));
-        let counters =
-            Counters { version: data.version(), last_removal: data.last_removal_version(), absent, is_listed };
+        let (last_removal, recent_removals) = (data.last_removal_version(), data.recent_removals.clone());
+        let counters = Counters { version: data.version(), last_removal, absent, is_listed, recent_removals };
         self.steps.push(Kept::Key { database: key.database, key: Key::new(key.bytes), counters, before });
     }
 
@@ -242,6 +244,7 @@ impl Rollback<'_> {
         self.store.change(slot, key.database, |data| {
             record.into_iter().for_each(|record| data.table_mut(key.database).add(record));
             data.set_versions(counters.version, counters.last_removal);
+            data.recent_removals.clone_from(&counters.recent_removals);
             match (&mut data.removals, counters.absent) {
                 (Some(removals), Some(_)) if self.erases && !counters.is_listed => removals.forget(position),
                 (Some(removals), Some(version)) => removals.note(position, version),

@@ -3,15 +3,26 @@
 //! A key that exists is watched by its version. An absent key has no record, so its slot keeps only the version of the last removal. The
 //! watcher of an absent key gets a bound instead: the key is unchanged while it is absent and no removal is dated after the bound. The removal
 //! of an expired key is dated right after that key's last write. So sweeps abort a transaction only if the swept key was written after `WATCH`.
+//! From feature level 3, a slot with hash tags also lists its [recent removals](crate::keyspace::store::recent_removals).
+//!
+//! A field that expires changes its hash, but the later removal of that field does not. So from feature level 3, the removal keeps the
+//! version, and a hash is watched by a digest of its version and its next field expiry.
 
 use super::call::{CommandResult, ReadCall};
-use crate::keyspace::Store;
+use crate::keyspace::random::Random;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Removal;
+use crate::keyspace::value::{Collection, Hash};
+use crate::keyspace::{KeyWriter, Store};
+use crate::planted::{self, Bug};
 use crate::topology::{Database, Level};
 
 /// Below this feature level every removal gets a new version, and absent keys are watched by the version of the last one.
 const BOUNDS_FROM: Level = Level(2);
+/// Below this feature level, a neighbour's removal and the removal of an expired field count as changes.
+const EXACT_FROM: Level = Level(3);
+/// Marks a digest in place of a version.
+const DIGEST: u64 = 1 << 61;
 /// Marks the bound, or the state, of an absent key. No version is this high.
 const ABSENT: u64 = 1 << 62;
 
@@ -36,13 +47,52 @@ impl Store {
     /// The version of a key, marked if the key is absent. At `EXEC` the key must have been removed if it is expired. None: the slot is not
     /// owned.
     pub(in crate::keyspace) fn watch_state(&self, database: Database, key: &[u8]) -> Option<u64> {
+        if self.level() >= EXACT_FROM {
+            return self.exact_watch_state(FullKey::new(database, key));
+        }
         let is_marked =
             self.level() >= BOUNDS_FROM && self.live(FullKey::new(database, key), self.log_time()).is_none();
         Some(self.version_of(database, key)? | if is_marked { ABSENT } else { 0 })
     }
 
+    fn exact_watch_state(&self, key: FullKey<'_>) -> Option<u64> {
+        let data = self.slot(key.slot())?;
+        let Some(record) = self.live(key, self.log_time()) else {
+            return Some(ABSENT | data.removal_date(key.database, self.position(key.bytes)));
+        };
+        let now_ms = self.time_of(Some(key), self.log_time()).now_ms;
+        let next_expiry = match record.value.next_field_expiry() {
+            Some(first) if first.get() <= now_ms => Hash::of(&record.value)?.next_expiry_after(now_ms),
+            first => first,
+        };
+        Some(match next_expiry.filter(|_| !planted::is(Bug::FieldExpiryUnwatched)) {
+            Some(at) => DIGEST | (Random::new(Random::new(record.version).next() ^ at.get()).next() % DIGEST),
+            None => record.version,
+        })
+    }
+
     pub(in crate::keyspace) fn removal_by_expiry(&self) -> Removal {
-        if self.level() >= BOUNDS_FROM { Removal::Expiry } else { Removal::Write }
+        match self.level() {
+            level if level >= EXACT_FROM => Removal::ExpiryKeepingVersions,
+            level if level >= BOUNDS_FROM => Removal::Expiry,
+            _ => Removal::Write,
+        }
+    }
+
+    /// Whether removing this key makes its slot list its removals. Keys without a hash tag rarely share a slot with a watched one.
+    #[inline]
+    pub(in crate::keyspace) fn tracks_removal_of(&self, key: FullKey<'_>) -> bool {
+        self.level() >= EXACT_FROM && !key.database.is_whole() && memchr::memchr(b'{', key.bytes).is_some()
+    }
+}
+
+impl KeyWriter<'_> {
+    /// Removes what must be gone before the [state](Store::watch_state) of a key is compared. If the comparison then succeeds, a second
+    /// call changes nothing, so the entry may still be repeated on a fork (D2).
+    pub(in crate::keyspace) fn settle_watched(&mut self, key: &[u8]) {
+        if self.level() < EXACT_FROM || self.live(self.selected(key), self.log_time()).is_none() {
+            self.remove_if_expired(key);
+        }
     }
 }
 
@@ -75,7 +125,10 @@ mod tests {
             }
         }
         tick(&mut keyspace, 400);
-        keyspace.with_keys(Database::FIRST, |keys| keys.remove_if_expired(b"{t}k"));
+        let mut loader = crate::keyspace::Loader::new();
+        keyspace.freeze().pieces(1 << 20).for_each(|piece| loader.push(&piece).unwrap());
+        let mut keyspace = loader.finish().unwrap();
+        keyspace.with_keys(Database::FIRST, |keys| keys.settle_watched(b"{t}k"));
         is_unchanged(watched.trim().parse().unwrap(), keyspace.watch_state(Database::FIRST, b"{t}k").unwrap())
     }
 
@@ -83,7 +136,7 @@ mod tests {
     fn removing_keys_that_had_already_expired_aborts_nothing() {
         let expired = ["SET {t}a 1 PX 1", "SET {t}k 1 PX 1", "SET {t}b 1 PX 1"];
         for after in [&["sweep"][..], &[], &["DEL {t}k"], &["FLUSHALL"], &["SET {t}c 1", "sweep"]] {
-            assert!(survives([2, 2], &expired, after), "{after:?}");
+            assert!(survives([2, 2], &expired, after) && survives([3, 3], &expired, after), "{after:?}");
         }
         assert!(survives([2, 2], &["SET {t}a 1 PX 200"], &["sweep"]), "another key expires");
         assert!(!survives([1, 1], &expired, &["sweep"]), "old logs replay as they were applied");
@@ -91,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_key_that_changes_or_expires_after_the_watch_aborts_it() {
-        for levels in [[1, 1], [1, 2], [2, 2]] {
+        for levels in [[1, 1], [1, 2], [2, 2], [2, 3], [3, 3]] {
             for (before, after) in [
                 (&["SET {t}k 1 PX 200"][..], &[][..]),
                 (&["SET {t}k 1 PX 200"], &["sweep"]),
@@ -101,11 +154,45 @@ mod tests {
                 (&[], &["SET {t}k 1 PX 1", "sweep"]),
                 (&[], &["SET {t}k 1", "DEL {t}k"]),
                 (&[], &["SET {t}k 1", "FLUSHALL"]),
+                (&["SET {t}k 1"], &["DEL {t}k"]),
+                (&["SET {t}a 1"], &["DEL {t}a", "SET {t}k 1", "RENAME {t}k {t}a"]),
                 (&["SET {t}a 1 PX 200"], &["SET {t}k 1", "DEL {t}k", "sweep"]),
             ] {
                 assert!(!survives(levels, before, after), "{levels:?} {before:?} {after:?}");
             }
             assert!(survives(levels, &[], &[]) && survives(levels, &["SET {t}k 1"], &[]), "{levels:?}");
         }
+    }
+
+    #[test]
+    fn removing_neighbours_aborts_nothing() {
+        let lines = |form: &str, count| (0..count).map(|n: u32| form.replace('N', &n.to_string())).collect::<Vec<_>>();
+        let check = |level, before: &[String], after: &[String]| {
+            let [before, after] = [before, after].map(|lines| lines.iter().map(String::as_str).collect::<Vec<_>>());
+            survives([level, level], &before, &after)
+        };
+        let churn = |count| [lines("SET {t}N 1", count), lines("DEL {t}N", count)].concat();
+        assert!(check(3, &lines("SET {t}N 1", 500), &lines("DEL {t}N", 500)), "any number of older keys");
+        assert!(check(3, &churn(500), &[churn(30), churn(30)].concat()), "a few new keys, however often");
+        assert!(!check(2, &[], &churn(1)), "old logs replay as they were applied");
+        let own = ["SET {t}k 1".to_owned(), "DEL {t}k".to_owned()];
+        assert!(!check(3, &[], &[&own[..], &churn(500)].concat()), "its own removal has left the list");
+    }
+
+    #[test]
+    fn a_field_changes_its_hash_when_it_expires_and_not_when_it_is_removed() {
+        let hash = "HSET {t}k a 1 b 2 c 3";
+        let [early, soon, late] =
+            ["HPEXPIRE {t}k 1 FIELDS 1 a", "HPEXPIRE {t}k 200 FIELDS 1 b", "HPEXPIRE {t}k 9000 FIELDS 1 c"];
+        for after in [&[][..], &["sweep"], &["HDEL {t}k none"]] {
+            for before in [&[hash, early][..], &[hash, early, late], &[hash, late]] {
+                assert!(survives([3, 3], before, after), "{before:?} {after:?}");
+            }
+            for before in [&[hash, soon][..], &[hash, early, soon], &[hash, early, soon, late]] {
+                assert!(!survives([3, 3], before, after), "{before:?} {after:?}");
+            }
+        }
+        assert!(!survives([3, 3], &[hash, early, late], &["HSET {t}k b 3"]));
+        assert!(!survives([2, 2], &[hash, early], &[]), "old logs replay as they were applied");
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Estimates are in the steps of [scripts](crate::keyspace::scripts), of about 20 ns. No result depends on them, so they need no feature
 //! level. One that is too high costs a fork, and one that is too low stalls the engine.
+//!
+//! A script starts in place. Before its first slow command, or once it has run for long, it is undone like one that misses a cold key, and
+//! runs again on a fork.
 
 use std::cell::{Cell, RefCell};
 
@@ -9,7 +12,7 @@ use super::cost::{self, Cost, of_bytes};
 use crate::keyspace::apply::REPLY_BYTES_MAX;
 use crate::keyspace::scripts::prices::{ITEM_STEPS, SEARCH_STEPS};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::{Entry, Keyspace, Read, ReadAt, Store};
+use crate::keyspace::{Applied, Entry, EntryError, Keyspace, Read, ReadAt, Store};
 use crate::protocol::command::{CommandSpec, Route, lookup, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::txn::{LockDecision, Operation, TxnStep};
@@ -32,11 +35,46 @@ const SWAPPED_KEY_STEPS: u64 = 150;
 /// Scratch space for more arguments than this is not kept.
 const KEPT_SPANS_MAX: usize = 1024;
 
+/// A threshold for slow commands, and the work that has been done below it in this turn.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keyspace) struct TurnWork {
+    slow_steps: u64,
+    spent: u64,
+}
+
+impl Default for TurnWork {
+    /// Nothing is slow, as on a fork.
+    fn default() -> Self {
+        Self::new(u64::MAX)
+    }
+}
+
+impl TurnWork {
+    const fn new(slow_steps: u64) -> Self {
+        Self { slow_steps, spent: 0 }
+    }
+
+    const fn steps_max(self) -> u64 {
+        self.slow_steps.saturating_mul(TURN_THRESHOLDS)
+    }
+}
+
+/// Counts work that is about to be done, and returns whether it needs a fork. A fork ends the replica's turn, so a long pipeline of nearly
+/// slow writes cannot delay heartbeats either.
+fn needs_fork(work: &Cell<TurnWork>, steps: u64) -> bool {
+    let before = work.get();
+    if steps < before.slow_steps / COUNTED_ONE_IN {
+        return false;
+    }
+    let spent = before.spent.saturating_add(steps);
+    work.set(TurnWork { spent, ..before });
+    steps >= before.slow_steps || spent >= before.steps_max()
+}
+
 /// A replica's threshold for slow commands, and the work that its entries have done below it in this turn.
 #[derive(Debug)]
 pub struct SlowLimit {
-    slow_steps: u64,
-    spent: Cell<u64>,
+    work: Cell<TurnWork>,
     spans: RefCell<Vec<Span>>,
 }
 
@@ -49,25 +87,16 @@ impl Default for SlowLimit {
 impl SlowLimit {
     /// With a threshold of zero, everything that can run on a fork is slow.
     pub const fn new(slow_steps: u64) -> Self {
-        Self { slow_steps, spent: Cell::new(0), spans: RefCell::new(Vec::new()) }
+        Self { work: Cell::new(TurnWork::new(slow_steps)), spans: RefCell::new(Vec::new()) }
     }
 
     pub const fn slow_steps(&self) -> u64 {
-        self.slow_steps
+        self.work.get().slow_steps
     }
 
     /// Begins the next turn.
     pub fn renew(&self) {
-        self.spent.set(0);
-    }
-
-    /// A fork ends the replica's turn, so a long pipeline of nearly slow writes cannot delay heartbeats either.
-    fn is_reached_by(&self, steps: u64) -> bool {
-        if steps < self.slow_steps / COUNTED_ONE_IN {
-            return false;
-        }
-        self.spent.set(self.spent.get().saturating_add(steps));
-        steps >= self.slow_steps || self.spent.get() >= self.slow_steps.saturating_mul(TURN_THRESHOLDS)
+        self.work.set(TurnWork::new(self.slow_steps()));
     }
 }
 
@@ -96,25 +125,25 @@ fn command_of(request: &[u8]) -> Option<&'static CommandSpec> {
 
 impl Keyspace {
     /// Whether to apply an entry on a [fork](Self::fork). Only commands and the commits of cross-shard transactions can be slow, since
-    /// leaders bound the work of all other entries. A script is not slow either, unless it is part of a slow transaction.
+    /// leaders bound the work of all other entries. A script turns out to be slow only [as it runs](Self::apply_in_place).
     #[inline]
     pub fn is_slow(&self, entry: &Entry<'_>, limit: &SlowLimit) -> bool {
         match entry {
-            Entry::Write { request, .. } if is_quick(request, limit.slow_steps) => false,
+            Entry::Write { request, .. } if is_quick(request, limit.slow_steps()) => false,
             _ => self.is_estimated_slow(entry, limit),
         }
     }
 
     #[inline(never)]
     fn is_estimated_slow(&self, entry: &Entry<'_>, limit: &SlowLimit) -> bool {
-        let (mut estimate, spans) = (Estimate::new(self, limit.slow_steps), &mut *limit.spans.borrow_mut());
+        let (mut estimate, spans) = (Estimate::new(self, limit.slow_steps()), &mut *limit.spans.borrow_mut());
         let selection = entry.selection();
         match *entry {
             Entry::Write { request, .. } | Entry::Block { request, .. } => {
                 estimate.add_body(RequestBody::Command(request), request, selection, spans);
             }
             // The commands that are split do constant work for each key.
-            Entry::Split { body, .. } if is_short(body, limit.slow_steps) => {}
+            Entry::Split { body, .. } if is_short(body, limit.slow_steps()) => {}
             Entry::Split { body, .. } => estimate.add_body(RequestBody::Split(body), body, selection, spans),
             Entry::Exec { body, .. } => estimate.add_body(RequestBody::Transaction(body), body, selection, spans),
             Entry::Cover { body, .. } => estimate.add_body(RequestBody::Cover(body), body, selection, spans),
@@ -135,13 +164,57 @@ impl Keyspace {
         if spans.capacity() > KEPT_SPANS_MAX {
             *spans = Vec::new();
         }
-        !(estimate.has_script && matches!(entry, Entry::Write { .. })) && limit.is_reached_by(estimate.steps)
+        !(estimate.has_script && matches!(entry, Entry::Write { .. })) && needs_fork(&limit.work, estimate.steps)
     }
 
-    /// Like [`Self::read`], but returns `None` without executing a slow read.
+    /// Like [`Self::apply`], but returns [`Applied::Missed`] for a script that turns out to be slow.
+    #[inline]
+    pub fn apply_in_place(
+        &mut self,
+        entry: &Entry<'_>,
+        limit: &SlowLimit,
+        out: &mut Vec<u8>,
+    ) -> Result<Applied, EntryError> {
+        // The operations of a cross-shard transaction cannot be repeated.
+        let may_repeat = matches!(entry, Entry::Write { .. } | Entry::Exec { .. });
+        if may_repeat {
+            self.scripts.work.set(limit.work.get());
+        }
+        let applied = self.apply(entry, out);
+        if may_repeat {
+            limit.work.set(self.scripts.work.take());
+        }
+        applied
+    }
+
+    /// The steps for which the running entry's or read's scripts may occupy this thread. `None` on a fork.
+    pub(in crate::keyspace) fn script_steps_in_place(&self) -> Option<u64> {
+        Some(self.scripts.work.get().steps_max()).filter(|steps| *steps < u64::MAX)
+    }
+
+    /// Whether a script must move to a fork before it calls this command.
+    #[inline]
+    pub(in crate::keyspace) fn is_slow_call(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
+        !Cost::is_constant(spec)
+            && self.script_steps_in_place().is_some()
+            && needs_fork(&self.scripts.work, cost::of_command(self, database, spec, args))
+    }
+
+    #[inline(never)]
+    fn read_script_in_place(&self, args: Args<'_>, at: ReadAt, slow_steps: u64, out: &mut Vec<u8>) -> Read {
+        self.scripts.work.set(TurnWork::new(slow_steps));
+        let read = self.read(args, at, out);
+        self.scripts.work.take();
+        read
+    }
+
+    /// Like [`Self::read`], but returns `None` without executing a slow read, and [`Read::Missed`] for a script that turns out to be slow.
     #[inline]
     pub fn read_unless_slow(&self, args: Args<'_>, at: ReadAt, slow_steps: u64, out: &mut Vec<u8>) -> Option<Read> {
         let Ok(spec) = resolve(args) else { return Some(self.read(args, at, out)) };
+        if spec.route == Route::Script {
+            return Some(self.read_script_in_place(args, at, slow_steps, out));
+        }
         let is_quick = Cost::is_constant(spec) && is_short(args.bytes(), slow_steps);
         if !is_quick && self.is_slow_read(args, at, slow_steps) {
             return None;

@@ -10,6 +10,7 @@ mod estimate;
 #[cfg(test)]
 mod tests;
 
+pub(super) use estimate::TurnWork;
 pub use estimate::{SLOW_STEPS, SlowLimit};
 
 use super::apply::events::Recorder;

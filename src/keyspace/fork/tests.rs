@@ -187,3 +187,53 @@ fn commands_over_all_keys_are_slow_where_there_are_many() {
     assert_eq!(lines.map(|line| is_slow_write(&keyspace, line)), [true; 3]);
     assert!(!is_slow_write(&keyspace, "SCAN 0") && !is_slow_write(&keyspace, "DBSIZE"));
 }
+
+#[test]
+fn a_slow_script_leaves_no_trace_in_place_and_has_the_same_effect_on_a_fork() {
+    use crate::keyspace::{Applied, Read};
+    use crate::protocol::script::{CallHead, Sha};
+    let call = |source: &str, read_only| {
+        let (sha, mut spans, mut body) = (Sha::of(source.as_bytes()), Vec::new(), Vec::new());
+        let request = encoded("EVAL - 3 z a l");
+        parse_array(&request, &mut spans).unwrap();
+        let head = CallHead { sha, source: Some(source.as_bytes()), read_only, ..CallHead::default() };
+        head.write(Args::new(&request, &spans), &mut body);
+        body
+    };
+    let [mut plain, mut twin] = [large(), large()];
+    plain.rise(Level::NEWEST);
+    twin.rise(Level::NEWEST);
+    for (work, is_write, is_slow) in [
+        ("redis.call('zremrangebyrank', KEYS[1], 0, 0)", true, false),
+        ("redis.call('zremrangebyscore', KEYS[1], 0, 5000)", true, true),
+        ("for i = 1, 100 do redis.call('zremrangebyrank', KEYS[1], 0, 20) end", true, true),
+        ("redis.call('zrange', KEYS[1], 0, 1)", false, false),
+        ("redis.call('lpos', KEYS[3], 'none')", false, true),
+        ("for i = 1, 100000 do end", false, true),
+        ("pcall(function() for i = 1, 100000 do end end)", false, true),
+    ] {
+        let request = call(&format!("redis.call('incr', KEYS[2]) {work} return redis.call('zcard', KEYS[1])"), false);
+        let (entry, mut replies) = (entry_of(&request), [Vec::new(), Vec::new()]);
+        crate::keyspace::tests::tick(&mut twin, 2);
+        let before = twin.freeze().digest(LogIndex(0));
+        plain.apply(&entry, &mut replies[0]).unwrap();
+        let applied = twin.apply_in_place(&entry, &SlowLimit::new(THRESHOLD), &mut replies[1]).unwrap();
+        assert_eq!(applied == Applied::Missed, is_slow, "{work}");
+        if is_slow {
+            assert_eq!(twin.freeze().digest(LogIndex(0)), before, "{work}");
+            let mut fork = twin.fork();
+            fork.apply_blocking(&entry, &mut replies[1]).unwrap();
+            twin.adopt(&mut fork);
+        }
+        assert!(replies[0] == replies[1] && replies[0][0] == b':', "{work}");
+        assert_eq!(twin.freeze().digest(LogIndex(0)), plain.freeze().digest(LogIndex(0)), "{work}");
+        if !is_write {
+            let (request, mut spans) = (call(work, true), Vec::new());
+            parse_array(&request, &mut spans).unwrap();
+            let at = ReadAt { clock: LogTime(2), selection: Selection::DEFAULT, resp3: false };
+            let read = twin.read_unless_slow(Args::new(&request, &spans), at, THRESHOLD, &mut Vec::new());
+            assert_eq!(read, Some(if is_slow { Read::Missed } else { Read::Answered }), "{work}");
+        }
+    }
+    assert_eq!(twin.script_counts().over_budget, 0);
+}

@@ -410,6 +410,9 @@ impl<'a> ScriptHost<'a> {
             return Err(self.halt(lua, ScriptStop::Missed));
         }
         let keyspace = self.keyspace();
+        if uncaught(|| keyspace.is_slow_call(database, spec, args)) {
+            return Err(self.halt(lua, ScriptStop::Missed));
+        }
         let (level, bytes_before, kept_before) = (keyspace.level(), keyspace.usage().bytes, self.undo_steps());
         let command = PricedCommand { database, spec, args };
         lua.charge(self.prices.before(self.state.keyspace(), command))?;

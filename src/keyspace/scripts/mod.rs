@@ -49,6 +49,7 @@ use self::sources::CompiledCache;
 use self::work::WORK_PRICED_FROM;
 use super::apply::undo::Outcome;
 use super::apply::{Applied, Read, ReadAt};
+use super::fork::TurnWork;
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::Bytecode;
 use crate::planted::{self, Bug};
@@ -81,7 +82,7 @@ pub enum ScriptStop {
     NeedsLocks,
     /// In a cross-shard transaction, it called a command whose reply has not arrived.
     Waits,
-    /// It used a key that is not in memory, and must be rerun on a fork. No client sees this.
+    /// It used a key that is not in memory or turned out to be slow, and must be rerun on a fork. No client sees this.
     Missed,
 }
 
@@ -153,6 +154,8 @@ pub struct Scripts {
     pinned: RefCell<PinnedSources>,
     buffers: RefCell<CallBuffers>,
     counts: Cell<ScriptCounts>,
+    /// Limits the scripts of the running entry or read, if it occupies an engine.
+    pub(super) work: Cell<TurnWork>,
 }
 
 impl Scripts {
@@ -165,7 +168,10 @@ impl Scripts {
     pub(super) fn adopt(&mut self, fork: &mut Self) {
         std::mem::swap(&mut self.state, &mut fork.state);
         self.read_nothing.set(fork.read_nothing.get());
-        let ScriptCounts { runs, steps, over_budget, foreign_keys } = fork.counts.get();
+        self.add_counts(fork.counts.get());
+    }
+
+    fn add_counts(&self, ScriptCounts { runs, steps, over_budget, foreign_keys }: ScriptCounts) {
         self.count(|counts| {
             counts.runs += runs;
             counts.steps += steps;
@@ -248,6 +254,11 @@ impl Keyspace {
         self.scripts.counts.get()
     }
 
+    /// Counts the calls of a fork that has answered a read.
+    pub fn adopt_script_counts(&self, counts: ScriptCounts) {
+        self.scripts.add_counts(counts);
+    }
+
     /// Takes the flag that the last script read no key, in which case its client has nothing to cache.
     #[inline]
     pub fn take_read_nothing(&self) -> bool {
@@ -316,7 +327,7 @@ impl Keyspace {
         (host.time_us, host.is_muted) = (Some(date_us), Some(is_muted));
         let allowed = budget.left(head.steps_max()).min(*steps_left);
         let mut left = allowed;
-        let ran = run(host, &code, args, &mut left, out);
+        let ran = run(host, &code, args, &mut left, None, out);
         *steps_left -= allowed - left;
         ran
     }
@@ -330,13 +341,9 @@ fn read_call(mut state: StateAccess<'_>, args: Args<'_>, at: ReadAt, out: &mut V
     let loaded = keyspace.scripts.load(&head, (source, true), keyspace.level(), &mut budget)?;
     let ran = loaded.and_then(|code| {
         let buffers = state.keyspace().scripts.buffers.take();
-        run(
-            ScriptHost::new(state.for_read(), head, at, seed, buffers),
-            &code,
-            args,
-            &mut budget.left(head.steps_max()),
-            out,
-        )
+        let steps_in_place = state.keyspace().script_steps_in_place();
+        let host = ScriptHost::new(state.for_read(), head, at, seed, buffers);
+        run(host, &code, args, &mut budget.left(head.steps_max()), steps_in_place, out)
     });
     state.keyspace().scripts.keys_read.take().put_before(start, out);
     let Err(stop) = ran else { return Ok(Read::Answered) };
@@ -351,7 +358,7 @@ fn read_call(mut state: StateAccess<'_>, args: Args<'_>, at: ReadAt, out: &mut V
 
 impl Apply<'_> {
     /// Executes an entry that contains scripts, under one budget. If a script is stopped, the entry is rolled back and replies with that
-    /// error. If it has missed a key, the attempt is erased (docs/internals/disk.md, D2).
+    /// error. If it needs a fork, the attempt is erased (docs/internals/disk.md, D2).
     pub(super) fn with_scripts(
         &mut self,
         is_transaction: bool,
@@ -360,7 +367,8 @@ impl Apply<'_> {
     ) -> Applied {
         let (start, noticed) = (out.len(), self.recorder.batch().len());
         let numbers_before = (self.scripts.state.sum, self.scripts.state.last_time_us);
-        let moves_before = (self.view().is_some() && self.exports().next().is_some()).then(|| self.moves.clone());
+        let may_miss = self.view().is_some() || self.script_steps_in_place().is_some();
+        let moves_before = (may_miss && self.exports().next().is_some()).then(|| self.moves.clone());
         self.entry.journal.open();
         carry_out(self, out);
         let stop = std::mem::take(&mut self.entry.budget).stop;
@@ -456,9 +464,10 @@ impl Apply<'_> {
         };
         let allowed = budget.left(head.steps_max());
         let mut steps_left = allowed;
+        let steps_in_place = self.state.script_steps_in_place().map(|steps| budget.left(steps));
         let (reply_end, buffers) = (self.scope.reply_end, self.scripts.buffers.take());
         let host = ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers);
-        let ran = run(host, &code, args, &mut steps_left, out);
+        let ran = run(host, &code, args, &mut steps_left, steps_in_place, out);
         let budget = &mut self.entry.budget;
         budget.spend(allowed - steps_left);
         budget.stop = ran.err().or((out.len() > reply_end).then_some(ScriptStop::Memory));
@@ -466,16 +475,23 @@ impl Apply<'_> {
     }
 }
 
-/// Runs a call and updates the metrics.
+/// Runs a call and updates the metrics. If it takes more than `steps_in_place`, it is stopped for a fork.
 fn run(
     mut host: ScriptHost<'_>,
     code: &Arc<Bytecode>,
     args: Args<'_>,
     steps_left: &mut u64,
+    steps_in_place: Option<u64>,
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
     let (before, start, end) = (*steps_left, out.len(), host.reply_end());
-    let ran = interpreter::run_call(&mut host, code, args, steps_left, out);
+    let withheld = steps_in_place.map_or(0, |steps| before.saturating_sub(steps));
+    *steps_left -= withheld;
+    let ran = match interpreter::run_call(&mut host, code, args, steps_left, out) {
+        Err(ScriptStop::Steps) if withheld > 0 => Err(ScriptStop::Missed),
+        ran => ran,
+    };
+    *steps_left += withheld;
     std::mem::take(&mut host.trace).put_before(start, end, out);
     let buffers = std::mem::take(&mut host.buffers).kept();
     let scripts = &host.keyspace().scripts;

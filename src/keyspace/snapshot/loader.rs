@@ -16,6 +16,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::fields::{Fault, Fields, KeyHead};
 use crate::keyspace::migration::{Aside, MovesLoader};
 use crate::keyspace::store::full_key::OwnedKey;
+use crate::keyspace::store::recent_removals::RecentRemovals;
 use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
 use crate::keyspace::store::removals::LastRemovals;
 use crate::keyspace::store::slot_data::SlotData;
@@ -271,7 +272,7 @@ impl Loading {
             return Err(LoadFault::Slot(slot, "the last removal is newer than the slot"));
         }
         let (keys_missing, [marks]) = (payload.get()?, payload.array()?);
-        let (is_aside, lags) = (marks & !2, marks & 2 != 0);
+        let (is_aside, lags) = (marks & !6, marks & 2 != 0);
         let aside = if is_aside == 1 { self.aside.pop_front() } else { None };
         let follows = match aside {
             Some(aside) => aside.slot() == slot,
@@ -287,6 +288,9 @@ impl Loading {
         }
         if lags {
             data.lease_lag_ms = payload.get()?;
+        }
+        if marks & 4 != 0 {
+            data.recent_removals = Some(RecentRemovals::read(payload)?.into());
         }
         if !payload.0.is_empty() {
             data.removals = Some(Box::new(LastRemovals::read(payload.rest())?));

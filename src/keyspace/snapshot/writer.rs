@@ -167,13 +167,20 @@ impl Pieces {
             data.version().put(out);
             data.last_removal_version().put(out);
             data.keys().put(out);
-            out.push(u8::from(aside.is_some()) | u8::from(data.lease_lag_ms != 0) << 1);
+            out.push(
+                u8::from(aside.is_some())
+                    | u8::from(data.lease_lag_ms != 0) << 1
+                    | u8::from(data.recent_removals.is_some()) << 2,
+            );
             if !is_first {
                 data.shift_ms.put(out);
                 out.extend_from_slice(&data.holds.to_le_bytes());
             }
             if data.lease_lag_ms != 0 {
                 data.lease_lag_ms.put(out);
+            }
+            if let Some(recent) = &data.recent_removals {
+                recent.put(out);
             }
             data.removals.iter().for_each(|removals| removals.put(out));
         });

@@ -13,6 +13,7 @@ pub(super) mod full_key;
 pub(super) mod garbage;
 pub(super) mod holdings;
 pub(super) mod limits;
+pub(super) mod recent_removals;
 pub(super) mod record;
 pub(super) mod removals;
 pub(super) mod slot_data;

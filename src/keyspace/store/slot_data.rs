@@ -5,14 +5,18 @@
 //! Invariants: `version` is at least every record's version and `last_removal_version`; `others` is sorted by database. An empty table is
 //! equivalent to a missing one.
 
+use std::sync::Arc;
+
 use super::cache_usage::CacheUsage;
 use super::full_key::FullKey;
+use super::recent_removals::RecentRemovals;
 use super::record::{ExpireAt, HashPosition, Key, Record};
 use super::removals::LastRemovals;
 use super::slot_time::shifted;
 use super::table::{Sums, Table};
 use crate::keyspace::commands::keys::SlotHolds;
 use crate::keyspace::value::{Collection, Hash, Value};
+use crate::planted::{self, Bug};
 use crate::topology::{Database, Epoch, LogTime};
 
 #[derive(Clone, Debug, Default)]
@@ -28,6 +32,8 @@ pub struct SlotData {
     pub holds: SlotHolds,
     /// Removal versions for the whole database stored in this slot. Created at its first removal.
     pub removals: Option<Box<LastRemovals>>,
+    /// The same for the other databases. Once it exists, it sees all their removals.
+    pub recent_removals: Option<Arc<RecentRemovals>>,
     version: u64,
     last_removal_version: u64,
     tables: Tables,
@@ -54,6 +60,8 @@ pub enum Removal {
     Write,
     /// The key was already absent to clients. Its removal is dated right after its last write.
     Expiry,
+    /// Like `Expiry`. In addition, a hash keeps its version when expired fields are removed (feature level 3).
+    ExpiryKeepingVersions,
 }
 
 impl Changed {
@@ -129,6 +137,17 @@ impl SlotData {
     pub fn absent_version(&self, database: Database, position: HashPosition) -> u64 {
         let removals = self.removals.as_ref().filter(|_| database.is_whole());
         removals.map_or(self.last_removal_version, |removals| removals.version(position))
+    }
+
+    /// Starts to tell removals apart, from the next one on.
+    pub fn track_removals(&mut self) {
+        self.recent_removals.get_or_insert_with(|| Arc::new(RecentRemovals::new(self.last_removal_version)));
+    }
+
+    /// The latest date at which an absent key may have been removed. It can be earlier than [`Self::absent_version`].
+    pub fn removal_date(&self, database: Database, position: HashPosition) -> u64 {
+        let recent = self.recent_removals.as_ref().filter(|_| !database.is_whole());
+        recent.map_or_else(|| self.absent_version(database, position), |recent| recent.date(position))
     }
 
     /// Overwrites the version counters with those of another copy of the slot.
@@ -307,12 +326,14 @@ impl SlotData {
 
     #[inline]
     fn note_removal(&mut self, database: Database, record: &Record, removal: Removal) {
-        let version = if removal == Removal::Expiry { record.version + 1 } else { self.version };
+        let version = if removal == Removal::Write { self.version } else { record.version + 1 };
         let before = self.last_removal_version;
         self.last_removal_version = before.max(version);
         if database.is_whole() {
             let removals = self.removals.get_or_insert_with(|| Box::new(LastRemovals::new(before)));
             removals.note(record.position, version.max(removals.version(record.position)));
+        } else if let Some(recent) = self.recent_removals.as_mut().filter(|_| !planted::is(Bug::RecentRemovalUnnoted)) {
+            Arc::make_mut(recent).note(record.position, record.version + 1);
         }
     }
 
@@ -332,7 +353,7 @@ impl SlotData {
     /// Removes the key that is [due first](Self::first_due), or at most `fields_max` expired fields of it. None: nothing is due.
     pub fn remove_one_expired(&mut self, log_time: LogTime, fields_max: usize, removal: Removal) -> Option<Expired> {
         let ((database, record), now_ms) = (self.first_due(log_time)?, self.now_ms(log_time));
-        let (position, bytes) = (record.position, record.key.clone());
+        let (position, bytes, version) = (record.position, record.key.clone(), record.version);
         let key = FullKey::new(database, bytes.as_bytes());
         if record.is_expired(now_ms) {
             return self.remove_as(position, key, removal).map(Expired::Key);
@@ -341,6 +362,9 @@ impl SlotData {
             let count = Hash::of_mut(value).map_or(0, |hash| hash.remove_expired(now_ms, fields_max));
             (Changed::Yes, count)
         });
+        if removal == Removal::ExpiryKeepingVersions {
+            self.restore_version(position, key, version);
+        }
         removed.map(|count| Expired::Fields(bytes, count))
     }
 

@@ -6,12 +6,14 @@
 //! | several, and it works key by key (`DEL`, `MSET`, `BLPOP`, `XREAD`) | a command and a reply for each key |
 //! | several, and it moves an element (`LMOVE`, `SMOVE`) | the element |
 //! | several, any other command | the values go to the part with the largest ones (the host), which returns those that changed |
+//! | several, and it combines them (`BITOP`, `SINTER`) | the same, after a `reduction` in each part |
 //!
 //! `all_keys`, `scan` and `sort` handle the commands that use keys without naming them.
 
 use std::collections::BTreeMap;
 
 use super::parts::{Asked, Halt, Parts, Purpose};
+use super::reduction::{Combination, Reduction, put_result};
 use crate::keyspace::apply::call::ErrorReply;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
@@ -20,12 +22,12 @@ use crate::protocol::internal::txn::{
 };
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, integer, is_error, is_null};
-use crate::protocol::resp::request::{Args, request_of};
+use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Selection, ShardId, Slot};
 
 /// Values up to this length are fetched eagerly, before the host of the command is chosen.
-const SHORT_BYTES_MAX: u32 = 16 << 10;
+pub(super) const SHORT_BYTES_MAX: u32 = 16 << 10;
 /// The length of the RESP header of a one-element array or map.
 const HEAD_OF_ONE: usize = 4;
 
@@ -74,6 +76,18 @@ impl PendingReply {
         }
         Ok(())
     }
+}
+
+/// The operations that ask for the keys of a command.
+type Loans<'a> = BTreeMap<(Database, &'a [u8]), Asked>;
+
+/// Each key of a command once, and whether it is read.
+fn distinct_keys<'a>(spec: &CommandSpec, args: Args<'a>, selection: Selection) -> BTreeMap<(Database, &'a [u8]), bool> {
+    let mut keys = BTreeMap::new();
+    for (database, key, is_read) in spec.full_keys(args, selection) {
+        *keys.entry((database, key)).or_default() |= is_read;
+    }
+    keys
 }
 
 /// A command being executed within a cross-shard transaction.
@@ -243,33 +257,39 @@ impl TxnCall<'_> {
     }
 
     fn host(&mut self) -> Result<PendingReply, Halt> {
-        let mut keys: BTreeMap<(Database, &[u8]), bool> = BTreeMap::new();
-        for (database, key, is_read) in self.spec.full_keys(self.args, self.selection) {
-            *keys.entry((database, key)).or_default() |= is_read;
-        }
-        let mut loans = Vec::new();
-        for ((database, key), is_read) in keys {
-            loans.push((database, key, self.borrow(database, key, if is_read { SHORT_BYTES_MAX } else { 0 })?));
+        let combination = Combination::of(self.spec, self.args);
+        let short_bytes = combination.as_ref().map_or(SHORT_BYTES_MAX, Combination::short_bytes);
+        let mut loans = BTreeMap::new();
+        for ((database, key), is_read) in distinct_keys(self.spec, self.args, self.selection) {
+            loans.insert((database, key), self.borrow(database, key, if is_read { short_bytes } else { 0 })?);
         }
         let (host, large_bytes) = self.choose_host(&loans)?;
         self.parts.large_bytes = self.parts.large_bytes.max(large_bytes);
-        loans.retain(|(database, key, _)| self.parts.of(database.slot(key)) != host);
-        for (database, key, loan) in &mut loans {
-            if let OperationAnswer::TooLong { .. } = self.parts.answer(*loan)? {
-                *loan = self.borrow(*database, key, TRAVEL_BYTES_MAX as u32)?;
-            }
+        let Reduction { request, results } = match combination.filter(|_| large_bytes > 0) {
+            Some(combination) => self.reduce(&combination, host, &self.sizes(&loans)?)?,
+            None => Reduction { request: self.args.bytes().to_vec(), results: BTreeMap::new() },
+        };
+        let mut spans = Vec::new();
+        parse_array(&request, &mut spans).expect("it was written as a request");
+        let mut travelling = Vec::new();
+        for ((database, key), is_read) in distinct_keys(self.spec, Args::new(&request, &spans), self.selection) {
+            let asked = match results.get(key) {
+                Some(result) => *result,
+                None if self.parts.of(database.slot(key)) == host => continue,
+                None if matches!(self.parts.answer(loans[&(database, key)])?, OperationAnswer::TooLong { .. }) => {
+                    self.borrow(database, key, if is_read { TRAVEL_BYTES_MAX as u32 } else { 0 })?
+                }
+                None => loans[&(database, key)],
+            };
+            travelling.push(((database, key), asked));
         }
         let mut guests = Vec::new();
-        for (database, key, loan) in loans {
-            match self.parts.answer(loan)? {
-                OperationAnswer::Lent { value } => Operation::Put { database, key, value }.put(&mut guests),
-                OperationAnswer::TooLong { bytes } => return Err(Halt::TooLong(bytes)),
-                _ => {}
+        for (key, asked) in travelling {
+            if let Some(error) = put_result(self.parts, asked, key, &mut guests)? {
+                return Ok(PendingReply::Ready(error));
             }
         }
-        let (selection, resp3, seed, request) = (self.selection, self.resp3, self.parts.seed(), self.args.bytes());
-        let hosted = Operation::Host { selection, resp3, seed, request, guests: &guests };
-        let hosted = self.parts.ask(host, Purpose::Answer, hosted)?;
+        let hosted = self.ask_host(host, &request, &guests)?;
         let (reply, changes) = match self.parts.answer(hosted)? {
             OperationAnswer::Hosted { reply, changes } => (reply.to_vec(), changes.to_vec()),
             OperationAnswer::TooLong { bytes } => return Err(Halt::TooLong(bytes)),
@@ -283,15 +303,25 @@ impl TxnCall<'_> {
         Ok(PendingReply::Ready(reply))
     }
 
-    fn borrow(&mut self, database: Database, key: &[u8], bytes_max: u32) -> Result<Asked, Halt> {
+    pub(super) fn borrow(&mut self, database: Database, key: &[u8], bytes_max: u32) -> Result<Asked, Halt> {
         self.parts.ask(self.parts.of(database.slot(key)), Purpose::Answer, Operation::Lend { database, key, bytes_max })
+    }
+
+    /// The approximate size of each key that was asked for.
+    fn sizes<'k>(&self, loans: &Loans<'k>) -> Result<BTreeMap<&'k [u8], u64>, Halt> {
+        let size = |loan| match self.parts.answer(loan)? {
+            OperationAnswer::TooLong { bytes } => Ok(bytes),
+            OperationAnswer::Lent { value } => Ok(value.len() as u64),
+            _ => Ok(0),
+        };
+        loans.iter().map(|((_, key), loan)| Ok((*key, size(*loan)?))).collect()
     }
 
     /// Picks the part with the most bytes not yet fetched, and also returns their total over all parts. `SORT` runs at its first key,
     /// because its patterns refer to keys in that slot.
-    fn choose_host(&self, loans: &[(Database, &[u8], Asked)]) -> Result<(usize, u64), Halt> {
+    fn choose_host(&self, loans: &Loans<'_>) -> Result<(usize, u64), Halt> {
         let mut unlent: BTreeMap<usize, u64> = BTreeMap::new();
-        for (database, key, loan) in loans {
+        for ((database, key), loan) in loans {
             if let OperationAnswer::TooLong { bytes } = self.parts.answer(*loan)? {
                 *unlent.entry(self.parts.of(database.slot(key))).or_default() += bytes;
             }

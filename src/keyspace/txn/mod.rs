@@ -6,7 +6,7 @@
 //!
 //! The other submodules run on leaders and hold no replicated state. `execution` runs each `member` of a group as [operations](Operation)
 //! on `parts`, with `prediction` for missing answers. `commands` translates each command into operations, `scratch` holds a participant's
-//! prepared state, and `lent` copies values between slots.
+//! prepared state, `lent` copies values between slots, and `reduction` shrinks them first.
 //!
 //! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
@@ -23,6 +23,7 @@ mod part;
 mod parts;
 mod prediction;
 mod prepare;
+mod reduction;
 mod scan;
 mod scratch;
 mod sort;

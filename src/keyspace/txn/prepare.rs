@@ -55,8 +55,7 @@ impl Apply<'_> {
                 OperationAnswer::Reply { reply: &reply }
             }
             Operation::Version { database, key } => self.dry_run(&[database.slot(key)], |it| {
-                // An expired field counts as a change to its hash.
-                it.keys().within(database).remove_if_expired(key);
+                it.keys().within(database).settle_watched(key);
                 let version = it.watch_state(database, key);
                 version.map_or(OperationAnswer::Nothing, |version| OperationAnswer::Version { version })
             }),

@@ -1,7 +1,7 @@
 //! The scratch copy of a lock's slots, on which a participant prepares operations. The replicated state is not modified, so a leader can do
 //! this without the log and discard the result at any time.
 //!
-//! Slots and values are copy-on-write, so the copy costs only as much as is changed.
+//! Slots and values are copy-on-write, and long strings get an overlay, so the copy costs only as much as is changed.
 
 use std::sync::Arc;
 
@@ -286,6 +286,7 @@ impl Prepared {
         let start = answers.len();
         let prepare = || {
             scratch.with_context(|apply, spans| {
+                apply.scope.is_scratch = true;
                 apply.prepare_metered(operation, steps_max, &mut self.streak, spans, answers)
             })
         };

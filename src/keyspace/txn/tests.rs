@@ -344,3 +344,101 @@ fn a_join_that_was_prepared_is_committed_although_others_wait() {
     log(&mut k, TxnStep::Finish { lock, work: &join });
     assert!(read(&k, NOW + 50, "GROUP.MEMBERS a").contains("new") && k.take_served().is_empty(), "one holder");
 }
+
+/// Runs commands across three shards, and the same on one. `{0}`, `{1}` and `{2}` are in different shards.
+fn compare_with_one_shard(setup: &[String], lines: &[&str]) {
+    let (mut across, mut alone) = (shard(), shard());
+    for line in setup {
+        assert_eq!(apply(&mut across, NOW, line), apply(&mut alone, NOW, line));
+    }
+    let owner = |of: Slot| ShardId(["0", "1", "2"].iter().position(|tag| slot(tag) == of).unwrap_or(0) as u64 + 1);
+    for line in lines {
+        let (body, selection, slots) = (request(line).into(), Selection::DEFAULT, vec![slot("0")]);
+        let start = ExecutionStart { body, is_transaction: false, selection, resp3: false, slots, seed: 0, date_us: 0 };
+        let reply = execute(&mut across, vec![start], &owner).replies.remove(0);
+        assert!(
+            String::from_utf8_lossy(&reply) == apply(&mut alone, NOW, line),
+            "{line}: {:.200}",
+            reply.escape_ascii().to_string()
+        );
+        assert_eq!(across.usage().keys, alone.usage().keys, "{line}");
+        for check in ["ZRANGE {0}d 0 -1 WITHSCORES", "SORT {0}d ALPHA", "BITCOUNT {0}d", "STRLEN {0}d", "SCARD {2}c"] {
+            assert!(apply(&mut across, NOW, check) == apply(&mut alone, NOW, check), "{check} after {line}");
+        }
+    }
+}
+
+#[test]
+fn bitmaps_are_combined_in_each_shard_first() {
+    let days: Vec<String> = (0..36).map(|day| format!("{{{}}}day{day}", day % 3)).collect();
+    let bits =
+        days.iter().zip(0..).flat_map(|(key, day)| [8_000_000 - day * 8, 5].map(|bit| format!("SETBIT {key} {bit} 1")));
+    let setup: Vec<String> = bits.chain(["RPUSH {1}list x".to_owned()]).collect();
+    let all = days.join(" ");
+    let lines = [
+        format!("BITOP OR {{0}}d {all}"),
+        format!("BITOP AND {{0}}d {all}"),
+        format!("BITOP XOR {{0}}d {all} {{1}}day1 {{2}}absent"),
+        format!("BITOP OR {{0}}d {all} {{1}}list"),
+        format!("BITOP OR {{1}}day4 {all}"),
+    ];
+    compare_with_one_shard(&setup, &lines.each_ref().map(String::as_str));
+}
+
+#[test]
+fn large_sets_are_filtered_and_merged_in_their_shards() {
+    let members = |range: std::ops::Range<u32>, scored: bool| -> String {
+        range.map(|n| if scored { format!(" {} member-{n}", n % 97) } else { format!(" member-{n}") }).collect()
+    };
+    let mut setup = Vec::new();
+    for (key, range) in
+        [("{0}a", 0..9000), ("{1}b", 1000..4000), ("{1}e", 2000..5000), ("{2}c", 0..3000), ("{2}t", 2995..3005)]
+    {
+        setup.push(format!("SADD {key}{}", members(range.clone(), false)));
+        setup.push(format!("ZADD {key}z{}", members(range, true)));
+    }
+    setup.push("ZADD {2}tz inf member-2999 -inf member-2998".to_owned());
+    let lines = "SINTERSTORE {0}d {0}a {1}b {2}c {2}t,SINTERSTORE {0}d {0}a {1}b {1}e,SUNIONSTORE {0}d {0}a {1}b {1}e {2}c,\
+        SDIFFSTORE {0}d {2}t {2}c {1}absent,SDIFFSTORE {0}d {0}a {1}b {1}e,SDIFFSTORE {0}d {2}t {1}b {0}a,\
+        SINTERCARD 3 {0}a {1}b {2}t LIMIT 4,SINTERCARD 3 {0}a {1}b {2}absent,SINTER {0}a {1}bz {2}t,SINTER {0}a {1}b {2}tz,\
+        ZINTERSTORE {0}d 3 {0}az {1}bz {2}tz WEIGHTS 2 3 4,ZINTER 3 {0}az {1}b {2}tz AGGREGATE MIN WITHSCORES,\
+        ZUNIONSTORE {0}d 3 {0}az {1}bz {1}ez WEIGHTS 1 5 7 AGGREGATE MAX,ZUNIONSTORE {0}d 3 {0}az {1}bz {1}ez,\
+        ZINTERCARD 3 {0}az {1}bz {1}ez,ZDIFF 3 {2}tz {1}ez {0}absent WITHSCORES,ZDIFFSTORE {0}d 3 {0}az {1}bz {1}e,\
+        ZINTER 3 {0}az {1}bz {2}tz WEIGHTS 1 x 1,ZINTER 3 {0}az {1}bz {2}tz WEIGHTS 1,ZINTER 3 {0}az {1}bz {2}tz AGGREGATE,\
+        SINTERSTORE {2}c {0}a {2}c {1}absent";
+    compare_with_one_shard(&setup, &lines.split(',').collect::<Vec<_>>());
+}
+
+#[test]
+fn a_tiny_operand_travels_instead_of_those_beyond_the_limit() {
+    let long = "x".repeat(1 << 20);
+    let sets = ["{0}a", "{1}b"].into_iter().flat_map(|key| (0..18).map(move |n| (key, n)));
+    let mut setup: Vec<String> = sets.map(|(key, n)| format!("SADD {key} {n} {n}{long}")).collect();
+    setup.push("SADD {2}t 1 2 none".to_owned());
+    compare_with_one_shard(
+        &setup,
+        &["SINTERSTORE {0}d {0}a {1}b {2}t", "SDIFF {2}t {0}a {1}b", "ZINTER 3 {0}a {1}b {2}t"],
+    );
+}
+
+#[test]
+fn a_small_change_to_a_long_string_does_not_copy_it() {
+    let setup = ["SETBIT {0}d 80000 1".to_owned()];
+    let mut keyspace = shard();
+    apply(&mut keyspace, NOW, &setup[0]);
+    let lines = "SETBIT {0}d 9 1; BITFIELD {0}d INCRBY u16 8190 513 GET u8 900000; APPEND {0}d xy; SETRANGE {0}d 20000 z; \
+        GETBIT {0}d 9; GETRANGE {0}d 10001 10002; STRLEN {0}d";
+    let number = lock(&mut keyspace, &[slot("0")]);
+    let mut trial = keyspace.trial(number, 0).unwrap();
+    let operations: Vec<u8> = lines.split("; ").flat_map(work).collect();
+    ScratchKeyspace::default().try_all(&keyspace, &mut trial, &operations, &mut Vec::new());
+    assert!(!format!("{trial:?}").contains("Shared(") && format!("{trial:?}").contains("whole: OnceLock(<uninit>)"));
+    log(&mut keyspace, TxnStep::Finish { lock: number, work: &[] });
+
+    let mut alone = shard();
+    apply(&mut alone, NOW, &setup[0]);
+    let lines = format!("{lines}; BITCOUNT {{0}}d; SETBIT {{0}}d 1 1; BITCOUNT {{0}}d");
+    let replies: String = lines.split("; ").map(|line| apply(&mut alone, NOW, line)).collect();
+    assert_eq!(exec(&mut keyspace, &[], &lines), format!("*10\r\n{replies}"));
+    assert_eq!(keyspace.usage().bytes, alone.usage().bytes);
+}

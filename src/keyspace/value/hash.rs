@@ -270,10 +270,15 @@ impl Hash {
         ExpireAt::new(expiries.last()?.prefix())
     }
 
+    /// The earliest expiry of a field that is not expired at `now_ms`.
+    pub fn next_expiry_after(&self, now_ms: u64) -> Option<ExpireAt> {
+        let expiries = self.expiries.as_ref()?;
+        ExpireAt::new(expiries.get(due(expiries, now_ms))?.prefix())
+    }
+
     /// Whether a field expires after `after_ms` and at or before `until_ms`.
     pub fn expires_between(&self, after_ms: u64, until_ms: u64) -> bool {
-        let Some(expiries) = &self.expiries else { return false };
-        expiries.get(due(expiries, after_ms)).is_some_and(|item| item.prefix() <= until_ms)
+        self.next_expiry_after(after_ms).is_some_and(|at| at.get() <= until_ms)
     }
 
     /// Removes at most `fields_max` fields that have expired at `now_ms`, oldest first. Returns the count.

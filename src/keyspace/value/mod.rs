@@ -14,6 +14,7 @@ mod hash;
 mod head;
 mod list;
 mod order;
+mod overlay;
 mod patch;
 mod patcher;
 mod queue;
@@ -30,6 +31,7 @@ pub use hash::{Field, FieldExpiry, Hash, HashEncoding};
 pub use head::Head;
 pub use list::{End, List, ListEncoding};
 pub use order::ItemOrder;
+pub use overlay::RangeEditor;
 pub use patch::PatchPlace;
 pub use patcher::{Patcher, Patching};
 pub use queue::{

@@ -4,12 +4,15 @@
 //! If memcached clients have set flags or marks on a string, those follow its bytes ([`Notes`]). Such strings have their own
 //! representations, so other strings pay nothing for this.
 //!
-//! Invariant: the representation depends only on the content, the notes and `raw`, so that replicas and restored snapshots agree.
+//! Invariant: the representation depends only on the content, the notes and `raw`, so that replicas and restored snapshots agree. The
+//! exception is an [`Overlay`], which exists only while a transaction is prepared.
 
 use std::borrow::Cow;
 use std::io::Write;
+use std::ops::Range;
 use std::sync::Arc;
 
+use super::overlay::{Overlay, RangeEditor};
 use super::short_bytes::ShortBytes;
 use crate::protocol::numbers::parse_i64;
 
@@ -36,6 +39,7 @@ enum Form {
     Shared(Arc<Vec<u8>>),
     NotedBoxed(ShortBytes),
     NotedShared(Arc<Vec<u8>>),
+    Overlaid(Arc<Overlay>),
 }
 
 /// The memcached metadata of a string (feature level 1). Empty by default.
@@ -219,6 +223,7 @@ impl Text {
             Form::Shared(bytes) => bytes,
             Form::NotedBoxed(stream) => before_notes(stream),
             Form::NotedShared(stream) => before_notes(stream),
+            Form::Overlaid(overlay) => overlay.whole(),
         }
     }
 
@@ -231,6 +236,7 @@ impl Text {
             Form::Shared(bytes) => Cow::Borrowed(bytes),
             Form::NotedBoxed(stream) => Cow::Borrowed(before_notes(stream)),
             Form::NotedShared(stream) => Cow::Borrowed(before_notes(stream)),
+            Form::Overlaid(overlay) => Cow::Borrowed(overlay.whole()),
         }
     }
 
@@ -238,17 +244,26 @@ impl Text {
         read(self.bytes(&mut [0; INTEGER_TEXT_BYTES_MAX]))
     }
 
+    /// Calls `read` with the part of `range` that exists.
+    pub fn with_range<R>(&self, range: Range<usize>, read: impl FnOnce(&[u8]) -> R) -> R {
+        let within = |length: usize| range.start.min(length)..range.end.min(length);
+        match &self.0 {
+            Form::Overlaid(overlay) => read(&overlay.read(within(overlay.len()))),
+            _ => self.with_bytes(|bytes| read(&bytes[within(bytes.len())])),
+        }
+    }
+
     /// Prefetches the string's heap memory into the CPU cache by reading from it.
     pub fn fetch(&self) -> u64 {
         match &self.0 {
             Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.first().copied().map_or(0, u64::from),
             Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() as u64,
-            Form::Integer(_) | Form::Inline { .. } => 0,
+            Form::Integer(_) | Form::Inline { .. } | Form::Overlaid(_) => 0,
         }
     }
 
     pub fn len(&self) -> usize {
-        self.with_bytes(<[u8]>::len)
+        if let Form::Overlaid(overlay) = &self.0 { overlay.len() } else { self.with_bytes(<[u8]>::len) }
     }
 
     /// The string parsed as an integer.
@@ -277,6 +292,20 @@ impl Text {
         let result = change(&mut bytes);
         *self = Self::built(bytes, notes);
         result
+    }
+
+    /// Like [`Self::edit`], for a few ranges. With `may_overlay`, a long string that is shared gets an overlay instead of being copied.
+    pub fn edit_ranges<R>(&mut self, may_overlay: bool, change: impl FnOnce(&mut RangeEditor<'_>) -> R) -> R {
+        if let Form::Shared(bytes) = &self.0
+            && may_overlay
+            && Arc::strong_count(bytes) > 1
+        {
+            self.0 = Form::Overlaid(Arc::new(Overlay::new(Arc::clone(bytes))));
+        }
+        match &mut self.0 {
+            Form::Overlaid(overlay) => change(&mut RangeEditor::Overlaid(Arc::make_mut(overlay))),
+            _ => self.edit(|bytes| change(&mut RangeEditor::InPlace(bytes))),
+        }
     }
 
     /// Takes the bytes. A long string with notes is not copied unless it is shared.
@@ -312,6 +341,7 @@ impl Text {
             Form::Boxed { bytes, .. } if bytes.len() <= UNCOUNTED_BYTES_MAX => 0,
             Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.len() + 8,
             Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() + 64,
+            Form::Overlaid(overlay) => overlay.len() + 64,
         }
     }
 }

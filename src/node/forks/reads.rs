@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError};
+use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::reads::{Stream, WaitingRead, stream_of};
@@ -60,6 +60,7 @@ pub struct ReadResult {
     pub has_read_nothing: bool,
     /// The keys that it has used, for eviction.
     pub accesses: Option<Vec<u8>>,
+    pub script_counts: ScriptCounts,
 }
 
 impl ForkedRead {
@@ -73,7 +74,8 @@ impl ForkedRead {
             };
         }
         let (accesses, has_read_nothing) = (self.state.take_reads(), self.state.take_read_nothing());
-        ReadResult { ticket, index, after_writes, outcome, reply, has_read_nothing, accesses }
+        let script_counts = self.state.script_counts();
+        ReadResult { ticket, index, after_writes, outcome, reply, has_read_nothing, accesses, script_counts }
     }
 }
 

@@ -83,8 +83,9 @@ impl Replica {
             Some(Outcome::Read(read)) => {
                 let Some(line) = self.reads.slow_mut().finish(&read.ticket) else { return };
                 (self.counts.reads, self.counts.slow_reads) = (self.counts.reads + 1, self.counts.slow_reads + 1);
-                if let Some((keyspace, accesses)) = self.log.keyspace().zip(read.accesses.as_deref()) {
-                    keyspace.adopt_reads(accesses);
+                if let Some(keyspace) = self.log.keyspace() {
+                    keyspace.adopt_reads(read.accesses.as_deref().unwrap_or_default());
+                    keyspace.adopt_script_counts(read.script_counts);
                 }
                 // If replies are produced faster than their connection sends them, no more may be started.
                 if !turn.answers.takes_read(read.ticket) {

@@ -329,8 +329,7 @@ impl ReadPath {
                 && cx.log.keyspace().zip(parse_read(&read.request, read.covers, cx.turn.spans)).is_some_and(
                     |(keyspace, (_, args))| {
                         // A script finds out only as it runs.
-                        let may_miss = keyspace.has_cold_keys() && is_read_call(&read.request);
-                        may_miss
+                        is_read_call(&read.request)
                             || keyspace.is_cold_read(args, at.selection)
                             || keyspace.is_slow_read(args, at, slow_steps)
                     },

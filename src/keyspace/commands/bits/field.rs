@@ -47,15 +47,17 @@ fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
         let text = call.keyspace.peek(key).map(text_of).transpose()?;
         return read_steps(&mut call.reply, &steps, text);
     };
-    let (changed, results) = offset::edit_up_to(call, key, bit_max, |bytes| {
+    let (changed, results) = offset::edit_up_to(call, key, bit_max, |string| {
         let mut changed = Changed::No;
         let step = |&(field, action): &Step| {
-            let before = field.read(bytes);
-            let result = execute(bytes, field, action);
-            if field.read(bytes) != before {
-                changed = Changed::Yes;
-            }
-            result
+            string.edit(field.bytes(), |bytes| {
+                let before = field.read(bytes);
+                let result = execute(bytes, field, action);
+                if field.read(bytes) != before {
+                    changed = Changed::Yes;
+                }
+                result
+            })
         };
         let results: Vec<_> = steps.iter().map(step).collect();
         (changed, results)
@@ -83,7 +85,7 @@ pub fn reach_of_bitfield(args: Args<'_>, limits: ValueLimits) -> Option<u64> {
 /// The bytes that BITFIELD may change.
 pub fn bytes_of_bitfield(args: Args<'_>, limits: ValueLimits) -> Vec<std::ops::Range<u64>> {
     let fields = parse(args, limits).unwrap_or_default().into_iter().map(|(field, _)| field);
-    fields.map(|field| field.offset >> 3..(field.offset + u64::from(field.bits)).div_ceil(8)).collect()
+    fields.map(Field::bytes).map(|bytes| bytes.start as u64..bytes.end as u64).collect()
 }
 
 fn last_written_bit(steps: &[Step]) -> Option<u64> {
@@ -103,7 +105,7 @@ fn bitfield_ro(call: &mut ReadCall<'_>) -> CommandResult {
 fn read_steps(reply: &mut ReplyWriter<'_>, steps: &[Step], text: Option<&Text>) -> CommandResult {
     reply.array(steps.len());
     for (field, _) in steps {
-        let number = text.map_or(0, |text| text.with_bytes(|bytes| field.read(bytes)));
+        let number = text.map_or(0, |text| text.with_range(field.bytes(), |bytes| field.read(bytes)));
         reply.integer(number as i64);
     }
     Ok(())
@@ -141,7 +143,7 @@ fn parse(args: Args<'_>, limits: ValueLimits) -> Result<Vec<Step>, ErrorReply> {
     Ok(steps)
 }
 
-/// Executes one operation. `bytes` must cover the field. Returns `None`, and writes nothing, if the result does not fit.
+/// Executes one operation. `bytes` are those of the field. Returns `None`, and writes nothing, if the result does not fit.
 fn execute(bytes: &mut [u8], field: Field, action: Action) -> Option<i64> {
     let old = field.read(bytes);
     let (wanted, overflow) = match action {
@@ -200,10 +202,20 @@ impl Field {
         if self.signed { i128::from((word << unused) as i64 >> unused) } else { i128::from(word << unused >> unused) }
     }
 
-    /// Reads the field; bits beyond the end are zero.
+    /// The bytes of the string that hold the field.
+    fn bytes(self) -> std::ops::Range<usize> {
+        (self.offset >> 3) as usize..(self.offset + u64::from(self.bits)).div_ceil(8) as usize
+    }
+
+    /// The field's bits within [its bytes](Self::bytes).
+    fn places(self) -> std::ops::Range<u64> {
+        self.offset & 7..(self.offset & 7) + u64::from(self.bits)
+    }
+
+    /// Reads the field from its bytes. Missing ones are zero.
     fn read(self, bytes: &[u8]) -> i128 {
         let mut word = 0;
-        for at in self.offset..self.offset + u64::from(self.bits) {
+        for at in self.places() {
             let byte = bytes.get((at >> 3) as usize).copied().unwrap_or(0);
             word = word << 1 | u64::from(byte >> (7 - (at & 7)) & 1);
         }
@@ -211,7 +223,7 @@ impl Field {
     }
 
     fn write(self, bytes: &mut [u8], word: u64) {
-        for (place, at) in (self.offset..self.offset + u64::from(self.bits)).enumerate() {
+        for (place, at) in self.places().enumerate() {
             let bit = (word >> (self.bits as usize - 1 - place) & 1) as u8;
             let shift = 7 - (at & 7);
             let byte = &mut bytes[(at >> 3) as usize];

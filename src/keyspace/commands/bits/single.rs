@@ -13,8 +13,9 @@ pub const COMMANDS: Commands = &[("setbit", Write(setbit)), ("getbit", Read(getb
 
 fn getbit(call: &mut ReadCall<'_>) -> CommandResult {
     let offset = offset::parse(call.args.get(2), None, call.keyspace.limits())?;
-    let bit_in = |bytes: &[u8]| bytes.get((offset >> 3) as usize).map_or(0, |byte| byte >> (7 - (offset & 7)) & 1);
-    let bit = call.text(call.args.get(1))?.map_or(0, |text| text.with_bytes(bit_in));
+    let at = (offset >> 3) as usize;
+    let bit_in = |bytes: &[u8]| bytes.first().map_or(0, |byte| byte >> (7 - (offset & 7)) & 1);
+    let bit = call.text(call.args.get(1))?.map_or(0, |text| text.with_range(at..at + 1, bit_in));
     call.reply.integer(i64::from(bit));
     Ok(())
 }
@@ -24,12 +25,13 @@ fn setbit(call: &mut WriteCall<'_>) -> CommandResult {
     let bit = parse_i64(call.args.get(3)).and_then(|bit| u8::try_from(bit).ok()).filter(|&bit| bit <= 1);
     let bit = bit.ok_or(errors::BIT_VALUE)?;
     let shift = 7 - (offset & 7);
-    let (changed, old) = offset::edit_up_to(call, call.args.get(1), offset, |bytes| {
-        let byte = &mut bytes[(offset >> 3) as usize];
-        let old = *byte >> shift & 1;
-        *byte = *byte & !(1 << shift) | bit << shift;
-        (if old == bit { Changed::No } else { Changed::Yes }, old)
-    })?;
+    let at = (offset >> 3) as usize;
+    let set = |bytes: &mut [u8]| {
+        let old = bytes[0] >> shift & 1;
+        bytes[0] = bytes[0] & !(1 << shift) | bit << shift;
+        (Changed::when(old != bit), old)
+    };
+    let (changed, old) = offset::edit_up_to(call, call.args.get(1), offset, |string| string.edit(at..at + 1, set))?;
     if changed == Changed::Yes {
         call.notify(EventClass::String, "setbit", call.args.get(1));
     }

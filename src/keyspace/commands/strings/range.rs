@@ -2,7 +2,8 @@
 
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::value::{Text, Value};
+use crate::keyspace::store::slot_data::Changed;
+use crate::keyspace::value::Text;
 use crate::protocol::errors;
 
 pub const COMMANDS: Commands = &[
@@ -29,7 +30,7 @@ fn append(call: &mut WriteCall<'_>) -> CommandResult {
         }
         Some(length) => {
             call.check_length(length as u64 + tail.len() as u64)?;
-            call.keyspace.edit_text(key, |text| text.edit(|bytes| bytes.extend_from_slice(tail)));
+            call.keyspace.edit_ranges(key, |string| (Changed::Yes, string.write(length, tail)));
             length + tail.len()
         }
     };
@@ -44,10 +45,8 @@ fn getrange(call: &mut ReadCall<'_>) -> CommandResult {
         call.reply.bulk(b"");
         return Ok(());
     };
-    text.with_bytes(|bytes| {
-        let range = if start < 0 && end < 0 && start > end { 0..0 } else { clamp(start, end, bytes.len()) };
-        call.reply.bulk(&bytes[range]);
-    });
+    let range = if start < 0 && end < 0 && start > end { 0..0 } else { clamp(start, end, text.len()) };
+    text.with_range(range, |bytes| call.reply.bulk(bytes));
     Ok(())
 }
 
@@ -68,21 +67,10 @@ fn setrange(call: &mut WriteCall<'_>) -> CommandResult {
         return Ok(());
     }
     call.check_length(offset.saturating_add(patch.len() as u64))?;
-    let end = offset as usize + patch.len();
-    let overwrite = |bytes: &mut Vec<u8>| {
-        bytes.resize(bytes.len().max(end), 0);
-        bytes[offset as usize..end].copy_from_slice(patch);
-        bytes.len()
-    };
-    let length = match length {
-        Some(_) => call.keyspace.edit_text(key, |text| text.edit(overwrite)).unwrap_or(end),
-        None => {
-            let mut bytes = Vec::new();
-            let length = overwrite(&mut bytes);
-            call.keyspace.put(key, Value::String(Text::raw(bytes)), None);
-            length
-        }
-    };
+    let length = call.keyspace.edit_ranges(key, |string| {
+        string.write(offset as usize, patch);
+        (Changed::Yes, string.length())
+    });
     call.notify(EventClass::String, "setrange", key);
     call.reply.integer(length as i64);
     Ok(())

@@ -72,7 +72,12 @@ impl Replica {
         self.log.end_applying(self.reads.is_starting(), turn);
         self.share.note_evicted(&mut self.log, &mut self.counts);
         let cause = stop.map(|stop| stop.cause);
-        let is_behind_scripts = cause == Some(Cause::Waits) && !self.log.backlog().may_run_scripts();
+        let is_behind_scripts = match cause {
+            Some(Cause::Waits) => !self.log.backlog().may_run_scripts(),
+            // Long scripts alternate between a fork and a spent budget.
+            Some(Cause::Slow) => self.log.backlog().is_behind_scripts(),
+            Some(Cause::Cold) | None => false,
+        };
         self.log.backlog_mut().set_behind_scripts(is_behind_scripts);
         match cause {
             Some(Cause::Slow) => self.fork_next(turn),
