@@ -274,6 +274,18 @@ pub enum Bug {
     RecentRemovalUnnoted,
     /// `WATCH` overlooks a field that expires before `EXEC`.
     FieldExpiryUnwatched,
+    /// A planner's decision applies although the file or the shard has changed since.
+    LateDecisionApplies,
+    /// A planner's decision applies during a pause.
+    DecisionIgnoresPause,
+    /// A planner's decision may remove a voter without replacing it.
+    DecisionDropsVoter,
+    /// The limits of the spread count only the nodes that respond.
+    RepairCrowdsZone,
+    /// Repair starts however many hosts are silent.
+    RepairDuringPartition,
+    /// Copies in progress do not count against their target's room.
+    RoomIgnoresMoves,
 }
 
 /// Every bug, with its name for `PONTOON_PLANTED`.
@@ -412,6 +424,12 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::InheritedTransferMatches, "inherited-transfer-matches"),
     (Bug::RecentRemovalUnnoted, "recent-removal-unnoted"),
     (Bug::FieldExpiryUnwatched, "field-expiry-unwatched"),
+    (Bug::LateDecisionApplies, "late-decision-applies"),
+    (Bug::DecisionIgnoresPause, "decision-ignores-pause"),
+    (Bug::DecisionDropsVoter, "decision-drops-voter"),
+    (Bug::RepairCrowdsZone, "repair-crowds-zone"),
+    (Bug::RepairDuringPartition, "repair-during-partition"),
+    (Bug::RoomIgnoresMoves, "room-ignores-moves"),
 ];
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 
 mod apply;
+mod autopilot;
 mod balance;
 mod codec;
 mod lists;
@@ -34,6 +35,7 @@ const PARTS: &[Part] = &[
     ("store", "write amplification and space of the store", store::main),
     ("moves", "the steps of a slot move", || parts::measure(moves::main)),
     ("plan", "planning an edit of 1,000 shards", || sample(&[plan::plans])),
+    ("autopilot", "placing the replicas of 1,000 shards on 100 nodes", || sample(&[autopilot::rounds])),
     ("balance", "planning the leaders of 1,000 shards", || sample(&[balance::plans])),
 ];
 

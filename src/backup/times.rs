@@ -1,7 +1,5 @@
 //! Parses and formats the timestamps and durations that operators use. A timestamp is in Unix milliseconds.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::AmbiguousOffset;
@@ -37,16 +35,6 @@ const ABBREVIATIONS: [(i64, &str); 22] = [
     (720, "nzst"),
     (780, "nzdt"),
 ];
-
-/// Parses a duration like `500ms`, `10s`, `5m`, `36h` or `7d`.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let (count, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-    let unit_ms = units.into_iter().find(|(name, _)| *name == unit).map(|(_, ms)| ms);
-    let ms = count.parse().ok().zip(unit_ms).and_then(|(count, unit_ms)| u64::checked_mul(count, unit_ms));
-    let ms = ms.filter(|ms| *ms > 0).ok_or("expected a positive duration like 500ms, 10s, 5m, 36h or 7d")?;
-    Ok(Duration::from_millis(ms))
-}
 
 /// Parses a point in time as RFC 3339, RFC 2822, `date`, `psql`, systemd and most logs write it, or as Unix time. A time zone is required,
 /// because a wrong guess would restore the wrong hour.
@@ -266,11 +254,5 @@ mod tests {
         ] {
             assert!(moment(text).unwrap_err().contains(reason), "{text}");
         }
-    }
-
-    #[test]
-    fn durations_have_a_unit() {
-        assert_eq!(["500ms", "5m", "7d"].map(|text| duration(text).unwrap().as_millis()), [500, 300_000, 604_800_000]);
-        assert!(["", "7", "d", "0s", "-1s", "1.5h", "99999999999999999d"].iter().all(|text| duration(text).is_err()));
     }
 }

@@ -116,6 +116,8 @@ pub enum Command {
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes
     Reshard(ReshardArgs),
+    /// Show, preview, pause or resume the automatic placement and repair of replicas
+    Autopilot(super::commands::autopilot::AutopilotArgs),
     /// Create or rotate the secret that the cluster's processes use to authenticate each other
     Secret(SecretArgs),
     /// Manage the users in the shards.toml: add them, remove them and rotate their passwords
@@ -255,6 +257,9 @@ pub struct NodeArgs {
     /// because the leader's clock decides when keys expire (0: no limit)
     #[arg(long, env = "PONTOON_CLOCK_OFF_MAX_MS", default_value_t = 5_000)]
     pub clock_off_max_ms: u64,
+    /// For tests: shortens all waits of automatic placement by this factor
+    #[arg(long, hide = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=30))]
+    pub autopilot_speed: u32,
     #[command(flatten)]
     pub moves: MoveArgs,
     #[command(flatten)]

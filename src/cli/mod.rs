@@ -80,6 +80,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::User(args) => block_on(commands::user::run(&args, log)),
         Command::Balance(args) => block_on(commands::balance::run(&args)),
         Command::ReleaseLocks(args) => block_on(commands::release_locks::release(&args)),
+        Command::Autopilot(args) => block_on(commands::autopilot::run(&args)),
         Command::EvictLeaders(args) => block_on(commands::evict::run(&args)),
         Command::Upgrade(args) => block_on(commands::upgrade::run(&args)),
         Command::Completions(args) => commands::manual::completions(&args),

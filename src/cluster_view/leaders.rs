@@ -31,6 +31,7 @@ impl Leaders {
             leaders.nodes.push(name.clone());
             leaders.situation.candidates.push(candidate(name, record, reports.get(name)));
         }
+        prefer_leader_zones(catalog, &mut leaders.situation.candidates);
         let moves = |shard: &ShardRecord| {
             let wanted = catalog.moves_wanted(shard.id);
             let id = shard.id;
@@ -96,6 +97,16 @@ fn candidate(name: &NodeName, record: &NodeRecord, report: Option<&LeadersReport
     Candidate { name: name.to_string(), host: record.host(), zone: record.zone.clone(), weight: record.weight, unfit }
 }
 
+/// While no node in the leader zones can lead, leaders are spread over all the others.
+fn prefer_leader_zones(catalog: &Catalog, candidates: &mut [Candidate]) {
+    let is_preferred = |candidate: &Candidate| catalog.balance.prefers_leaders_in(candidate.zone.as_deref());
+    if candidates.iter().any(|candidate| is_preferred(candidate) && candidate.unfit.is_none()) {
+        for candidate in candidates.iter_mut().filter(|candidate| !is_preferred(candidate)) {
+            candidate.unfit.get_or_insert(Unfit::OutsideLeaderZones);
+        }
+    }
+}
+
 fn believed<'a>(shard: &ShardRecord, reports: &'a BTreeMap<NodeName, LeadersReport>) -> Option<&'a LeaderReport> {
     let leaders = reports.values().flat_map(|report| &report.leading).filter(|leader| leader.shard == shard.id);
     leaders.max_by_key(|leader| leader.term)
@@ -113,7 +124,7 @@ fn held(shard: &ShardRecord, leader: Option<&LeaderReport>, moving: &BTreeSet<Sh
 mod tests {
     use super::*;
     use crate::topology::balance::{Placement, Weigh};
-    use crate::topology::{CatalogCommand, ClusterId, ShardsConfig, Term};
+    use crate::topology::{ClusterId, ShardsConfig, Term};
 
     fn file(version: u64, weights: [u32; 2]) -> ShardsConfig {
         let nodes: String = (1..=3).map(|n| format!("[[node]]\nname = \"n{n}\"\naddr = \"h{n}:1\"\n")).collect();
@@ -182,7 +193,21 @@ mod tests {
         };
         assert_eq!(held(&catalog), [None, None]);
         let text = file(2, [3, 1]).text.to_string();
-        catalog.apply(&CatalogCommand::ProposeConfig { text, origin: "f".to_owned(), level: catalog.level });
+        catalog.apply(&catalog.proposal(text, "f"));
         assert_eq!(held(&catalog), [(); 2].map(|()| Some("its slots are moving".to_owned())));
+    }
+
+    #[test]
+    fn leaders_go_to_the_leader_zones_while_a_node_there_can_lead() {
+        let mut catalog = catalog();
+        catalog.nodes.iter_mut().for_each(|(name, node)| node.zone = Some(name.to_string()));
+        catalog.balance.leader_zones = ["n3".to_owned()].into();
+        let targets = |alive: &[&str]| {
+            let led = (0..2).map(|shard| leads(&catalog, shard, "n1", 6, alive)).collect();
+            let all = [("n1", led)].into_iter().chain(alive.iter().map(|node| (*node, Vec::new())));
+            let leaders = Leaders::of(&catalog, &reports(all.collect()));
+            Vec::from_iter(Placement::of(&leaders.situation, Weigh::Leaders).transfers.iter().map(|it| it.to))
+        };
+        assert_eq!((targets(&["n2", "n3"]), targets(&["n2"])), (vec![2, 2], vec![1]));
     }
 }

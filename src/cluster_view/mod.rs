@@ -2,6 +2,7 @@
 
 pub mod accepted;
 pub mod admin;
+pub mod autopilot;
 pub mod config_file;
 pub mod follow;
 pub mod health;

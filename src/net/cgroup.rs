@@ -18,6 +18,16 @@ pub struct LimitedGroup {
     pub limit_bytes: u64,
 }
 
+/// The machine's memory, or zero if it is unknown.
+pub fn machine_memory_bytes() -> u64 {
+    static BYTES: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(|| {
+        let text = fs::read_to_string("/proc/meminfo").ok()?;
+        let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.split_whitespace().next()?;
+        Some(kib.parse::<u64>().ok()? << 10)
+    });
+    BYTES.unwrap_or(0)
+}
+
 /// The CPU quota of a cgroup that contains this process.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuQuota {

@@ -6,6 +6,7 @@ use crate::cluster_view::AUDIT;
 use crate::keyspace::{Applied, BlockingError, Entry, Frozen, Keyspace, Loader, ReadError, SlowLimit, Usage, level_of};
 use crate::protocol::internal::control::{ControlReply, DatabaseReport};
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::reports::autopilot::decision_text;
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, LogIndex, LogTime, ShardId, Slot, WriteId};
 
@@ -129,10 +130,14 @@ impl Machine {
             Self::Catalog(catalog) => {
                 let command: CatalogCommand = serde_json::from_slice(data).map_err(|e| unreadable(&e))?;
                 let outcome = Arc::make_mut(catalog).apply(&command);
-                if let (CatalogCommand::ProposeConfig { origin, .. }, CatalogOutcome::Accepted { version }) =
-                    (&command, &outcome)
-                {
-                    tracing::info!(target: AUDIT, version, origin, "edit accepted");
+                match (&command, &outcome) {
+                    (CatalogCommand::ProposeConfig { origin, .. }, CatalogOutcome::Accepted { version }) => {
+                        tracing::info!(target: AUDIT, version, origin, "edit accepted");
+                    }
+                    (CatalogCommand::Place { decision, .. }, CatalogOutcome::Accepted { .. }) => {
+                        tracing::info!(target: AUDIT, "autopilot: {}", decision_text(decision));
+                    }
+                    _ => {}
                 }
                 serde_json::to_writer(out, &ControlReply::Decided(outcome)).map_err(|e| unreadable(&e))?;
                 Ok(EntryOutcome::Reply)

@@ -44,7 +44,7 @@ use std::sync::{Mutex, MutexGuard};
 
 pub use server::cgroup_limit::CgroupLimit;
 pub use server::idle_sleep::IdleSleep;
-pub use server::run::{NodeError, NodeHandle, NodeOptions, start};
+pub use server::run::{NodeError, NodeHandle, NodeOptions, address_of, start};
 
 /// A panic may have left the contents half changed, so they must not be used again.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

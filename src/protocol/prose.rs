@@ -52,6 +52,7 @@ pub fn duration(ms: u64) -> String {
     let seconds = ms.div_ceil(1000);
     match seconds {
         0..=99 => format!("{seconds} s"),
+        100..=5_999 if seconds.is_multiple_of(60) => format!("{} min", seconds / 60),
         100..=5_999 => format!("{} min {} s", seconds / 60, seconds % 60),
         _ => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
     }

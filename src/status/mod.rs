@@ -2,6 +2,7 @@
 //!
 //! `gather` and `redis` do the I/O. The other modules are pure.
 
+pub mod autopilot;
 pub mod backup;
 pub mod balance;
 pub mod cluster_files;

@@ -11,6 +11,7 @@ pub mod ids;
 pub mod level;
 mod moving;
 pub mod password;
+pub mod placement;
 pub mod plan;
 pub mod rules;
 pub mod slot;

@@ -9,8 +9,7 @@ use serde::Serialize;
 
 use super::config::{CATALOG_NAME, MemoryConfig};
 use super::{
-    Catalog, CatalogCommand, CatalogOutcome, NodeName, NodeRecord, ReplicaRecord, ShardId, ShardName, ShardRecord,
-    ShardsConfig,
+    Catalog, CatalogOutcome, NodeName, NodeRecord, ReplicaRecord, ShardId, ShardName, ShardRecord, ShardsConfig,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -59,6 +58,14 @@ pub enum Fate {
     Goes,
 }
 
+/// Who chooses the nodes of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Placed {
+    ByHand,
+    Automatically { replicas: usize },
+}
+
 /// A group that would change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlannedShard {
@@ -72,6 +79,9 @@ pub struct PlannedShard {
     /// The current weight, or `None` for a new shard.
     pub weight_before: Option<u32>,
     pub weight_after: u32,
+    /// How it would be placed, if that changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placed: Option<Placed>,
     /// The nodes of its replicas after the change.
     pub nodes: Vec<NodeName>,
     /// The nodes that gain a replica.
@@ -142,8 +152,7 @@ pub fn accepting(catalog: &Catalog, file: &ShardsConfig) -> (Catalog, CatalogOut
     if let Some(reason) = catalog.unconfirmed_opening(file) {
         return (after, CatalogOutcome::Refused { version: catalog.version, reason });
     }
-    let (text, origin, level) = (file.text.to_string(), "plan".to_owned(), catalog.level);
-    let outcome = after.apply(&CatalogCommand::ProposeConfig { text, origin, level });
+    let outcome = after.apply(&catalog.proposal(&*file.text, "plan"));
     (after, outcome)
 }
 
@@ -237,6 +246,14 @@ fn shards(before: &Catalog, after: &Catalog) -> Vec<PlannedShard> {
             slots_after: slots(&wanted),
             weight_before: known.map(|known| known.settings.weight),
             weight_after: shard.settings.weight,
+            placed: known.filter(|known| known.settings.automatic_voters != shard.settings.automatic_voters).map(
+                |_| {
+                    shard
+                        .settings
+                        .automatic_voters
+                        .map_or(Placed::ByHand, |replicas| Placed::Automatically { replicas })
+                },
+            ),
             nodes: nodes_of(&shard.replicas).into_iter().cloned().collect(),
             replicas_added: came,
             replicas_removed: left,
@@ -266,9 +283,9 @@ fn removed(before: Option<&ShardRecord>, after: &ShardRecord) -> Vec<NodeName> {
 }
 
 /// The fields of a node that a file can change.
-fn place(record: &NodeRecord) -> (&str, Option<&String>, Option<&String>, u32) {
-    let NodeRecord { addr, zone, host, weight, incarnation: _, leaving: _, evicted: _ } = record;
-    (addr, zone.as_ref(), host.as_ref(), *weight)
+fn place(record: &NodeRecord) -> (&str, Option<&String>, Option<&String>, [u32; 2]) {
+    let NodeRecord { addr, zone, host, weight, capacity, incarnation: _, leaving: _, evicted: _ } = record;
+    (addr, zone.as_ref(), host.as_ref(), [*weight, *capacity])
 }
 
 fn nodes(before: &Catalog, after: &Catalog, shards: &[PlannedShard]) -> Vec<PlannedNode> {
@@ -379,11 +396,7 @@ mod tests {
         let mut catalog = cluster();
         let more = file(2, &NODES, &[("a", 1, THREE), ("b", 1, THREE), ("c", 1, THREE)]);
         let first = Plan::of(&catalog, &more);
-        catalog.apply(&CatalogCommand::ProposeConfig {
-            text: more.text.to_string(),
-            origin: "f".to_owned(),
-            level: catalog.level,
-        });
+        catalog.apply(&catalog.proposal(more.text.to_string(), "f"));
         let again = Plan::of(&catalog, &more);
         assert_eq!((again.outcome, again.moves), (CatalogOutcome::Same { version: 2 }, first.moves));
     }

@@ -23,8 +23,7 @@ fn founded() -> Catalog {
 }
 
 fn propose(catalog: &mut Catalog, text: &str) -> CatalogOutcome {
-    let command =
-        CatalogCommand::ProposeConfig { text: text.to_owned(), origin: "shards.toml".to_owned(), level: catalog.level };
+    let command = catalog.proposal(text.to_owned(), "shards.toml");
     let before = catalog.clone();
     let foreseen = catalog.foresee(&command);
     let outcome = catalog.apply(&command);
@@ -390,8 +389,7 @@ fn a_node_that_left_and_comes_back_under_its_name_is_another_one() {
 fn commands_and_catalogs_are_read_back_from_their_json() {
     let catalog = founded();
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
-    let command =
-        CatalogCommand::ProposeConfig { text: file(2), origin: "n1:shards.toml".to_owned(), level: catalog.level };
+    let command = catalog.proposal(file(2), "n1:shards.toml");
     let json = serde_json::to_string(&command).unwrap();
     assert!(json.starts_with(r#"{"command":"propose_config","text":"version = 2\n"#), "{json}");
     assert!(json.ends_with(r#"","origin":"n1:shards.toml"}"#), "the first release wrote no more: {json}");
@@ -403,7 +401,7 @@ fn a_raise_and_an_edit_that_meet_have_the_nodes_asked_again() {
     let raise = |version| CatalogCommand::Raise { level: Level(1), version };
     let edit = |version, level| {
         let (text, origin) = (file(version), "f".to_owned());
-        CatalogCommand::ProposeConfig { text, origin, level }
+        CatalogCommand::ProposeConfig { text, origin, level, first_members: Default::default() }
     };
     let mut catalog = founded();
     assert!(tell(&mut catalog, &edit(2, Level::FIRST)));

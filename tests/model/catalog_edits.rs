@@ -157,8 +157,7 @@ impl World {
         }
         let (accepted, is_later) = (self.catalog.version, version > self.catalog.version);
         let is_based = !text.starts_with("base") || base == accepted;
-        let outcome =
-            self.tell(&CatalogCommand::ProposeConfig { text, origin: "f".to_owned(), level: self.catalog.level });
+        let outcome = self.tell(&self.catalog.proposal(text, "f"));
         let is_accepted = matches!(outcome, CatalogOutcome::Accepted { .. });
         assert_eq!(is_accepted, is_later && is_based, "{outcome:?} for {version} after {accepted}");
     }

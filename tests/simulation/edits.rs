@@ -32,6 +32,8 @@ pub struct Draft {
     has_databases: bool,
     /// Only runs with `disk` have this in the file.
     pub memory: Option<MemoryConfig>,
+    /// Set if the file has `[placement]`. The nodes of a shard other than `s1` then give only its number of replicas.
+    pub capacities: Option<Vec<u64>>,
     shards: Vec<Wanted>,
     /// The shard that an edit changed and its previous nodes, for reverting the edit.
     regretted: Option<(String, Vec<usize>)>,
@@ -57,6 +59,7 @@ impl Draft {
             names: shards.len() as u64,
             has_databases: level > Level::FIRST,
             memory: None,
+            capacities: None,
             shards,
             regretted: None,
         }
@@ -69,10 +72,22 @@ impl Draft {
             // With every third edit one of the nodes moves.
             let port = 7000 + (self.version as usize / 3 + number) / nodes;
             text += &format!("[[node]]\nname = \"n{number}\"\naddr = \"n{number}:{port}\"\nzone = \"n{number}\"\n");
+            text.extend(self.capacities.iter().map(|all| format!("capacity = {}\n", all[number - 1])));
+        }
+        let eligible = self.capacities.as_ref().map(|all| all.iter().filter(|capacity| **capacity > 0).count());
+        if eligible.is_some() {
+            let shards = self.shards.len();
+            text += &format!("[placement]\nshards = {shards}\nreplicas = 3\nrepair_after = \"1m\"\n");
+            // The catalog's group is not simulated.
+            text += "[catalog]\nnodes = [\"n1\", \"n2\", \"n3\"]\n";
         }
         for Wanted { name, nodes, weight } in &self.shards {
             let nodes: Vec<String> = nodes.iter().map(|node| format!("n{}", node + 1)).collect();
-            text += &format!("[[shard]]\nname = \"{name}\"\nnodes = {nodes:?}\nweight = {weight}\n");
+            let placed = match eligible.filter(|_| name != "s1") {
+                Some(eligible) => format!("replicas = {}", nodes.len().min(eligible)),
+                None => format!("nodes = {nodes:?}"),
+            };
+            text += &format!("[[shard]]\nname = \"{name}\"\n{placed}\nweight = {weight}\n");
         }
         if self.has_databases {
             text += "[databases]\nspread = [0, 2]\n";
@@ -102,6 +117,10 @@ impl Draft {
     fn change(&mut self, random: &mut Random, nodes: usize, what: Edit) {
         let some = |random: &mut Random| some_nodes(random, nodes);
         let at = random.below(self.shards.len());
+        if let (Some(capacities), Edit::Members | Edit::Regretted) = (&mut self.capacities, what) {
+            capacities.iter_mut().for_each(|capacity| *capacity = random.within(1, 3));
+            capacities[random.below(nodes)] = 0;
+        }
         match what {
             Edit::Weights => self.shards.iter_mut().for_each(|shard| shard.weight = random.within(0, 3)),
             Edit::Shards if self.shards.len() > 1 && (self.shards.len() >= SHARDS_MAX || random.per_mille(500)) => {
@@ -173,9 +192,9 @@ impl World {
 
     fn hand_in(&mut self) {
         let nodes = self.members.len();
-        let (text, origin, level) = (self.draft.text(nodes), "simulation".to_owned(), self.catalog.level);
+        let text = self.draft.text(nodes);
         self.tell(|| format!("edited: {text}"));
-        let outcome = self.decide(&CatalogCommand::ProposeConfig { text, origin, level });
+        let outcome = self.decide(&self.catalog.proposal(text, "simulation"));
         assert!(matches!(outcome, CatalogOutcome::Accepted { .. }), "{outcome:?}");
     }
 

@@ -12,6 +12,7 @@
 //! `PONTOON_ENGINES=61` and `PONTOON_SLOW_STEPS=0` fix every node's number of engines and its threshold for forks.
 //! Deliberately absent: real sockets and threads, the catalog's own group, wiped disks.
 
+mod autopilot;
 #[path = "../model/checkers/mod.rs"]
 mod checkers;
 mod clients;
@@ -112,6 +113,9 @@ fn run(seed: u64, seconds: u64) -> Report {
     world.distance = scenarios::distance::Distance::of_seed(seed);
     if tiering::has_disk(seed) {
         world.plan_disk(seconds * 1_000_000);
+    }
+    if setting.catalog.level >= pontoon::topology::config::PLACEMENT_FROM && setting.nodes > 3 && seed % 5 < 2 {
+        world.start_autopilot();
     }
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
@@ -219,7 +223,8 @@ fn step(world: &mut World, clients: &mut Clients, wrong: Option<(&Plan, &Setting
             world.schedule(setting.transfer_every_us.unwrap_or(u64::MAX / 2), Due::Transfers);
         }
         (Due::NextStoreFault, Some(_)) => world.strike_stores(),
-        (Due::NextFault | Due::NextStoreFault | Due::Transfers, None) => {}
+        (Due::Plan, Some(_)) => world.plan_replicas(),
+        (Due::NextFault | Due::NextStoreFault | Due::Transfers | Due::Plan, None) => {}
         (Due::Undo(fault), _) => faults::undo(world, fault),
     }
 }

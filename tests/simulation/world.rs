@@ -52,6 +52,7 @@ pub enum Due {
     NextFault,
     NextStoreFault,
     Transfers,
+    Plan,
     Undo(Fault),
 }
 
@@ -86,6 +87,7 @@ pub struct World {
     pub random: Random,
     pub catalog: Arc<Catalog>,
     pub draft: Draft,
+    pub autopilot: super::autopilot::Autopilot,
     pub has_all_slots: bool,
     pub limits: Limits,
     pub deadline_us: u64,
@@ -141,6 +143,7 @@ impl World {
             now_us: 0,
             random,
             catalog: Arc::clone(&setting.catalog),
+            autopilot: Default::default(),
             draft: Draft::new(&setting.shards, setting.catalog.level),
             has_all_slots: setting.has_all_slots,
             limits: setting.limits,

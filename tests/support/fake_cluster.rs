@@ -124,11 +124,7 @@ impl FakeCluster {
             ControlRequest::Propose { text, origin } => {
                 shared.proposals += 1;
                 let catalog = shared.catalog.as_mut().expect("a cluster");
-                ControlReply::Decided(catalog.apply(&CatalogCommand::ProposeConfig {
-                    text,
-                    origin,
-                    level: catalog.level,
-                }))
+                ControlReply::Decided(catalog.apply(&catalog.proposal(text, origin)))
             }
             ControlRequest::EvictLeaders { node, evicted } => {
                 let catalog = shared.catalog.as_mut().expect("a cluster");
@@ -158,6 +154,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
             slots: 0,
             readable: true,
             voters: shard.replicas.iter().map(|replica| replica.id).collect(),
+            joint_voters: Vec::new(),
             change: None,
             failed: None,
             orphan: false,
@@ -175,6 +172,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         memory_bytes: 0,
         memory_limit_bytes: 0,
         own_limits: None,
+        placement: Default::default(),
         store: None,
         evicted_keys: 0,
         cpu: None,

@@ -58,7 +58,7 @@ fn valid<'a>(file: &'a str, config: &ShardsConfig) -> Valid<'a> {
         version: config.version,
         base: config.base,
         nodes: config.nodes.len(),
-        shards: config.shards.len(),
+        shards: config.shard_count(),
         catalog: config.first_catalog_members(),
     }
 }
@@ -78,7 +78,7 @@ fn summary(file: &str, config: &ShardsConfig) -> String {
         "{file}: valid, version {}: {}, {}, catalog on {}",
         config.version,
         count_of(config.nodes.len(), "node"),
-        count_of(config.shards.len(), "shard"),
+        count_of(config.shard_count(), "shard"),
         joined(config.first_catalog_members())
     )
 }

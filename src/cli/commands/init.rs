@@ -46,7 +46,7 @@ pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
     let (operator, config, existing) = &await_nodes(args, log).await?;
     let cluster = complete(operator, config, *existing, Duration::ZERO, log).await?;
     let (version, nodes, shards, existed) =
-        (config.version, config.nodes.len(), config.shards.len(), existing.is_some());
+        (config.version, config.nodes.len(), config.shard_count(), existing.is_some());
     let text = if existed {
         format!("cluster {cluster} already exists, and all its shards have a leader")
     } else {

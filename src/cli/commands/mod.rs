@@ -1,5 +1,6 @@
 //! One module for each subcommand: its flags, what it does, and what it prints.
 
+pub mod autopilot;
 pub mod backup;
 pub mod balance;
 pub mod check;

@@ -13,7 +13,7 @@ use crate::cluster_view::config_file::check_edit;
 use crate::dashboard::overview::poller::SeenCluster;
 use crate::dashboard::overview::slots::SlotMap;
 use crate::status::gather::{Gathered, catalog_of};
-use crate::status::plan::edit::{ReshardAction, changed_lines, with_catalog};
+use crate::status::plan::edit::{ReshardAction, changed_lines};
 use crate::status::plan::estimate_plan;
 use crate::status::redis::RedisPlan;
 use crate::topology::config::edit::{edited, raised};
@@ -130,7 +130,7 @@ fn carried_out(line: &str, accepted: &str, catalog: Option<&Catalog>) -> anyhow:
     let typed = TypedAction::try_parse_from(&words).map_err(|error| anyhow!("{}", error.render()))?;
     let edit = typed.action.edit()?.context("that changes nothing")?;
     let file = ShardsFile::parse(accepted, "the accepted file")?.cluster("the accepted file")?;
-    let text = edited(&with_catalog(&file, catalog), &edit, file.version + 1, file.version)?;
+    let text = edited(&file, catalog, &edit, file.version + 1, file.version)?;
     Ok((text, format!("pontoon reshard {}", words.join(" "))))
 }
 

@@ -1,5 +1,6 @@
 //! The control plane: handles requests from operators' commands and from other nodes (`protocol::internal::control`).
 
+pub mod autopilot;
 pub(super) mod backup;
 pub mod balance;
 pub(super) mod catalog;
@@ -26,8 +27,10 @@ use crate::node::answers::{Answers, Ticket};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedSlot, SlotUsage, Welcome};
 use crate::protocol::internal::frame::{FrameError, Kind, RefusalReason, put_numbered, split_numbered};
 use crate::protocol::reports::verification::SlotKeys;
+use crate::topology::catalog::autopilot::Pause;
 use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
 use crate::topology::catalog::recovery::RECOVERY_FROM;
+use crate::topology::config::PLACEMENT_FROM;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ReplicaId, ShardId};
 
 const NO_REPLICA: &str = "it has no replica of the shard";
@@ -124,11 +127,18 @@ fn dispatch(node: &mut Node, shared: &SharedNode, from: Requester, request: Cont
             let ticket = from.ticket(node);
             registration::propose(node, ticket, &CatalogCommand::EvictLeaders { node: name, evicted });
         }
+        ControlRequest::Pause { node: name, for_ms } => {
+            let (ticket, since_ms) = (from.ticket(node), node.clock.wall().get());
+            let pause = Pause { node: name, since_ms, until_ms: for_ms.map(|ms| since_ms.saturating_add(ms)) };
+            backup::propose_from(PLACEMENT_FROM, node, ticket, &CatalogCommand::Pause { pause });
+        }
         ControlRequest::Raise { level } => {
             let ticket = from.ticket(node);
             upgrade::take(node, ticket, level);
         }
-        ControlRequest::Report { commands } if commands.is_empty() || !commands.iter().all(is_report) => {
+        ControlRequest::Report { commands }
+            if commands.is_empty() || !commands.iter().all(|it| is_report(it, node)) =>
+        {
             from.reply(&ControlReply::Error("a report has other commands in it, or none".to_owned()));
         }
         ControlRequest::Report { commands } => {
@@ -205,11 +215,14 @@ fn refuse(node: &mut Node, ticket: Ticket, reason: RefusalReason, leader: Option
     catalog_scope(node).answers.refuse(ticket, reason, leader);
 }
 
-const fn is_report(command: &CatalogCommand) -> bool {
-    matches!(
-        command,
-        CatalogCommand::RecordOwners { .. } | CatalogCommand::RecordMembers { .. } | CatalogCommand::RetireShard { .. }
-    )
+fn is_report(command: &CatalogCommand, node: &Node) -> bool {
+    match command {
+        CatalogCommand::RecordOwners { .. }
+        | CatalogCommand::RecordMembers { .. }
+        | CatalogCommand::RetireShard { .. } => true,
+        CatalogCommand::Place { .. } => node.supervisor.level() >= PLACEMENT_FROM,
+        _ => false,
+    }
 }
 
 /// Bootstraps the catalog of a new cluster on this node. This is atomic, and durable on return.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::net::Moment;
+use crate::net::{Moment, cgroup};
 use crate::node::engine::{ReplicaSummary, Room};
 use crate::node::members;
 use crate::node::replica::Replica;
@@ -15,6 +15,7 @@ use crate::protocol::internal::control::{
     ActivityReport, ClockReport, DiskReport, LeaderReport, LeadersReport, NodeReport, ProxyReport, ReplicaReport,
     TypeReport,
 };
+use crate::protocol::reports::autopilot::PlacementReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::topology::{Catalog, LogTime, Release, ShardId, ShardName, ShardRecord};
@@ -66,6 +67,12 @@ pub async fn report(shared: &SharedNode) -> NodeReport {
         move_bytes_per_second: node.supervisor.options().moves.bytes_per_second,
         file_trouble: node.file_trouble.reason(catalog.map_or(0, |c| c.version)),
         leaders: leaders_report(node, leading.into_iter().flatten()),
+        placement: PlacementReport {
+            disk_hangs: node.supervisor.disks().hangs(),
+            machine_memory_bytes: cgroup::machine_memory_bytes(),
+            received_bytes: node.arrivals.received_bytes(),
+            round: node.metrics.autopilot.load().as_ref().map(|stats| stats.round.clone()),
+        },
         proxies: proxies(node),
         backups: node.supervisor.backup_reports(now),
         tls: if node.supervisor.level().is_first() {
@@ -108,7 +115,7 @@ fn of_replica(
     const DAMAGED: &str = "its data on disk is damaged, so it needs a snapshot from a healthy replica";
     let (status, is_damaged) = (replica.status(now, wall), replica.log().is_damaged());
     let record = catalog.and_then(|c| c.shard(replica.shard()));
-    let usage = replica.machine().usage();
+    let (usage, members) = (replica.machine().usage(), replica.group().members());
     let types = usage.by_type.iter().filter(|(_, held)| held.keys > 0);
     let types = types.map(|(kind, held)| (kind.name().to_owned(), TypeReport { keys: held.keys, bytes: held.bytes }));
     ReplicaReport {
@@ -142,7 +149,11 @@ fn of_replica(
         }),
         slots: replica.machine().slots(),
         readable: status.readable,
-        voters: replica.group().members().all_voters().collect(),
+        voters: members.all_voters().collect(),
+        joint_voters: match &members.voters_outgoing[..] {
+            [] => Vec::new(),
+            outgoing => vec![members.voters.clone(), outgoing.to_vec()],
+        },
         change: catalog.and_then(|c| members::describe_change(replica.shard(), replica.group(), c)),
         failed: replica
             .failure()
@@ -174,6 +185,7 @@ fn of_summary(summary: &ReplicaSummary, catalog: Option<&Catalog>) -> ReplicaRep
         slots: catalog.map_or(0, |catalog| catalog.slot_count(status.shard)),
         readable: false,
         voters: record.map_or_else(Vec::new, |record| record.replicas.iter().map(|replica| replica.id).collect()),
+        joint_voters: Vec::new(),
         change: None,
         failed: None,
         orphan: false,

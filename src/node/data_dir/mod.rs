@@ -21,13 +21,15 @@ use crate::consensus::{Group, GroupOptions, HardState, LogEntry, RestoreError, R
 use crate::keyspace::Keyspace;
 use crate::net::Entropy;
 use crate::protocol::reports::memory::OwnLimits;
+use crate::storage::document::read_document;
 use crate::storage::store::StoreFactory;
 use crate::storage::store::lsm::LsmFactory;
 use crate::storage::{
     DataDir, DirectoryIdentity, Disk, LogOptions, RecoveredGroup, Reserve, SegmentLog, SpoolDir, StorageError, snapshot,
 };
 use crate::topology::{
-    Catalog, ClusterId, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardRecord, Slot, Term,
+    Catalog, ClusterId, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardRecord,
+    Slot, Term,
 };
 
 use snapshots::Loaded;
@@ -157,6 +159,12 @@ impl NodeData {
         entropy: &Entropy,
     ) -> Result<(Self, SegmentLog), NodeDataError> {
         Self::open_with(disk, path, name, entropy, LogOptions::default())
+    }
+
+    /// The address that the catalog in this directory has for a node. This changes nothing, and needs no lock.
+    pub fn stored_address(path: &Path, name: &NodeName) -> Option<HostPort> {
+        let catalog: Catalog = read_document(&Disk::system(), &path.join(CATALOG_DOCUMENT)).ok()??;
+        catalog.addr(name)?.parse().ok()
     }
 
     /// Like `open`, with a custom log layout. The log's salt is generated here.

@@ -212,11 +212,7 @@ fn given_up(nth: u64) -> (SimulatedDisk, Catalog, bool) {
         batch.entry(shard.id.0, 6, 5, 0, b"");
         log.write(&mut batch).and_then(|()| log.sync()).unwrap();
     }
-    let propose = crate::topology::CatalogCommand::ProposeConfig {
-        text: file(2, a),
-        origin: String::new(),
-        level: catalog.level,
-    };
+    let propose = catalog.proposal(file(2, a), String::new());
     catalog.apply(&propose);
     catalog.apply(&crate::topology::CatalogCommand::RetireShard { shard: ShardId(2) });
     assert!(catalog.shard(ShardId(2)).is_none());

@@ -102,6 +102,7 @@ pub struct Node {
     pub preflight: Preflight,
     /// Requests to raise the feature level.
     pub upgrade: Upgrade,
+    pub arrivals: snapshot_transfer::Arrivals,
     /// Replicas that are being destroyed.
     pub removals: Removals,
     /// Why its local `shards.toml` differs from the accepted one.

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread;
@@ -39,7 +39,7 @@ use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node::telemetry::vitals::Vitals;
 use crate::node::workers::{Engines, Worker};
 use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
-use crate::topology::{Catalog, NodeName, ShardsConfig};
+use crate::topology::{Catalog, HostPort, NodeName, ShardsConfig};
 
 /// The number of retries for a locked data directory, and the pause between them.
 const IN_USE_TRIES_MAX: u32 = 20;
@@ -61,6 +61,8 @@ pub struct NodeOptions {
     pub admin_listen: Option<SocketAddr>,
     /// Whether to give up shards whose only data was on a lost disk.
     pub disk_lost: bool,
+    /// How many times as fast as real time the planner's clock runs. Only tests raise it above 1.
+    pub autopilot_speed: u32,
     /// `shards.toml` as it was read.
     pub config: ShardsConfig,
     /// The path of `shards.toml`, which is watched for changes. `None` disables watching.
@@ -214,6 +216,7 @@ async fn run(
     spawn_local(crate::node::control::reporting::report(Rc::clone(&shared)));
     spawn_local(crate::node::control::orphans::offer(Rc::clone(&shared)));
     spawn_local(balance::spread(Rc::clone(&shared)));
+    spawn_local(crate::node::control::autopilot::run(Rc::clone(&shared), options.autopilot_speed));
     spawn_local(catalog::hear(Rc::clone(&shared)));
     if let Some(path) = options.config_path {
         let (name, node) = (format!("node {}", options.name), Rc::clone(&shared));
@@ -267,8 +270,7 @@ async fn open(
     threads: Threads,
 ) -> Result<(SharedNode, TcpListener, Option<TcpListener>), NodeError> {
     let name = &options.name;
-    let record = options.config.nodes.iter().find(|n| n.name == *name);
-    let record = record.ok_or_else(|| NodeError::UnknownName(name.clone()))?;
+    let addr = address_of(name, &options.config, &options.data).ok_or_else(|| NodeError::UnknownName(name.clone()))?;
     let (clock, entropy) = (Clock::system(), Entropy::system());
     let (mut data, log) = open_data(options, &entropy).await?;
     data.limit_memory(options.engine.memory_bytes_max);
@@ -276,7 +278,7 @@ async fn open(
     check_access(options, catalog.as_ref())?;
     let (listener, listens) = match options.listen {
         Some(addr) => (listen(name, &addr.to_string()).await?, None),
-        None => listen_at_addr(options, &record.addr.to_string(), catalog.as_ref()).await.map(|(l, a)| (l, Some(a)))?,
+        None => listen_at_addr(options, &addr.to_string(), catalog.as_ref()).await.map(|(l, a)| (l, Some(a)))?,
     };
     let admin = match options.admin_listen {
         Some(address) => Some(listen(name, &address.to_string()).await?),
@@ -326,6 +328,7 @@ async fn open(
         claims: Claims::default(),
         preflight: Preflight::default(),
         upgrade: Upgrade::default(),
+        arrivals: Default::default(),
         removals: Removals::default(),
         file_trouble: FileTrouble::default(),
         farewell: None,
@@ -338,6 +341,11 @@ async fn open(
     let shared = Rc::new(RefCell::new(node));
     start_tasks(&shared, workers, log);
     Ok((shared, listener, admin))
+}
+
+/// A node's address. One that was removed from the file may still have replicas, so it can restart while its own catalog has it.
+pub fn address_of(name: &NodeName, config: &ShardsConfig, data: &Path) -> Option<HostPort> {
+    config.node(name).map(|node| node.addr.clone()).or_else(|| NodeData::stored_address(data, name))
 }
 
 /// Enforces the cluster's last known access policy from the first connection on.

@@ -5,8 +5,9 @@
 //! message, so an acknowledged snapshot is durable. The sender reads from memory, or from a store that checks all that it returns, and
 //! adds a checksum. So corruption on its disk or in transit does not spread.
 
+use std::cell::Cell;
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -162,6 +163,24 @@ async fn stream_out(
     }
 }
 
+/// The progress of the snapshots that this node is receiving.
+#[derive(Default)]
+pub struct Arrivals(Vec<(ShardId, Weak<Cell<u64>>)>);
+
+impl Arrivals {
+    /// The counter of a transfer's bytes. The transfer is listed until it is dropped.
+    fn begin(&mut self, shard: ShardId) -> Rc<Cell<u64>> {
+        let bytes = Rc::default();
+        self.0.retain(|(_, bytes)| bytes.strong_count() > 0);
+        self.0.push((shard, Rc::downgrade(&bytes)));
+        bytes
+    }
+
+    pub fn received_bytes(&self) -> Vec<(ShardId, u64)> {
+        self.0.iter().filter_map(|(shard, bytes)| Some((*shard, bytes.upgrade()?.get()))).collect()
+    }
+}
+
 /// Receives a snapshot from another node. `header` is the first piece, and `unread` holds the bytes after it.
 pub async fn receive(shared: &SharedNode, stream: &Stream, header: &[u8], unread: Vec<u8>) {
     let mut out = Vec::new();
@@ -208,7 +227,8 @@ async fn stream_in(
     let (id, snapshots, at) = (ReplicaId(message.to), shared.borrow().data.snapshots(), point.clone());
     let begun = shared.borrow().call(shard, move |it| it.engine.begin_receiving((shard, id), &at));
     begun.await.unwrap_or(Err("the node is stopping")).map_err(io::Error::other)?;
-    let received = keep_stream(stream, &mut unread, snapshots, shard, id, point).await;
+    let arrived = shared.borrow_mut().arrivals.begin(shard);
+    let received = keep_stream(stream, (&mut unread, &arrived), snapshots, shard, id, point).await;
     let node = &mut *shared.borrow_mut();
     let replaced = match received {
         Ok((state, bytes, replaced)) => {
@@ -255,7 +275,7 @@ impl From<ReceiveError> for NotKept {
 
 async fn keep_stream(
     stream: &Stream,
-    unread: &mut Vec<u8>,
+    (unread, arrived): (&mut Vec<u8>, &Cell<u64>),
     snapshots: SnapshotDir,
     shard: ShardId,
     id: ReplicaId,
@@ -263,7 +283,7 @@ async fn keep_stream(
 ) -> Result<(Machine, u64, Replaced), NotKept> {
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let keep = spawn_blocking(move || keep_pieces(&snapshots, shard, id, &point, receiver));
-    let fed = feed(stream, unread, sender).await;
+    let fed = feed(stream, unread, sender, arrived).await;
     // Whatever the result, the thread must release its file before another snapshot is admitted.
     let kept = keep.await.map_err(io::Error::other)?;
     match (fed, kept) {
@@ -273,13 +293,19 @@ async fn keep_stream(
     }
 }
 
-async fn feed(stream: &Stream, unread: &mut Vec<u8>, pieces: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
+async fn feed(
+    stream: &Stream,
+    unread: &mut Vec<u8>,
+    pieces: mpsc::Sender<Vec<u8>>,
+    arrived: &Cell<u64>,
+) -> io::Result<()> {
     loop {
         let (kind, piece) = timeout(SILENCE_MAX, next_frame(stream, unread)).await??;
         if kind != Kind::Snapshot {
             return Err(io::Error::other("an unexpected frame arrived between the pieces of a snapshot"));
         }
         let last = piece.is_empty();
+        arrived.set(arrived.get() + piece.len() as u64);
         if pieces.send(piece).await.is_err() {
             return Ok(());
         }

@@ -104,6 +104,12 @@ pub enum ControlRequest {
         /// `true` moves leaders off the node.
         evicted: bool,
     },
+    /// Pauses or resumes automatic placement. Answered with [`ControlReply::Decided`].
+    Pause {
+        node: Option<NodeName>,
+        /// `None` lasts until it is ended, and zero ends it.
+        for_ms: Option<u64>,
+    },
     /// Permanently raises the feature level, if all nodes and connected proxies support it. The catalog's leader checks that.
     /// Answered with [`ControlReply::Decided`].
     Raise { level: Level },
@@ -125,7 +131,7 @@ pub enum ControlRequest {
         /// The reason, for logging.
         reason: String,
     },
-    /// Forwards reports from a node's shard leaders to the catalog. Only slot owners, members and retired shards may be reported.
+    /// Forwards reports from a node's shard leaders to the catalog: slot owners, members and retired shards, or the planner's decisions.
     /// Answered with [`ControlReply::Decided`] for the last command.
     Report { commands: Vec<CatalogCommand> },
     /// Log a mark, at which the replicas of a shard can be compared. Answered by the shard's leader with
@@ -313,6 +319,8 @@ pub struct NodeReport {
     /// Its leaders and their possible successors.
     #[serde(default)]
     pub leaders: LeadersReport,
+    #[serde(default)]
+    pub placement: crate::protocol::reports::autopilot::PlacementReport,
     /// The proxies that are connected to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ProxyReport>,
@@ -550,6 +558,9 @@ pub struct ReplicaReport {
     /// The voters known to this replica. During a replacement, both the old and the new voter are listed.
     #[serde(default)]
     pub voters: Vec<ReplicaId>,
+    /// During joint consensus, the new and the old voters. Each set needs a majority.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joint_voters: Vec<Vec<ReplicaId>>,
     /// Describes the membership change that the leader is making or waiting for. `None` if no change is needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,

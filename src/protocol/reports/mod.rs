@@ -1,5 +1,6 @@
 //! What nodes and proxies report to operators and to each other about their state and load.
 
+pub mod autopilot;
 pub mod backups;
 pub mod catch_up;
 pub mod cpu;

@@ -54,6 +54,10 @@ pub enum TroubleKind {
     FileRefused,
     /// Slot migration is stalled.
     MovesStand,
+    /// The replicas of a dead node cannot be rebuilt.
+    RepairBlocked,
+    /// Repair has been paused for long.
+    AutopilotPaused,
     /// A certificate expires soon, or is not valid.
     CertificateEnds,
     /// An upgrade was begun and not finished.
@@ -63,7 +67,7 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 23] = [
+    pub const ALL: [(Self, &'static str); 25] = [
         (Self::ShardLost, "shard-lost"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
         (Self::ReplicasDiffer, "replicas-differ"),
@@ -84,6 +88,8 @@ impl TroubleKind {
         (Self::ClockOff, "clock-off"),
         (Self::FileRefused, "file-refused"),
         (Self::MovesStand, "moves-stand"),
+        (Self::RepairBlocked, "repair-blocked"),
+        (Self::AutopilotPaused, "autopilot-paused"),
         (Self::CertificateEnds, "certificate-ends"),
         (Self::UpgradeOpen, "upgrade-open"),
         (Self::OpenToAll, "open-to-all"),

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use crate::topology::config::NODES_MAX;
 use crate::topology::config::edit::Edit;
 use crate::topology::flag_values::{host_port, node_name, shard_name};
-use crate::topology::{Catalog, HostPort, NodeConfig, NodeName, ShardConfig, ShardName, ShardSettings, ShardsConfig};
+use crate::topology::{HostPort, NodeConfig, NodeName, ShardConfig, ShardName, ShardSettings};
 
 /// The subcommands of `pontoon reshard`.
 #[derive(Clone, Debug, Subcommand)]
@@ -47,7 +47,24 @@ pub enum ReshardAction {
         #[arg(required = true, value_delimiter = ',', value_parser = node_name)]
         nodes: Vec<NodeName>,
     },
-    /// Add a node; it gets replicas once shards list it
+    /// Change the number of replicas of the shards that the cluster places
+    SetReplicas {
+        /// New number of replicas
+        replicas: usize,
+    },
+    /// Let the cluster place and repair shards; adds [placement] if the file has none
+    Unpin {
+        /// Shard names, or `catalog` [default: all]
+        #[arg(value_parser = shard_name)]
+        names: Vec<ShardName>,
+    },
+    /// Write the current nodes of shards into the file, so that the cluster no longer moves or repairs them
+    Pin {
+        /// Shard names, or `catalog` [default: all, which also removes [placement]]
+        #[arg(value_parser = shard_name)]
+        names: Vec<ShardName>,
+    },
+    /// Add a node; with [placement] it takes its share of the replicas, and otherwise those that shards list
     AddNode {
         /// Name of the new node
         #[arg(value_parser = node_name)]
@@ -67,6 +84,9 @@ pub enum ReshardAction {
         /// Weight that determines its share of the leaders (0: none)
         #[arg(long, default_value_t = 1)]
         weight: u32,
+        /// With [placement], its share of the replicas (0: only those placed by hand)
+        #[arg(long, default_value_t = 1)]
+        capacity: u32,
     },
     /// Remove a node, moving its replicas to the nodes that have the fewest
     RemoveNode {
@@ -105,13 +125,16 @@ impl ReshardAction {
     pub fn edit(&self) -> anyhow::Result<Option<Edit>> {
         Ok(Some(match self.clone() {
             Self::AddShard { name, nodes, weight } => {
-                Edit::AddShard(ShardConfig { name, nodes, settings: ShardSettings { weight } })
+                Edit::AddShard(ShardConfig { name, nodes, settings: ShardSettings::of_weight(weight) })
             }
             Self::RemoveShard { name } => Edit::RemoveShard(name),
             Self::SetWeight { name, weight } => Edit::SetWeight(name, weight),
             Self::SetNodes { name, nodes } => Edit::SetNodes(name, nodes),
-            Self::AddNode { name, addr, cores, zone, host, weight } => {
-                let node = NodeConfig { name, addr, zone, host, weight };
+            Self::SetReplicas { replicas } => Edit::SetReplicas(replicas),
+            Self::Unpin { names } => Edit::Unpin(names),
+            Self::Pin { names } => Edit::Pin(names),
+            Self::AddNode { name, addr, cores, zone, host, weight, capacity } => {
+                let node = NodeConfig { name, addr, zone, host, weight, capacity };
                 Edit::AddNodes(match cores {
                     Some(cores) => node.for_cores(cores).map_err(anyhow::Error::msg)?,
                     None => vec![node],
@@ -122,14 +145,6 @@ impl ReshardAction {
             Self::Show { .. } => return Ok(None),
         }))
     }
-}
-
-/// Returns the file with the catalog's nodes listed explicitly, if hosts matter. An edit that removes one of them then picks the
-/// replacement, whereas the catalog itself would take the file's first node regardless of its host.
-pub fn with_catalog(file: &ShardsConfig, catalog: Option<&Catalog>) -> ShardsConfig {
-    let present = || catalog.map_or_else(|| file.first_catalog_members(), |it| it.catalog_nodes(file));
-    let catalog_nodes = file.catalog_nodes.clone().or_else(|| file.has_hosts_with_cores().then(present));
-    ShardsConfig { catalog_nodes, ..file.clone() }
 }
 
 /// The lines that differ, as `diff` would show them.

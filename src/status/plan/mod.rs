@@ -11,17 +11,19 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::autopilot::{forecast, forecast_lines, loss_lines};
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::users::{self, UsersPlan};
 pub use crate::admin_client::feasibility::SlotUsages;
 use crate::admin_client::feasibility::Transition;
 use crate::admin_client::operator::Operator;
+use crate::cluster_view::autopilot::Forecast;
 use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::internal::txn::ACROSS_FROM;
-use crate::protocol::prose::{joined, size};
+use crate::protocol::prose::{count_of, joined, size};
 use crate::topology::config::REDO_ON_ACCEPTED;
-use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
+use crate::topology::plan::{Fate, Placed, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
 use access::AccessPlan;
 
@@ -37,6 +39,9 @@ pub struct PlanEstimate {
     /// Hosts that would have several replicas of a shard.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub crowded_hosts: Vec<String>,
+    /// The automatic moves that would follow, and what each loss would stop after them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forecast: Option<Forecast>,
     /// Whether the edit sets `disk` for the first time.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     turns_disk_on: bool,
@@ -116,6 +121,7 @@ impl PlanEstimate {
             memory_warnings: Vec::new(),
             lacks_memory: false,
             crowded_hosts: Vec::new(),
+            forecast: None,
             databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
             load,
             total,
@@ -161,10 +167,11 @@ impl PlanEstimate {
         if let Some(reason) = &self.unforeseen {
             line(format!("could not determine whether it would wait for nodes that are down: {reason}"));
         }
-        if plan.is_empty() {
+        if plan.is_empty() && self.forecast.as_ref().is_none_or(|forecast| forecast.moves.is_empty()) {
             line("nothing moves".to_owned());
         }
-        plan.nodes.iter().for_each(|node| line(node_text(node)));
+        let is_automatic = self.forecast.as_ref().is_some_and(|forecast| !forecast.moves.is_empty());
+        plan.nodes.iter().for_each(|node| line(node_text(node, is_automatic)));
         plan.shards.iter().for_each(|shard| line(shard_text(shard)));
         self.access.iter().flat_map(AccessPlan::lines).for_each(&mut line);
         self.users.lines().into_iter().for_each(&mut line);
@@ -190,6 +197,12 @@ impl PlanEstimate {
                 "`disk` is turned on, which cannot be undone: each replica writes its data to a store while it serves"
                     .to_owned(),
             );
+        }
+        if let Some(forecast) = &self.forecast {
+            forecast_lines(forecast, false)
+                .into_iter()
+                .chain(loss_lines("in the end", &forecast.losses))
+                .for_each(&mut line);
         }
         self.stalls.iter().for_each(|hindrance| line(format!("stalled: {hindrance}")));
         let warnings = self.memory_warnings.iter().chain(&self.databases).chain(&self.crowded_hosts);
@@ -218,11 +231,13 @@ impl Load {
     }
 }
 
-fn node_text(node: &PlannedNode) -> String {
+fn node_text(node: &PlannedNode, is_automatic: bool) -> String {
     let PlannedNode { name, addr, replicas_added, replicas_removed, .. } = node;
     match node.fate {
+        Fate::Comes if is_automatic => format!("node {name}: new, at {addr}"),
+        Fate::Goes if is_automatic => format!("node {name}: removed once its replicas have left"),
         Fate::Comes => format!("node {name}: new, at {addr}, with {replicas_added} replicas"),
-        Fate::Changes => format!("node {name}: at {addr} from then on, or with another zone, host or weight"),
+        Fate::Changes => format!("node {name}: at {addr} from then on, or with another zone, host, weight or capacity"),
         Fate::Goes => format!("node {name}: removed once its {replicas_removed} replicas have left"),
     }
 }
@@ -242,6 +257,10 @@ fn shard_text(shard: &PlannedShard) -> String {
             }
         }
     }
+    parts.extend(shard.placed.map(|placed| match placed {
+        Placed::ByHand => "placed by hand from then on".to_owned(),
+        Placed::Automatically { replicas } => format!("placed automatically, with {}", count_of(replicas, "replica")),
+    }));
     if let Some(weight) = shard.weight_before.filter(|weight| *weight != shard.weight_after) {
         parts.push(format!("weight {weight} -> {}", shard.weight_after));
     }
@@ -304,6 +323,8 @@ pub async fn estimate_plan(
     estimate.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
     estimate.crowded_hosts = file.crowded_hosts(&catalog.catalog_nodes(file));
     let after = catalog.after(file).filter(|_| estimate.plan.is_possible());
+    estimate.forecast =
+        estimate.plan.is_possible().then(|| forecast(gathered, catalog, after.as_ref().unwrap_or(catalog)));
     let transition = after.as_ref().map(|after| Transition { file, before: catalog, after });
     if let Some(transition) = transition.filter(|it| it.needs_check()) {
         let mut reports: Vec<_> = gathered.reports().cloned().collect();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::autopilot::{AutopilotStatus, loss_lines};
 use super::backup::BackupStatus;
 use super::balance::HostLeaders;
 use super::cpu::{self, NodeCpu};
@@ -18,6 +19,7 @@ use super::memory::{MemoryStatus, store_line};
 use super::progress::ClusterProgress;
 use super::users::UsersOverview;
 use crate::admin_client::reload::{FileStanding, standing};
+use crate::cluster_view::autopilot::{Facts, Loss, losses};
 use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::internal::frame::Role;
@@ -80,6 +82,11 @@ pub struct StatusReport {
     pub backups: Vec<crate::protocol::reports::backups::BackupSummary>,
     /// The distribution of leaders over hosts.
     balance: HostLeaders,
+    /// Present with `[placement]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub autopilot: Option<AutopilotStatus>,
+    /// What the loss of each zone and each host would stop.
+    pub losses: Vec<Loss>,
     /// A note about an unfinished upgrade.
     upgrade: Option<String>,
     /// Whether `pontoon recover --in-place` has begun, and has not replaced its shards yet.
@@ -223,6 +230,8 @@ impl StatusReport {
             backup: BackupStatus::of(gathered, &backups),
             backups,
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
+            autopilot: catalog.and_then(|c| AutopilotStatus::of(c, gathered)),
+            losses: catalog.map_or_else(Vec::new, |c| losses(c, &Facts::of(c, gathered.reports()))),
             upgrade: catalog.and_then(|c| super::upgrade::remark(gathered, c)),
         }
     }
@@ -237,7 +246,8 @@ impl StatusReport {
     /// Whether the cluster has accepted this version or a newer one, and has no ongoing changes. Only a leader can confirm a shard's
     /// membership, so this is false while any shard has no leader.
     pub fn is_settled(&self, version: u64) -> bool {
-        let is_quiet = self.progress.is_settled() && self.changes.is_empty();
+        let is_placed = self.autopilot.as_ref().is_none_or(|autopilot| autopilot.is_settled(self.version));
+        let is_quiet = self.progress.is_settled() && self.changes.is_empty() && is_placed;
         self.cluster.is_some() && self.version >= version && is_quiet && self.leaderless().is_empty()
     }
 
@@ -316,6 +326,7 @@ impl StatusReport {
             other_ports(&self.proxies),
             proxy_flags(&self.proxies),
             self.balance.lines(),
+            self.autopilot.iter().flat_map(AutopilotStatus::lines).chain(loss_lines("now", &self.losses)).collect(),
             self.cluster.map_or_else(Vec::new, |_| super::backup::lines(&self.backups, self.backup.as_ref())),
             self.logins.iter().flat_map(UsersOverview::lines).collect(),
             self.progress.summary().into_iter().chain(self.remarks()).collect(),

@@ -36,6 +36,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         slots: 16384,
         readable: true,
         voters: shard.replicas.iter().map(|r| r.id).collect(),
+        joint_voters: Vec::new(),
         change: None,
         failed: None,
         orphan: false,
@@ -54,6 +55,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         memory_bytes: 1000,
         memory_limit_bytes: 999,
         own_limits: None,
+        placement: Default::default(),
         store: None,
         evicted_keys: 0,
         cpu: None,
@@ -272,7 +274,7 @@ fn resharded() -> Gathered {
     let catalog = gathered.catalog.as_mut().unwrap();
     let text = catalog.config_text.replace("version = 4", "version = 5");
     let text = format!("{text}[[shard]]\nname = \"b\"\nnodes = [\"n1\", \"n2\", \"n3\"]\n");
-    catalog.apply(&CatalogCommand::ProposeConfig { text, origin: "f".to_owned(), level: catalog.level });
+    catalog.apply(&catalog.proposal(text, "f"));
     let moves = MovesReport {
         peer: crate::topology::ShardId(2),
         name: ShardName::new("b"),
@@ -342,7 +344,7 @@ fn what_leaves_or_is_kept_away_is_told() {
     let catalog = gathered.catalog.as_mut().unwrap();
     let text = catalog.config_text.replace("version = 4", "version = 5");
     let text = text.replace("[[node]]\nname = \"n3\"\naddr = \"h3:1\"\n", "").replace(", \"n3\"", "");
-    catalog.apply(&CatalogCommand::ProposeConfig { text, origin: "f".to_owned(), level: catalog.level });
+    catalog.apply(&catalog.proposal(text, "f"));
     catalog.apply(&CatalogCommand::EvictLeaders { node: NodeName::new("n2"), evicted: true });
     gathered.answers[0].report.as_mut().unwrap().file_trouble = Some("version 5 is refused: so it is".to_owned());
     let (name, run_id, from) = ("proxy".to_owned(), "77".to_owned(), Some("10.0.0.9".to_owned()));

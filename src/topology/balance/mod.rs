@@ -60,6 +60,7 @@ pub enum Unfit {
     FullDisk,
     /// It is being removed.
     Leaving,
+    OutsideLeaderZones,
 }
 
 impl Unfit {
@@ -71,6 +72,7 @@ impl Unfit {
             Self::WrongClock => "its clock is wrong",
             Self::FullDisk => "its disk is nearly full",
             Self::Leaving => "is being removed",
+            Self::OutsideLeaderZones => "is outside the leader zones",
         }
     }
 }
@@ -209,6 +211,10 @@ impl Placement {
 
     /// A human-readable reason for a transfer.
     pub fn reason(&self, situation: &Situation, transfer: Transfer) -> String {
+        let giver = &situation.candidates[transfer.from];
+        if giver.unfit == Some(Unfit::OutsideLeaderZones) {
+            return format!("node {} is outside the leader zones", giver.name);
+        }
         let name = |number: usize| situation.candidates[number].host.as_str();
         let (from, to) = (name(transfer.from), name(transfer.to));
         if from == to {

@@ -7,23 +7,27 @@
 use std::collections::BTreeSet;
 
 use crate::topology::assignment::assign_keeping;
+use crate::topology::placement::FirstMembers;
 use crate::topology::{
-    Catalog, DATABASES_FROM, Database, NodeName, NodeRecord, ReplicaRecord, ShardConfig, ShardId, ShardsConfig, Slot,
+    Catalog, DATABASES_FROM, Database, NodeName, NodeRecord, ReplicaRecord, ShardConfig, ShardId, ShardName,
+    ShardSettings, ShardsConfig, Slot,
 };
 
 impl Catalog {
-    pub(super) fn accept(&mut self, wanted: &ShardsConfig) {
+    pub(super) fn accept(&mut self, wanted: &ShardsConfig, shards: &[ShardConfig]) {
         self.revision = self.revision.next();
         self.version = wanted.version;
         self.config_text = wanted.text.to_string();
         self.access = wanted.access;
-        self.balance = wanted.balance;
+        self.balance = wanted.balance.clone();
+        self.autopilot.placement = wanted.placement;
         self.spread = wanted.spread;
         self.script_steps = wanted.script_steps;
         self.accept_nodes(wanted);
         self.accept_memory(wanted.memory);
         let shares = self.shares();
-        self.accept_shards(wanted);
+        self.accept_shards(shards);
+        self.shards[0].settings.automatic_voters = wanted.automatic_catalog();
         self.set_replicas(ShardId::CATALOG, &self.catalog_nodes(wanted));
         let wanted_shares = self.shares();
         // Keep the current targets, and so any moves in progress, unless the weights changed.
@@ -59,11 +63,44 @@ impl Catalog {
         }
     }
 
-    fn accept_shards(&mut self, wanted: &ShardsConfig) {
+    /// All shards of a file: those with a table, and as many others as `[placement]` asks for. Automatic ones have no nodes here.
+    pub(in crate::topology) fn wanted_shards(&self, wanted: &ShardsConfig) -> Vec<ShardConfig> {
+        let Some(placement) = wanted.placement else { return wanted.shards.clone() };
+        let (before, open) = (self.accepted(), self.data_shards().iter().filter(|shard| !shard.closing));
+        let mut others: Vec<&ShardName> = open.map(|it| &it.name).filter(|it| wanted.shard(it).is_none()).collect();
+        // The last ones close first: those whose tables this edit deletes, and before them the newest.
+        others.sort_by_key(|name| before.as_ref().is_some_and(|before| before.shard(name).is_some()));
+        let taken: BTreeSet<&ShardName> =
+            self.shards.iter().map(|it| &it.name).chain(wanted.shards.iter().map(|it| &it.name)).collect();
+        let fresh = (1..).map(|number| ShardName::new(&format!("s{number}"))).filter(|name| !taken.contains(name));
+        let settings = ShardSettings { weight: 1, automatic_voters: Some(placement.replicas) };
+        let others = others.into_iter().cloned().chain(fresh);
+        let others = others.map(|name| ShardConfig { name, nodes: Vec::new(), settings: settings.clone() });
+        wanted.shards.iter().cloned().chain(others).take(placement.shards).collect()
+    }
+
+    /// All shards of a file with their nodes. An automatic shard keeps those that it has. `None` if a new one has no valid first members.
+    pub(super) fn placed_shards(&self, wanted: &ShardsConfig, first: &FirstMembers) -> Option<Vec<ShardConfig>> {
+        let place = |shard: ShardConfig| {
+            let nodes = match (shard.settings.automatic_voters, self.shard_named(&shard.name)) {
+                (None, _) => return Some(shard),
+                (Some(_), Some(known)) => known.replicas.iter().map(|replica| replica.node.clone()).collect(),
+                (Some(voters), None) => {
+                    let nodes = first.get(&shard.name).filter(|nodes| nodes.len() == voters)?;
+                    let valid: BTreeSet<_> = nodes.iter().filter(|node| wanted.node(node).is_some()).collect();
+                    (valid.len() == voters).then(|| nodes.clone())?
+                }
+            };
+            Some(ShardConfig { nodes, ..shard })
+        };
+        self.wanted_shards(wanted).into_iter().map(place).collect()
+    }
+
+    fn accept_shards(&mut self, wanted: &[ShardConfig]) {
         for shard in self.shards.iter_mut().filter(|shard| shard.id != ShardId::CATALOG) {
-            shard.closing |= wanted.shard(&shard.name).is_none();
+            shard.closing |= wanted.iter().all(|other| other.name != shard.name);
         }
-        for ShardConfig { name, nodes, settings } in &wanted.shards {
+        for ShardConfig { name, nodes, settings } in wanted {
             match self.shards.iter_mut().find(|shard| shard.name == *name && !shard.closing) {
                 Some(shard) => {
                     shard.settings = settings.clone();
@@ -76,20 +113,23 @@ impl Catalog {
     }
 
     /// The nodes that should host the catalog: those that the file lists for it. If it lists none, the current members that are still in
-    /// the file, topped up with the file's first nodes.
+    /// the file, topped up with the file's first nodes. With `[placement]`, the current members stay until the planner moves them.
     pub fn catalog_nodes(&self, wanted: &ShardsConfig) -> Vec<NodeName> {
         if let Some(named) = &wanted.catalog_nodes {
             return named.clone();
         }
         let count = wanted.catalog_members().len();
         let present = self.catalog_shard().replicas.iter().map(|replica| &replica.node);
+        if wanted.placement.is_some() {
+            return present.cloned().collect();
+        }
         let kept: Vec<_> = present.filter(|node| wanted.node(node).is_some()).collect();
         let others = wanted.nodes.iter().map(|node| &node.name).filter(|node| !kept.contains(node));
         kept.iter().copied().chain(others).take(count).cloned().collect()
     }
 
     /// Places a replica on each of the nodes, reusing an existing one if possible. All other replicas are marked as leaving.
-    fn set_replicas(&mut self, shard: ShardId, nodes: &[NodeName]) {
+    pub(super) fn set_replicas(&mut self, shard: ShardId, nodes: &[NodeName]) {
         let Some(at) = self.shards.iter().position(|s| s.id == shard) else { return };
         let wanted = nodes.iter().map(|node| match self.shards[at].any_replica_on(node).cloned() {
             Some(replica) => replica,
@@ -111,5 +151,6 @@ impl Catalog {
             self.shards.iter().flat_map(|shard| shard.all_replicas()).map(|replica| &replica.node).collect();
         let gone = self.nodes.extract_if(.., |name, record| record.leaving && !in_use.contains(name));
         self.retired.extend(gone.filter_map(|(_, record)| record.incarnation));
+        self.autopilot.pauses.retain(|pause| pause.node.iter().all(|node| self.nodes.contains_key(node)));
     }
 }

@@ -6,12 +6,16 @@
 //!
 //! The catalog's leader checks external facts, such as whether a node responds, before it proposes a command.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use super::autopilot::{Decision, Pause, Premise};
 use super::backups::BackupChange;
 use super::memory::MemoryChange;
 use super::recovery::RecoveryStep;
 use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
+use crate::topology::placement::FirstMembers;
 use crate::topology::{
     Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
 };
@@ -28,6 +32,8 @@ pub enum CatalogCommand {
         /// The feature level against which the file's nodes were checked. Omitted for the first one.
         #[serde(default, skip_serializing_if = "Level::is_first")]
         level: Level,
+        #[serde(default, skip_serializing_if = "FirstMembers::is_empty")]
+        first_members: FirstMembers,
     },
     /// Records the first incarnation (data directory) under a node's name.
     RegisterNode { name: NodeName, incarnation: Incarnation },
@@ -66,6 +72,10 @@ pub enum CatalogCommand {
     ChangeBackups { change: BackupChange },
     /// A step in the replacement of lost shards. Requires feature level 3.
     Recover { step: RecoveryStep },
+    /// Moves, adds or removes a replica of an automatic shard. Requires feature level 3.
+    Place { premise: Premise, decision: Decision },
+    /// Pauses or resumes automatic placement. Requires feature level 3.
+    Pause { pause: Pause },
     /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
     /// command and stops when it reaches it.
     Raise {
@@ -115,7 +125,9 @@ impl CatalogOutcome {
 impl Catalog {
     pub fn apply(&mut self, command: &CatalogCommand) -> CatalogOutcome {
         match command {
-            CatalogCommand::ProposeConfig { text, origin, level } => self.apply_config(text, origin, *level),
+            CatalogCommand::ProposeConfig { text, origin, level, first_members } => {
+                self.apply_config(text, origin, *level, first_members)
+            }
             CatalogCommand::RegisterNode { name, incarnation } => self.apply_register(name, *incarnation),
             CatalogCommand::ReplaceNode { name, old, new } => self.apply_replace(name, *old, *new),
             CatalogCommand::RecordOwners { shard, owned } => self.apply_owners(*shard, owned),
@@ -127,6 +139,8 @@ impl Catalog {
             CatalogCommand::SetMemory { change } => self.apply_memory(*change),
             CatalogCommand::ChangeBackups { change } => self.apply_backup(change),
             CatalogCommand::Recover { step } => self.apply_recovery(step),
+            CatalogCommand::Place { premise, decision } => self.apply_place(premise, decision),
+            CatalogCommand::Pause { pause } => self.apply_pause(pause),
             CatalogCommand::Raise { level, version } => self.apply_raise(*level, *version),
         }
     }
@@ -138,19 +152,32 @@ impl Catalog {
 
     /// The catalog after accepting this file, or `None` if the file would not change it.
     pub fn after(&self, wanted: &ShardsConfig) -> Option<Self> {
+        self.after_placing(wanted, &self.first_members(wanted, &BTreeSet::new()))
+    }
+
+    /// Like [`after`](Self::after), with these nodes for its new automatic shards.
+    pub fn after_placing(&self, wanted: &ShardsConfig, first_members: &FirstMembers) -> Option<Self> {
         let mut after = self.clone();
-        let outcome = after.apply_config(&wanted.text, "shards.toml", self.level);
+        let outcome = after.apply_config(&wanted.text, "shards.toml", self.level, first_members);
         matches!(outcome, CatalogOutcome::Accepted { .. }).then_some(after)
     }
 
-    fn apply_config(&mut self, text: &str, origin: &str, judged_by: Level) -> CatalogOutcome {
+    /// The command that proposes a file, on the assumption that all nodes respond.
+    pub fn proposal(&self, text: impl Into<String>, origin: impl Into<String>) -> CatalogCommand {
+        let (text, origin) = (text.into(), origin.into());
+        let file = ShardsConfig::parse(&text, &origin);
+        let first_members = file.map(|file| self.first_members(&file, &BTreeSet::new())).unwrap_or_default();
+        CatalogCommand::ProposeConfig { text, origin, level: self.level, first_members }
+    }
+
+    fn apply_config(&mut self, text: &str, origin: &str, judged_by: Level, first: &FirstMembers) -> CatalogOutcome {
         match ShardsConfig::parse(text, origin) {
-            Ok(wanted) => self.apply_file(&wanted, judged_by),
+            Ok(wanted) => self.apply_file(&wanted, judged_by, first),
             Err(error) => CatalogOutcome::Refused { version: self.version, reason: error.to_string() },
         }
     }
 
-    fn apply_file(&mut self, wanted: &ShardsConfig, judged_by: Level) -> CatalogOutcome {
+    fn apply_file(&mut self, wanted: &ShardsConfig, judged_by: Level, first: &FirstMembers) -> CatalogOutcome {
         let version = self.version;
         let refused = |reason| CatalogOutcome::Refused { version, reason };
         // Catalog replicas of an older release cannot parse such a file and reject it, so all replicas must.
@@ -189,7 +216,11 @@ impl Catalog {
             );
             return CatalogOutcome::Unready { version, reason };
         }
-        self.accept(wanted);
+        let Some(shards) = self.placed_shards(wanted, first) else {
+            let reason = "the shards have just changed: the new ones must be placed again".to_owned();
+            return CatalogOutcome::Unready { version, reason };
+        };
+        self.accept(wanted, &shards);
         CatalogOutcome::Accepted { version: self.version }
     }
 
@@ -226,10 +257,10 @@ mod tests {
         };
         let mut catalog = Catalog::found(ClusterId(1), 0, &file(1), &std::collections::BTreeMap::new());
         let (before, newer) = (catalog.clone(), ShardsConfig { level: Level(1), ..file(2) });
-        let outcome = catalog.apply_file(&newer, Level::FIRST);
+        let outcome = catalog.apply_file(&newer, Level::FIRST, &FirstMembers::new());
         assert!(matches!(outcome, CatalogOutcome::Refused { version: 1, .. }), "{outcome:?}");
         assert_eq!(catalog, before);
         catalog.level = Level(1);
-        assert_eq!(catalog.apply_file(&newer, Level(1)), CatalogOutcome::Accepted { version: 2 });
+        assert_eq!(catalog.apply_file(&newer, Level(1), &FirstMembers::new()), CatalogOutcome::Accepted { version: 2 });
     }
 }

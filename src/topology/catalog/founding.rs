@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::autopilot::AutopilotRecord;
 use super::memory::MemoryRecord;
 use crate::topology::assignment::apportion;
 use crate::topology::config::CATALOG_NAME;
@@ -40,7 +41,7 @@ impl Catalog {
             next_replica: ReplicaId(1),
             retired: BTreeSet::new(),
             access: config.access,
-            balance: config.balance,
+            balance: config.balance.clone(),
             spread: config.spread,
             script_steps: config.script_steps,
             level: config.level,
@@ -49,15 +50,18 @@ impl Catalog {
             restored_from: None,
             backups: Vec::new(),
             recovery: None,
+            autopilot: AutopilotRecord { placement: config.placement, ..AutopilotRecord::default() },
         };
         for node in &config.nodes {
             let incarnation = incarnations.get(&node.name).copied();
             catalog.nodes.insert(node.name.clone(), NodeRecord { incarnation, ..NodeRecord::of(node) });
         }
-        catalog.add_shard(ShardName::new(CATALOG_NAME), ShardSettings::CATALOG, &config.first_catalog_members());
+        let settings = ShardSettings { weight: 0, automatic_voters: config.automatic_catalog() };
+        catalog.add_shard(ShardName::new(CATALOG_NAME), settings, &config.first_catalog_members());
         catalog.shards[0].birth.truncate(1);
-        for ShardConfig { name, nodes, settings } in &config.shards {
-            catalog.add_shard(name.clone(), settings.clone(), nodes);
+        let shards = catalog.placed_shards(config, &catalog.first_members(config, &BTreeSet::new()));
+        for ShardConfig { name, nodes, settings } in shards.expect("a valid file has nodes for all replicas") {
+            catalog.add_shard(name, settings, &nodes);
         }
         catalog.divide_slots();
         catalog

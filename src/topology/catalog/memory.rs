@@ -107,7 +107,12 @@ mod tests {
 
     fn propose(catalog: &mut Catalog, version: u64, memory: &str) -> CatalogOutcome {
         let (text, level) = (file(version, memory).unwrap().text.to_string(), catalog.level);
-        catalog.apply(&CatalogCommand::ProposeConfig { text, origin: "f".into(), level })
+        catalog.apply(&CatalogCommand::ProposeConfig {
+            text,
+            origin: "f".into(),
+            level,
+            first_members: Default::default(),
+        })
     }
 
     #[test]

@@ -4,10 +4,11 @@
 //! Invariants, checked on every deserialization: `slots` and `targets` each cover all slots once, in order; every referenced owner, node
 //! and ID exists; every ID is below the next one to be allocated; a node holds at most one replica of a shard.
 //!
-//! `founding` creates the catalog. `decision` applies changes, which come from files (`acceptance`), shard leaders (`reports`) and nodes
-//! (`registration`).
+//! `founding` creates the catalog. `decision` applies changes, which come from files (`acceptance`), shard leaders (`reports`), nodes
+//! (`registration`) and the planner (`autopilot`).
 
 mod acceptance;
+pub mod autopilot;
 pub mod backups;
 pub mod decision;
 mod founding;
@@ -29,6 +30,7 @@ use super::{
     ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
     ShardName, Slot, Spread,
 };
+use autopilot::AutopilotRecord;
 use backups::BackupRecord;
 use memory::MemoryRecord;
 use recovery::RecoveryRun;
@@ -47,6 +49,9 @@ pub struct NodeRecord {
     /// Its weight in leader balancing. Zero means that it should lead nothing.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub weight: u32,
+    /// Its share of the replicas. Zero means that it gets no automatic ones.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub capacity: u32,
     /// The only incarnation that may act under this name. `None` until the node first registers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
@@ -80,6 +85,7 @@ impl NodeRecord {
             zone: node.zone.clone(),
             host: node.host.clone(),
             weight: node.weight,
+            capacity: node.capacity,
             incarnation: None,
             leaving: false,
             evicted: false,
@@ -198,6 +204,8 @@ pub struct Catalog {
     /// The recovery that may upload snapshots, until it has replaced its shards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryRun>,
+    #[serde(default, skip_serializing_if = "AutopilotRecord::is_unused")]
+    pub autopilot: AutopilotRecord,
 }
 
 impl Serialize for Catalog {
@@ -359,6 +367,7 @@ impl Catalog {
             memory,
             backups,
             recovery,
+            autopilot,
             restored_from: _,
             slots: _,
             revision: _,
@@ -369,6 +378,7 @@ impl Catalog {
             && (next_shard, next_replica, memory) == (&other.next_shard, &other.next_replica, &other.memory)
             && (spread, level, raised, access) == (&other.spread, &other.level, &other.raised, &other.access)
             && (script_steps, backups, recovery) == (&other.script_steps, &other.backups, &other.recovery)
+            && *autopilot == other.autopilot
     }
 
     /// The JSON of the catalog's log, snapshots and copies.

@@ -5,13 +5,15 @@
 
 use toml_edit::{Array, ArrayOfTables, Decor, DocumentMut, Item, Table, Value};
 
+use super::edit_placement::unlisted;
 use super::room::FREE_MAX;
 use super::{CATALOG_NAME, ConfigError, NodeConfig, ShardConfig, ShardsConfig, ShardsFile};
-use crate::topology::{HostPort, NodeName, ShardName};
+use crate::topology::{Catalog, HostPort, NodeName, ShardName};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// Adds a shard. If it lists no nodes, it gets as many as the largest shard has, chosen as for `RemoveNode`.
+    /// Adds a shard. If it lists no nodes, the cluster places it. Without `[placement]`, it gets as many nodes as the largest shard has,
+    /// chosen as for `RemoveNode`.
     AddShard(ShardConfig),
     /// Removes a shard. Its slots go to the others.
     RemoveShard(ShardName),
@@ -19,6 +21,12 @@ pub enum Edit {
     SetWeight(ShardName, u32),
     /// Sets the nodes of a shard, or of the catalog if the name is `catalog`.
     SetNodes(ShardName, Vec<NodeName>),
+    /// Sets the number of replicas of automatic shards.
+    SetReplicas(usize),
+    /// Places these shards by hand, where they are now. An empty list means all.
+    Pin(Vec<ShardName>),
+    /// Lets the cluster place these shards. An empty list means all.
+    Unpin(Vec<ShardName>),
     /// Adds nodes without placing replicas on them.
     AddNodes(Vec<NodeConfig>),
     /// Removes a node. Each of its replicas moves to the node with the fewest, on a separate host and in a separate zone if possible.
@@ -62,6 +70,13 @@ pub enum EditError {
     NoNodeFree(String, NodeName),
     #[error("{0}: no other node is free for its only replica, on `{1}`; add a node first")]
     LastNode(String, NodeName),
+    #[error(
+        "shard `{0}` has no table, and a lower `shards` would remove a newer one: run `pontoon reshard set-weight {0} 0` \
+         first"
+    )]
+    Unlisted(ShardName),
+    #[error("only a running cluster knows where its replicas are: start it, and leave out `--offline`")]
+    NoCluster,
     /// The file writes its tables in a syntax that cannot be edited in place.
     #[error("`{0}` is not written as tables of its own ([[{0}]]): edit the file by hand")]
     Form(&'static str),
@@ -71,8 +86,24 @@ pub enum EditError {
 }
 
 /// Applies an edit and sets the version. Also sets `base` if the file has that key or needs it.
-pub fn edited(file: &ShardsConfig, edit: &Edit, version: u64, base: u64) -> Result<String, EditError> {
-    rewritten(&file.text, version, base, |document| document.make(file, edit))
+pub fn edited(
+    file: &ShardsConfig,
+    catalog: Option<&Catalog>,
+    edit: &Edit,
+    version: u64,
+    base: u64,
+) -> Result<String, EditError> {
+    let file = with_catalog(file, catalog);
+    rewritten(&file.text, version, base, |document| document.make(&file, catalog, edit))
+}
+
+/// Returns the file with the catalog's nodes listed explicitly, if hosts matter. An edit that removes one of them then picks the
+/// replacement, whereas the catalog itself would take the file's first node regardless of its host.
+fn with_catalog(file: &ShardsConfig, catalog: Option<&Catalog>) -> ShardsConfig {
+    let present = || catalog.map_or_else(|| file.first_catalog_members(), |it| it.catalog_nodes(file));
+    let hosts_matter = file.placement.is_none() && file.has_hosts_with_cores();
+    let catalog_nodes = file.catalog_nodes.clone().or_else(|| hosts_matter.then(present));
+    ShardsConfig { catalog_nodes, ..file.clone() }
 }
 
 /// Increments the version of a file of either kind, without other changes.
@@ -109,19 +140,33 @@ pub(super) fn rewritten(
 pub(super) struct Document(pub(super) DocumentMut);
 
 impl Document {
-    fn make(&mut self, file: &ShardsConfig, edit: &Edit) -> Result<(), EditError> {
+    fn make(&mut self, file: &ShardsConfig, catalog: Option<&Catalog>, edit: &Edit) -> Result<(), EditError> {
         match edit {
+            Edit::AddShard(shard) if file.placement.is_some() => {
+                let is_there = file.shard(&shard.name).is_some() || unlisted(file, catalog).any(|it| *it == shard.name);
+                absent("shard", shard.name.as_str(), is_there)?;
+                self.set_placement("shards", file.shard_count() + 1)?;
+                self.add_shard(shard)
+            }
             Edit::AddShard(shard) => {
                 absent("shard", shard.name.as_str(), file.shard(&shard.name).is_some())?;
                 let nodes = if shard.nodes.is_empty() { chosen_nodes(file) } else { shard.nodes.clone() };
                 self.add_shard(&ShardConfig { nodes, ..shard.clone() })
             }
+            Edit::RemoveShard(name) if file.placement.is_some() => self.remove_counted(file, catalog, name),
             Edit::RemoveShard(name) => self.remove("shard", name.as_str()),
             Edit::SetWeight(name, weight) => {
+                self.list(file, catalog, name)?;
                 set(self.table("shard", name.as_str())?, "weight", i64::from(*weight).into());
                 Ok(())
             }
-            Edit::SetNodes(name, nodes) => self.set_nodes(name.as_str(), nodes),
+            Edit::SetNodes(name, nodes) => {
+                self.list(file, catalog, name)?;
+                self.set_nodes(name.as_str(), nodes)
+            }
+            Edit::SetReplicas(replicas) => self.set_placement("replicas", *replicas),
+            Edit::Pin(names) => self.pin(file, catalog, names),
+            Edit::Unpin(names) => self.unpin(file, catalog, names),
             Edit::AddNodes(nodes) => nodes.iter().try_for_each(|node| {
                 absent("node", node.name.as_str(), file.node(&node.name).is_some())?;
                 self.add_node(node)
@@ -153,15 +198,18 @@ impl Document {
 
     pub(super) fn table(&mut self, kind: &'static str, name: &str) -> Result<&mut Table, EditError> {
         let named = |table: &&mut Table| is_named(table, name);
+        self.0.get(kind).ok_or_else(|| EditError::Missing(kind, name.to_owned()))?;
         let table = self.tables(kind)?.iter_mut().find(named);
         table.ok_or_else(|| EditError::Missing(kind, name.to_owned()))
     }
 
-    fn add_shard(&mut self, shard: &ShardConfig) -> Result<(), EditError> {
-        let tables = self.tables("shard")?;
+    pub(super) fn add_shard(&mut self, shard: &ShardConfig) -> Result<(), EditError> {
+        let tables = self.shard_tables()?;
         let mut table = Table::new();
         set(&mut table, "name", shard.name.as_str().into());
-        set(&mut table, "nodes", Value::Array(shard.nodes.iter().map(NodeName::as_str).collect()));
+        if !shard.nodes.is_empty() {
+            set(&mut table, "nodes", Value::Array(shard.nodes.iter().map(NodeName::as_str).collect()));
+        }
         if shard.settings.weight != 1 {
             set(&mut table, "weight", i64::from(shard.settings.weight).into());
         }
@@ -183,11 +231,14 @@ impl Document {
         if node.weight != 1 {
             set(&mut table, "weight", i64::from(node.weight).into());
         }
+        if node.capacity != 1 {
+            set(&mut table, "capacity", i64::from(node.capacity).into());
+        }
         tables.push(table);
         Ok(())
     }
 
-    fn set_nodes(&mut self, shard: &str, nodes: &[NodeName]) -> Result<(), EditError> {
+    pub(super) fn set_nodes(&mut self, shard: &str, nodes: &[NodeName]) -> Result<(), EditError> {
         let is_catalog = shard == CATALOG_NAME;
         if is_catalog && !self.0.contains_key(CATALOG_NAME) {
             self.0.insert(CATALOG_NAME, Item::Table(Table::new()));
@@ -198,6 +249,7 @@ impl Document {
         } else {
             self.table("shard", shard)?
         };
+        table.remove("replicas");
         match table.get_mut("nodes").and_then(Item::as_array_mut) {
             Some(array) => set_members(array, nodes),
             None => {
@@ -239,6 +291,7 @@ impl Document {
 
     /// Removes a table. Comments above it that are not specific to it move to the next table.
     pub(super) fn remove(&mut self, kind: &'static str, name: &str) -> Result<(), EditError> {
+        self.table(kind, name)?;
         let tables = self.tables(kind)?;
         let index = tables.iter().position(|table| is_named(table, name));
         let index = index.ok_or_else(|| EditError::Missing(kind, name.to_owned()))?;
@@ -417,7 +470,7 @@ nodes = [
 
     fn make(text: &str, edit: &Edit) -> Result<String, String> {
         let file = ShardsConfig::parse(text, "f").unwrap();
-        let made = edited(&file, edit, file.version + 1, file.version).map_err(|error| error.to_string())?;
+        let made = edited(&file, None, edit, file.version + 1, file.version).map_err(|error| error.to_string())?;
         assert!(made.contains("version = 8"), "{made}");
         Ok(made)
     }
@@ -445,11 +498,11 @@ nodes = [
         let c = ShardConfig {
             name: shard("c"),
             nodes: vec![node("n1"), node("n3")],
-            settings: ShardSettings { weight: 1 },
+            settings: ShardSettings::of_weight(1),
         };
         let text = "[[shard]]\nname = \"c\"\nnodes = [\"n1\", \"n3\"]\n";
         expect(&Edit::AddShard(c.clone()), &[("]\n\n# The end.", &format!("]\n\n{text}\n# The end."))]);
-        let heavy = ShardConfig { settings: ShardSettings { weight: 5 }, ..c };
+        let heavy = ShardConfig { settings: ShardSettings::of_weight(5), ..c };
         expect(&Edit::AddShard(heavy), &[("]\n\n# The end.", &format!("]\n\n{text}weight = 5\n\n# The end."))]);
         let a = "# Shards\n[[shard]]\nname = \"a\"\nnodes = [\"n1\", \"n2\"] # two\nweight=3\n\n";
         expect(&Edit::RemoveShard(shard("a")), &[(a, "")]);
@@ -478,6 +531,7 @@ nodes = [
             zone: Some("c".to_owned()),
             host: None,
             weight: 1,
+            capacity: 1,
         };
         let text = "addr = \"h3:1\"\n\n[[node]]\nname = \"n4\"\naddr = \"h4:1\"\nzone = \"c\"\n";
         expect(&Edit::AddNodes(vec![n4]), &[("addr = \"h3:1\"\n", text)]);
@@ -504,13 +558,13 @@ nodes = [
         expect(&gone, &[(n1, ""), ("[\"n1\", \"n2\"]", "[\"n3\", \"n2\"]")]);
         let two = make(FILE, &gone).unwrap();
         let file = ShardsConfig::parse(&two, "f").unwrap();
-        let next = |shrink| edited(&file, &Edit::RemoveNode { name: node("n2"), shrink }, 9, 8);
+        let next = |shrink| edited(&file, None, &Edit::RemoveNode { name: node("n2"), shrink }, 9, 8);
         let error = next(false).unwrap_err();
         assert!(error.to_string().starts_with("shard `a`: no other node is free"), "{error}");
         assert!(error.to_string().ends_with("`remove-node n2 --shrink`"), "{error}");
         let one = ShardsConfig::parse(&next(true).unwrap(), "f").unwrap();
         assert!(one.shards.iter().all(|shard| shard.nodes == [node("n3")]));
-        let last = edited(&one, &Edit::RemoveNode { name: node("n3"), shrink: true }, 10, 9);
+        let last = edited(&one, None, &Edit::RemoveNode { name: node("n3"), shrink: true }, 10, 9);
         assert!(matches!(last, Err(EditError::LastNode(..))), "{last:?}");
     }
 
@@ -531,7 +585,7 @@ nodes = [
         let fails = |edit: Edit, reason: &str| assert_eq!(make(FILE, &edit).unwrap_err(), reason);
         fails(Edit::RemoveShard(shard("x")), "there is no shard `x` in the file");
         fails(Edit::SetWeight(shard("x"), 1), "there is no shard `x` in the file");
-        let a = ShardConfig { name: shard("a"), nodes: vec![], settings: ShardSettings { weight: 1 } };
+        let a = ShardConfig { name: shard("a"), nodes: vec![], settings: ShardSettings::of_weight(1) };
         fails(Edit::AddShard(a), "there is a shard `a` in the file already");
         let new = Edit::ReplaceNode { old: node("n1"), new: node("n8"), addr: None, zone: None };
         fails(new, "node `n8` is not in the file: give its address, too");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::{CATALOG_NAME, NodeConfig, REPLICAS_SAFE, ShardsConfig, check_name};
+use crate::topology::placement::Layout;
 use crate::topology::{NodeName, ShardName};
 
 /// The maximum number of shards listed in one warning.
@@ -66,8 +67,10 @@ impl ShardsConfig {
     /// The shards that have too few replicas to survive a failure, each with the nodes that it should have. That includes the catalog,
     /// whose nodes are given.
     pub fn topped_up(&self, catalog: &[NodeName]) -> Vec<(ShardName, Vec<NodeName>)> {
-        let shards = self.shards.iter().map(|shard| (shard.name.clone(), shard.nodes.clone()));
-        let mut lists: Vec<_> = shards.chain([(ShardName::new(CATALOG_NAME), catalog.to_vec())]).collect();
+        let pinned = self.shards.iter().filter(|shard| !shard.nodes.is_empty());
+        let shards = pinned.map(|shard| (shard.name.clone(), shard.nodes.clone()));
+        let catalog = self.automatic_catalog().is_none().then(|| (ShardName::new(CATALOG_NAME), catalog.to_vec()));
+        let mut lists: Vec<_> = shards.chain(catalog).collect();
         let short: Vec<usize> = (0..lists.len()).filter(|at| lists[*at].1.len() < REPLICAS_SAFE).collect();
         for &at in &short {
             for _ in lists[at].1.len()..REPLICAS_SAFE {
@@ -83,6 +86,10 @@ impl ShardsConfig {
     pub fn first_catalog_members(&self) -> Vec<NodeName> {
         if let Some(named) = &self.catalog_nodes {
             return named.clone();
+        }
+        if let Some(voters) = self.automatic_catalog() {
+            let layout = Layout::of_file(self);
+            return layout.names(&layout.choose(voters, 0, |_| false));
         }
         let mut seen = BTreeMap::<String, usize>::new();
         let mut nodes: Vec<(usize, &NodeName)> = Vec::new();

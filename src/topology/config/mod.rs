@@ -9,12 +9,14 @@ mod balance;
 mod confirmation;
 mod databases;
 pub mod edit;
+mod edit_placement;
 pub mod edit_users;
 mod error;
 pub mod hosts;
 mod memory;
 pub mod nearest;
 mod parse;
+mod placement;
 mod redis;
 mod reduction;
 mod room;
@@ -31,6 +33,7 @@ pub use confirmation::{CONFIRMATIONS_FROM, Confirmations, Risk, unconfirmed_open
 pub use error::{ConfigError, LineColumn};
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
+pub use placement::{PLACEMENT_FROM, PlacementConfig, REPAIR_AFTER_MS_DEFAULT};
 pub use redis::{
     Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
 };
@@ -155,8 +158,10 @@ pub struct ShardsConfig {
     pub confirmations: Confirmations,
     /// The nodes in the order of the file; at least one, names and addresses unique.
     pub nodes: Vec<NodeConfig>,
-    /// The shards in the order of the file; at least one, names unique, one weight not 0.
+    /// The shards that have a table, in the order of the file; names unique. Without `placement` these are all: at least one, and one
+    /// weight not 0.
     pub shards: Vec<ShardConfig>,
+    pub placement: Option<PlacementConfig>,
     pub users: UserList,
     /// The nodes of the catalog, where the file names them.
     pub catalog_nodes: Option<Vec<NodeName>>,
@@ -184,6 +189,8 @@ pub struct NodeConfig {
     pub host: Option<String>,
     /// Its weight in leader balancing. Zero means that it should lead nothing.
     pub weight: u32,
+    /// Its share of the replicas. Zero means that it gets no automatic ones.
+    pub capacity: u32,
 }
 
 /// A `[[shard]]`.
@@ -191,7 +198,7 @@ pub struct NodeConfig {
 pub struct ShardConfig {
     /// Its label.
     pub name: ShardName,
-    /// The nodes of its replicas; at least one, all known, each once.
+    /// The nodes of its replicas; all known, each once. Empty if the cluster places them.
     pub nodes: Vec<NodeName>,
     pub settings: ShardSettings,
 }
@@ -245,6 +252,7 @@ impl ShardsConfig {
         let tables = [
             ("access", self.access != other.access),
             ("memory", self.memory != other.memory),
+            ("placement", self.placement != other.placement),
             ("balance", self.balance != other.balance),
             ("databases", self.spread != other.spread),
             ("scripts", self.script_steps != other.script_steps),
@@ -255,7 +263,8 @@ impl ShardsConfig {
         let named =
             |config: &Self| config.catalog_nodes.as_deref().map(as_set).map(|s| s.into_iter().cloned().collect());
         let (a, b): (Option<BTreeSet<NodeName>>, _) = (named(self), named(other));
-        let same_catalog = a == b || as_set(&self.catalog_members()) == as_set(&other.catalog_members());
+        let are_listed = self.automatic_catalog().or(other.automatic_catalog()).is_none();
+        let same_catalog = a == b || are_listed && as_set(&self.catalog_members()) == as_set(&other.catalog_members());
         (!same_catalog).then(|| "the nodes of the catalog differ".to_owned())
     }
 }

@@ -12,11 +12,12 @@ use toml::de::{DeTable, DeValue};
 
 use super::confirmation::{CONFIRMATIONS_FROM, Risk};
 use super::nearest::nearest;
+use super::placement::ValidNodes;
 use super::scripts::SCRIPT_LIMIT_FROM;
 use super::shard::SHARD_KEYS;
 use super::{
-    CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, REPLICAS_MAX, SHARDS_MAX,
-    ShardConfig, ShardSettings, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
+    CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, PLACEMENT_FROM, PlacementConfig,
+    REPLICAS_MAX, SHARDS_MAX, ShardConfig, ShardSettings, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
 };
 use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
 
@@ -28,11 +29,13 @@ const ROOT_KEYS: Keys = Keys {
         (Risk::OverLimit.key(), CONFIRMATIONS_FROM),
         ("databases", DATABASES_FROM),
         ("memory", Level(1)),
+        ("placement", PLACEMENT_FROM),
         ("scripts", SCRIPT_LIMIT_FROM),
         ("user", Level(1)),
     ],
 };
-const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
+const NODE_KEYS: Keys =
+    Keys { first: &["name", "addr", "zone", "host", "weight"], later: &[("capacity", PLACEMENT_FROM)] };
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
 /// The largest TOML integer.
 const VERSION_MAX: u64 = i64::MAX as u64;
@@ -148,12 +151,14 @@ impl Reader<'_> {
         let base = self.base(&root, version);
         let confirmations = self.confirmations(&root, version);
         let (nodes, names) = self.nodes(&root);
-        let shards = self.shards(&root, &names);
+        let valid_nodes = (!nodes.is_empty() && nodes.len() == names.len()).then_some(&nodes[..]);
+        let placement = self.placement(&root, valid_nodes);
+        let shards = self.shards(&root, (&names, valid_nodes), placement);
         let users = self.users(&root);
         let catalog_nodes = self.catalog_nodes(&root, &names);
         let access = self.access(&root, true);
         let memory = self.memory(&root);
-        let balance = self.balance(&root);
+        let balance = self.balance(&root, valid_nodes);
         let spread = self.spread(&root).unwrap_or_default();
         let script_steps = self.script_steps(&root);
         Some(ShardsConfig {
@@ -163,6 +168,7 @@ impl Reader<'_> {
             confirmations,
             nodes,
             shards,
+            placement,
             users,
             catalog_nodes,
             access,
@@ -198,15 +204,17 @@ impl Reader<'_> {
     fn nodes<'a>(&mut self, root: &Section<'a>) -> (Vec<NodeConfig>, Vec<&'a str>) {
         let (mut seen_names, mut seen_addresses) = (Definitions::default(), Definitions::default());
         let (mut nodes, mut names) = (Vec::new(), Vec::new());
-        for section in self.sections(root, "node", NODE_KEYS, NODES_MAX) {
+        let sections = self.sections(root, "node", NODE_KEYS, NODES_MAX);
+        self.check_zones(root, &sections);
+        for section in sections {
             self.check_keys(&section);
             let name = self.name(&section, "node", &mut seen_names);
             let addr = self.address(&section, name, &mut seen_addresses);
             let (zone, host) = (self.label(&section, "zone"), self.label(&section, "host"));
-            let weight = self.node_weight(&section);
+            let (weight, capacity) = (self.node_weight(&section), self.capacity(root, &section));
             names.extend(name);
             if let (Some(name), Some(addr)) = (name, addr) {
-                nodes.push(NodeConfig { name: NodeName::new(name), addr, zone, host, weight });
+                nodes.push(NodeConfig { name: NodeName::new(name), addr, zone, host, weight, capacity });
             }
         }
         (nodes, names)
@@ -237,21 +245,42 @@ impl Reader<'_> {
         Some(word.text.to_owned())
     }
 
-    fn shards(&mut self, root: &Section<'_>, known: &[&str]) -> Vec<ShardConfig> {
+    fn shards(
+        &mut self,
+        root: &Section<'_>,
+        (known, valid_nodes): (&[&str], ValidNodes<'_>),
+        placement: Option<PlacementConfig>,
+    ) -> Vec<ShardConfig> {
+        let has_placement = root.get("placement").is_some();
+        if has_placement && root.get("shard").is_none() {
+            return Vec::new();
+        }
         let mut names = Definitions::default();
         let mut shards = Vec::new();
         let sections = self.sections(root, "shard", SHARD_KEYS, SHARDS_MAX);
         for section in &sections {
             self.check_keys(section);
             let name = self.name(section, "shard", &mut names);
-            let nodes = self.members(section, known);
-            let settings = self.weight(section).map(|weight| ShardSettings { weight });
+            self.needs_placement(root, section, "replicas");
+            let (nodes, automatic_voters) = if has_placement && section.get("nodes").is_none() {
+                (Vec::new(), self.replica_count(section, valid_nodes).or(placement.map(|it| it.replicas)))
+            } else {
+                if let Some(value) = section.get("replicas").filter(|_| has_placement) {
+                    self.broken(
+                        value.span().start,
+                        "`nodes` already gives the number of `replicas`: delete one of them",
+                    );
+                }
+                (self.members(section, known), None)
+            };
+            let settings = self.weight(section).map(|weight| ShardSettings { weight, automatic_voters });
             if let (Some(name), Some(settings)) = (name, settings) {
                 shards.push(ShardConfig { name: ShardName::new(name), nodes, settings });
             }
         }
         let all_read = !sections.is_empty() && shards.len() == sections.len();
-        if all_read && shards.iter().all(|s| s.settings.weight == 0) {
+        let are_all = placement.is_none_or(|placement| placement.shards == shards.len());
+        if all_read && are_all && shards.iter().all(|s| s.settings.weight == 0) {
             self.weightless(&sections);
         }
         shards

@@ -4,9 +4,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::PLACEMENT_FROM;
 use super::parse::Keys;
 
-pub(super) const SHARD_KEYS: Keys = Keys::of_first_release(&["name", "nodes", "weight", "kind"]);
+pub(super) const SHARD_KEYS: Keys =
+    Keys { first: &["name", "nodes", "weight", "kind"], later: &[("replicas", PLACEMENT_FROM)] };
 
 /// The settings of a shard. They are flattened into its catalog record, so a new field needs `serde(default)` and must be omitted when it
 /// has the default value.
@@ -14,9 +16,14 @@ pub(super) const SHARD_KEYS: Keys = Keys::of_first_release(&["name", "nodes", "w
 pub struct ShardSettings {
     /// Its share of the slots.
     pub weight: u32,
+    /// Its number of voters, if the cluster places them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub automatic_voters: Option<usize>,
 }
 
 impl ShardSettings {
-    /// Those of the catalog's own group, which owns no slots.
-    pub const CATALOG: Self = Self { weight: 0 };
+    /// Those of a shard that is placed by hand.
+    pub const fn of_weight(weight: u32) -> Self {
+        Self { weight, automatic_voters: None }
+    }
 }

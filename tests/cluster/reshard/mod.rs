@@ -1,5 +1,6 @@
 //! `shards.toml` is edited under load, and the cluster follows: slots move, shards come and go, and no client notices.
 
+mod autopilot;
 mod large;
 mod load;
 

@@ -93,9 +93,12 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| if is_dir(&entry) { files(&entry.path()) } else { vec![entry.path()] }).collect()
 }
 
-/// Keeps evicting the files below `dir` from the page cache during `work`, unless `WARM` is set.
+/// Keeps evicting the files below `dir` from the page cache during `work`. With `WARM`, it reads them first instead.
 pub fn uncached<T>(dir: &Path, work: impl FnOnce() -> T) -> T {
     if std::env::var_os("WARM").is_some() {
+        for mut file in files(dir).into_iter().filter_map(|path| File::open(path).ok()) {
+            std::io::copy(&mut file, &mut std::io::sink()).expect("an open file can be read");
+        }
         return work();
     }
     let evict = || {

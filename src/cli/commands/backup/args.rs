@@ -12,6 +12,7 @@ use crate::cli::flags::store::StoreFlags;
 use crate::import::args::{ProxyAddress, ProxyLogin, proxy};
 use crate::status::cluster_files::ClusterFiles;
 use crate::topology::DATABASE_NUMBERS;
+use crate::topology::flag_values::duration;
 use crate::topology::flag_values::rate;
 use crate::workspace::WorkFlags;
 
@@ -36,16 +37,16 @@ pub struct BackupArgs {
     #[command(flatten)]
     pub key: KeyFlag,
     /// Retention period, like 36h or 7d; older data is removed after each full copy
-    #[arg(long, env = "PONTOON_BACKUP_KEEP", value_name = "TIME", default_value = "7d", value_parser = times::duration)]
+    #[arg(long, env = "PONTOON_BACKUP_KEEP", value_name = "TIME", default_value = "7d", value_parser = duration)]
     pub keep: Duration,
     /// With --follow: how often to store new log entries
-    #[arg(long, env = "PONTOON_BACKUP_EVERY", value_name = "TIME", default_value = "10s", value_parser = times::duration)]
+    #[arg(long, env = "PONTOON_BACKUP_EVERY", value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub every: Duration,
     /// With --follow: how often to take a full copy
-    #[arg(long, env = "PONTOON_BACKUP_FULL_EVERY", value_name = "TIME", default_value = "1d", value_parser = times::duration)]
+    #[arg(long, env = "PONTOON_BACKUP_FULL_EVERY", value_name = "TIME", default_value = "1d", value_parser = duration)]
     pub full_every: Duration,
     /// With --follow: how often, at least, to read and verify all stored objects
-    #[arg(long, env = "PONTOON_BACKUP_CHECK_EVERY", value_name = "TIME", default_value = "1d", value_parser = times::duration)]
+    #[arg(long, env = "PONTOON_BACKUP_CHECK_EVERY", value_name = "TIME", default_value = "1d", value_parser = duration)]
     pub check_every: Duration,
     /// Rate limit for reading a full copy, like 64mb
     #[arg(long, env = "PONTOON_BACKUP_BYTES_PER_SECOND", value_name = "BYTES", default_value = "64mb", value_parser = rate)]

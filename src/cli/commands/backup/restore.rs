@@ -76,7 +76,7 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     drop(workspace);
     init::create(operator, &config, &catalog).await?;
     await_loaded(operator, &config, (catalog.cluster, true), bytes, log).await?;
-    let (cluster, shards) = (catalog.cluster, config.shards.len());
+    let (cluster, shards) = (catalog.cluster, config.shard_count());
     let (at, bytes) = (times::date(at_ms), size(bytes));
     let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
     args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)

@@ -21,11 +21,16 @@ fn replica_steps(file: &ShardsConfig, catalog: &[NodeName]) -> String {
         return "then add a third node with `pontoon reshard add-node`: a shard needs three replicas to survive a failure"
             .to_owned();
     }
+    let too_few = file.placement.filter(|placement| placement.replicas < REPLICAS_SAFE);
+    let automatic = too_few.map(|_| format!("\n  pontoon reshard set-replicas {REPLICAS_SAFE}"));
     let commands = file.topped_up(catalog).into_iter().map(|(shard, nodes)| {
         let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
         format!("\n  pontoon reshard set-nodes {shard} {}", nodes.join(","))
     });
-    match commands.collect::<String>() {
+    match automatic.into_iter().chain(commands).collect::<String>() {
+        none if none.is_empty() && file.placement.is_some() => {
+            "the cluster then moves replicas to them; `pontoon autopilot` shows the progress".to_owned()
+        }
         none if none.is_empty() => {
             "then give them replicas: `pontoon reshard add-shard NAME` takes the nodes that have the fewest".to_owned()
         }

@@ -19,7 +19,7 @@ use crate::cli::process::logging::Log;
 use crate::cli::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::status::gather::{Gathered, catalog_of, gather};
-use crate::status::plan::edit::{ReshardAction, changed_lines, with_catalog};
+use crate::status::plan::edit::{ReshardAction, changed_lines};
 use crate::status::plan::{PlanEstimate, estimate_plan};
 use crate::storage::Disk;
 use crate::storage::replacement::Replacement;
@@ -102,7 +102,7 @@ async fn make(
     };
     let accepted = base(gathered, file, options.offline)?;
     let version = file.version.max(accepted) + 1;
-    let mut text = edited(&with_catalog(file, gathered.catalog.as_ref()), edit, version, accepted)?;
+    let mut text = edited(file, gathered.catalog.as_ref(), edit, version, accepted)?;
     if options.force {
         text = Risk::OverLimit.confirm(&text, version, accepted, level(gathered))?;
     }

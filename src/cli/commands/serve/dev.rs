@@ -182,6 +182,7 @@ fn start_nodes(
             listen: None,
             admin_listen: None,
             disk_lost: false,
+            autopilot_speed: 1,
             keyring: keyring.clone(),
             config: config.clone(),
             config_path: Some(path.to_path_buf()),
@@ -224,7 +225,7 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
     writeln!(
         text,
         "Pontoon is up: {} shards over {} nodes, kept in {}",
-        config.shards.len(),
+        config.shard_count(),
         config.nodes.len(),
         args.data.display()
     )?;

@@ -23,8 +23,12 @@ const START_POLL: Duration = Duration::from_millis(50);
 
 pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     let config = config_file::load_cluster(&args.files.config)?;
-    // The fallback does not matter: a node that is not in the file fails to start.
-    let port = args.listen.map(|it| it.port()).or_else(|| Some(config.node(&args.name)?.addr.port())).unwrap_or(0);
+    // The fallback does not matter: a node without an address fails to start.
+    let port = args
+        .listen
+        .map(|it| it.port())
+        .or_else(|| Some(node::address_of(&args.name, &config, &args.data)?.port()))
+        .unwrap_or(0);
     let defaults = EngineOptions::default();
     let mut cgroup = args.max_memory.is_none().then(|| node::CgroupLimit::new(1));
     let window_bytes =
@@ -53,6 +57,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         listen: args.listen,
         admin_listen: args.admin_listen.map(|it| it.beside(port)).transpose()?,
         disk_lost: args.disk_lost,
+        autopilot_speed: args.autopilot_speed,
         keyring: args.keys.watch(&args.files, &config.clone().into())?,
         config,
         config_path: Some(args.files.config.clone()),

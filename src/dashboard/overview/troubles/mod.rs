@@ -3,6 +3,7 @@
 //!
 //! Problems appear immediately, whereas alerts fire after a delay. One cause yields one problem, however many shards it affects.
 
+mod autopilot;
 mod backup;
 mod engines;
 mod processes;
@@ -61,6 +62,7 @@ impl ClusterFacts<'_> {
         all.extend(processes::all(self));
         all.extend(engines::all(self));
         all.extend(requests::all(self));
+        all.extend(autopilot::all(self));
         all.extend(backup::all(self));
         all.extend(settings::all(self));
         for trouble in all.iter_mut().filter(|trouble| trouble.since_ms.is_none()) {

@@ -11,6 +11,7 @@
 mod databases;
 mod needs;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ use crate::node::server::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::config::{AccessConfig, CATALOG_NAME, CONFIRMATIONS_FROM};
-use crate::topology::{CatalogCommand, CatalogOutcome, Level, ShardName, ShardsConfig, ShardsFile};
+use crate::topology::placement::FirstMembers;
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, NodeName, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
 
 /// Maximum number of files checked concurrently. Further proposers are told to retry.
@@ -96,7 +98,7 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
     }
     if let Some((text, asker)) = inquire(node, text, Asker { ticket, origin: Some(origin) }) {
         // The catalog decides on a file that needs no nodes, or that it will reject.
-        propose(node, &[ticket], text, asker.origin.unwrap_or_default());
+        propose(node, &[ticket], (text, FirstMembers::new()), asker.origin.unwrap_or_default());
     }
 }
 
@@ -126,7 +128,7 @@ pub fn foresee(node: &mut Node, ticket: Ticket, text: &str) {
 /// Queues a check of a file, or joins a running one. Returns the text and the asker if no node needs to be probed.
 fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker)> {
     let asker = node.preflight.join(&text, asker)?;
-    let Some(needs) = needs(node, &text).filter(|needs| !needs.is_empty()) else {
+    let Some(needs) = needs(node, &text, &BTreeSet::new()).filter(|needs| !needs.is_empty()) else {
         return Some((text, asker));
     };
     if node.preflight.inquiries.len() >= LOOKED_INTO_MAX {
@@ -139,12 +141,18 @@ fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker
 }
 
 /// What the file needs. `None` if this node does not lead the catalog, or if the catalog would reject the file.
-fn needs(node: &Node, text: &str) -> Option<Needs> {
+/// New automatic shards avoid the `silent` nodes.
+fn needs(node: &Node, text: &str, silent: &BTreeSet<NodeName>) -> Option<Needs> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let leads = node.supervisor.catalog_replica().is_some_and(|replica| replica.group().leads_surely());
     let catalog = node.supervisor.catalog().filter(|_| leads)?;
-    let after = catalog.after(&config)?;
+    let first_members = catalog.first_members(&config, silent);
+    let after = catalog.after_placing(&config, &first_members)?;
     let mut needs = Needs::of(catalog, &after);
+    if !first_members.is_empty() {
+        needs.asked.extend(config.nodes.iter().map(|node| (node.name.clone(), node.addr.to_string())));
+    }
+    needs.first_members = first_members;
     needs.checks_data = Transition { file: &config, before: catalog, after: &after }.needs_check();
     if config.catalog_nodes.is_none() {
         needs.let_catalog_grow(catalog, &after);
@@ -181,7 +189,11 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
             let found = found.map(|(target, answer)| ((target.node, target.addr), Found::of(catalog, answer)));
             let answers: FoundNodes = found.collect();
             if let Some(at) = node.preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
-                let inquiry = node.preflight.inquiries.swap_remove(at);
+                let mut inquiry = node.preflight.inquiries.swap_remove(at);
+                if !inquiry.needs.first_members.is_empty() {
+                    let silent = inquiry.needs.silent(&answers).into_keys().collect();
+                    inquiry.needs = needs(node, &text, &silent).unwrap_or(inquiry.needs);
+                }
                 let mut hindrances = inquiry.needs.hindrances(&answers);
                 hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
                 hindrances.extend(shut_out);
@@ -234,7 +246,7 @@ fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance], feasibili
         return refuse(node, &tickets, reason);
     }
     let Some(hindrance) = hindrances.first().or(feasibility.hindrances.first()) else {
-        return propose(node, &tickets, inquiry.text, origin);
+        return propose(node, &tickets, (inquiry.text, inquiry.needs.first_members), origin);
     };
     let (reason, version) = (hindrance.to_string(), node.supervisor.catalog().map_or(0, |catalog| catalog.version));
     let outcome = CatalogOutcome::Unready { version, reason: reason.clone() };
@@ -249,12 +261,12 @@ fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance], feasibili
 }
 
 /// Proposes a file to the catalog's log, on behalf of all its proposers.
-fn propose(node: &mut Node, tickets: &[Ticket], text: String, origin: String) {
+fn propose(node: &mut Node, tickets: &[Ticket], (text, first_members): (String, FirstMembers), origin: String) {
     if let Some(reason) = unconfirmed_opening(node, &text).filter(|_| origin != USER_COMMAND) {
         return refuse(node, tickets, reason);
     }
     let level = node.supervisor.catalog().map_or(Level::FIRST, |catalog| catalog.level);
-    registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level }]);
+    registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level, first_members }]);
 }
 
 /// The check that apply cannot make while older releases may run. Their `pontoon user` writes no confirmation, so that command is exempt.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::admin_client::operator::OperatorError;
 use crate::protocol::internal::control::{ControlReply, Hindrance, Welcome};
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
+use crate::topology::placement::FirstMembers;
 use crate::topology::{Catalog, Database, NodeName, ReplicaRecord, ShardName};
 
 /// The parts of a change that depend on live nodes.
@@ -22,6 +23,8 @@ pub struct Needs {
     pub access: Option<(AccessConfig, AccessConfig)>,
     /// Whether the change moves data or changes the memory limit, so that its feasibility must be checked.
     pub checks_data: bool,
+    /// The nodes that were chosen for new automatic shards.
+    pub first_members: FirstMembers,
     changes: Vec<Change>,
     moves: Vec<Move>,
 }
@@ -100,7 +103,7 @@ impl Needs {
         let asked = members.chain(moved).collect();
         let access = Some((before.access, after.access))
             .filter(|(now, wanted)| wanted.clients > now.clients || wanted.links > now.links);
-        Self { asked, access, hidden: super::databases::hidden(before, after), checks_data: false, changes, moves }
+        Self { asked, access, hidden: super::databases::hidden(before, after), changes, moves, ..Self::default() }
     }
 
     /// Stops waiting for new nodes that the catalog takes by default when the cluster reaches three. A node can start only once it is in the
@@ -133,7 +136,7 @@ impl Needs {
     }
 
     /// The unavailable nodes, with reasons. For a node whose address changes, the reason is that of its new address.
-    fn silent(&self, answers: &FoundNodes) -> BTreeMap<NodeName, String> {
+    pub fn silent(&self, answers: &FoundNodes) -> BTreeMap<NodeName, String> {
         let answers_for = |found: &Found| matches!(found, Found::Here | Found::Another);
         let is_here = |node: &NodeName| answers.iter().any(|((name, _), found)| name == node && answers_for(found));
         let is_old = |node: &NodeName, addr: &String| self.moves.iter().any(|m| m.node == *node && m.from == *addr);

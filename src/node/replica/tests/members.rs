@@ -10,8 +10,7 @@ fn edited(catalog: &Catalog, version: u64, nodes: &str) -> Arc<Catalog> {
     let known: String = (1..=4).map(|n| format!("[[node]]\nname = 'n{n}'\naddr = 'h:{n}'\n")).collect();
     let text = format!("version = {version}\n{known}[[shard]]\nname = 'a'\nnodes = [{nodes}]\n");
     let mut catalog = catalog.clone();
-    let outcome =
-        catalog.apply(&CatalogCommand::ProposeConfig { text, origin: "test".to_owned(), level: catalog.level });
+    let outcome = catalog.apply(&catalog.proposal(text, "test"));
     assert!(matches!(outcome, CatalogOutcome::Accepted { .. }), "{outcome:?}");
     Arc::new(catalog)
 }

@@ -1,7 +1,6 @@
 //! Several processes propose the same file to the catalog.
 
 use super::*;
-use crate::topology::CatalogCommand;
 
 /// Gives a node the catalog, as its only voter.
 fn give_catalog(trio: &mut Trio, node: usize) {
@@ -31,7 +30,7 @@ fn all_who_propose_a_file_hear_that_it_is_refused() {
     give_catalog(&mut trio, 0);
     // Another proposal won, so this one's base is no longer the accepted version.
     let text = trio.catalog.config_text.replace("version = 1", "version = 3\nbase = 2");
-    let file = CatalogCommand::ProposeConfig { text, origin: "f".to_owned(), level: trio.catalog.level };
+    let file = trio.catalog.proposal(text, "f");
     let (connection, connection_generation, client, generation, shard) = (0, 0, 0, 0, ShardId::CATALOG);
     let ticket = |id| Ticket { connection, connection_generation, id, client, generation, shard };
     let (now, wall, tickets) = (trio.now(), trio.wall(), [1001, 1002, 1003]);

@@ -28,6 +28,7 @@ use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource, Refreshin
 use crate::cluster_view::{security, upgrade};
 use crate::keyspace::Holdings;
 use crate::net::tls::Keyring;
+use crate::node::control::autopilot::AutopilotStats;
 use crate::node::control::balance::BalanceStats;
 use crate::node::engine::{HandOvers, ReplicaSummary};
 use crate::node::server::SharedNode;
@@ -37,7 +38,8 @@ use crate::protocol::internal::control::DatabaseReport;
 use crate::protocol::reports::backups::BackupSummary;
 use crate::topology::ShardId;
 use rows::{
-    BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES,
+    AUTOPILOT_GAUGES, BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS,
+    REPLICA_GAUGES,
 };
 
 type Labels = Vec<(&'static str, String)>;
@@ -49,6 +51,8 @@ pub struct NodeMetrics {
     pub sync_times: SyncTimes,
     /// Leader balancing statistics, if this node is the balancer.
     pub balance: ArcSwapOption<BalanceStats>,
+    /// Present if this node runs the planner of automatic placement.
+    pub autopilot: ArcSwapOption<AutopilotStats>,
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
     keyring: Keyring,
@@ -215,6 +219,10 @@ impl MetricsSource for NodeMetrics {
         let balance = self.balance.load();
         for (name, help, value) in BALANCE_GAUGES {
             registry.register(*name, *help, ConstGauge::new(signed(value(balance.as_deref()))));
+        }
+        let autopilot = self.autopilot.load();
+        for (name, help, value) in AUTOPILOT_GAUGES {
+            registry.register(*name, *help, ConstGauge::new(signed(autopilot.as_deref().map_or(0, value))));
         }
         let mut gauges = Vec::new();
         let mut counters = Vec::new();

@@ -2,6 +2,7 @@
 
 use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
 use crate::net::Moment;
+use crate::node::control::autopilot::AutopilotStats;
 use crate::node::control::balance::BalanceStats;
 use crate::node::engine::{ReplicaSummary, Room};
 use crate::node::replica::Replica;
@@ -27,6 +28,7 @@ pub type ReplicaRow = (&'static str, &'static str, fn(&OfReplica<'_>) -> u64);
 pub type LoadRow = (&'static str, &'static str, fn(&ReplicaLoad) -> u64);
 
 /// A leader balancing metric. The argument is `None` if another node is the balancer.
+pub type AutopilotRow = (&'static str, &'static str, fn(&AutopilotStats) -> u64);
 pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> u64);
 
 /// The inputs of the node metrics.
@@ -149,6 +151,20 @@ pub const BALANCE_GAUGES: &[BalanceRow] = &[
         |stats| stats.map_or(0, |it| it.done)),
     ("balance_transfers_failed", "Failed leadership transfers since this node started balancing",
         |stats| stats.map_or(0, |it| it.failed)),
+];
+
+/// All are zero on the other nodes.
+#[rustfmt::skip]
+pub const AUTOPILOT_GAUGES: &[AutopilotRow] = &[
+    ("autopilot_plans", "Whether this node plans automatic placement; only one node does", |_| 1),
+    ("autopilot_decisions", "Automatic decisions since the cluster was created", |of| of.decided),
+    ("autopilot_moves_running", "Replicas that are being added or removed", |of| of.round.running.len() as u64),
+    ("autopilot_moves_queued", "Moves that start once their nodes and shards are free", |of| of.round.queued as u64),
+    ("autopilot_moves_waiting", "Moves that cannot start for another reason",
+        |of| of.round.waiting.iter().map(|it| it.shards.len() as u64).sum()),
+    ("autopilot_repairs_blocked", "Shards whose repair needs an operator, or a node that returns",
+        |of| of.round.blocked_repairs().map(|it| it.shards.len() as u64).sum()),
+    ("autopilot_paused_seconds", "Age of the oldest pause", |of| of.paused_ms / 1000),
 ];
 
 #[rustfmt::skip]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::millis;
 use crate::net::Moment;
 use crate::protocol::prose::named;
+use crate::protocol::reports::autopilot::decision_text;
 use crate::protocol::reports::vitals::{ConditionReport, EVENTS_MAX, EventReport, TroubleKind};
 use crate::topology::Catalog;
 
@@ -78,6 +79,11 @@ impl Chronicle {
         }
         if new.level > old.level {
             self.note(now, format!("the upgrade to level {} is finished", new.level));
+        }
+        let decided = new.autopilot.decided.saturating_sub(old.autopilot.decided) as usize;
+        if let Some(last) = new.autopilot.log.back().filter(|_| decided > 0) {
+            let more = if decided > 1 { format!(" (and {} more)", decided - 1) } else { String::new() };
+            self.note(now, format!("autopilot: {}{more}", decision_text(last)));
         }
         match (slots_move(old), slots_move(new)) {
             (false, true) => self.note(now, "slots begin to move".to_owned()),

@@ -1,0 +1,194 @@
+//! What the nodes' reports say about each node and each group.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::cluster_view::routing::LAG_ENTRIES_MAX;
+use crate::protocol::internal::control::{NodeReport, ReplicaReport};
+use crate::protocol::internal::frame::Role;
+use crate::topology::{Catalog, NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
+
+/// A cluster at one moment. It belongs to the catalog that it was made for.
+#[derive(Clone, Debug)]
+pub struct Facts {
+    /// In the order of the catalog's nodes.
+    pub(super) nodes: Vec<NodeFacts>,
+    /// In the order of the catalog's groups.
+    pub(super) groups: Vec<GroupFacts>,
+    pub(super) releases_differ: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct NodeFacts {
+    /// Whether it responds with a working disk, as the incarnation that the catalog knows.
+    pub responds: bool,
+    /// Whether it responds, or a leader of one of its shards hears it.
+    pub is_heard: bool,
+    pub data_bytes: u64,
+    /// Zero means no limit.
+    pub limit_bytes: u64,
+    /// What its disk can take beyond its reserve, if that is known.
+    pub disk_room_bytes: Option<u64>,
+    /// The silence that is counted against it (A5).
+    pub silence: Duration,
+    /// Whether a move to it has stalled lately.
+    pub has_failed: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct GroupFacts {
+    pub leader: Option<NodeName>,
+    /// The sets of voters that each need a majority: one, or two during joint consensus.
+    pub quorums: Vec<Vec<ReplicaId>>,
+    /// The replicas that work and are caught up.
+    pub able: Vec<ReplicaId>,
+    pub bytes: u64,
+    /// The desired replicas that do not vote yet.
+    pub joiners: Vec<Joiner>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Joiner {
+    pub replica: ReplicaRecord,
+    /// How much of its snapshot has arrived.
+    pub received_bytes: u64,
+    /// The size of its data.
+    pub held_bytes: u64,
+    /// How many entries it lacks, once it has a snapshot.
+    pub lag: Option<u64>,
+    pub is_stalled: bool,
+}
+
+type Replicas<'a> = BTreeMap<ReplicaId, (&'a NodeReport, &'a ReplicaReport)>;
+
+impl Facts {
+    pub fn of<'a>(catalog: &Catalog, reports: impl IntoIterator<Item = &'a NodeReport>) -> Self {
+        let is_known = |report: &&NodeReport| {
+            let record = catalog.nodes.get(&report.node);
+            record.is_some_and(|record| record.incarnation == report.incarnation)
+        };
+        let reports: BTreeMap<&NodeName, &NodeReport> =
+            reports.into_iter().filter(is_known).map(|report| (&report.node, report)).collect();
+        let replicas: Replicas<'_> =
+            reports.values().flat_map(|node| node.replicas.iter().map(move |it| (it.replica, (*node, it)))).collect();
+        let leading = reports.values().flat_map(|report| &report.leaders.leading);
+        let mut followers: Vec<ReplicaId> = leading.flat_map(|it| it.successors.iter().flatten().copied()).collect();
+        followers.sort_unstable();
+        let all = catalog.shards.iter().flat_map(ShardRecord::all_replicas);
+        let mut heard: Vec<&NodeName> =
+            all.filter(|it| followers.binary_search(&it.id).is_ok()).map(|it| &it.node).collect();
+        heard.sort_unstable();
+        let mut on_host: BTreeMap<String, u64> = BTreeMap::new();
+        catalog.nodes.values().for_each(|node| *on_host.entry(node.host()).or_default() += 1);
+        let nodes = catalog.nodes.iter().map(|(name, record)| match reports.get(name) {
+            Some(report) => NodeFacts::of(report, on_host[&record.host()]),
+            None => NodeFacts { is_heard: heard.binary_search(&name).is_ok(), ..NodeFacts::default() },
+        });
+        let mut releases = reports.values().map(|report| &report.release.version);
+        Self {
+            nodes: nodes.collect(),
+            groups: catalog.shards.iter().map(|shard| GroupFacts::of(shard, &replicas, &followers)).collect(),
+            releases_differ: releases.next().is_some_and(|first| releases.any(|other| other != first)),
+        }
+    }
+
+    /// Takes the silence that the planner has counted, for a dry run.
+    pub fn count_silence(&mut self, catalog: &Catalog, silent_ms: &BTreeMap<NodeName, u64>) {
+        for (name, node) in catalog.nodes.keys().zip(&mut self.nodes) {
+            node.silence = Duration::from_millis(silent_ms.get(name).copied().unwrap_or(0));
+        }
+    }
+
+    /// The facts once an edit's own changes are complete: new nodes run, and every group has its desired replicas and slots.
+    pub fn after_edit(&self, before: &Catalog, after: &Catalog) -> Self {
+        let known: BTreeMap<&NodeName, &NodeFacts> = before.nodes.keys().zip(&self.nodes).collect();
+        let limit_bytes = self.nodes.iter().map(|node| node.limit_bytes).max().unwrap_or(0);
+        let fresh = NodeFacts { responds: true, is_heard: true, limit_bytes, ..NodeFacts::default() };
+        let has_run = |name: &NodeName| before.nodes.get(name).is_some_and(|node| node.incarnation.is_some());
+        let node = |name: &NodeName| if has_run(name) { known[name].clone() } else { fresh.clone() };
+        let mut facts = Self { nodes: after.nodes.keys().map(node).collect(), groups: Vec::new(), ..*self };
+        let old: BTreeMap<ShardId, &GroupFacts> = before.shards.iter().map(|it| it.id).zip(&self.groups).collect();
+        let is_resharded = before.targets != after.targets;
+        let slot_bytes = self.groups.iter().map(|it| it.bytes).sum::<u64>() / crate::topology::SLOT_COUNT as u64;
+        for shard in &after.shards {
+            let old = old.get(&shard.id);
+            let bytes = match old {
+                Some(old) if !is_resharded => old.bytes,
+                _ => slot_bytes * u64::from(after.target_count(shard.id)),
+            };
+            let leader = old.map_or_else(|| Some(shard.replicas[0].node.clone()), |old| old.leader.clone());
+            facts.groups.push(GroupFacts { leader, bytes, ..GroupFacts::default() });
+        }
+        facts.settle(after);
+        facts
+    }
+
+    /// Assumes that every group has exactly its desired replicas.
+    pub(super) fn settle(&mut self, catalog: &Catalog) {
+        let is_heard: BTreeMap<&NodeName, bool> =
+            catalog.nodes.keys().zip(self.nodes.iter().map(|node| node.is_heard)).collect();
+        for (shard, group) in catalog.shards.iter().zip(&mut self.groups) {
+            group.quorums = vec![shard.replicas.iter().map(|replica| replica.id).collect()];
+            group.able = shard.replicas.iter().filter(|it| is_heard[&it.node]).map(|it| it.id).collect();
+            group.joiners.clear();
+        }
+    }
+}
+
+impl NodeFacts {
+    fn of(report: &NodeReport, nodes_on_host: u64) -> Self {
+        let (responds, disk) = (!report.placement.disk_hangs, report.disk);
+        let limit_bytes = match report.data_limit_bytes() {
+            0 => report.placement.machine_memory_bytes / nodes_on_host,
+            bytes => bytes,
+        };
+        let disk_room_bytes =
+            disk.free_bytes.map(|free| if disk.is_full { 0 } else { free.saturating_sub(disk.wanted_bytes) });
+        Self {
+            responds,
+            is_heard: responds,
+            data_bytes: report.data_bytes(),
+            limit_bytes,
+            disk_room_bytes,
+            ..Self::default()
+        }
+    }
+}
+
+impl GroupFacts {
+    fn of(shard: &ShardRecord, replicas: &Replicas<'_>, followers: &[ReplicaId]) -> Self {
+        let reported = shard.all_replicas().filter_map(|replica| replicas.get(&replica.id).copied());
+        let Some((node, best)) = reported.max_by_key(|(_, it)| (it.role == Role::Leader, it.term, it.applied)) else {
+            return Self { quorums: vec![shard.replicas.iter().map(|it| it.id).collect()], ..Self::default() };
+        };
+        let lag_of = |report: &ReplicaReport| {
+            (report.applied.0 > 0 && report.failed.is_none()).then(|| best.committed.0.saturating_sub(report.applied.0))
+        };
+        let is_able = |id: &ReplicaId| {
+            let lag = replicas.get(id).and_then(|(_, report)| lag_of(report));
+            followers.binary_search(id).is_ok() || lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX)
+        };
+        let joiner = |replica: &ReplicaRecord| {
+            let found = replicas.get(&replica.id);
+            let mut received = found.into_iter().flat_map(|(node, _)| &node.placement.received_bytes);
+            Joiner {
+                replica: replica.clone(),
+                received_bytes: received.find(|(id, _)| *id == shard.id).map_or(0, |(_, bytes)| *bytes),
+                held_bytes: found.map_or(0, |(_, report)| report.bytes),
+                lag: found.and_then(|(_, report)| lag_of(report)),
+                is_stalled: false,
+            }
+        };
+        Self {
+            leader: (best.role == Role::Leader).then(|| node.node.clone()),
+            quorums: if best.joint_voters.is_empty() { vec![best.voters.clone()] } else { best.joint_voters.clone() },
+            able: shard.all_replicas().map(|replica| replica.id).filter(is_able).collect(),
+            bytes: if shard.id == ShardId::CATALOG { 0 } else { best.bytes },
+            joiners: shard.replicas.iter().filter(|it| !best.voters.contains(&it.id)).map(joiner).collect(),
+        }
+    }
+
+    pub fn votes(&self, replica: ReplicaId) -> bool {
+        self.quorums.iter().any(|voters| voters.contains(&replica))
+    }
+}

@@ -1,0 +1,18 @@
+//! The planner of automatic placement: it decides where replicas go, and predicts what a loss would stop
+//! (docs/internals/autopilot.md, whose rules are A1 to A9). No I/O and no clock.
+//!
+//! `facts` condenses the nodes' reports, and `history` adds what only time can tell. `planner` turns them into a [`Round`]. The catalog's
+//! leader proposes its decisions (`node::control::autopilot`), and dry runs call the same code.
+
+mod facts;
+mod history;
+mod losses;
+mod planner;
+mod round;
+#[cfg(test)]
+mod tests;
+
+pub use facts::Facts;
+pub use history::History;
+pub use losses::{Loss, losses};
+pub use round::{Forecast, Round};
