@@ -17,6 +17,7 @@ mod import;
 mod load;
 mod memcached;
 mod messages;
+mod one_redis;
 mod order;
 mod pipelines;
 mod reshard;
@@ -34,6 +35,7 @@ use support::parts::{self, Part};
 const PARTS: &[Part] = &[
     ("proxy", "the proxy, compared with other proxies", || compare::main(&compare::PROXY)),
     ("store", "writes, reads and failover, compared with etcd and NATS", || compare::main(&compare::STORE)),
+    ("one-redis", "a replicated shard, compared with one Redis that syncs every write", one_redis::main),
     ("large", "restarts and snapshots with a million keys", || compare::main(&compare::LARGE)),
     ("memory", "a node's memory, compared with Redis", || compare::main(&compare::MEMORY)),
     ("disk", "data larger than memory, compared with Kvrocks", compare::disk::main),

@@ -1,7 +1,7 @@
-//! Prefetches the data that upcoming entries will modify into the CPU cache.
+//! Prefetches the data that upcoming writes and reads will access into the CPU cache.
 //!
-//! Keys are spread at random, so each write incurs about six dependent cache misses: the slot, its directory, its chunk, the record and its
-//! value. Performing each step for many entries at once overlaps those misses. No state is modified.
+//! Keys are spread at random, so each request incurs about six dependent cache misses: the slot, its directory, its chunk, the record and its
+//! value. Performing each step for many requests at once overlaps those misses. No state is modified.
 
 use std::hint::black_box;
 
@@ -11,15 +11,29 @@ use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::HashPosition;
 use crate::protocol::resp::request::second_argument;
+use crate::topology::Database;
 
 /// The number of entries prefetched together. Their data fits easily in the L1 cache.
 pub const PREFETCHED_ENTRIES: usize = 32;
+/// Fewer reads have too few misses to overlap.
+const PREFETCHED_READS_MIN: usize = 4;
 
 impl Store {
     /// Prefetches the record of each write's first key, which can be found without parsing the whole request.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
+        self.prefetch_keys(entries.filter_map(key_of));
+    }
+
+    /// The same for the first [`PREFETCHED_ENTRIES`] of these reads.
+    pub fn prefetch_reads<'a>(&self, reads: impl ExactSizeIterator<Item = (Database, &'a [u8])>) {
+        if reads.len() >= PREFETCHED_READS_MIN {
+            let key = |(database, request)| Some(FullKey::new(database, second_argument(request)?));
+            self.prefetch_keys(reads.take(PREFETCHED_ENTRIES).filter_map(key));
+        }
+    }
+
+    fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = FullKey<'a>>) {
         let mut places = Vec::with_capacity(PREFETCHED_ENTRIES);
-        let keys = entries.filter_map(key_of);
         places.extend(keys.map(|key| (key.slot(), key.database, HashPosition::of_key(key.bytes, self.seed()))));
         let (mut searches, mut fetched) = (Vec::with_capacity(places.len()), 0);
         for (slot, database, position) in places {

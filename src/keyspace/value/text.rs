@@ -256,7 +256,9 @@ impl Text {
     /// Prefetches the string's heap memory into the CPU cache by reading from it.
     pub fn fetch(&self) -> u64 {
         match &self.0 {
-            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.first().copied().map_or(0, u64::from),
+            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => {
+                bytes.first().zip(bytes.last()).map_or(0, |(first, last)| u64::from(first ^ last))
+            }
             Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() as u64,
             Form::Integer(_) | Form::Inline { .. } | Form::Overlaid(_) => 0,
         }

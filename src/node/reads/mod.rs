@@ -131,6 +131,9 @@ impl Reads {
     /// Queues a read until `index` is applied. It is answered before any later entry is applied. Reads that wait for the same index keep
     /// their order.
     pub fn wait_for(&mut self, index: LogIndex, read: WaitingRead) {
+        if self.applied.back().is_none_or(|(last, _)| *last <= index) {
+            return self.applied.push_back((index, read));
+        }
         let place = self.applied.partition_point(|(other, _)| *other <= index);
         self.applied.insert(place, (index, read));
     }
@@ -221,6 +224,11 @@ impl Reads {
     /// The next read that may be answered at `applied`.
     pub fn pop_ready(&mut self, applied: LogIndex) -> Option<WaitingRead> {
         self.applied.front().is_some_and(|(index, _)| *index <= applied).then(|| self.applied.pop_front())?.map(|r| r.1)
+    }
+
+    /// The reads that [`pop_ready`](Self::pop_ready) will return.
+    pub fn ready(&self, applied: LogIndex) -> impl ExactSizeIterator<Item = &WaitingRead> {
+        self.applied.range(..self.applied.partition_point(|(index, _)| *index <= applied)).map(|(_, read)| read)
     }
 
     /// Returns a read from [`pop_ready`](Self::pop_ready) to the front of the queue.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{AppliedLog, Context, Incoming, Migration};
 use crate::consensus::Group;
-use crate::keyspace::{Read, ReadAt, SourcePin};
+use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::engine::TICK;
@@ -73,6 +73,12 @@ fn known(head: &RequestHead) -> Option<SlotEpoch> {
         return None;
     }
     head.slot.filter(|_| head.epoch.0 > 0).map(|slot| SlotEpoch { slot, epoch: head.epoch })
+}
+
+fn prefetch<'a>(log: &AppliedLog, reads: impl ExactSizeIterator<Item = &'a WaitingRead>) {
+    if let Some(keyspace) = log.keyspace() {
+        keyspace.prefetch_reads(reads.map(|read| (read.selection.database, &read.request[..])));
+    }
 }
 
 /// A replica's waiting reads, and what it knows about the staleness of its state.
@@ -406,7 +412,12 @@ impl ReadPath {
         if cx.log.has_failed() {
             return true;
         }
+        let mut count = 0_usize;
         while let Some(read) = self.waiting.pop_ready(applied) {
+            if count.is_multiple_of(PREFETCHED_ENTRIES) {
+                prefetch(cx.log, self.waiting.ready(applied));
+            }
+            count += 1;
             // If it were refused, its retry would run after later writes of its client.
             if read.after_writes
                 && (must_wait(cx.log, &read.request) || !self.slow.is_empty() && self.waits_for_fork(&read, cx))
@@ -522,7 +533,10 @@ impl ReadPath {
         let Some(reads) = self.waiting.newest_reads().filter(|_| self.may_read_ahead(cx.log)) else { return };
         let (clock, mut ends) = (cx.clock(), Vec::with_capacity(reads.len()));
         let mut replies = Vec::new();
-        for read in reads {
+        for (count, read) in reads.iter().enumerate() {
+            if count.is_multiple_of(PREFETCHED_ENTRIES) {
+                prefetch(cx.log, reads[count..].iter());
+            }
             let is_here = !read.after_writes
                 && !self.slow.precedes(&read.ticket)
                 && !must_wait(cx.log, &read.request)
