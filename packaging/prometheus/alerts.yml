@@ -267,6 +267,23 @@ groups:
           summary: "{{ $value }} slots should move from shard {{ $labels.shard }}, but the move is stalled"
           page: docs/alerts/moves-stand.md
 
+      # Only the catalog's leader reports this and the next metric. They are 0 on the other nodes.
+      - alert: repair-blocked
+        expr: max by (cluster) (pontoon_node_autopilot_repairs_blocked) > 0
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Replicas on dead nodes cannot be rebuilt (shards affected: {{ $value }})"
+          page: docs/alerts/repair-blocked.md
+
+      # Looks back a minute, so that an election of the catalog does not resolve it.
+      - alert: autopilot-paused
+        expr: max by (cluster) (max_over_time(pontoon_node_autopilot_paused_seconds[1m])) > 3600
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: Automatic repair has been paused for over an hour
+          page: docs/alerts/autopilot-paused.md
+
       # The value is the time left, or 0 if it is not yet valid. A short-lived certificate gets less than 14 days of notice.
       - alert: certificate-ends
         expr: |

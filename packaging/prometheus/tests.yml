@@ -391,6 +391,39 @@ tests:
         exp_samples:
           - { labels: '{alertname="moves-stand", cluster="x", shard="a"}', value: 1 }
 
+  - name: a repair that is blocked for ten minutes is reported until it starts, and one that is blocked for three is not
+    interval: 1m
+    input_series:
+      - { series: 'pontoon_node_autopilot_repairs_blocked{cluster="x", instance="n1"}', values: 0 4x9 0x2 }
+      - { series: 'pontoon_node_autopilot_repairs_blocked{cluster="x", instance="n2"}', values: 0x13 }
+      - { series: 'pontoon_node_autopilot_repairs_blocked{cluster="y", instance="m1"}', values: 0 2x2 0x9 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m }
+      - { expr: *firing, eval_time: 12m }
+    alert_rule_test:
+      - alertname: repair-blocked
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: warning, cluster: x }
+            exp_annotations:
+              summary: "Replicas on dead nodes cannot be rebuilt (shards affected: 4)"
+              page: docs/alerts/repair-blocked.md
+
+  - name: a pause is reported from its second hour until it ends, also during an election of the catalog
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_autopilot_paused_seconds{cluster="x", instance="n1"}', values: 3540+30x4 0x9 }
+      - { series: 'pontoon_node_autopilot_paused_seconds{cluster="x", instance="n2"}', values: 0x5 3720+30x2 0x5 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 60s }
+      - { expr: *firing, eval_time: 6m }
+    alert_rule_test:
+      - alertname: autopilot-paused
+        eval_time: 160s
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: warning, cluster: x }
+            exp_annotations: { summary: Automatic repair has been paused for over an hour, page: docs/alerts/autopilot-paused.md }
+
   - name: certificates expire in 13 days, in 15, and now, until they are renewed
     interval: 1m
     input_series:
