@@ -125,6 +125,12 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         for admin in ["127.0.0.1:9101", "127.0.0.1:9102", "127.0.0.1:9379"] {
             until("it is ready", || probe(admin, "/readyz"));
         }
+        // The new nodes take their share of the replicas.
+        until("nothing is left to move", || {
+            let plan = pontoon("autopilot plan");
+            if plan.contains("nothing would move") { Ok(()) } else { Err(plan) }
+        });
+        pontoon("status --watch --until-settled");
 
         let file = fs::read("/etc/pontoon/shards.toml").unwrap();
         assert!(sh(&install).contains("nothing was restarted"));
