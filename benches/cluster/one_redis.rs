@@ -30,7 +30,8 @@ pub fn main() -> ExitCode {
     let redis_port = free_port();
     let port = redis_port.to_string();
     let args = ["--port", &port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appendfsync", "always"];
-    let _redis = Running::start(CPUS[0], &dir.path().join("redis.log"), "redis-server", &args).expect("redis-server is installed");
+    let _redis = Running::start(CPUS[0], &dir.path().join("redis.log"), "redis-server", &args)
+        .expect("redis-server is installed");
     wait("Redis", || redis_says(redis_port, &["ping"]).contains("PONG"));
     let ports = [cluster.proxy_port, redis_port];
     // Nearly every key exists after this.

@@ -38,6 +38,13 @@ impl RedisServer {
         Self::launch(program, ("127.0.0.1", free_ports(1)[0]), "", flags)
     }
 
+    /// Starts the Redis 8.8 in `PONTOON_REDIS_8_SERVER`.
+    pub fn redis_8(flags: &[&str]) -> Self {
+        let program =
+            std::env::var_os("PONTOON_REDIS_8_SERVER").expect("tests/second-tier sets PONTOON_REDIS_8_SERVER");
+        Self::launch(program, ("127.0.0.1", free_ports(1)[0]), "", flags)
+    }
+
     /// Starts a replica of this server, and waits until it has the data.
     pub fn replica(&self) -> Self {
         let replica = Self::start(&["--replicaof", "127.0.0.1", &self.port.to_string()]);

@@ -7,6 +7,7 @@
 use super::keys::scan_number;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
 use crate::keyspace::commands::meter;
+use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
@@ -32,7 +33,7 @@ pub struct ScanOptions<'a> {
     pub count: u64,
     pub pattern: Option<&'a [u8]>,
     level: Level,
-    /// NOVALUES, which only HSCAN accepts.
+    /// NOVALUES of HSCAN, or NOSCORES of ZSCAN.
     pub no_values: bool,
     /// TYPE, which only SCAN accepts.
     pub type_name: Option<&'a [u8]>,
@@ -53,7 +54,9 @@ impl<'a> ScanOptions<'a> {
                 }
                 b"MATCH" if has_value => options.pattern = Some(args.get(position + 1)),
                 b"TYPE" if has_value && is_of_keys => options.type_name = Some(args.get(position + 1)),
-                b"NOVALUES" if args.name().eq_ignore_ascii_case(b"hscan") => {
+                word if word == b"NOVALUES" && args.is(0, "hscan")
+                    || word == b"NOSCORES" && args.is(0, "zscan") && level >= REDIS_8_FROM =>
+                {
                     options.no_values = true;
                     position -= 1;
                 }

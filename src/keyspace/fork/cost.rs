@@ -9,7 +9,7 @@ use crate::keyspace::commands::{geo, meter, sorted_sets, streams};
 use crate::keyspace::scripts::prices::{self, ITEM_STEPS, PLACE_STEPS, SEARCH_STEPS, items};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, List, SortedSet, Stream, Value};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
@@ -19,99 +19,6 @@ const BUILD_STEPS: u64 = meter::BUILD_STEPS as u64;
 const PROBED_MAX: usize = 256;
 /// The most that the length of a pattern multiplies the cost of matching a key.
 const PATTERN_FACTOR_MAX: u64 = 256;
-
-/// What a command's work depends on, apart from the size of its request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cost {
-    /// Nothing. A string that it returns is copied into the output on the engine's thread in any case.
-    Constant,
-    /// It may pad a string. The copy of a shared string does not count: every fork shares all strings, so one fork would cause the next.
-    Edits,
-    /// It reads a range of a string, and looks at every bit.
-    Bits,
-    /// It gives a value another name, and may have to shift the expiries of its fields.
-    Renames,
-    /// It visits all items of its key.
-    Passes,
-    /// It looks for an element of a list.
-    Seeks,
-    /// It returns or keeps a range of a list.
-    ListRange,
-    SortedRange,
-    /// It removes as many items as a count requests.
-    Pops,
-    /// It samples as many items as a count requests.
-    Draws,
-    /// It matches keys or items against a pattern.
-    Matches,
-    /// It combines sets or sorted sets.
-    Combines,
-    Searches,
-    Streams,
-    /// What a script pays in advance covers it.
-    Prepaid,
-    /// The price of feature level 1 covers it.
-    Priced,
-}
-
-#[rustfmt::skip]
-const LISTED: &[(Cost, &[&str])] = &[
-    (Cost::Constant, &[
-        "blmove", "blpop", "brpop", "brpoplpush", "bs.abandon", "bs.delete", "bs.first", "bs.job", "bs.pause", "bs.peek", "bs.put",
-        "bs.release", "bs.reserve", "bs.return", "bs.revive", "bs.take", "bs.takejob", "bs.touch", "bs.tubes", "del", "delifeq", "geoadd",
-        "geodist", "geohash", "geopos", "get", "getrange", "group.beat", "lindex", "lmove", "lset", "memory", "mset", "msetnx", "object",
-        "psetex", "rpoplpush", "set", "setex", "substr",
-    ]),
-    (Cost::Edits, &["append", "bitfield", "setbit", "setrange"]),
-    (Cost::Bits, &["bitcount", "bitpos"]),
-    (Cost::Renames, &["copy", "move", "rename", "renamenx"]),
-    (Cost::Passes, &[
-        "group.join", "group.leave", "group.members", "group.set", "group.wait", "hgetall", "hkeys", "hvals", "smembers",
-    ]),
-    (Cost::Seeks, &["linsert", "lpos", "lrem"]),
-    (Cost::ListRange, &["lrange", "ltrim"]),
-    (Cost::SortedRange, &[
-        "zrange", "zrangebylex", "zrangebyscore", "zrangestore", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrange",
-        "zrevrangebylex", "zrevrangebyscore",
-    ]),
-    (Cost::Pops, &["blmpop", "bs.kick", "bzmpop", "lmpop", "lpop", "rpop", "spop", "zmpop", "zpopmax", "zpopmin"]),
-    (Cost::Draws, &["hrandfield", "srandmember", "zrandmember"]),
-    (Cost::Matches, &["hscan", "keys", "scan", "sscan", "zscan"]),
-    (Cost::Combines, &[
-        "sdiff", "sdiffstore", "sinter", "sintercard", "sinterstore", "sunion", "sunionstore", "zdiff", "zdiffstore", "zinter",
-        "zintercard", "zinterstore", "zunion", "zunionstore",
-    ]),
-    (Cost::Searches, &["georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro", "geosearch", "geosearchstore"]),
-    (Cost::Streams, &["xadd", "xautoclaim", "xgroup", "xinfo", "xpending", "xrange", "xread", "xreadgroup", "xrevrange", "xtrim"]),
-    (Cost::Prepaid, &["dump", "flushall", "flushdb", "randomkey", "sort", "sort_ro", "swapdb", "task.info"]),
-];
-
-static COSTS: [Option<Cost>; CommandId::COUNT] = {
-    let mut costs = [None; CommandId::COUNT];
-    let (mut row, mut at) = (0, 0);
-    while row < LISTED.len() {
-        let (cost, names) = LISTED[row];
-        costs[CommandId::named(names[at]).number()] = Some(cost);
-        (row, at) = if at + 1 == names.len() { (row + 1, 0) } else { (row, at + 1) };
-    }
-    costs
-};
-
-impl Cost {
-    #[inline]
-    pub fn of(spec: &CommandSpec) -> Self {
-        match COSTS[spec.id.number()] {
-            Some(cost) => cost,
-            None if spec.flags.has(Flag::Fast) || spec.route == Route::Script => Self::Constant,
-            None => Self::Priced,
-        }
-    }
-
-    #[inline]
-    pub fn is_constant(spec: &CommandSpec) -> bool {
-        Self::of(spec) == Self::Constant
-    }
-}
 
 pub const fn of_bytes(bytes: usize) -> u64 {
     meter::of_bytes(bytes) as u64
@@ -134,7 +41,7 @@ pub fn of_contents(store: &Store, database: Database, spec: &CommandSpec, args: 
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let command = Command { store, database, spec, args };
     let find = |key: &[u8]| Stream::of(&store.resident(FullKey::new(database, key))?.value);
-    let work = match Cost::of(spec) {
+    let work = match spec.cost() {
         Cost::Constant => None,
         Cost::Edits => store.reach(args, database).map(|reach| of_bytes((reach.bytes - reach.present_bytes) as usize)),
         Cost::Bits => command.bits(),

@@ -8,12 +8,12 @@
 
 use std::cell::{Cell, RefCell};
 
-use super::cost::{self, Cost, of_bytes};
+use super::cost::{self, of_bytes};
 use crate::keyspace::apply::REPLY_BYTES_MAX;
 use crate::keyspace::scripts::prices::{ITEM_STEPS, SEARCH_STEPS};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Applied, Entry, EntryError, Keyspace, Read, ReadAt, Store};
-use crate::protocol::command::{CommandSpec, Route, lookup, resolve};
+use crate::protocol::command::{CommandSpec, Cost, Route, lookup, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::txn::{LockDecision, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, Span};
@@ -110,7 +110,7 @@ const fn is_short(request: &[u8], slow_steps: u64) -> bool {
 fn is_quick(request: &[u8], slow_steps: u64) -> bool {
     // `SET` is the only command of three letters that starts with this one.
     let is_set = matches!(request, [_, _, _, _, b'$', b'3', b'\r', _, b'S' | b's', ..]);
-    is_short(request, slow_steps) && (is_set || command_of(request).is_some_and(Cost::is_constant))
+    is_short(request, slow_steps) && (is_set || command_of(request).is_some_and(|spec| spec.cost() == Cost::Constant))
 }
 
 /// Looks up the command of a request without parsing its arguments.
@@ -195,7 +195,7 @@ impl Keyspace {
     /// Whether a script must move to a fork before it calls this command.
     #[inline]
     pub(in crate::keyspace) fn is_slow_call(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
-        !Cost::is_constant(spec)
+        spec.cost() != Cost::Constant
             && self.script_steps_in_place().is_some()
             && needs_fork(&self.scripts.work, cost::of_command(self, database, spec, args))
     }
@@ -215,7 +215,7 @@ impl Keyspace {
         if spec.route == Route::Script {
             return Some(self.read_script_in_place(args, at, slow_steps, out));
         }
-        let is_quick = Cost::is_constant(spec) && is_short(args.bytes(), slow_steps);
+        let is_quick = spec.cost() == Cost::Constant && is_short(args.bytes(), slow_steps);
         if !is_quick && self.is_slow_read(args, at, slow_steps) {
             return None;
         }
@@ -286,7 +286,7 @@ impl<'a> Estimate<'a> {
         let Ok(spec) = resolve(args) else { return };
         self.has_script |= spec.route == Route::Script;
         self.add(cost::of_command(self.store, database, spec, args));
-        match Cost::of(spec) {
+        match spec.cost() {
             Cost::Constant => {}
             Cost::Renames => self.renamed_steps += cost::of_contents(self.store, database, spec, args),
             _ => self.add(self.renamed_steps),

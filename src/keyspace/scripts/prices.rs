@@ -4,15 +4,15 @@
 //! changing them requires a new feature level.
 //!
 //! Every command is charged for its arguments, its reply, and the data that it adds. Any further work is charged in advance. A command that
-//! is neither `fast` nor listed here is charged for the full contents of its keys. These are the prices of feature level 1, and estimates of
+//! is neither `fast` nor given a kind of work in the command table is charged for the full contents of its keys. These are the prices of feature level 1, and estimates of
 //! the worst case. From level 2 on, a script pays for the work that is actually done (`work`).
 
 use super::super::value::{Collection, Stream, Value};
 use crate::keyspace::Store;
 use crate::keyspace::commands::{geo, hyperloglog, streams};
 use crate::keyspace::store::full_key::FullKey;
-use crate::protocol::command::{CommandId, CommandSpec, Flag};
-use crate::protocol::numbers::parse_i64;
+use crate::protocol::command::{CommandId, CommandSpec, Work};
+use crate::protocol::numbers::{digits_written_out, parse_i64};
 use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, SLOT_COUNT};
@@ -35,8 +35,6 @@ const BUILD_STEPS: u64 = 40;
 pub const PLACE_STEPS: u64 = 100;
 /// The cost of reading or writing all registers of a HyperLogLog.
 const REGISTERS_STEPS: u64 = 5000;
-/// The maximum number of digits that `INCRBYFLOAT` accepts.
-const DIGITS_MAX: usize = 5120;
 /// The cost of saving a key in the undo log, and possibly restoring it.
 pub const KEPT_KEY_STEPS: u64 = 100;
 /// The bytes matched against a pattern per step.
@@ -57,91 +55,6 @@ pub const fn of_stored_bytes(bytes: u64) -> u64 {
     bytes / 16
 }
 
-/// What a command does beyond reading its arguments and writing its reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
-    /// Negligible work.
-    Little,
-    /// It computes with long numbers.
-    Arithmetic,
-    /// It may iterate over the full contents of its keys.
-    Passes,
-    /// It sorts, combines or rebuilds the contents of its keys.
-    Combines,
-    /// It sorts, and looks up other keys for each item.
-    Sorts,
-    /// It samples as many items as its count argument requests, possibly more than exist.
-    Draws,
-    /// It iterates over `COUNT` items.
-    Scans,
-    /// It compares each byte of a string with each of another.
-    Compares,
-    /// It decodes its third argument.
-    Decodes,
-    /// It does geo computations for each member that it names.
-    Locates,
-    /// It does geo computations for each member near the search area.
-    Searches,
-    /// It looks for a register of a HyperLogLog for each element.
-    Observes,
-    /// It iterates over all HyperLogLog registers of each key and of the result.
-    Unites,
-    /// It iterates over all slots.
-    Slots,
-    /// It iterates over all keys.
-    Keys,
-    /// It looks for entries of streams, or delivers them.
-    Streams,
-    /// It may move tasks between states, and iterates over as many as a count argument requests.
-    Tasks,
-}
-
-#[rustfmt::skip]
-const LISTED: &[(Work, &[&str])] = &[
-    (Work::Little, &[
-        "bitfield", "blmpop", "bzmpop", "del", "delifeq", "getrange", "lindex", "lmove", "lmpop", "lrange", "lset", "ltrim", "memory",
-        "mset", "msetnx", "object", "psetex", "rename", "rpoplpush", "set", "setbit", "setex", "setrange", "substr", "zmpop", "zrange",
-        "zrangebylex", "zrangebyscore", "zrangestore", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrange",
-        "zrevrangebylex", "zrevrangebyscore",
-    ]),
-    (Work::Arithmetic, &["hincrbyfloat", "incrbyfloat"]),
-    (Work::Passes, &["bitcount", "bitpos", "copy", "hgetall", "hkeys", "hvals", "linsert", "lpos", "lrem", "smembers"]),
-    (Work::Sorts, &["sort", "sort_ro"]),
-    (Work::Draws, &["hrandfield", "srandmember", "zrandmember"]),
-    (Work::Scans, &["hscan", "scan", "sscan", "zscan"]),
-    (Work::Compares, &["lcs"]),
-    (Work::Decodes, &["restore", "restore-asking"]),
-    (Work::Locates, &["geoadd", "geodist", "geohash", "geopos"]),
-    (Work::Searches, &["georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro", "geosearch", "geosearchstore"]),
-    (Work::Observes, &["pfadd"]),
-    (Work::Unites, &["pfcount", "pfdebug", "pfmerge"]),
-    (Work::Slots, &["flushall", "flushdb", "randomkey"]),
-    (Work::Keys, &["keys"]),
-    (Work::Tasks, &[
-        "task.ack", "task.del", "task.fail", "task.info", "task.list", "task.put", "task.release", "task.retry", "task.set", "task.take", "task.touch",
-    ]),
-    (Work::Streams, &[
-        "xack", "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xpending", "xrange", "xread", "xreadgroup", "xrevrange", "xtrim",
-    ]),
-];
-
-static WORK: [Option<Work>; CommandId::COUNT] = {
-    let mut work = [None; CommandId::COUNT];
-    let (mut row, mut at) = (0, 0);
-    while row < LISTED.len() {
-        let (kind, names) = LISTED[row];
-        work[CommandId::named(names[at]).number()] = Some(kind);
-        (row, at) = if at + 1 == names.len() { (row + 1, 0) } else { (row, at + 1) };
-    }
-    work
-};
-
-impl Work {
-    pub fn of(spec: &CommandSpec) -> Self {
-        WORK[spec.id.number()].unwrap_or(if spec.flags.has(Flag::Fast) { Self::Little } else { Self::Combines })
-    }
-}
-
 /// The worst-case cost of a command, charged before it runs.
 pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let values = || {
@@ -155,7 +68,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
     let number = |at: usize| args.from(at).next().and_then(parse_i64);
     let (count, slots) = (args.len() as u64, if database.is_whole() { 1 } else { SLOT_COUNT as u64 });
     let keys = || store.keys_of(database).all;
-    let work = match Work::of(spec) {
+    let work = match spec.work() {
         Work::Little => 0,
         Work::Arithmetic => {
             let stored = values().next().map_or(0, |value| match value {
@@ -228,14 +141,8 @@ pub fn of_change(
     }
 }
 
-/// An upper bound on a number's digits when it is written without an exponent.
 fn digits(text: &[u8]) -> u64 {
-    if text.len() > DIGITS_MAX {
-        return DIGITS_MAX as u64;
-    }
-    let exponent = text.iter().rposition(|byte| b"eEpP".contains(byte)).map_or(&[][..], |at| &text[at..]);
-    let exponent = exponent.iter().filter(|byte| byte.is_ascii_digit());
-    (text.len() + exponent.fold(0, |sum, digit| (sum * 10 + usize::from(digit - b'0')).min(DIGITS_MAX))) as u64
+    digits_written_out(text) as u64
 }
 
 pub fn items(value: &Value) -> u64 {

@@ -4,12 +4,12 @@
 //! command itself ([`meter`]). A command that is neither `fast` nor known here pays its [worst case](prices::of_command), as all do at
 //! feature level 1.
 
-use super::prices::{self, ITEM_STEPS, MATCHED_BYTES, PLACE_STEPS, SEARCH_STEPS, Work, items, of_stored_bytes};
+use super::prices::{self, ITEM_STEPS, MATCHED_BYTES, PLACE_STEPS, SEARCH_STEPS, items, of_stored_bytes};
 use crate::keyspace::commands::{meter, streams};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, Stream, Value};
 use crate::keyspace::{Apply, Store};
-use crate::protocol::command::CommandSpec;
+use crate::protocol::command::{CommandSpec, Work};
 use crate::protocol::glob;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -86,7 +86,7 @@ impl CommandPrices {
         let (len, keys) = (|| first().map_or(0, items), || store.keys_of(database).all);
         let slots =
             || if database.is_whole() { 1 } else { SLOT_SET_STEPS + store.occupied().len() as u64 * ITEM_STEPS };
-        Some(match (Work::of(spec), spec.name) {
+        Some(match (spec.work(), spec.name) {
             (_, "copy" | "move" | "rename" | "renamenx") => {
                 self.shared_bytes += string_bytes();
                 0

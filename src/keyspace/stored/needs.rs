@@ -13,7 +13,9 @@ use crate::keyspace::store::table::SMALL_BYTES_MAX;
 use crate::keyspace::txn::take_if_present;
 use crate::keyspace::{Entry, Keyspace, QueueStep, Step, Store};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, swapped_databases};
+use crate::protocol::command::{
+    CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, set_reads_value, swapped_databases,
+};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep, taking};
@@ -268,12 +270,8 @@ fn is_frugal(spec: &CommandSpec) -> bool {
 
 fn depth_of(spec: &CommandSpec, args: Args<'_>) -> Depth {
     match spec.name {
-        "del" | "unlink" | "exists" | "touch" | "type" | "watch" | "ttl" | "pttl" | "expiretime" | "pexpiretime" => {
-            Depth::Head
-        }
-        "mset" | "msetnx" | "setex" | "psetex" | "setnx" => Depth::Head,
-        "set" if !(3..args.len()).any(|at| args.is(at, "get")) => Depth::Head,
-        "mc.delete" => Depth::Head,
+        _ if spec.ignores_values => Depth::Head,
+        "set" if !set_reads_value(args) => Depth::Head,
         "mc.store" if matches!(args.get(2), b"S" | b"E" | b"R") => Depth::Head,
         "expire" | "pexpire" if planted::is(Bug::HeadChangedInPlace) => Depth::Head,
         _ => Depth::Value,

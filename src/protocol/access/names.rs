@@ -9,7 +9,7 @@ use crate::topology::rules::CommandRule;
 use crate::topology::{ConfigError, ShardsFile};
 
 /// Redis and Valkey commands that are not in Pontoon's tables. Imported rules may name them.
-const ELSEWHERE: &str = "client|capa commandlog delex delifeq digest msetex pubsub|help script|show \
+const ELSEWHERE: &str = "client|capa commandlog pubsub|help script|show \
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim xackdel xdelex \
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
 

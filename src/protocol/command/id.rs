@@ -37,6 +37,12 @@ impl CommandRow {
 }
 
 impl CommandId {
+    /// See [`CommandSpec::returns_values`](super::CommandSpec::returns_values).
+    #[inline]
+    pub fn returns_values(self) -> bool {
+        COMMANDS.get(self.number()).is_some_and(|spec| spec.returns_values)
+    }
+
     /// Defined by hand, like those below, because the command's name is not a Rust identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const RestoreAsking: Self = Self::named("restore-asking");
@@ -120,7 +126,7 @@ told_apart! {
     PfSelfTest Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
     Asking BgRewriteAof BgSave Failover Migrate Monitor PSync ReplConf ReplicaOf SlaveOf Sync WaitAof
     // Special key or timeout arguments.
-    BitField BLMove BLMPop BRPopLPush BZMPop Move MSet MSetNx Set
+    BitField BLMove BLMPop BRPopLPush BZMPop DelEx Move Set
     // Proxies count their hits.
     Get MGet
     // The size of the resulting value matters.

@@ -6,6 +6,11 @@ use super::{CommandId, CommandSpec};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
+/// Whether a `SET` returns or compares the key's present value.
+pub fn set_reads_value(args: Args<'_>) -> bool {
+    (3..args.len()).any(|at| ["get", "ifeq", "ifne", "ifdeq", "ifdne"].iter().any(|word| args.is(at, word)))
+}
+
 /// A key specification: the positions of some of a command's keys, and how they are accessed.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
@@ -99,7 +104,9 @@ impl CommandSpec {
     pub fn exact_flags(&self, args: Args<'_>, flags: KeyFlags) -> KeyFlags {
         use KeyFlag::{Access, Ow, Ro, Rw, Update};
         match self.id {
-            CommandId::Set if !(3..args.len()).any(|at| args.is(at, "get")) => KeyFlags::of(&[Ow, Update]),
+            CommandId::Set if !set_reads_value(args) => KeyFlags::of(&[Ow, Update]),
+            CommandId::DelEx if args.len() == 2 => KeyFlags::of(&[KeyFlag::Rm, KeyFlag::Delete]),
+            CommandId::DelEx => KeyFlags::of(&[Rw, Access, KeyFlag::Delete]),
             CommandId::BitField if only_gets_bits(args) => KeyFlags::of(&[Ro, Access]),
             CommandId::Set | CommandId::BitField => KeyFlags::of(&[Rw, Access, Update]),
             _ => flags,

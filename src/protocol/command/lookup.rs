@@ -156,9 +156,7 @@ fn checked(mut spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static Co
     if !spec.subcommands.is_empty() && args.len() > 1 {
         spec = spec.subcommand(args.get(1)).ok_or(CommandError::UnknownSubcommand)?;
     }
-    // MSET and MSETNX take pairs, which an arity cannot express.
-    let pairs = matches!(spec.id, CommandId::MSet | CommandId::MSetNx);
-    if !spec.accepts(args.len()) || pairs && args.len().is_multiple_of(2) {
+    if !spec.accepts(args.len()) || spec.takes_pairs && args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity(spec));
     }
     Ok(spec)

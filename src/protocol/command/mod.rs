@@ -3,6 +3,7 @@
 //! One table serves routing, `COMMAND` and apply. A command that is not in it does not exist.
 
 mod blocking;
+mod effort;
 pub mod flags;
 mod id;
 mod keys;
@@ -15,9 +16,10 @@ mod table;
 mod task_take;
 
 pub use blocking::{ASK_AGAIN, blocking_timeout, timeout_position};
+pub use effort::{Cost, Work};
 pub use flags::{Category, Flag, KeyFlag};
 pub use id::{CommandId, CommandRow};
-pub use keys::{KeyPlace, KeyPositions, KeySpec};
+pub use keys::{KeyPlace, KeyPositions, KeySpec, set_reads_value};
 pub use lookup::{
     CommandError, all, all_with_foreign, by_id, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign,
 };
@@ -30,6 +32,8 @@ pub use task_take::TakeRequest;
 use super::resp::request::Args;
 use crate::topology::Level;
 
+/// The feature level that introduces the commands and options of Redis 8 and Valkey 9.1.
+pub const REDIS_8_FROM: Level = Level(3);
 /// The feature level that introduces streams.
 pub const STREAMS_FROM: Level = Level(1);
 
@@ -122,6 +126,15 @@ pub struct CommandSpec {
     pub waiter_effect: WaiterEffect,
     /// If so, it can wake a blocked `BLMOVE`, which writes to a key that this command does not name.
     pub may_create_list: bool,
+    /// `None` follows from the flags; see [`Self::work`] and [`Self::cost`].
+    work: Option<Work>,
+    cost: Option<Cost>,
+    /// Whether it is a write whose reply holds stored values, and so may be much larger than its request.
+    pub returns_values: bool,
+    /// Whether it never looks at the present values of its keys, so that cold ones stay on disk.
+    pub ignores_values: bool,
+    /// Whether its arguments come in pairs, which an arity cannot express.
+    takes_pairs: bool,
     pub categories: flags::Categories,
     /// Hints for clients that route.
     pub tips: &'static [&'static str],

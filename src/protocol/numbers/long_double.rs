@@ -18,7 +18,7 @@ const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 const FRACTION_DIGITS: usize = 17;
 
 /// A number of the x87 extended format: a sign, and 64 bits times a power of two, or infinity. Never NaN.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct LongDouble {
     negative: bool,
     magnitude: Magnitude,
@@ -36,8 +36,51 @@ enum Magnitude {
 
 use Magnitude::{Finite, Infinite};
 
+impl PartialEq for LongDouble {
+    fn eq(&self, other: &Self) -> bool {
+        self.partial_cmp(other) == Some(std::cmp::Ordering::Equal)
+    }
+}
+
+impl PartialOrd for LongDouble {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        // A number that grows with the magnitude, and has the sign.
+        let rank = |number: &Self| {
+            let size = match number.magnitude {
+                Finite { mantissa: 0, .. } => 0,
+                Finite { mantissa, exponent } => {
+                    let shift = mantissa.leading_zeros();
+                    (i128::from(exponent - shift.cast_signed() - 2 * EXPONENT_MIN) << 64)
+                        | i128::from(mantissa << shift)
+                }
+                Infinite => i128::MAX,
+            };
+            if number.negative { -size } else { size }
+        };
+        Some(rank(self).cmp(&rank(other)))
+    }
+}
+
+/// An upper bound on a number's digits when it is written without an exponent.
+pub fn digits_written_out(text: &[u8]) -> usize {
+    const DIGITS_MAX: usize = TEXT_BYTES_MAX + 1;
+    if text.len() > DIGITS_MAX {
+        return DIGITS_MAX;
+    }
+    let exponent = text.iter().rposition(|byte| b"eEpP".contains(byte)).map_or(&[][..], |at| &text[at..]);
+    let exponent = exponent.iter().filter(|byte| byte.is_ascii_digit());
+    text.len() + exponent.fold(0, |sum, digit| (sum * 10 + usize::from(digit - b'0')).min(DIGITS_MAX))
+}
+
 impl LongDouble {
     pub const ZERO: Self = Self { negative: false, magnitude: Finite { mantissa: 0, exponent: 0 } };
+
+    pub const MAX: Self = Self { negative: false, magnitude: Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
+
+    #[must_use]
+    pub const fn negated(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
 
     pub const fn is_finite(self) -> bool {
         matches!(self.magnitude, Finite { .. })

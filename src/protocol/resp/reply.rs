@@ -203,6 +203,11 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(resp);
     }
 
+    /// A double that is already formatted.
+    pub fn written_double(&mut self, text: &[u8]) {
+        if self.resp3 { self.line(b',', text) } else { self.bulk(text) }
+    }
+
     fn line(&mut self, kind: u8, text: &[u8]) {
         self.out.push(kind);
         self.out.extend_from_slice(text);

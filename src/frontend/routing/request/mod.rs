@@ -23,21 +23,6 @@ use crate::topology::{Selection, Slot};
 /// A buffer that has grown past this size is dropped when its record is freed.
 const KEPT_BYTES_MAX: usize = 1024;
 
-/// Indexed by command number: whether the command is a write that returns stored values.
-static RETURNS_VALUES: [bool; CommandId::COUNT] = {
-    #[rustfmt::skip]
-    let names = [
-        "getdel", "getex", "getset", "lmove", "lmpop", "lpop", "rpop", "rpoplpush", "spop", "zmpop", "zpopmax", "zpopmin", "sort",
-        "xautoclaim", "xclaim", "xreadgroup", "mc.gat", "mc.gats", "mc.mgt", "mc.mgn",
-    ];
-    let (mut table, mut at) = ([false; CommandId::COUNT], 0);
-    while at < names.len() {
-        table[CommandId::named(names[at]).number()] = true;
-        at += 1;
-    }
-    table
-};
-
 /// The index of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestKey(pub u32);
@@ -183,9 +168,7 @@ impl<B: Backend> Request<B> {
     /// Whether its reply may be much larger than the request.
     #[inline]
     pub fn has_unbounded_reply(&self) -> bool {
-        !self.write
-            || matches!(self.answer, Answer::Script(_) | Answer::Exec(_))
-            || RETURNS_VALUES.get(self.command.id().number()) == Some(&true)
+        !self.write || matches!(self.answer, Answer::Script(_) | Answer::Exec(_)) || self.command.id().returns_values()
     }
 
     /// Stores the request in the record. `large` holds the same bytes, if they are already in a shared buffer.

@@ -1,45 +1,93 @@
 //! BITOP.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, Word, Write, WriteCall};
+use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::commands::meter;
 use crate::keyspace::value::{INTEGER_TEXT_BYTES_MAX, Text, Value};
+use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
+use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 pub const COMMANDS: Commands = &[("bitop", Write(bitop))];
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operator {
+    And,
+    Or,
+    Xor,
+    Not,
+    /// The bits of the first source that no other has.
+    Diff,
+    /// The bits of the others that the first lacks.
+    Diff1,
+    /// The bits of the first that any other has.
+    AndOr,
+    /// The bits that exactly one source has.
+    One,
+}
+
+impl Operator {
+    fn parse(args: Args<'_>, level: Level) -> Result<Self, ErrorReply> {
+        let word = Word::of(args.get(1));
+        let operator = match word.as_slice() {
+            b"AND" => Self::And,
+            b"OR" => Self::Or,
+            b"XOR" => Self::Xor,
+            b"NOT" if args.len() == 4 => Self::Not,
+            b"NOT" => return Err(errors::BITOP_NOT.into()),
+            _ if level < REDIS_8_FROM => return Err(errors::SYNTAX.into()),
+            b"DIFF" => Self::Diff,
+            b"DIFF1" => Self::Diff1,
+            b"ANDOR" => Self::AndOr,
+            b"ONE" => Self::One,
+            _ => return Err(errors::SYNTAX.into()),
+        };
+        if operator.sets_first_apart() && args.len() < 5 {
+            let name = word.as_slice().escape_ascii();
+            return Err(format!("ERR BITOP {name} must be called with at least two source keys.").into());
+        }
+        Ok(operator)
+    }
+
+    const fn sets_first_apart(self) -> bool {
+        matches!(self, Self::Diff | Self::Diff1 | Self::AndOr)
+    }
+
+    /// Each operation gets its own loop, which processes many bytes at a time.
+    fn apply(self, sources: &[Option<&Text>], length: usize) -> Vec<u8> {
+        let mut result = vec![0; length];
+        let mut repeated = vec![0; if self == Self::One { length } else { 0 }];
+        let turned = usize::from(self.sets_first_apart());
+        for at in (turned..sources.len()).chain(0..turned) {
+            let mut digits = [0; INTEGER_TEXT_BYTES_MAX];
+            let bytes = sources[at].map_or(&[][..], |text| text.bytes(&mut digits));
+            match (self, at) {
+                (Self::Not, _) => fold(&mut result, bytes, |_, b| !b),
+                (Self::And, 1..) | (Self::AndOr, 0) => fold(&mut result, bytes, |a, b| a & b),
+                (Self::Xor, _) => fold(&mut result, bytes, |a, b| a ^ b),
+                (Self::Diff, 0) => fold(&mut result, bytes, |others, first| first & !others),
+                (Self::Diff1, 0) => fold(&mut result, bytes, |others, first| others & !first),
+                _ => {
+                    repeated.iter_mut().zip(&result).zip(bytes).for_each(|((repeated, a), b)| *repeated |= a & b);
+                    fold(&mut result, bytes, |a, b| a | b);
+                }
+            }
+        }
+        result.iter_mut().zip(repeated).for_each(|(byte, repeated)| *byte &= !repeated);
+        result
+    }
+}
+
 fn bitop(call: &mut WriteCall<'_>) -> CommandResult {
-    let args = call.args;
-    // Each operation gets its own loop, which processes many bytes at a time.
-    let combine: fn(&mut [u8], &[u8]) = match Word::of(args.get(1)).as_slice() {
-        b"AND" => |result, bytes| fold(result, bytes, |a, b| a & b),
-        b"OR" => |result, bytes| fold(result, bytes, |a, b| a | b),
-        b"XOR" => |result, bytes| fold(result, bytes, |a, b| a ^ b),
-        b"NOT" if args.len() == 4 => |_, _| {},
-        b"NOT" => return Err(errors::BITOP_NOT.into()),
-        _ => return Err(errors::SYNTAX.into()),
-    };
-    let negate = args.get(1).eq_ignore_ascii_case(b"not");
+    let (args, operator) = (call.args, Operator::parse(call.args, call.keyspace.level())?);
     let mut sources = Vec::with_capacity(args.len() - 3);
     for key in args.from(3) {
         sources.push(call.text(key)?);
     }
     let length_max = sources.iter().flatten().map(|text| text.len()).max().unwrap_or(0);
     meter::charge((sources.len() + 2) * meter::of_bytes(length_max))?;
-    let mut result = vec![0; length_max];
-    for (at, source) in sources.into_iter().enumerate() {
-        let mut digits = [0; INTEGER_TEXT_BYTES_MAX];
-        let bytes = source.map_or(&[][..], |text| text.bytes(&mut digits));
-        if at == 0 {
-            result[..bytes.len()].copy_from_slice(bytes);
-        } else {
-            combine(&mut result, bytes);
-        }
-    }
-    if negate {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
-    }
-    let result = (length_max > 0).then(|| Value::String(Text::raw(result)));
+    let result = (length_max > 0).then(|| Value::String(Text::raw(operator.apply(&sources, length_max))));
     call.store_result(EventClass::String, "set", args.get(2), result);
     call.reply.integer(length_max as i64);
     Ok(())

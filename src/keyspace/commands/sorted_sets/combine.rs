@@ -13,9 +13,11 @@ use crate::keyspace::apply::call::{
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Set, SortedSet, Value};
+use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 pub const COMMANDS: Commands = &[
     ("zunionstore", Write(|call| combine_and_store(call, Operation::Union))),
@@ -52,13 +54,19 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// Like `Sum`, with 1 for every score.
+    Count,
 }
 
 impl Aggregate {
+    fn weighted(self, score: f64, weight: f64) -> f64 {
+        if matches!(self, Self::Count) { weight } else { score * weight }
+    }
+
     fn apply(self, total: f64, score: f64) -> f64 {
         match self {
             // Opposite infinities sum to zero.
-            Self::Sum => number_or_zero(total + score),
+            Self::Sum | Self::Count => number_or_zero(total + score),
             Self::Min if score < total => score,
             Self::Max if score > total => score,
             Self::Min | Self::Max => total,
@@ -141,6 +149,7 @@ impl<'a> Query<'a> {
         args: Args<'a>,
         operation: Operation,
         meant: Use,
+        level: Level,
         find: impl Fn(&[u8]) -> Option<&'a Record>,
     ) -> Result<Self, ErrorReply> {
         let number = if meant == Use::Store { 2 } else { 1 };
@@ -155,14 +164,14 @@ impl<'a> Query<'a> {
         let inputs = args.from(number + 1).take(keys).map(|key| Input::of(find(key)));
         let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
         let mut query = Self { operation, inputs, aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
-        query.parse_options(args, number + 1 + keys, meant)?;
+        query.parse_options(args, number + 1 + keys, meant, level)?;
         if operation != Operation::Difference {
             query.inputs.sort_by_key(Input::len);
         }
         Ok(query)
     }
 
-    fn parse_options(&mut self, args: Args<'_>, first: usize, meant: Use) -> CommandResult {
+    fn parse_options(&mut self, args: Args<'_>, first: usize, meant: Use, level: Level) -> CommandResult {
         let scored = self.operation != Operation::Difference && meant != Use::Count;
         let mut position = first;
         while position < args.len() {
@@ -180,6 +189,7 @@ impl<'a> Query<'a> {
                         b"SUM" => Aggregate::Sum,
                         b"MIN" => Aggregate::Min,
                         b"MAX" => Aggregate::Max,
+                        b"COUNT" if level >= REDIS_8_FROM => Aggregate::Count,
                         _ => return Err(errors::SYNTAX.into()),
                     };
                     position += 1;
@@ -221,7 +231,7 @@ impl<'a> Query<'a> {
             place,
             member,
             input,
-            score: number_or_zero(score * self.inputs[input].weight),
+            score: number_or_zero(self.aggregate.weighted(score, self.inputs[input].weight)),
         };
         let firsts = rest.iter_mut().enumerate().filter_map(|(input, rest)| Some(head(input, rest.next()?)));
         let mut heads: BinaryHeap<Head<'a>> = firsts.collect();
@@ -245,9 +255,11 @@ impl<'a> Query<'a> {
     fn intersection(&self) -> impl Iterator<Item = (&'a [u8], f64)> {
         let (smallest, others) = self.inputs.split_first().expect("there is at least one key");
         smallest.members().filter_map(move |(_, member, score)| {
-            let first = number_or_zero(score * smallest.weight);
+            let first = number_or_zero(self.aggregate.weighted(score, smallest.weight));
             let total = others.iter().try_fold(first, |total, other| {
-                other.score(member).map(|score| self.aggregate.apply(total, score * other.weight))
+                other
+                    .score(member)
+                    .map(|score| self.aggregate.apply(total, self.aggregate.weighted(score, other.weight)))
             });
             total.map(|total| (member, total))
         })
@@ -297,14 +309,14 @@ impl Eq for Head<'_> {}
 
 /// ZUNION, ZINTER and ZDIFF.
 fn combine(call: &mut ReadCall<'_>, operation: Operation) -> CommandResult {
-    let query = Query::parse(call.args, operation, Use::Reply, |key| call.find(key))?;
+    let query = Query::parse(call.args, operation, Use::Reply, call.keyspace.level(), |key| call.find(key))?;
     reply_members(&mut call.reply, query.members().into_iter(), query.with_scores);
     Ok(())
 }
 
 /// ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE.
 fn combine_and_store(call: &mut WriteCall<'_>, operation: Operation) -> CommandResult {
-    let query = Query::parse(call.args, operation, Use::Store, |key| call.find(key))?;
+    let query = Query::parse(call.args, operation, Use::Store, call.keyspace.level(), |key| call.find(key))?;
     let members = query.members();
     meter::charge(meter::of_sorted_set(&members))?;
     // The result's encoding depends only on its own members: their number and their lengths.
@@ -319,7 +331,8 @@ fn combine_and_store(call: &mut WriteCall<'_>, operation: Operation) -> CommandR
 }
 
 fn zintercard(call: &mut ReadCall<'_>) -> CommandResult {
-    let query = Query::parse(call.args, Operation::Intersection, Use::Count, |key| call.find(key))?;
+    let query =
+        Query::parse(call.args, Operation::Intersection, Use::Count, call.keyspace.level(), |key| call.find(key))?;
     let count = query.intersection().take(query.limit).count();
     call.reply.integer(count as i64);
     Ok(())

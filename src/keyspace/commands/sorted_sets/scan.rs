@@ -21,6 +21,11 @@ fn zscan(call: &mut ReadCall<'_>) -> CommandResult {
         let members = set.iter_from_position(cursor).map(|(position, member, score)| (position, (member, score)));
         options.walk(members, false, |(member, _)| *member)?
     };
+    if options.no_values {
+        begin_page(&mut call.reply, next, found.len());
+        found.into_iter().for_each(|(member, _)| call.reply.bulk(member));
+        return Ok(());
+    }
     begin_page(&mut call.reply, next, found.len() * 2);
     let mut text = Vec::new();
     for (member, score) in found {

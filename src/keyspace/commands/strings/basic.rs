@@ -5,7 +5,11 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, Re
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::value::{Text, Value};
+use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
+
+const INVALID_KEY_COUNT: &str = "ERR invalid numkeys value";
+const TOO_FEW_PAIRS: &str = "ERR wrong number of key-value pairs";
 
 pub const COMMANDS: Commands = &[
     ("set", Write(set)),
@@ -18,6 +22,7 @@ pub const COMMANDS: Commands = &[
     ("getex", Write(getex)),
     ("mset", Write(mset)),
     ("msetnx", Write(msetnx)),
+    ("msetex", Write(msetex)),
     ("get", Read(get)),
     ("mget", Read(mget)),
 ];
@@ -55,7 +60,7 @@ fn reply_old(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
 }
 
 fn set(call: &mut WriteCall<'_>) -> CommandResult {
-    let options = SetOptions::of_set(call.args)?;
+    let options = SetOptions::of_set(call.args, call.keyspace.level())?;
     let key = call.args.get(1);
     let value = call.value(2)?;
     let expire_at = match options.expiry {
@@ -63,10 +68,15 @@ fn set(call: &mut WriteCall<'_>) -> CommandResult {
         ExpiryOption::Keep => call.find(key).and_then(|record| record.expire_at),
         ExpiryOption::NotGiven | ExpiryOption::Persist => None,
     };
+    let differs = match options.comparison {
+        Some(comparison) => !comparison.holds(call.find(key).map(text_of).transpose()?)?,
+        None => false,
+    };
     if options.get {
         reply_old(call)?;
     }
     let refused = match options.condition {
+        _ if differs => true,
         Condition::Always => false,
         Condition::Absent => call.find(key).is_some(),
         Condition::Present => call.find(key).is_none(),
@@ -206,5 +216,32 @@ fn msetnx(call: &mut WriteCall<'_>) -> CommandResult {
         store_pairs(call, values);
     }
     call.reply.integer(i64::from(set));
+    Ok(())
+}
+
+fn msetex(call: &mut WriteCall<'_>) -> CommandResult {
+    let args = call.args;
+    let count =
+        parse_i64(args.get(1)).filter(|count| (1..=i64::from(i32::MAX)).contains(count)).ok_or(INVALID_KEY_COUNT)?;
+    let end = Some(2 + 2 * count as usize).filter(|end| *end <= args.len()).ok_or(TOO_FEW_PAIRS)?;
+    let (options, keys) = (SetOptions::of_msetex(args, end)?, || (2..end).step_by(2).map(|at| args.get(at)));
+    let given = match options.expiry {
+        ExpiryOption::At(given) => Some(given.resolve(call.time, "msetex")?),
+        _ => None,
+    };
+    let values = (3..end).step_by(2).map(|at| call.value(at)).collect::<Result<Vec<Value>, _>>()?;
+    let is_allowed = options.condition == Condition::Always
+        || keys().all(|key| call.keyspace.peek(key).is_some() == (options.condition == Condition::Present));
+    for (key, value) in keys().zip(values).filter(|_| is_allowed) {
+        match (given, options.expiry) {
+            (Some(at), _) => store_until(call, key, value, at),
+            (None, ExpiryOption::Keep) => {
+                let kept = call.find(key).and_then(|record| record.expire_at);
+                store(call, key, value, kept);
+            }
+            (None, _) => store(call, key, value, None),
+        }
+    }
+    call.reply.integer(i64::from(is_allowed));
     Ok(())
 }

@@ -1,6 +1,8 @@
-//! String commands, one file per family. Replies and the order of validation match Redis 7.2.
+//! String commands, one file per family. Replies and the order of validation match Redis 7.2, or 8.8 for what is newer.
 
 mod basic;
+mod bounded;
+mod comparison;
 mod counter;
 mod lcs;
 mod options;
@@ -10,4 +12,5 @@ pub use options::{Condition, ExpiryOption, GivenTime, TimeUnit};
 
 use crate::keyspace::apply::call::Commands;
 
-pub const COMMANDS: &[Commands] = &[basic::COMMANDS, counter::COMMANDS, lcs::COMMANDS, range::COMMANDS];
+pub const COMMANDS: &[Commands] =
+    &[basic::COMMANDS, bounded::COMMANDS, comparison::COMMANDS, counter::COMMANDS, lcs::COMMANDS, range::COMMANDS];

@@ -1,11 +1,14 @@
-//! The options that SET and GETEX share.
+//! The options that SET, MSETEX and GETEX share.
 
+use super::comparison::Comparison;
 use crate::keyspace::apply::call::{ErrorReply, Word};
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_time::SlotTime;
+use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {
@@ -97,13 +100,21 @@ impl<'a> ExpiryOption<'a> {
 pub struct SetOptions<'a> {
     /// NX or XX.
     pub condition: Condition,
+    pub comparison: Option<Comparison<'a>>,
     pub get: bool,
     pub expiry: ExpiryOption<'a>,
 }
 
 impl<'a> SetOptions<'a> {
-    pub fn of_set(args: Args<'a>) -> Result<Self, ErrorReply> {
-        Self::parse(args, 3, true)
+    #[inline]
+    pub fn of_set(args: Args<'a>, level: Level) -> Result<Self, ErrorReply> {
+        let options = Self::parse(args, 3, true)?;
+        if options.comparison.is_some() && level < REDIS_8_FROM { Err(errors::SYNTAX.into()) } else { Ok(options) }
+    }
+
+    pub fn of_msetex(args: Args<'a>, from: usize) -> Result<Self, ErrorReply> {
+        let options = Self::parse(args, from, true)?;
+        if options.get || options.comparison.is_some() { Err(errors::SYNTAX.into()) } else { Ok(options) }
     }
 
     pub fn of_getex(args: Args<'a>) -> Result<Self, ErrorReply> {
@@ -119,6 +130,14 @@ impl<'a> SetOptions<'a> {
                 b"NX" if is_set && options.condition != Condition::Present => options.condition = Condition::Absent,
                 b"XX" if is_set && options.condition != Condition::Absent => options.condition = Condition::Present,
                 b"GET" if is_set => options.get = true,
+                word if is_set
+                    && options.condition == Condition::Always
+                    && let Some(new) = args.from(position + 1).next().and_then(|given| Comparison::of(word, given))
+                    && options.comparison.is_none_or(|old| old.is_like(new)) =>
+                {
+                    options.comparison = Some(new);
+                    position += 1;
+                }
                 word => {
                     position += options.expiry.parse(
                         word,

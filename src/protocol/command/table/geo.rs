@@ -26,27 +26,36 @@ const fn target(options: u8) -> KeySpec {
 #[rustfmt::skip]
 pub(super) const GEO: &[CommandSpec] = &[
     row("geoadd", -5, WRITES, &[key(1, &[Rw, Update])])
-        .docs(CommandGroup::Geo, "3.2.0", "O(log(N))", "Adds locations to a sorted set or updates them."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(log(N))", "Adds locations to a sorted set or updates them.")
+        .does(Work::Locates).costs(Cost::Constant),
     row("geodist", -4, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the distance between two locations."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the distance between two locations.")
+        .does(Work::Locates).costs(Cost::Constant),
     row("geohash", -2, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the geohashes of locations."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the geohashes of locations.")
+        .does(Work::Locates).costs(Cost::Constant),
     row("geopos", -2, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns longitude and latitude of locations."),
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns longitude and latitude of locations.")
+        .does(Work::Locates).costs(Cost::Constant),
     row("georadius", -6, MAY_STORE, RADIUS_KEYS)
         .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the locations within a distance of a point.")
-        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
+        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`")
+        .does(Work::Searches).costs(Cost::Searches),
     row("georadius_ro", -6, &[Read], SOURCE)
         .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the locations within a distance of a point.")
-        .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS`"),
+        .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS`").does(Work::Searches).costs(Cost::Searches),
     row("georadiusbymember", -5, MAY_STORE, BY_MEMBER_KEYS)
         .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the locations within a distance of another.")
-        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`"),
+        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`")
+        .does(Work::Searches).costs(Cost::Searches),
     row("georadiusbymember_ro", -5, &[Read], SOURCE)
         .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the locations within a distance of another.")
-        .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS` and `FROMMEMBER`"),
+        .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS` and `FROMMEMBER`")
+        .does(Work::Searches).costs(Cost::Searches),
     row("geosearch", -7, &[Read], SOURCE)
-        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Returns the locations within a circle or a box."),
+        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Returns the locations within a circle or a box.")
+        .does(Work::Searches).costs(Cost::Searches),
     row("geosearchstore", -8, WRITES, &[key(1, &[Ow, Update]), key(2, &[Ro, Access])])
-        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Stores the locations within a circle or a box."),
+        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Stores the locations within a circle or a box.")
+        .does(Work::Searches).costs(Cost::Searches),
 ];

@@ -20,7 +20,7 @@ pub(super) const HASHES: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .tips(&["nondeterministic_output_order"])
         .docs(CommandGroup::Hash, "2.0.0", "O(N)",
-            "Returns all fields of a hash with their values."),
+            "Returns all fields of a hash with their values.").does(Work::Passes).costs(Cost::Passes),
     command("hincrby", 4).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.0.0", "O(1)",
@@ -28,12 +28,12 @@ pub(super) const HASHES: &[CommandSpec] = &[
     command("hincrbyfloat", 4).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.6.0", "O(1)",
-            "Adds a number to a floating point value in a field of a hash."),
+            "Adds a number to a floating point value in a field of a hash.").does(Work::Arithmetic),
     command("hkeys", 2).flags(&[Read])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .tips(&["nondeterministic_output_order"])
         .docs(CommandGroup::Hash, "2.0.0", "O(N)",
-            "Returns all fields of a hash."),
+            "Returns all fields of a hash.").does(Work::Passes).costs(Cost::Passes),
     command("hlen", 2).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.0.0", "O(1)",
@@ -51,12 +51,12 @@ pub(super) const HASHES: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Hash, "6.2.0", "O(N)",
-            "Returns random fields of a hash."),
+            "Returns random fields of a hash.").does(Work::Draws).costs(Cost::Draws),
     command("hscan", -3).flags(&[Read])
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .tips(&["nondeterministic_output"])
         .docs(CommandGroup::Hash, "2.8.0", "O(1)",
-            "Iterates over the fields of a hash."),
+            "Iterates over the fields of a hash.").does(Work::Scans).costs(Cost::Matches),
     command("hset", -4).flags(&[Write, DenyOom, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "2.0.0", "O(1)",
@@ -73,7 +73,7 @@ pub(super) const HASHES: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Hash])
         .tips(&["nondeterministic_output_order"])
         .docs(CommandGroup::Hash, "2.0.0", "O(N)",
-            "Returns all values of a hash."),
+            "Returns all values of a hash.").does(Work::Passes).costs(Cost::Passes),
     // From Valkey.
     command("hexpire", -6).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])

@@ -1,6 +1,6 @@
 //! The rows of the command table, and the builder functions that define them.
 //!
-//! Each row matches Redis 7.2's `COMMAND INFO`, or Valkey 9.1's for commands that only Valkey has, because clients and proxies route by it.
+//! Each row matches Redis 7.2's `COMMAND INFO`, or for newer commands that of Redis 8.8 or Valkey 9.1, because clients and proxies route by it.
 
 mod blocking;
 mod cluster;
@@ -32,7 +32,8 @@ use super::flags::Flag::*;
 use super::flags::KeyFlag::*;
 use super::flags::{Categories, Category, Flag, Flags, KeyFlag, KeyFlags};
 use super::{
-    CommandGroup, CommandId, CommandRow, CommandSpec, KeyPlace, KeySpec, Merge, QueueHandling, Route, WaiterEffect,
+    CommandGroup, CommandId, CommandRow, CommandSpec, Cost, KeyPlace, KeySpec, Merge, QueueHandling, REDIS_8_FROM,
+    Route, WaiterEffect, Work,
 };
 use crate::topology::Level;
 
@@ -73,6 +74,11 @@ const fn command(name: &'static str, arity: i8) -> CommandSpec {
         queue: None,
         waiter_effect: WaiterEffect::MayTake,
         may_create_list: false,
+        work: None,
+        cost: None,
+        returns_values: false,
+        ignores_values: false,
+        takes_pairs: false,
         categories: Categories::of(&[Slow]),
         tips: &[],
         group: CommandGroup::Generic,
@@ -124,6 +130,31 @@ impl CommandSpec {
 
     const fn waiter_effect(mut self, effect: WaiterEffect) -> Self {
         self.waiter_effect = effect;
+        self
+    }
+
+    const fn does(mut self, work: Work) -> Self {
+        self.work = Some(work);
+        self
+    }
+
+    const fn costs(mut self, cost: Cost) -> Self {
+        self.cost = Some(cost);
+        self
+    }
+
+    const fn returns_values(mut self) -> Self {
+        self.returns_values = true;
+        self
+    }
+
+    const fn ignores_values(mut self) -> Self {
+        self.ignores_values = true;
+        self
+    }
+
+    const fn takes_pairs(mut self) -> Self {
+        self.takes_pairs = true;
         self
     }
 
@@ -212,6 +243,8 @@ mod tests {
     const REDIS: &str = include_str!("samples/redis_7_2.txt");
     /// What valkey-server 9.1.2 says of the commands on expiring fields, which Redis 7.2 does not have.
     const VALKEY: &str = include_str!("samples/valkey_9_1.txt");
+    /// What redis-server 8.8.0 says of its new commands.
+    const REDIS_8: &str = include_str!("samples/redis_8_8.txt");
     /// Pontoon's own, besides those for memcached.
     const NOT_REDIS: [&str; 6] =
         ["client|order", "client|reads", "import.held", "import.hold", "import.holder", "import.release"];
@@ -245,11 +278,11 @@ mod tests {
     #[test]
     fn every_row_is_what_redis_says() {
         let specs = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-        let mut checked = 0;
+        let (known, mut checked) = (|| [REDIS, VALKEY, REDIS_8].into_iter().flat_map(str::lines), 0);
         for spec in specs
             .filter(|spec| !NOT_REDIS.contains(&spec.name) && !spec.name.starts_with("mc.") && !spec.is_of_queues())
         {
-            let expected = REDIS.lines().chain(VALKEY.lines()).find(|line| line.split(' ').next() == Some(spec.name));
+            let expected = known().find(|line| line.split(' ').next() == Some(spec.name));
             let expected = expected.map(|line| match spec.name {
                 // Ours does not write its count into the key.
                 "pfcount" => line.replace("RW", "RO"),
@@ -259,7 +292,7 @@ mod tests {
             assert_eq!(Some(row(spec)), expected);
             checked += 1;
         }
-        assert_eq!(checked, REDIS.lines().count() + VALKEY.lines().count());
+        assert_eq!(checked, known().count());
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub(in super::super) static COMMANDS: [CommandSpec; COUNT] = {
     rows
 };
 
-/// The subcommands of all commands in the same order. Each has the number of its command.
+/// The subcommands of all commands in the same order. Each has the number and the kinds of work of its command.
 static SUBCOMMANDS: [CommandSpec; SUBCOMMAND_COUNT] = {
     let (rows, mut all) = (numbered(), [command("", 0); SUBCOMMAND_COUNT]);
     let (mut row, mut own, mut at) = (0, 0, 0);
@@ -22,6 +22,7 @@ static SUBCOMMANDS: [CommandSpec; SUBCOMMAND_COUNT] = {
         } else {
             all[at] = rows[row].subcommands[own];
             all[at].id = rows[row].id;
+            (all[at].work, all[at].cost) = (rows[row].work, rows[row].cost);
             all[at].subcommand_row = Some(CommandRow::of_subcommand(rows[row].id, at));
             (own, at) = (own + 1, at + 1);
         }

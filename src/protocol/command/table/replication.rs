@@ -29,7 +29,8 @@ pub(super) const REPLICATION: &[CommandSpec] = &[
     admin("replicaof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "5.0.0", NOT_FOLLOWED),
     command("restore-asking", -4).flags(&[Write, DenyOom, Asking]).may_create_list().level(Level(1))
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
-        .docs(CommandGroup::Server, "3.0.0", "O(1)", "RESTORE, as a server of a Redis Cluster sends it."),
+        .docs(CommandGroup::Server, "3.0.0", "O(1)", "RESTORE, as a server of a Redis Cluster sends it.")
+        .does(Work::Decodes),
     admin("slaveof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "1.0.0", NOT_FOLLOWED).deprecated("5.0.0", "`REPLICAOF`"),
     admin("sync", 1, &[Admin, NoScript, NoAsyncLoading, NoMulti], "1.0.0", "Sends all data as an RDB file, and ends the connection."),
     command("waitaof", 4).flags(&[NoScript]).categories(&[Connection]).level(Level(1))

@@ -130,7 +130,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
             command("memory|usage", -3).flags(&[Read]).keys(&[key(2, &[Ro])]).one_shard()
                 .docs(CommandGroup::Server, "4.0.0", "O(N) where N is the number of samples.",
                     "Estimates the memory of a key."),
-        ]),
+        ]).does(Work::Little).costs(Cost::Constant),
     command("module", -2)
         .docs(CommandGroup::Server, "4.0.0", "Depends on subcommand.", "Modules, of which there are none.")
         .subcommands(&[

@@ -34,13 +34,16 @@ const RUN: &str = "O(log(N)+M) for M entries";
 
 #[rustfmt::skip]
 pub(super) const STREAMS: &[CommandSpec] = &[
-    row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that were delivered to a group."),
+    row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that were delivered to a group.")
+        .does(Work::Streams),
     row("xadd", -5, &[Write, DenyOom, Fast], ADDS).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
-        .about("5.0.0", ONE, "Appends an entry to a stream."),
+        .about("5.0.0", ONE, "Appends an entry to a stream.").does(Work::Streams).costs(Cost::Streams),
     row("xautoclaim", -6, &[Write, Fast], DELETES).tips(VARIES)
-        .about("6.2.0", EACH, "Gives a consumer the entries that have been pending for long."),
-    row("xclaim", -6, &[Write, Fast], UPDATES).tips(VARIES).about("5.0.0", EACH, "Gives pending entries to another consumer."),
-    row("xdel", -3, &[Write, Fast], DELETES).about("5.0.0", EACH, "Deletes entries of a stream."),
+        .about("6.2.0", EACH, "Gives a consumer the entries that have been pending for long.")
+        .does(Work::Streams).costs(Cost::Streams).returns_values(),
+    row("xclaim", -6, &[Write, Fast], UPDATES).tips(VARIES).about("5.0.0", EACH, "Gives pending entries to another consumer.")
+        .does(Work::Streams).returns_values(),
+    row("xdel", -3, &[Write, Fast], DELETES).about("5.0.0", EACH, "Deletes entries of a stream.").does(Work::Streams),
     command("xgroup", -2).about("5.0.0", "Depends on subcommand.", "Changes consumer groups.").subcommands(&[
         row("xgroup|create", -5, &[Write, DenyOom], SECOND_INSERT).about("5.0.0", ONE, "Creates a consumer group."),
         row("xgroup|createconsumer", 5, &[Write, DenyOom], SECOND_INSERT).about("6.2.0", ONE, "Creates a consumer."),
@@ -48,22 +51,27 @@ pub(super) const STREAMS: &[CommandSpec] = &[
         row("xgroup|destroy", 4, &[Write], SECOND_DELETE).about("5.0.0", RUN, "Deletes a consumer group."),
         help("xgroup|help"),
         row("xgroup|setid", -5, &[Write], &[key(2, &[Rw, Update])]).about("5.0.0", ONE, "Sets the last delivered id of a consumer group."),
-    ]),
+    ]).does(Work::Streams).costs(Cost::Streams),
     command("xinfo", -2).about("5.0.0", "Depends on subcommand.", "Describes a stream.").subcommands(&[
         row("xinfo|consumers", 4, &[Read], SECOND_READ).tips(VARIES).about("5.0.0", ONE, "Describes the consumers of a group."),
         row("xinfo|groups", 3, &[Read], SECOND_READ).about("5.0.0", ONE, "Describes the consumer groups of a stream."),
         help("xinfo|help"),
         row("xinfo|stream", -3, &[Read], SECOND_READ).about("5.0.0", ONE, "Describes a stream."),
-    ]),
+    ]).does(Work::Streams).costs(Cost::Streams),
     row("xlen", 2, &[Read, Fast], &[key(1, &[Ro])]).about("5.0.0", ONE, "Counts the entries of a stream."),
-    row("xpending", -3, &[Read], READS).tips(VARIES).about("5.0.0", EACH, "Lists the pending entries of a group."),
-    row("xrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids."),
+    row("xpending", -3, &[Read], READS).tips(VARIES).about("5.0.0", EACH, "Lists the pending entries of a group.")
+        .does(Work::Streams).costs(Cost::Streams),
+    row("xrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids.")
+        .does(Work::Streams).costs(Cost::Streams),
     row("xread", -4, &[Read, Blocking, MovableKeys], LISTED).categories(&[Blocks])
-        .about("5.0.0", RUN, "Returns the entries of streams after given ids, blocking until one is available."),
+        .about("5.0.0", RUN, "Returns the entries of streams after given ids, blocking until one is available.")
+        .does(Work::Streams).costs(Cost::Streams),
     row("xreadgroup", -7, &[Write, Blocking, MovableKeys], LISTED).categories(&[Blocks])
-        .about("5.0.0", EACH, "Delivers entries to a consumer of a group, blocking until one is available."),
-    row("xrevrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids, the last first."),
+        .about("5.0.0", EACH, "Delivers entries to a consumer of a group, blocking until one is available.")
+        .does(Work::Streams).costs(Cost::Streams).returns_values(),
+    row("xrevrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids, the last first.")
+        .does(Work::Streams).costs(Cost::Streams),
     row("xsetid", -3, &[Write, DenyOom, Fast], UPDATES).about("5.0.0", ONE, "Sets the last id of a stream."),
     row("xtrim", -4, &[Write], DELETES).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
-        .about("5.0.0", RUN, "Deletes the oldest entries of a stream."),
+        .about("5.0.0", RUN, "Deletes the oldest entries of a stream.").does(Work::Streams).costs(Cost::Streams),
 ];

@@ -17,5 +17,5 @@ pub(super) const TRANSACTIONS: &[CommandSpec] = &[
     command("watch", -2).flags(&[NoScript, Loading, Stale, Fast, AllowBusy]).categories(&[Transaction])
         .keys(&[key(1, &[Ro]).through(-1, 1)]).one_shard()
         .docs(CommandGroup::Transactions, "2.2.0", "O(1) for every key.",
-            "Aborts the next transaction if a key changes before it runs."),
+            "Aborts the next transaction if a key changes before it runs.").ignores_values(),
 ];

@@ -29,20 +29,25 @@ const fn row(
 
 #[rustfmt::skip]
 pub(in crate::protocol::command::table) const BEANSTALK: &[CommandSpec] = &[
-    row("bs.put", 7, &[Write, DenyOom, NoScript, NoMulti], INSERTS, "Internal: beanstalkd's put."),
-    row("bs.reserve", -3, &[Write, Blocking, NoScript, NoMulti], AWAITS, "Internal: beanstalkd's reserve.").categories(&[Blocks]),
-    row("bs.take", -2, WRITE, TAKES, "Internal: beanstalkd's reserve, where it does not wait."),
-    row("bs.takejob", 3, WRITE, CHANGES, "Internal: beanstalkd's reserve-job."),
-    row("bs.delete", 5, WRITE, DELETES, "Internal: beanstalkd's delete."),
-    row("bs.release", 6, WRITE, CHANGES, "Internal: beanstalkd's release."),
-    row("bs.abandon", 5, WRITE, CHANGES, "Internal: beanstalkd's bury."),
-    row("bs.touch", 4, WRITE, CHANGES, "Internal: beanstalkd's touch."),
-    row("bs.return", 4, WRITE, CHANGES, "Internal: releases a job whose connection has closed."),
-    row("bs.kick", 3, WRITE, CHANGES, "Internal: beanstalkd's kick."),
-    row("bs.revive", 3, WRITE, CHANGES, "Internal: beanstalkd's kick-job."),
-    row("bs.pause", 4, WRITE, CHANGES, "Internal: beanstalkd's pause-tube."),
-    row("bs.peek", 3, READ, READS, "Internal: beanstalkd's peek."),
-    row("bs.first", 3, READ, READS, "Internal: beanstalkd's peek-ready, peek-delayed and peek-buried."),
-    row("bs.job", 3, READ, READS, "Internal: beanstalkd's stats-job."),
-    row("bs.tubes", 3, READ, READS_TWO, "Internal: beanstalkd's stats, stats-tube and list-tubes."),
+    row("bs.put", 7, &[Write, DenyOom, NoScript, NoMulti], INSERTS, "Internal: beanstalkd's put.")
+        .costs(Cost::Constant),
+    row("bs.reserve", -3, &[Write, Blocking, NoScript, NoMulti], AWAITS, "Internal: beanstalkd's reserve.").categories(&[Blocks])
+        .costs(Cost::Constant),
+    row("bs.take", -2, WRITE, TAKES, "Internal: beanstalkd's reserve, where it does not wait.").costs(Cost::Constant),
+    row("bs.takejob", 3, WRITE, CHANGES, "Internal: beanstalkd's reserve-job.").costs(Cost::Constant),
+    row("bs.delete", 5, WRITE, DELETES, "Internal: beanstalkd's delete.").costs(Cost::Constant),
+    row("bs.release", 6, WRITE, CHANGES, "Internal: beanstalkd's release.").costs(Cost::Constant),
+    row("bs.abandon", 5, WRITE, CHANGES, "Internal: beanstalkd's bury.").costs(Cost::Constant),
+    row("bs.touch", 4, WRITE, CHANGES, "Internal: beanstalkd's touch.").costs(Cost::Constant),
+    row("bs.return", 4, WRITE, CHANGES, "Internal: releases a job whose connection has closed.")
+        .costs(Cost::Constant),
+    row("bs.kick", 3, WRITE, CHANGES, "Internal: beanstalkd's kick.").costs(Cost::Pops),
+    row("bs.revive", 3, WRITE, CHANGES, "Internal: beanstalkd's kick-job.").costs(Cost::Constant),
+    row("bs.pause", 4, WRITE, CHANGES, "Internal: beanstalkd's pause-tube.").costs(Cost::Constant),
+    row("bs.peek", 3, READ, READS, "Internal: beanstalkd's peek.").costs(Cost::Constant),
+    row("bs.first", 3, READ, READS, "Internal: beanstalkd's peek-ready, peek-delayed and peek-buried.")
+        .costs(Cost::Constant),
+    row("bs.job", 3, READ, READS, "Internal: beanstalkd's stats-job.").costs(Cost::Constant),
+    row("bs.tubes", 3, READ, READS_TWO, "Internal: beanstalkd's stats, stats-tube and list-tubes.")
+        .costs(Cost::Constant),
 ];

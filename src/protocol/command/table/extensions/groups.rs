@@ -24,10 +24,14 @@ const fn row(
 
 #[rustfmt::skip]
 pub(in crate::protocol::command::table) const GROUPS: &[CommandSpec] = &[
-    row("group.beat", -5, &[Write], UPDATES, "Extends a membership, and returns the member's shares."),
-    row("group.join", -4, &[Write, DenyOom, Blocking], UPDATES, "Joins a group, blocking while it is full.").categories(&[Blocks]),
-    row("group.leave", 4, &[Write], UPDATES, "Leaves a group."),
-    row("group.members", 2, &[Read], READS, "Lists the members of a group."),
-    row("group.set", 4, &[Write, DenyOom], UPDATES, "Sets the number of shares that are divided among the members."),
-    row("group.wait", 4, &[Read, Blocking], READS, "Waits until members of a group join or leave.").categories(&[Blocks]),
+    row("group.beat", -5, &[Write], UPDATES, "Extends a membership, and returns the member's shares.")
+        .costs(Cost::Constant),
+    row("group.join", -4, &[Write, DenyOom, Blocking], UPDATES, "Joins a group, blocking while it is full.").categories(&[Blocks])
+        .costs(Cost::Passes),
+    row("group.leave", 4, &[Write], UPDATES, "Leaves a group.").costs(Cost::Passes),
+    row("group.members", 2, &[Read], READS, "Lists the members of a group.").costs(Cost::Passes),
+    row("group.set", 4, &[Write, DenyOom], UPDATES, "Sets the number of shares that are divided among the members.")
+        .costs(Cost::Passes),
+    row("group.wait", 4, &[Read, Blocking], READS, "Waits until members of a group join or leave.").categories(&[Blocks])
+        .costs(Cost::Passes),
 ];

@@ -22,18 +22,22 @@ const fn row(
 
 #[rustfmt::skip]
 pub(in crate::protocol::command::table) const TASKS: &[CommandSpec] = &[
-    row("task.ack", -4, &[Write, Fast], DELETES, "Acknowledges completed tasks."),
-    row("task.del", -3, &[Write, Fast], DELETES, "Deletes tasks in any state."),
-    row("task.fail", -4, &[Write, Fast], UPDATES, "Reports a failed attempt: the task is retried after a backoff."),
+    row("task.ack", -4, &[Write, Fast], DELETES, "Acknowledges completed tasks.").does(Work::Tasks),
+    row("task.del", -3, &[Write, Fast], DELETES, "Deletes tasks in any state.").does(Work::Tasks),
+    row("task.fail", -4, &[Write, Fast], UPDATES, "Reports a failed attempt: the task is retried after a backoff.")
+        .does(Work::Tasks),
     row("task.get", -3, &[Read, Fast], READS, "Returns the data of tasks."),
-    row("task.info", -2, &[Read], READS, "Describes a queue, or one of its tasks."),
-    row("task.list", -4, &[Read], READS, "Lists the tasks in one state."),
-    row("task.put", -3, &[Write, DenyOom, Fast], INSERTS, "Puts a task into a queue.").queue(QueueHandling::ChecksTimeZone),
+    row("task.info", -2, &[Read], READS, "Describes a queue, or one of its tasks.")
+        .does(Work::Tasks).costs(Cost::Prepaid),
+    row("task.list", -4, &[Read], READS, "Lists the tasks in one state.").does(Work::Tasks),
+    row("task.put", -3, &[Write, DenyOom, Fast], INSERTS, "Puts a task into a queue.").queue(QueueHandling::ChecksTimeZone)
+        .does(Work::Tasks),
     row("task.ready", 2, &[Read, Fast], READS, "Returns a lower bound on the number of tasks that can be taken now."),
-    row("task.release", -4, &[Write, Fast], UPDATES, "Releases a task, optionally with a new due time and new data."),
-    row("task.retry", -3, &[Write], UPDATES, "Makes failed tasks ready again."),
-    row("task.set", -2, &[Write, Fast], UPDATES, "Changes the settings of a queue."),
+    row("task.release", -4, &[Write, Fast], UPDATES, "Releases a task, optionally with a new due time and new data.")
+        .does(Work::Tasks),
+    row("task.retry", -3, &[Write], UPDATES, "Makes failed tasks ready again.").does(Work::Tasks),
+    row("task.set", -2, &[Write, Fast], UPDATES, "Changes the settings of a queue.").does(Work::Tasks),
     row("task.take", -2, &[Write, Blocking, MovableKeys], TAKES, "Leases tasks, blocking until one is available.").categories(&[Blocks])
-        .queue(QueueHandling::TakesInTurn),
-    row("task.touch", -5, &[Write, Fast], UPDATES, "Extends the leases of tasks."),
+        .queue(QueueHandling::TakesInTurn).does(Work::Tasks),
+    row("task.touch", -5, &[Write, Fast], UPDATES, "Extends the leases of tasks.").does(Work::Tasks),
 ];
