@@ -234,6 +234,8 @@ h1    1       0        0      0         n1
 h2    1       0        0      0         n2
 h3    1       0        0      ?         n3 (does not answer)
 
+now, losing any one host stops nothing
+
 backup: none
 
 open: clients get in without a login; `pontoon user add` creates the first user

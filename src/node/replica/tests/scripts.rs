@@ -20,10 +20,9 @@ fn call_of(head: CallHead<'_>) -> Vec<u8> {
 }
 
 impl Trio {
+    /// No script moves to a fork, so all of them share the time budget of their engine.
     pub(super) fn with_scripts() -> Self {
-        let mut trio = Self::new(second(), true);
-        trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
-        trio.ticks(60);
+        let mut trio = super::forks::with_threshold(u64::MAX);
         trio.write(0, "1");
         trio.exchange();
         trio
