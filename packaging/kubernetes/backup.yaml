@@ -1,3 +1,4 @@
+# Generated from the chart in packaging/helm. Edit only your own copy.
 # The continuous backup. Its destination, credentials and flags are the variables in the Secret `pontoon-backup`.
 apiVersion: apps/v1
 kind: Deployment
@@ -29,7 +30,7 @@ spec:
         - name: files
           secret: {secretName: pontoon, defaultMode: 0440}
         - name: key
-          secret: {secretName: pontoon-backup-key, defaultMode: 0440, optional: true}
+          secret: {secretName: "pontoon-backup-key", defaultMode: 0440, optional: true}
         # With `disk`, `backup --check` needs up to twice the size of the data here. Use a volume claim if the machine has less.
         - name: work
           emptyDir: {}
@@ -41,9 +42,11 @@ spec:
           env:
             - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
           envFrom:
-            - secretRef: {name: pontoon-backup}
+            - secretRef: {name: "pontoon-backup"}
           resources:
-            requests: {cpu: 100m, memory: 256Mi}
+            requests:
+              cpu: 100m
+              memory: 256Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,3 +1,4 @@
+# Generated from the chart in packaging/helm. Edit only your own copy.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -30,7 +31,9 @@ spec:
           env:
             - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
           resources:
-            requests: {cpu: 50m, memory: 64Mi}
+            requests:
+              cpu: 50m
+              memory: 64Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -15,6 +15,7 @@ resources:
   - init.yaml
   # Needs the Secret `pontoon-backup`.
   # - backup.yaml
+  # - dashboard.yaml
 
 # Lets nodes share a machine, only for trying Pontoon on fewer than three. Uncomment it before the first `apply`.
 # patches:

@@ -1,3 +1,13 @@
+# Generated from the chart in packaging/helm. Edit only your own copy.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: pontoon-nodes
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -65,7 +75,7 @@ spec:
             - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
             - name: PONTOON_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: PONTOON_MAX_MEMORY, value: 1gb}
+            - {name: PONTOON_MAX_MEMORY, value: "1gb"}
           ports:
             - {name: links, containerPort: 7001}
             - {name: admin, containerPort: 9001}
@@ -86,8 +96,11 @@ spec:
             successThreshold: 16
           # The node starts a thread for each CPU of its machine. A CPU limit or PONTOON_THREADS lowers that.
           resources:
-            requests: {cpu: 500m, memory: 2Gi}
-            limits: {memory: 2Gi}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -102,12 +115,3 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: pontoon-nodes
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}

@@ -1,3 +1,13 @@
+# Generated from the chart in packaging/helm. Edit only your own copy.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: pontoon-proxies
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -69,19 +79,12 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           resources:
-            requests: {cpu: 250m, memory: 256Mi}
+            requests:
+              cpu: 250m
+              memory: 256Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: files, mountPath: /etc/pontoon, readOnly: true}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: pontoon-proxies
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}

@@ -1,3 +1,4 @@
+# Generated from the chart in packaging/helm. Edit only your own copy.
 # Creates the cluster from a backup, in place of init.yaml. The backup's location and credentials are the variables in the Secret
 # `pontoon-restore`.
 apiVersion: batch/v1
@@ -27,7 +28,7 @@ spec:
         - name: files
           secret: {secretName: pontoon, defaultMode: 0440}
         - name: key
-          secret: {secretName: pontoon-backup-key, defaultMode: 0440, optional: true}
+          secret: {secretName: "pontoon-backup-key", defaultMode: 0440, optional: true}
         # A backup of a cluster with `disk` needs up to twice the size of its data here. Use a volume claim if the machine has less.
         - name: work
           emptyDir: {}
@@ -39,10 +40,12 @@ spec:
           env:
             - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
           envFrom:
-            - secretRef: {name: pontoon-restore}
+            - secretRef: {name: "pontoon-restore"}
+          # Unless the old cluster had `disk`, it needs memory for one copy of all the data.
           resources:
-            # Unless the old cluster had `disk`, it needs memory for one copy of all the data.
-            requests: {cpu: 500m, memory: 2Gi}
+            requests:
+              cpu: 500m
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,32 +1,25 @@
-//! The container file and the manifests. A pod is the process that they describe, with its volumes, at an address that no pod had before.
+//! The container file, the manifests and the rendered chart. A pod is the process that they describe, with its volumes,
+//! at an address that no pod had before.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::{PACKAGING, Running, await_backup, log_in, on_own_machine, package, sh};
+use super::helm::{LARGER, find, render, secret_file};
+use super::{PACKAGING, Running, await_backup, list, log_in, on_own_machine, package, sh, text, yaml};
 use crate::network::Host;
-use crate::support::{await_unready, probe, until, while_counting};
+use crate::support::{await_text, await_unready, probe, until, while_counting};
 
 /// Stands in for an object store.
 const DESTINATION: &str = "/var/backups/pontoon";
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn yaml(path: &Path) -> Vec<Value> {
-    let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
-    serde_json::from_str(&sh(&format!("/usr/bin/python3 -c '{script}' < '{}'", path.display()))).unwrap()
-}
+/// What every pod finds in `/etc/pontoon`.
+const FILES: [&str; 2] = ["shards.toml", "shards.secret"];
 
 /// Carries out the last stage of the container file on this machine. Returns the user and the entry point.
 fn build_image() -> (String, Vec<String>) {
@@ -43,7 +36,8 @@ fn build_image() -> (String, Vec<String>) {
 
 struct Kubernetes {
     dir: PathBuf,
-    kustomization: Value,
+    /// The image that every container must name.
+    image_name: String,
     objects: Vec<Value>,
     image: (String, Vec<String>),
     /// Counts addresses, and versions of the Secret.
@@ -79,43 +73,96 @@ impl Pod {
     fn await_ready(&self) {
         let kinds = ["startupProbe", "livenessProbe", "readinessProbe"];
         for kind in kinds.into_iter().filter(|kind| self.container()[kind].is_object()) {
-            let (address, path) = self.probe(kind);
-            until(kind, || probe(&address, path));
+            if let Some(port) = self.container()[kind]["tcpSocket"]["port"].as_str() {
+                until(kind, || TcpStream::connect(self.address(port)).map(drop).map_err(|error| error.to_string()));
+            } else {
+                let (address, path) = self.probe(kind);
+                until(kind, || probe(&address, path));
+            }
         }
     }
 }
 
 impl Kubernetes {
-    /// With the manifests that the package has, in `dir/mine`.
-    fn new(dir: &Path) -> Self {
-        let (image, mine) = (build_image(), dir.join("mine"));
-        sh(&format!("cp -r /usr/share/doc/pontoon/examples/kubernetes '{}'", mine.display()));
+    /// With the manifests that the package has, in `dir/mine`, including the optional ones.
+    fn with_manifests(dir: &Path) -> Self {
+        let mut k8s = Self::new(dir, "pontoon");
+        let mine = dir.join("mine");
+        sh(&format!("cp -rT /usr/share/doc/pontoon/examples/kubernetes '{}'", mine.display()));
         let kustomization = yaml(&mine.join("kustomization.yaml")).remove(0);
+        assert_eq!(kustomization["images"][0]["name"], "pontoon");
         assert_eq!(kustomization["images"][0]["newTag"], env!("CARGO_PKG_VERSION"));
-        let objects = list(&kustomization["resources"]).iter().flat_map(|file| yaml(&mine.join(text(file)))).collect();
-        Self { dir: dir.to_owned(), kustomization, objects, image, counter: Cell::new(0), names: RefCell::default() }
+        assert_eq!(kustomization["secretGenerator"][0]["name"], "pontoon");
+        assert_eq!(kustomization["secretGenerator"][0]["files"], serde_json::json!(FILES));
+        let optional = ["backup.yaml", "restore.yaml", "dashboard.yaml"];
+        let files = list(&kustomization["resources"]).iter().map(text).chain(optional);
+        k8s.objects = files.flat_map(|file| yaml(&mine.join(file))).collect();
+        k8s
     }
 
-    fn object(&self, kind: &str) -> &Value {
-        self.objects.iter().find(|object| object["kind"] == kind).unwrap()
+    /// With the chart rendered for these values, and its `shards.toml` in `dir/mine`.
+    fn with_chart(dir: &Path, values: &str) -> Self {
+        let mut k8s = Self::new(dir, concat!("pontoon:", env!("CARGO_PKG_VERSION")));
+        k8s.set_values(values);
+        k8s
+    }
+
+    fn new(dir: &Path, image_name: &str) -> Self {
+        fs::create_dir(dir.join("mine")).unwrap();
+        Self {
+            dir: dir.to_owned(),
+            image_name: image_name.to_owned(),
+            objects: Vec::new(),
+            image: build_image(),
+            counter: Cell::new(0),
+            names: RefCell::default(),
+        }
+    }
+
+    /// Renders the chart. Running pods see the new `shards.toml` only after [`Self::apply_secret`].
+    fn set_values(&mut self, values: &str) {
+        self.objects = render(values);
+        fs::write(self.dir.join("mine/shards.toml"), secret_file(&self.objects, "pontoon", "shards.toml")).unwrap();
+    }
+
+    /// Starts the hook that Helm runs before an `upgrade` or a `rollback` to the current values.
+    fn start_hook(&self, action: &str) -> Pod {
+        let script = secret_file(&self.objects, "pontoon-prepare", "prepare");
+        let file = secret_file(&self.objects, "pontoon-prepare", "shards.toml");
+        assert_eq!(file, secret_file(&self.objects, "pontoon", "shards.toml"));
+        fs::write(self.dir.join("mine/prepare"), script).unwrap();
+        self.project("pontoon-prepare", &["shards.toml", "shards.secret", "prepare"]);
+        let event = format!("pre-{action}");
+        let is_hook = |object: &&Value| object["metadata"]["annotations"]["helm.sh/hook"] == event.as_str();
+        self.start_pod(self.objects.iter().find(is_hook).unwrap().clone(), 0)
+    }
+
+    fn workload(&self, component: &str) -> &Value {
+        let runs_it = |object: &&Value| {
+            object["spec"]["template"]["metadata"]["labels"]["app.kubernetes.io/component"] == component
+        };
+        self.objects.iter().find(runs_it).unwrap_or_else(|| panic!("no workload for {component}"))
     }
 
     fn next(&self) -> u8 {
         self.counter.replace(self.counter.get() + 1) + 1
     }
 
-    /// Brings the Secret to the pods as the kubelet does: each file is a link through `..data`, which is swapped.
     fn apply_secret(&self) {
-        let generator = &self.kustomization["secretGenerator"][0];
-        let files: Vec<&str> = list(&generator["files"]).iter().map(text).collect();
-        let pod = &self.object("StatefulSet")["spec"]["template"]["spec"];
-        let (mode, group) = (&pod["volumes"][0]["secret"]["defaultMode"], &pod["securityContext"]["fsGroup"]);
+        self.project("pontoon", &FILES);
+    }
+
+    /// Brings files of `dir/mine` to the pods as the kubelet does: each is a link through `..data`, which is swapped.
+    fn project(&self, name: &str, files: &[&str]) {
+        let pod = &self.workload("node")["spec"]["template"]["spec"];
+        let volume = &pod["volumes"][0];
+        let mode = &volume.get("projected").unwrap_or(&volume["secret"])["defaultMode"];
+        let group = &pod["securityContext"]["fsGroup"];
         sh(&format!(
             "cd '{dir}'; mkdir -p {name}/..{version}; cd {name}; old=$(readlink ..data || true)
              for file in {files}; do install -m {mode:o} -g {group} ../mine/$file ..{version}; [ -L $file ] || ln -s ..data/$file; done
              ln -s ..{version} ..data_tmp; mv -T ..data_tmp ..data; rm -rf $old",
             dir = self.dir.display(),
-            name = text(&generator["name"]),
             version = self.next(),
             files = files.join(" "),
             mode = mode.as_u64().unwrap(),
@@ -128,7 +175,7 @@ impl Kubernetes {
         let (container, security) = (&pod["containers"][0], &pod["securityContext"]);
         let (user, group) = (&security["runAsUser"], &security["runAsGroup"]);
         assert_eq!(format!("{user}:{group}"), self.image.0);
-        assert_eq!(container["image"], self.kustomization["images"][0]["name"]);
+        assert_eq!(container["image"], self.image_name.as_str());
         let mut script = format!("cd '{}'\n", self.dir.display());
         for mount in list(&container["volumeMounts"]) {
             let at = text(&mount["mountPath"]);
@@ -136,7 +183,11 @@ impl Kubernetes {
                 if volume["secret"]["optional"] == true || volume["emptyDir"].is_object() {
                     continue;
                 }
-                format!("mount --bind -o ro {} {at}\n", text(&volume["secret"]["secretName"]))
+                // A projected volume's directory is named after its first Secret, and includes the cluster's secret.
+                let sources = list(&volume["projected"]["sources"]);
+                assert!(sources.is_empty() || sources[1]["secret"]["name"] == "pontoon-secret");
+                let secret = sources.first().map_or(&volume["secret"]["secretName"], |it| &it["secret"]["name"]);
+                format!("mount --bind -o ro {} {at}\n", text(secret))
             } else {
                 assert_eq!(owner["spec"]["volumeClaimTemplates"][0]["metadata"]["name"], mount["name"]);
                 let group = &security["fsGroup"];
@@ -145,7 +196,11 @@ impl Kubernetes {
         }
         script += &format!("cd /; exec setpriv --reuid {user} --regid {group} --clear-groups --pdeathsig keep \"$@\"");
         let mut command = host.command("unshare");
-        command.args(["-m", "sh", "-ec", &script, "sh"]).args(&self.image.1);
+        command.args(["-m", "sh", "-ec", &script, "sh"]);
+        match container["command"].as_array() {
+            Some(words) => command.args(words.iter().map(text)),
+            None => command.args(&self.image.1),
+        };
         for source in list(&container["envFrom"]) {
             let variables = fs::read_to_string(self.dir.join(text(&source["secretRef"]["name"]))).unwrap();
             command.envs(variables.lines().map(|line| line.split_once('=').unwrap()));
@@ -157,14 +212,14 @@ impl Kubernetes {
         command
     }
 
-    fn start(&self, kind: &str, number: usize) -> Pod {
-        self.start_pod(self.object(kind).clone(), number)
+    fn start(&self, component: &str, number: usize) -> Pod {
+        self.start_pod(self.workload(component).clone(), number)
     }
 
-    /// Starts the workload of an optional manifest, with the backup's location in its Secret.
+    /// Starts the backup or the restore, with the backup's location in its Secret.
     fn start_optional(&self, name: &str) -> Pod {
         fs::write(self.dir.join(format!("pontoon-{name}")), format!("PONTOON_BACKUP_URL={DESTINATION}")).unwrap();
-        self.start_pod(yaml(&self.dir.join(format!("mine/{name}.yaml"))).remove(0), 0)
+        self.start(name, 0)
     }
 
     fn start_pod(&self, owner: Value, number: usize) -> Pod {
@@ -195,85 +250,157 @@ impl Kubernetes {
 }
 
 #[test]
-fn pods_begin_closed_and_find_each_other_at_new_addresses() {
+fn pods_of_the_manifests_begin_closed_and_find_each_other_at_new_addresses() {
+    on_own_machine(|dir| install_restart_and_restore(dir, &Kubernetes::with_manifests(dir)));
+}
+
+#[test]
+fn pods_of_a_larger_chart_begin_closed_and_find_each_other_at_new_addresses() {
     on_own_machine(|dir| {
-        let k8s = Kubernetes::new(dir);
-        let in_mine = |script: &str| sh(&format!("cd '{}/mine'; {script}", dir.display()));
-        let password = in_mine("/usr/bin/pontoon secret >&2; /usr/bin/pontoon user add shop --offline");
-        k8s.apply_secret();
-        let count = k8s.object("StatefulSet")["spec"]["replicas"].as_u64().unwrap() as usize;
-        let node = |number| k8s.start("StatefulSet", number);
+        let mut k8s = Kubernetes::with_chart(dir, LARGER);
+        // A restore excludes the backup and `init`, so its Job comes from a second rendering.
+        k8s.objects.extend(render("nodes.count=5,restore.enabled=true"));
+        install_restart_and_restore(dir, &k8s);
+    });
+}
 
-        // In any order: the Job waits for the last node.
-        let (mut job, proxy) = (k8s.start("Job", 0), k8s.start("Deployment", 0));
-        let mut nodes: Vec<Pod> = (0..count - 1).map(node).collect();
-        let (address, path) = nodes[0].probe("readinessProbe");
+fn install_restart_and_restore(dir: &Path, k8s: &Kubernetes) {
+    let in_mine = |script: &str| sh(&format!("cd '{}/mine'; {script}", dir.display()));
+    let password = in_mine("/usr/bin/pontoon secret >&2; /usr/bin/pontoon user add shop --offline");
+    k8s.apply_secret();
+    let count = k8s.workload("node")["spec"]["replicas"].as_u64().unwrap() as usize;
+    let node = |number| k8s.start("node", number);
+
+    // In any order: the Job waits for the last node.
+    let (mut job, proxy) = (k8s.start("init", 0), k8s.start("proxy", 0));
+    let mut nodes: Vec<Pod> = (0..count - 1).map(node).collect();
+    let (address, path) = nodes[0].probe("readinessProbe");
+    await_unready(&address, path, "no cluster yet");
+    nodes.push(node(count - 1));
+    job.process.wait();
+    nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
+    assert!(k8s.exec(&proxy, "status").1.contains("plain links are refused"));
+
+    let dashboard = k8s.start("dashboard", 0);
+    dashboard.await_ready();
+    let refusal = probe(&dashboard.address("http"), "/").unwrap_err();
+    assert!(refusal.contains(" 403 "), "{refusal}");
+    drop(dashboard);
+
+    let counted = while_counting(log_in(&proxy.address("redis"), "shop", &password), || {
+        for number in (0..count).rev() {
+            nodes.remove(number).process.terminate();
+            nodes.insert(number, node(number));
+            nodes[number].await_ready();
+        }
+    });
+
+    // All at once, and the manifests are applied again meanwhile.
+    nodes.clear();
+    let mut job = k8s.start("init", 0);
+    nodes.extend((0..count).map(node));
+    job.process.wait();
+    nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
+    assert!(k8s.exec(&job, "init --if-new").1.contains("already exists"));
+
+    // A pod cannot write the file, so it is printed, and comes back by way of the Secret.
+    let (code, file, said) = k8s.exec(&proxy, "reshard set-weight s1 7 --print");
+    assert!(code == Some(0) && file.starts_with("# The cluster") && file.contains("weight = 7"), "{file}{said}");
+    let (code, same, _) = k8s.exec(&proxy, "reshard set-weight s1 7");
+    assert_eq!((code, same), (Some(1), file));
+    let (code, file, said) = k8s.exec(&proxy, "user add second");
+    assert!(code == Some(1) && said.contains("cannot be written"), "{said}");
+    assert!(!k8s.exec(&proxy, "user list").1.contains("second"));
+    let password = said.lines().find_map(|line| line.strip_prefix("the password, shown only this once: ")).unwrap();
+    fs::write(dir.join("mine/shards.toml"), file).unwrap();
+    in_mine("/usr/bin/pontoon secret add");
+    k8s.apply_secret();
+    let mut client = log_in(&proxy.address("redis"), "second", password);
+    assert_eq!(redis::cmd("GET").arg("{a}").query::<u64>(&mut client).unwrap(), counted);
+    let promote = format!("secret promote --config '{}/mine/shards.toml'", dir.display());
+    until("all have the second secret", || {
+        let said = sh(&format!("/usr/bin/pontoon {promote} 2>&1 || true"));
+        if said.contains("drop-old") { Ok(()) } else { Err(said) }
+    });
+    assert_eq!(k8s.exec(&proxy, "verify").0, Some(0));
+
+    // The cluster is lost with its disks, and the restore Job takes the place of `init`.
+    sh(&format!("install -d -o pontoon {DESTINATION}"));
+    let mut backup = k8s.start_optional("backup");
+    await_backup(DESTINATION);
+    backup.process.terminate();
+    drop((nodes, proxy));
+    sh(&format!("rm -r '{}'/pontoon-[0-9]", dir.display()));
+    let (nodes, proxy): (Vec<Pod>, _) = ((0..count).map(node).collect(), k8s.start("proxy", 0));
+    for (address, path) in nodes.iter().map(|node| node.probe("readinessProbe")) {
         await_unready(&address, path, "no cluster yet");
-        nodes.push(node(count - 1));
-        job.process.wait();
-        nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
-        assert!(k8s.exec(&proxy, "status").1.contains("plain links are refused"));
+    }
+    k8s.start_optional("restore").process.wait();
+    nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
+    let mut client = log_in(&proxy.address("redis"), "second", password);
+    assert_eq!(redis::cmd("GET").arg("{a}").query::<u64>(&mut client).unwrap(), counted);
+}
 
-        let counted = while_counting(log_in(&proxy.address("redis"), "shop", &password), || {
-            for number in (0..count).rev() {
-                nodes.remove(number).process.terminate();
-                nodes.insert(number, node(number));
-                nodes[number].await_ready();
-            }
-        });
-
-        // All at once, and the manifests are applied again meanwhile.
-        nodes.clear();
-        let mut job = k8s.start("Job", 0);
-        nodes.extend((0..count).map(node));
-        job.process.wait();
-        nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
-        assert!(k8s.exec(&job, "init --if-new").1.contains("already exists"));
-
-        // A pod cannot write the file, so it is printed, and comes back by way of the Secret.
-        let (code, file, said) = k8s.exec(&proxy, "reshard set-weight a 7 --print");
-        assert!(code == Some(0) && file.starts_with("# The cluster") && file.contains("weight = 7"), "{file}{said}");
-        let (code, same, _) = k8s.exec(&proxy, "reshard set-weight a 7");
-        assert_eq!((code, same), (Some(1), file));
-        let (code, file, said) = k8s.exec(&proxy, "user add second");
-        assert!(code == Some(1) && said.contains("cannot be written"), "{said}");
-        assert!(!k8s.exec(&proxy, "user list").1.contains("second"));
-        let password = said.lines().find_map(|line| line.strip_prefix("the password, shown only this once: ")).unwrap();
-        fs::write(dir.join("mine/shards.toml"), file).unwrap();
-        in_mine("/usr/bin/pontoon secret add");
+#[test]
+fn one_value_grows_the_cluster_and_shrinks_it_before_a_pod_is_deleted() {
+    on_own_machine(|dir| {
+        let hash = sh("printf %s password | sha256sum | cut -d ' ' -f 1");
+        let values = |version: u64, count: usize| {
+            format!("config.version={version},nodes.count={count},users.shop.rules=on #{hash} ~* +@all")
+        };
+        let mut k8s = Kubernetes::with_chart(dir, &values(1, 3));
+        sh(&format!("cd '{}/mine'; /usr/bin/pontoon secret", dir.display()));
         k8s.apply_secret();
-        let mut client = log_in(&proxy.address("redis"), "second", password);
-        assert_eq!(redis::cmd("GET").arg("{a}").query::<u64>(&mut client).unwrap(), counted);
-        let promote = format!("secret promote --config '{}/mine/shards.toml'", dir.display());
-        until("all have the second secret", || {
-            let said = sh(&format!("/usr/bin/pontoon {promote} 2>&1 || true"));
-            if said.contains("drop-old") { Ok(()) } else { Err(said) }
+        // Argo CD runs the hook before the first installation too.
+        k8s.start_hook("upgrade").process.wait();
+        let mut nodes: Vec<Pod> = (0..3).map(|number| k8s.start("node", number)).collect();
+        k8s.start("init", 0).process.wait();
+        let proxy = k8s.start("proxy", 0);
+        nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
+        let fails = |mut hook: Pod| {
+            let status = until("its end", || hook.process.0.child.try_wait().unwrap().ok_or_else(String::new));
+            !status.success()
+        };
+
+        while_counting(log_in(&proxy.address("redis"), "shop", "password"), || {
+            k8s.set_values(&values(2, 4));
+            k8s.start_hook("upgrade").process.wait();
+            k8s.apply_secret();
+            nodes.push(k8s.start("node", 3));
+            await_text(&["pontoon-3 follower"], || k8s.exec(&proxy, "status").1);
+
+            // The cluster refuses these files, so Helm must not go on to delete the pod.
+            k8s.set_values(&values(1, 3));
+            assert!(fails(k8s.start_hook("rollback")));
+            k8s.set_values(&values(2, 3));
+            assert!(fails(k8s.start_hook("upgrade")));
+
+            // When the hook ends, the node is gone, although the pods still have the old file.
+            k8s.set_values(&values(3, 3));
+            k8s.start_hook("upgrade").process.wait();
+            let status = k8s.exec(&proxy, "status").1;
+            assert!(status.contains("version 3") && !status.contains("pontoon-3.pontoon-nodes"), "{status}");
+            nodes.remove(3).process.wait();
+            k8s.apply_secret();
         });
         assert_eq!(k8s.exec(&proxy, "verify").0, Some(0));
 
-        // The cluster is lost with its disks, and the restore Job takes the place of `init`.
-        sh(&format!("install -d -o pontoon {DESTINATION}"));
-        let mut backup = k8s.start_optional("backup");
-        await_backup(DESTINATION);
-        backup.process.terminate();
-        drop((nodes, proxy));
-        sh(&format!("rm -r '{}'/pontoon-[0-9]", dir.display()));
-        let (nodes, proxy): (Vec<Pod>, _) = ((0..count).map(node).collect(), k8s.start("Deployment", 0));
-        for (address, path) in nodes.iter().map(|node| node.probe("readinessProbe")) {
-            await_unready(&address, path, "no cluster yet");
-        }
-        k8s.start_optional("restore").process.wait();
-        nodes.iter().chain([&proxy]).for_each(Pod::await_ready);
-        let mut client = log_in(&proxy.address("redis"), "second", password);
-        assert_eq!(redis::cmd("GET").arg("{a}").query::<u64>(&mut client).unwrap(), counted);
+        // A cluster that does not answer cannot be drained, and `pontoon-2` still has its address.
+        nodes.clear();
+        k8s.set_values(&format!("{},placement.replicas=1", values(4, 2)));
+        assert!(fails(k8s.start_hook("upgrade")));
     });
 }
 
 #[test]
 fn kubernetes_itself_never_takes_a_second_node() {
-    let objects = yaml(Path::new(&format!("{PACKAGING}/kubernetes/nodes.yaml")));
-    let spec = |kind: &str| &objects.iter().find(|object| object["kind"] == kind).unwrap()["spec"];
-    let (set, budget) = (spec("StatefulSet"), spec("PodDisruptionBudget"));
+    assert_one_node_at_a_time(&yaml(Path::new(&format!("{PACKAGING}/kubernetes/nodes.yaml"))));
+    assert_one_node_at_a_time(&render(LARGER));
+}
+
+fn assert_one_node_at_a_time(objects: &[Value]) {
+    let set = &find(objects, "StatefulSet", "pontoon")["spec"];
+    let budget = &find(objects, "PodDisruptionBudget", "pontoon-nodes")["spec"];
     let labels = &set["template"]["metadata"]["labels"];
     assert!(set["podManagementPolicy"] == "Parallel" && set["updateStrategy"]["type"] == "OnDelete");
     assert!(budget["maxUnavailable"] == 1 && budget["selector"]["matchLabels"] == *labels);

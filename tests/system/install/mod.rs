@@ -3,12 +3,15 @@
 //! Each test has its own network, and its own temporary copies of `/etc`, `/usr` and `/var`.
 
 mod debian;
+mod helm;
 mod kubernetes;
 mod update_nodes;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+
+use serde_json::Value;
 
 use crate::network;
 use crate::support::{Process, pontoon, printed, program, until};
@@ -21,6 +24,20 @@ fn sh(script: &str) -> String {
     let (text, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{script}\n{text}\n{errors}");
     text.trim_end().to_owned()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The documents of a YAML file.
+fn yaml(path: &Path) -> Vec<Value> {
+    let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
+    serde_json::from_str(&sh(&format!("/usr/bin/python3 -c '{script}' < '{}'", path.display()))).unwrap()
 }
 
 /// The package of the program that was built with the tests, by somebody with a password in the environment.

@@ -1,0 +1,39 @@
+{{- if .Values.backup.enabled -}}
+# The continuous backup. Its destination, credentials and flags are the variables in the Secret `{{ .Values.backup.secret }}`.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: pontoon-backup
+spec:
+  # A destination takes one backup process at a time.
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{ include "pontoon.labels" "backup" }}
+  template:
+    metadata: {{- include "pontoon.podMetadata" (list "backup" .Values.backup) | nindent 6 }}
+    spec:
+      # After SIGTERM it stores the last writes.
+      terminationGracePeriodSeconds: 60
+      {{- with .Values.backup.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      {{- include "pontoon.pod" (list . .Values.backup "pontoon") | nindent 6 }}
+        - name: key
+          secret: {secretName: {{ quote .Values.backup.keySecret }}, defaultMode: 0440, optional: true}
+        # With `disk`, `backup --check` needs up to twice the size of the data here. Use a volume claim if the machine has less.
+        - name: work
+          emptyDir: {}
+      containers:
+        - name: backup
+          image: {{ include "pontoon.image" . }}
+          # No probes: the nodes watch the backup, and `pontoon status` reports its problems.
+          args: [backup, --follow]
+          env:
+            {{- include "pontoon.env" .Values.backup | nindent 12 }}
+          envFrom:
+            - secretRef: {name: {{ quote .Values.backup.secret }}}
+          {{- include "pontoon.container" .Values.backup | nindent 10 }}
+            - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
+            - {name: work, mountPath: /var/tmp}
+{{- end }}

@@ -1,0 +1,42 @@
+{{- if .Values.restore.enabled -}}
+{{- $template := include "pontoon.restorePod" . -}}
+# Creates the cluster from a backup, in place of init.yaml. The backup's location and credentials are the variables in the Secret
+# `{{ .Values.restore.secret }}`.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: pontoon-restore{{ include "pontoon.jobSuffix" (list . $template) }}
+spec:
+  # A restore fails, and changes nothing, until all nodes are running. The retries span about half an hour.
+  backoffLimit: 10
+  template: {{- $template }}
+{{- end }}
+
+{{- define "pontoon.restorePod" }}
+    metadata: {{- include "pontoon.podMetadata" (list "restore" .Values.restore) | nindent 6 }}
+    spec:
+      # Keeps the logs of failed attempts.
+      restartPolicy: Never
+      {{- with .Values.backup.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      {{- include "pontoon.pod" (list . .Values.restore "pontoon") | nindent 6 }}
+        - name: key
+          secret: {secretName: {{ quote .Values.backup.keySecret }}, defaultMode: 0440, optional: true}
+        # A backup of a cluster with `disk` needs up to twice the size of its data here. Use a volume claim if the machine has less.
+        - name: work
+          emptyDir: {}
+      containers:
+        - name: restore
+          image: {{ include "pontoon.image" . }}
+          # For an earlier point in time: [restore, --at, "2026-03-01T14:30:00Z"]
+          args: [restore{{ with .Values.restore.at }}, --at, {{ quote . }}{{ end }}]
+          env:
+            {{- include "pontoon.env" .Values.restore | nindent 12 }}
+          envFrom:
+            - secretRef: {name: {{ quote .Values.restore.secret }}}
+          # Unless the old cluster had `disk`, it needs memory for one copy of all the data.
+          {{- include "pontoon.container" .Values.restore | nindent 10 }}
+            - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
+            - {name: work, mountPath: /var/tmp}
+{{- end }}

@@ -1,0 +1,103 @@
+# Objects have fixed names, so install one release per namespace. docs/operations/install.md has the steps.
+
+image:
+  # Where you have pushed the image of packaging/container.
+  repository: pontoon
+  # The default is the chart's appVersion. After a change, run packaging/kubernetes/update-nodes.
+  tag: ""
+  pullSecrets: []
+
+# The Secret that holds shards.secret. Create it first: an upgrade or a rollback then never changes it.
+clusterSecret: pontoon-secret
+
+nodes:
+  # Change this to scale. It sets both the number of pods and the nodes in shards.toml.
+  count: 3
+  # The limit for each node's data. Keep it at half of the pod's memory or less.
+  maxMemory: 1gb
+  resources:
+    requests: {cpu: 500m, memory: 2Gi}
+    limits: {memory: 2Gi}
+  storage:
+    # Kubernetes does not let you change the size or the class later.
+    size: 10Gi
+    className: ""
+    # Delete removes the volumes of drained nodes, which cannot be reused. A scale-down without a drain then destroys data.
+    whenScaled: Retain
+  # Lets nodes share a machine, only for trying Pontoon.
+  shareMachines: false
+  # The zone of each pod's volume, starting with pontoon-0. The cluster spreads replicas over zones only if they are listed.
+  zones: []
+  # Flags as variables, like PONTOON_THREADS: 4. The other components accept these four keys too.
+  env: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+
+# The [placement] table of shards.toml.
+placement:
+  # Data is balanced in whole shards, so keep this at least as high as nodes.count.
+  shards: 6
+  replicas: 3
+  # How long a node may be silent before its replicas are rebuilt on the others, or "never".
+  repairAfter: 10m
+
+# The [[user]] tables of shards.toml, by name. Rules contain the SHA-256 hash of a password, never the password.
+users:
+  default: {rules: "off"}
+  # shop: {rules: "on #HASH ~shop:* +@all -@admin -@dangerous +info", connections: 200}
+
+config:
+  # The `version` of shards.toml, which must rise with each change. 0 uses the release's revision. With `helm template`
+  # or Argo CD the revision is always 1, so set this and raise it yourself.
+  version: 0
+  # Added to the revision. After reinstalling over existing volumes, set it to the version in `pontoon status`.
+  versionOffset: 0
+  # What clients must use: any, tls or certificate. The last two need proxies.tlsSecret.
+  clients: any
+  # More TOML: top-level keys like confirm_open, then tables like [memory].
+  extra: ""
+
+proxies:
+  count: 2
+  workers: 2
+  # A Secret with tls.crt and tls.key, such as cert-manager creates.
+  tlsSecret: ""
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+
+backup:
+  enabled: false
+  # The Secret with PONTOON_BACKUP_URL and the object store's credentials.
+  secret: pontoon-backup
+  # An optional Secret with the encryption key, mounted at /etc/pontoon-backup. A restore uses it too.
+  keySecret: pontoon-backup-key
+  # For credentials from a workload identity. A restore uses it too.
+  serviceAccountName: ""
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
+restore:
+  # Creates the cluster from a backup. It needs empty volumes.
+  enabled: false
+  # Like backup.secret.
+  secret: pontoon-restore
+  # A point in time, like "2026-03-01T14:30:00Z". The default is the latest.
+  at: ""
+  resources:
+    requests: {cpu: 500m, memory: 2Gi}
+
+dashboard:
+  enabled: false
+  # A Secret whose entry `key` is the access key. Without it, the pod logs a new key at each start.
+  keySecret: ""
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+
+# The Jobs that create the cluster and prepare an upgrade.
+jobs:
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+
+# Only for packaging/helm/generate-manifests: leaves the image's tag and the Secret to kustomize.
+kustomize: false
