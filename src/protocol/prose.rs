@@ -54,6 +54,7 @@ pub fn duration(ms: u64) -> String {
         0..=99 => format!("{seconds} s"),
         100..=5_999 if seconds.is_multiple_of(60) => format!("{} min", seconds / 60),
         100..=5_999 => format!("{} min {} s", seconds / 60, seconds % 60),
+        _ if seconds % 3600 < 60 => format!("{} h", seconds / 3600),
         _ => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
     }
 }

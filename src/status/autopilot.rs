@@ -8,7 +8,7 @@ use super::gather::Gathered;
 use crate::cluster_view::autopilot::{Facts, Forecast, Loss};
 use crate::protocol::prose::{count_of, duration, named, size};
 use crate::protocol::reports::autopilot::{RoundReport, Waiting, decision_text};
-use crate::topology::catalog::autopilot::{Decision, Pause};
+use crate::topology::catalog::autopilot::{Decision, Motive, Pause};
 use crate::topology::config::PlacementConfig;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
@@ -64,9 +64,13 @@ impl AutopilotStatus {
         })
     }
 
-    /// Whether the planner has seen this version, and has nothing left that it could do now.
-    pub const fn is_settled(&self, version: u64) -> bool {
-        self.round.version >= version && self.round.queued == 0 && self.round.running.is_empty()
+    /// Whether the planner has seen this version, and has done what edits ask for and what it can do now.
+    pub fn is_settled(&self, version: u64) -> bool {
+        let is_due = |waiting: &Waiting| waiting.motive.is_ordered() || waiting.motive == Motive::Balance;
+        !self.round.waiting.iter().any(is_due)
+            && self.round.version >= version
+            && self.round.queued == 0
+            && self.round.running.is_empty()
     }
 
     pub fn pause_text(&self, pause: &Pause) -> String {
@@ -136,8 +140,8 @@ pub fn forecast(gathered: &Gathered, before: &Catalog, after: &Catalog) -> Forec
 pub fn forecast_lines(forecast: &Forecast, lists_all: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if !forecast.moves.is_empty() {
-        let (moves, bytes) = (count_of(forecast.moves.len(), "move"), size(forecast.bytes));
-        lines.push(format!("the autopilot would make {moves}, and copy {bytes}:"));
+        let copied = if forecast.bytes > 0 { format!(", and copy {}", size(forecast.bytes)) } else { String::new() };
+        lines.push(format!("the autopilot would make {}{copied}:", count_of(forecast.moves.len(), "move")));
         let listed = at_most(forecast.moves.iter().map(decision_text), if lists_all { usize::MAX } else { LINES_MAX });
         lines.extend(listed.map(|line| format!("  {line}")));
         let counts = named(forecast.replicas.iter().map(|(node, count)| format!("{node} {count}")));

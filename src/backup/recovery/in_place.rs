@@ -36,7 +36,7 @@ pub fn lost_shards(catalog: &Catalog, reports: &[NodeReport]) -> Result<Vec<Shar
         } else if !is_lost(shard, reports) && !planted::is(Bug::LeaderlessCalledLost) {
             return Err(BackupError::Refused(format!(
                 "shard {} has no leader, but may not be lost: start all its nodes, and give --disk-lost to those whose \
-                 disks are gone",
+                 disks are gone (a node that was removed from shards.toml must be put back first)",
                 shard.name
             )));
         }

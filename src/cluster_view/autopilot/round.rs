@@ -112,6 +112,11 @@ impl Round {
             let is_idle = shard.leaving.is_empty() && facts.groups[group].joiners.is_empty();
             let is_due = planned.is_first
                 && (is_idle || from.is_some_and(|from| !is_optional && planner.is_joiner(group, from)));
+            if planned.is_first && !is_due && motive <= Motive::Resize && planner.is_stuck(group) {
+                let reason = "an earlier copy has stalled, and no other node can take it. Add one".to_owned();
+                waits.add(shard, motive, Obstacle::Blocked(reason));
+                continue;
+            }
             let is_useful =
                 motive != Motive::Balance || from.zip(to).is_some_and(|(from, to)| layout.is_evener(from, to));
             let sender = facts.groups[group].leader.as_ref().and_then(|leader| layout.site(leader));
@@ -174,6 +179,7 @@ fn running(shard: &ShardRecord, facts: &GroupFacts) -> Option<RunningMove> {
         _ if facts.leader.is_none() => "waiting for a leader".to_owned(),
         None => "removing the old replica".to_owned(),
         Some(joiner) => match joiner.lag {
+            Some(0) => "about to vote".to_owned(),
             Some(lag) => format!("catching up, {} behind", count_of(lag as usize, "entry")),
             None => format!("copied {} of about {}", size(joiner.received_bytes), size(facts.bytes)),
         },

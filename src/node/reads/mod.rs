@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::answers::Ticket;
 use crate::consensus::Reign;
-use crate::keyspace::SourcePin;
+use crate::keyspace::{Keyspace, SourcePin};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Selection, SlotEpoch};
@@ -82,6 +82,13 @@ pub struct Ahead {
     pub replies: Vec<u8>,
     /// The end offset of each reply.
     pub ends: Vec<usize>,
+}
+
+/// Prefetches the keys of the first few reads into the CPU cache.
+pub fn prefetch<'a>(keyspace: Option<&Keyspace>, reads: impl ExactSizeIterator<Item = &'a WaitingRead>) {
+    if let Some(keyspace) = keyspace {
+        keyspace.prefetch_reads(reads.map(|read| (read.selection.database, &read.request[..])));
+    }
 }
 
 impl Ahead {

@@ -18,7 +18,7 @@ use crate::node::answers::Ticket;
 use crate::node::engine::TICK;
 use crate::node::forks::{ForkedRead, SlowReads, parse_read};
 use crate::node::reads::lease::Lease;
-use crate::node::reads::{Ahead, Reads, Stream, WaitingRead, stream_of};
+use crate::node::reads::{Ahead, Reads, Stream, WaitingRead, prefetch, stream_of};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
@@ -73,12 +73,6 @@ fn known(head: &RequestHead) -> Option<SlotEpoch> {
         return None;
     }
     head.slot.filter(|_| head.epoch.0 > 0).map(|slot| SlotEpoch { slot, epoch: head.epoch })
-}
-
-fn prefetch<'a>(log: &AppliedLog, reads: impl ExactSizeIterator<Item = &'a WaitingRead>) {
-    if let Some(keyspace) = log.keyspace() {
-        keyspace.prefetch_reads(reads.map(|read| (read.selection.database, &read.request[..])));
-    }
 }
 
 /// A replica's waiting reads, and what it knows about the staleness of its state.
@@ -415,7 +409,7 @@ impl ReadPath {
         let mut count = 0_usize;
         while let Some(read) = self.waiting.pop_ready(applied) {
             if count.is_multiple_of(PREFETCHED_ENTRIES) {
-                prefetch(cx.log, self.waiting.ready(applied));
+                prefetch(cx.log.keyspace(), self.waiting.ready(applied));
             }
             count += 1;
             // If it were refused, its retry would run after later writes of its client.
@@ -535,7 +529,7 @@ impl ReadPath {
         let mut replies = Vec::new();
         for (count, read) in reads.iter().enumerate() {
             if count.is_multiple_of(PREFETCHED_ENTRIES) {
-                prefetch(cx.log, reads[count..].iter());
+                prefetch(cx.log.keyspace(), reads[count..].iter());
             }
             let is_here = !read.after_writes
                 && !self.slow.precedes(&read.ticket)

@@ -88,12 +88,12 @@ pub enum ReshardAction {
         #[arg(long, default_value_t = 1)]
         capacity: u32,
     },
-    /// Remove a node, moving its replicas to the nodes that have the fewest
+    /// Remove a node once its replicas have moved to other nodes
     RemoveNode {
         /// Node name
         #[arg(value_parser = node_name)]
         name: NodeName,
-        /// Let a shard shrink by one replica if no other node is available
+        /// Let a shard that is placed by hand shrink by one replica if no other node is available
         #[arg(long)]
         shrink: bool,
     },

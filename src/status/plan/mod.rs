@@ -235,6 +235,7 @@ fn node_text(node: &PlannedNode, is_automatic: bool) -> String {
     let PlannedNode { name, addr, replicas_added, replicas_removed, .. } = node;
     match node.fate {
         Fate::Comes if is_automatic => format!("node {name}: new, at {addr}"),
+        Fate::Goes if !is_automatic && *replicas_removed == 0 => format!("node {name}: removed; it has no replicas"),
         Fate::Goes if is_automatic => format!("node {name}: removed once its replicas have left"),
         Fate::Comes => format!("node {name}: new, at {addr}, with {replicas_added} replicas"),
         Fate::Changes => format!("node {name}: at {addr} from then on, or with another zone, host, weight or capacity"),

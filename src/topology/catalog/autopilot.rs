@@ -128,7 +128,9 @@ impl AutopilotRecord {
     fn forbids(&self, decision: &Decision) -> bool {
         let is_paused = |node| self.is_paused(node, decision.at_ms);
         let touches = |node: &Option<NodeName>| node.is_some() && self.is_paused(node.as_ref(), decision.at_ms);
-        touches(&decision.to) || !decision.motive.is_ordered() && (is_paused(None) || touches(&decision.from))
+        // Undoing a move to a paused node takes no voter from it, and the repair of another node may depend on that.
+        let is_replaced = touches(&decision.from) && decision.motive != Motive::Undo;
+        touches(&decision.to) || !decision.motive.is_ordered() && (is_paused(None) || is_replaced)
     }
 }
 

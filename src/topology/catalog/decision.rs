@@ -209,6 +209,13 @@ impl Catalog {
         if let Some(reason) = self.removed_disk(wanted.memory) {
             return refused(reason);
         }
+        if wanted.placement.is_some() && self.drops_all_nodes(wanted) {
+            return refused(
+                "it keeps none of the cluster's running nodes, so new nodes could not find the cluster: add them first, \
+                 and remove the old ones in a later edit"
+                    .to_owned(),
+            );
+        }
         if judged_by < self.level {
             let reason = format!(
                 "the cluster's feature level has just changed to {}: its nodes must be checked again",
@@ -222,6 +229,11 @@ impl Catalog {
         };
         self.accept(wanted, &shards);
         CatalogOutcome::Accepted { version: self.version }
+    }
+
+    fn drops_all_nodes(&self, wanted: &ShardsConfig) -> bool {
+        let mut registered = self.nodes.iter().filter(|(_, record)| record.incarnation.is_some()).peekable();
+        registered.peek().is_some() && registered.all(|(name, _)| wanted.node(name).is_none())
     }
 
     /// Why a newer file is refused, if it removes the need for a credential without confirming that. Below [`CONFIRMATIONS_FROM`], apply

@@ -89,7 +89,9 @@ impl ShardsConfig {
         }
         if let Some(voters) = self.automatic_catalog() {
             let layout = Layout::of_file(self);
-            return layout.names(&layout.choose(voters, 0, |_| false));
+            let mut sites = layout.choose(voters, 0, |_| false);
+            sites.sort_unstable();
+            return layout.names(&sites);
         }
         let mut seen = BTreeMap::<String, usize>::new();
         let mut nodes: Vec<(usize, &NodeName)> = Vec::new();

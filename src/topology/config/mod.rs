@@ -33,7 +33,7 @@ pub use confirmation::{CONFIRMATIONS_FROM, Confirmations, Risk, unconfirmed_open
 pub use error::{ConfigError, LineColumn};
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
-pub use placement::{PLACEMENT_FROM, PlacementConfig, REPAIR_AFTER_MS_DEFAULT};
+pub use placement::{PLACEMENT_FROM, PlacementConfig};
 pub use redis::{
     Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
 };

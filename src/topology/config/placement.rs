@@ -8,7 +8,7 @@ use crate::topology::Level;
 use crate::topology::flag_values::duration;
 
 pub const PLACEMENT_FROM: Level = Level(3);
-pub const REPAIR_AFTER_MS_DEFAULT: u64 = 600_000;
+const REPAIR_AFTER_MS_DEFAULT: u64 = 600_000;
 const REPAIR_AFTER_MS_MIN: u64 = 60_000;
 /// From this many replicas on, an automatic catalog has as many.
 const CATALOG_VOTERS_LARGE: usize = 5;

@@ -14,7 +14,7 @@ fn the_example_at_the_top_of_the_repository_is_valid() {
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("shards.toml");
     let checked = run(&["check", example.to_str().unwrap()]);
     assert_eq!(checked.status.code(), Some(0), "{checked:?}");
-    assert!(out(&checked).contains("valid, version 1: 3 nodes, 2 shards, catalog on n"), "{checked:?}");
+    assert!(out(&checked).contains("valid, version 1: 3 nodes, 2 shards, catalog on n1, n2, n3"), "{checked:?}");
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn replica_steps(file: &ShardsConfig, catalog: &[NodeName]) -> String {
     });
     match automatic.into_iter().chain(commands).collect::<String>() {
         none if none.is_empty() && file.placement.is_some() => {
-            "the cluster then moves replicas to them; `pontoon autopilot` shows the progress".to_owned()
+            "the cluster then moves replicas there; `pontoon autopilot` shows the progress".to_owned()
         }
         none if none.is_empty() => {
             "then give them replicas: `pontoon reshard add-shard NAME` takes the nodes that have the fewest".to_owned()

@@ -14,12 +14,13 @@ use super::history::HEALTHY_FOR;
 use crate::planted::{self, Bug};
 use crate::protocol::prose::duration;
 use crate::topology::catalog::autopilot::Motive;
-use crate::topology::config::REPAIR_AFTER_MS_DEFAULT;
 use crate::topology::placement::{Layout, Limits};
 use crate::topology::{Catalog, NodeName, NodeRecord, ShardId};
 
 /// A shorter silence, like that of a restart, does not keep replicas off a node.
 const HICCUP: Duration = Duration::from_secs(10);
+/// How long a node's share is kept for it while it is absent.
+const EXPECTED_FOR_MAX: Duration = Duration::from_secs(600);
 /// A node that gains data stays below this part of its limit.
 const FILLED_PERCENT_MAX: u64 = 80;
 /// The same for a repair. A node above it gives replicas away.
@@ -157,8 +158,9 @@ impl<'a> Planner<'a> {
     /// The node's standing, and the reason unless it is ready.
     pub fn judge(&self, site: usize) -> (Standing, String) {
         let (record, node) = (self.records[site], &self.facts.nodes[site]);
-        let patience = Duration::from_millis(self.repair_after_ms().unwrap_or(REPAIR_AFTER_MS_DEFAULT));
-        let absent = if node.silence < patience { Standing::Expected } else { Standing::Barred };
+        let patience = self.repair_after_ms().map_or(EXPECTED_FOR_MAX, Duration::from_millis).min(EXPECTED_FOR_MAX);
+        // No silence is counted against a node that only the leaders of its shards hear, so it would be expected for ever.
+        let absent = if node.silence < patience && !node.is_heard { Standing::Expected } else { Standing::Barred };
         let (standing, reason) = match () {
             () if self.layout.sites[site].capacity == 0 => (Standing::Barred, "takes no replicas".to_owned()),
             () if self.is_paused(Some(site)) => (Standing::Barred, "is paused".to_owned()),
@@ -171,6 +173,12 @@ impl<'a> Planner<'a> {
             () => return (Standing::Ready, String::new()),
         };
         (standing, format!("{} {reason}", self.name(site)))
+    }
+
+    /// Whether a new replica of the group gets no further, and so holds up its other changes.
+    pub fn is_stuck(&self, group: usize) -> bool {
+        let is_dead = |node| self.layout.site(node).is_some_and(|site| self.is_dead(site));
+        self.facts.groups[group].joiners.iter().any(|joiner| joiner.is_stalled || is_dead(&joiner.replica.node))
     }
 
     pub fn is_ready(&self, site: usize) -> bool {
@@ -233,7 +241,9 @@ impl<'a> Planner<'a> {
         let may_evict = self.is_cache() && (is_urgent || motive.is_ordered());
         let limit_bytes = self.facts.nodes[site].limit_bytes;
         let fits = limit_bytes == 0 || bytes == 0 || may_evict || holding.peak + bytes <= part(limit_bytes, percent);
-        fits && bytes < holding.disk_room
+        let leaving = self.catalog.shards[group].leaving.as_slice();
+        let has_it = leaving.iter().any(|it| it.node == *self.name(site) && self.facts.groups[group].votes(it.id));
+        has_it || fits && bytes < holding.disk_room
     }
 
     /// Whether the nodes are expected to be full.

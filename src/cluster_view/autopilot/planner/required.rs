@@ -17,6 +17,7 @@ impl Planner<'_> {
         groups.sort_by_key(|group| (*group > 0, self.facts.groups[*group].able.len()));
         let outage = self.outage();
         for group in groups {
+            self.abandon_unfit_target(group);
             let (shard, facts) = (&self.catalog.shards[group], &self.facts.groups[group]);
             let joiner = |site: usize| facts.joiners.iter().find(|it| it.replica.node == *self.name(site));
             // A node that is not eligible is drained, which neither a pause nor an outage delays.
@@ -28,7 +29,7 @@ impl Planner<'_> {
                 })
                 .collect();
             failed.sort_by_key(|(.., is_joiner)| !is_joiner);
-            for (site, motive, is_joiner) in failed {
+            for (site, motive, _) in failed {
                 let cause = match motive {
                     Motive::Repair => self.silent_for(site),
                     _ => format!(
@@ -41,7 +42,7 @@ impl Planner<'_> {
                     Obstacle::Passing("the autopilot is paused".to_owned())
                 } else if self.is_paused(Some(site)) {
                     Obstacle::Passing(format!("{} is paused", self.name(site)))
-                } else if self.undo(group, is_joiner.then_some(site), &cause) && is_joiner {
+                } else if !self.has_leader(group, motive) || self.undo(group, &cause) == Some(site) {
                     continue;
                 } else if let Some(outage) = outage.as_ref().filter(|_| shard.id != ShardId::CATALOG) {
                     Obstacle::Blocked(outage.clone())
@@ -52,6 +53,23 @@ impl Planner<'_> {
                 self.obstacles.push((group, motive, obstacle));
             }
         }
+    }
+
+    /// Ends a move whose target is no longer eligible. No other change of the group can start before that.
+    fn abandon_unfit_target(&mut self, group: usize) {
+        let is_unfit = |site: &usize| self.layout.sites[*site].capacity == 0 && self.is_joiner(group, *site);
+        let is_surplus = Some(self.members[group].len()) > self.catalog.shards[group].settings.automatic_voters;
+        if let Some(site) = self.members[group].iter().copied().find(is_unfit).filter(|_| !is_surplus) {
+            let cause = self.unfit_cause(site);
+            if self.is_paused(None) || self.undo(group, &cause).is_none() {
+                self.replace(group, Motive::Drain, Some(site), cause);
+            }
+        }
+    }
+
+    fn unfit_cause(&self, site: usize) -> String {
+        let what = if self.records[site].leaving { "was removed from the file" } else { "has no capacity" };
+        format!("{} {what}", self.name(site))
     }
 
     /// Why no data is repaired now, if so many hosts are silent that it may be a partition (A4).
@@ -66,8 +84,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Takes back the group's move, if it is still copying and the old voter can stay.
-    fn undo(&mut self, group: usize, failed: Option<usize>, cause: &str) -> bool {
+    /// Takes back the group's move, if it is still copying and the old voter can stay. Returns its target.
+    fn undo(&mut self, group: usize, cause: &str) -> Option<usize> {
         let (shard, facts) = (&self.catalog.shards[group], &self.facts.groups[group]);
         let may_stay = |site: &usize| {
             self.facts.nodes[*site].is_heard && self.layout.sites[*site].capacity > 0 && !self.is_paused(Some(*site))
@@ -77,13 +95,14 @@ impl Planner<'_> {
             .iter()
             .filter(|it| facts.votes(it.id))
             .filter_map(|it| self.layout.site(&it.node))
-            .find(may_stay);
-        let new = failed.or_else(|| self.layout.site(&facts.joiners.first()?.replica.node));
-        let is_possible = old.is_some() && new.is_some() && facts.leader.is_some() && self.last_moves[group].is_none();
-        if is_possible {
-            self.add(group, Motive::Undo, (new, old), cause.to_owned());
-        }
-        is_possible
+            .find(may_stay)?;
+        // With several new replicas, it is not known which one replaces the old voter.
+        let ([joiner], Some(_), None) = (&facts.joiners[..], &facts.leader, self.last_moves[group]) else {
+            return None;
+        };
+        let new = self.layout.site(&joiner.replica.node)?;
+        self.add(group, Motive::Undo, (Some(new), Some(old)), cause.to_owned());
+        Some(new)
     }
 
     /// Follows changed numbers of replicas, and empties the nodes that are no longer eligible.
@@ -101,8 +120,7 @@ impl Planner<'_> {
             });
             unfit.sort_by_key(|site| (!self.is_joiner(group, *site), self.facts.nodes[*site].is_heard));
             for site in unfit {
-                let what = if self.records[site].leaving { "was removed from the file" } else { "has no capacity" };
-                self.replace(group, Motive::Drain, Some(site), format!("{} {what}", self.name(site)));
+                self.replace(group, Motive::Drain, Some(site), self.unfit_cause(site));
             }
             while !is_closing
                 && self.members[group].len() < voters
@@ -170,8 +188,14 @@ impl Planner<'_> {
     fn has_leader(&mut self, group: usize, motive: Motive) -> bool {
         let has_leader = self.facts.groups[group].leader.is_some();
         if !has_leader {
-            let reason = "it has no leader. Start its nodes; if their disks are lost, run `pontoon recover --in-place`";
-            self.obstacles.push((group, motive, Obstacle::Blocked(reason.to_owned())));
+            let removed = self.members[group].iter().filter(|site| self.records[**site].leaving);
+            let back =
+                named(removed.map(|site| self.name(*site))).map(|nodes| format!("put {nodes} back in the file, and "));
+            let reason = format!(
+                "it has no leader. Start its nodes; if their disks are lost, {}run `pontoon recover --in-place`",
+                back.unwrap_or_default()
+            );
+            self.obstacles.push((group, motive, Obstacle::Blocked(reason)));
         }
         has_leader
     }
@@ -220,6 +244,11 @@ impl Planner<'_> {
             return Err(if is_passing { Obstacle::Passing(reason) } else { Obstacle::Blocked(reason) });
         }
         sites.retain(|(_, site)| self.standings[*site] <= self.patience(motive, from));
+        // Only a move that is needed goes to a failed target, as a last resort.
+        sites.retain(|(_, site)| motive < Motive::Spread || !self.facts.nodes[*site].has_failed);
+        if sites.is_empty() {
+            return Err(Obstacle::Passing("its possible targets rest for an hour after a stalled copy".to_owned()));
+        }
         let seed = self.catalog.shards[group].id.0;
         let rank = |(breach, site): &&(Breach, usize)| {
             let (has_failed, cost) = (self.facts.nodes[*site].has_failed, self.layout.cost(*site));

@@ -99,3 +99,11 @@ fn new_shards_avoid_silent_nodes_and_need_first_members() {
     let bare = CatalogCommand::ProposeConfig { text, origin, level, first_members: BTreeMap::new() };
     assert!(matches!(model.catalog.apply(&bare), CatalogOutcome::Unready { .. }));
 }
+
+#[test]
+fn a_file_must_keep_a_node_through_which_the_new_ones_can_join() {
+    let mut model = Model::new(&placement(1, 3), "1 2 3");
+    let proposal = model.catalog.proposal(&*parsed(2, &model.tables, "4 5 6").unwrap().text, "f");
+    is_refused(&mut model, &proposal);
+    model.edit("3 4 5");
+}

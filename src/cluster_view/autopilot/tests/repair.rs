@@ -138,3 +138,83 @@ fn a_repair_undoes_a_move_that_is_still_copying() {
     model.settle();
     assert_eq!(model.counts().iter().filter(|count| **count == 3).count(), 3);
 }
+
+/// One shard on three nodes. The third is being drained to the fourth, and that copy does not advance.
+fn draining(third: &str) -> Model {
+    let mut model = Model::new(&format!("catalog.nodes = ['n1']\n{}repair_after = '1m'\n", placement(1, 3)), "1 2 3");
+    model.stuck.insert(node(4));
+    model.edit(&format!("1 2 {third} 4"));
+    assert_eq!(model.pass(1).len(), 1);
+    model
+}
+
+#[test]
+fn a_move_to_a_removed_node_does_not_hold_up_a_repair() {
+    let mut model = draining("");
+    model.stop(&[2, 4]);
+    model.pass(2);
+    model.edit("1 2 5 6");
+    model.pass(10);
+    assert_eq!(model.counts(), [1, 0, 1, 1], "{:?}", model.report);
+}
+
+#[test]
+fn a_repair_behind_a_copy_without_a_target_is_reported() {
+    let mut model = draining("");
+    model.stop(&[2, 4]);
+    model.pass(5);
+    assert!(model.report.blocked_repairs().count() > 0 && model.report.queued == 0, "{:?}", model.report);
+}
+
+#[test]
+fn a_move_to_a_removed_node_falls_back_to_its_source_however_full_that_is() {
+    for is_paused in [false, true] {
+        let mut model = draining("3*0");
+        model.limit_bytes = MIB;
+        if is_paused {
+            model.pause(None, 60);
+        }
+        model.edit("1 2 3");
+        model.pass(5);
+        assert_eq!(model.counts(), [1, 1, 1], "{:?}", model.report);
+    }
+}
+
+#[test]
+fn a_move_to_a_paused_node_is_undone_for_a_repair() {
+    let mut model = Model::new(&format!("catalog.nodes = ['n1']\n{}repair_after = '1m'\n", placement(2, 3)), "1 2 3");
+    model.stuck.insert(node(4));
+    model.edit("1 2 3 4");
+    let [balance] = <[Decision; 1]>::try_from(model.pass(1)).unwrap();
+    model.pause(Some(node(4)), 60);
+    model.down.extend((2..=3).map(node).find(|it| Some(it) != balance.from.as_ref()));
+    assert_eq!(motives(&model.pass(3)), [Motive::Undo].into());
+}
+
+#[test]
+fn a_stalled_spread_move_is_not_repeated_at_once() {
+    let mut model = Model::new(&format!("catalog.nodes = ['n1']\n{}", placement(1, 3)), "1a 2a 3b");
+    model.stuck.insert(node(4));
+    model.edit("1a 2a 3b 4c");
+    assert_eq!(Vec::from_iter(model.pass(60).iter().map(|it| it.motive)), [Motive::Spread, Motive::Undo]);
+}
+
+#[test]
+fn a_drain_waits_ten_minutes_at_most_for_a_node_that_never_starts() {
+    let mut model = Model::new(&(placement(4, 3) + "repair_after = '9h'\n"), "1 2 3 4");
+    model.stop(&[5]);
+    model.edit("1 2 3 5");
+    model.pass(20);
+    assert_eq!(model.counts(), [4, 4, 4, 0]);
+}
+
+#[test]
+fn a_lost_shard_is_not_mistaken_for_a_partition() {
+    let mut model = Model::new(&format!("catalog.nodes = ['n1']\n{}", placement(1, 3)), "1 2 3");
+    model.stop(&[2, 3]);
+    model.pass(15);
+    assert!(model.waiting().contains("it has no leader") && !model.waiting().contains("remove"), "{}", model.waiting());
+    model.edit("1 4 5");
+    model.pass(1);
+    assert!(model.waiting().contains("back in the file"), "{}", model.waiting());
+}

@@ -11,7 +11,7 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
     let Some(autopilot) = &facts.status.autopilot else { return Vec::new() };
     let blocked = autopilot.round.blocked_repairs().map(|waiting| {
         let shards = named(&waiting.shards).unwrap_or_default();
-        let says = format!("the replicas of {shards} on dead nodes cannot be rebuilt: {}", waiting.reason);
+        let says = format!("cannot repair {shards}: {}", waiting.reason);
         Trouble::new(
             TroubleKind::RepairBlocked,
             shards,

@@ -68,6 +68,8 @@ fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str
     let says = format!("node {node} at {addr} does not answer: {reason}");
     let trouble = |says, advice: String| Trouble::new(TroubleKind::ProcessGone, node, says, advice);
     let warning = |says, advice| Trouble { severity: Severity::Warning, ..trouble(says, advice) };
+    let is_replaced =
+        |catalog: &Catalog| catalog.autopilot.placement.is_some() && catalog.replicas_on(node).next().is_none();
     let is_unused = |catalog: &Catalog| {
         catalog.nodes.get(node).is_some_and(|it| it.incarnation.is_none()) && catalog.replicas_on(node).next().is_none()
     };
@@ -84,6 +86,8 @@ fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str
         )
     } else if facts.gathered.catalog.as_ref().is_some_and(is_unused) {
         warning(says, format!("start {node}: it is new, and no shard needs it yet"))
+    } else if facts.gathered.catalog.as_ref().is_some_and(is_replaced) {
+        warning(says, format!("start {node}, or run `pontoon reshard remove-node {node}`: it has no replicas left"))
     } else {
         trouble(
             says,

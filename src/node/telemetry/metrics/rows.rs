@@ -345,6 +345,7 @@ mod tests {
     #[test]
     fn each_metric_is_in_the_documentation() {
         let of_node = NODE_GAUGES.iter().map(|row| row.0).chain(BALANCE_GAUGES.iter().map(|row| row.0));
+        let of_node = of_node.chain(AUTOPILOT_GAUGES.iter().map(|row| row.0));
         let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).chain(LOAD_GAUGES.iter().map(|row| row.0));
         let counters = REPLICA_COUNTERS.iter().map(|row| row.0).chain(LOAD_COUNTERS.iter().map(|row| row.0));
         let all = gauges.map(str::to_owned).chain(counters.map(|name| format!("{name}_total")));
