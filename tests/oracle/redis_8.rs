@@ -8,7 +8,7 @@ use crate::support::resp::Client;
 use crate::support::{Cluster, RedisServer, config_text, free_ports};
 
 /// What each capital letter in a template may stand for.
-const CHOICES: [(&str, &[&str]); 9] = [
+const CHOICES: [(&str, &[&str]); 11] = [
     ("K", &["a", "b", "c", "d", "list"]),
     ("Z", &["y", "z", "zz", "none"]),
     ("V", &["1", "-7", "12", "2.5", "text", "9223372036854775807", "-9223372036854775808", "inf"]),
@@ -29,6 +29,8 @@ const CHOICES: [(&str, &[&str]); 9] = [
     ("F", &["", "", "", "nx", "xx"]),
     ("B", &["", "byint V", "byint 3", "byfloat V", "byfloat -0.25"]),
     ("L", &["", "", "", "lbound V", "ubound V", "lbound -5", "ubound 10", "saturate", "saturate", "enx"]),
+    ("R", &["", "keepref", "delref", "acked", "acked", "acked delref"]),
+    ("G", &["g", "h", "h", "nobody"]),
     ("O", &["diff", "diff1", "andor", "one", "and", "or", "xor"]),
 ];
 const TEMPLATES: [&str; 20] = [
@@ -85,6 +87,32 @@ fn strings_bits_and_sorted_sets_answer_as_redis_8_does() {
         }
         cluster.end();
     }
+}
+
+#[test]
+fn stream_entries_are_deleted_as_in_redis_8() {
+    let (cluster, redis) = (Cluster::start(1, &[&[1]], &[]), RedisServer::redis_8(&[]));
+    let (mut ours, mut theirs, mut random) = (client(&cluster), redis.client(), StdRng::seed_from_u64(1));
+    let mut compare = |line: &str| assert_eq!(ours.ask(line), theirs.ask(line), "{line}");
+    ["xgroup create x g 0 mkstream", "xgroup create x h 0"].into_iter().for_each(&mut compare);
+    for newest in 10..1500 {
+        let [one, other] = [(); 2].map(|()| newest - random.random_range(0..10));
+        let templates = [
+            format!("xadd x R maxlen 8 {newest} f v"),
+            format!("xadd x {newest} f v"),
+            format!("xadd x {newest} f v"),
+            "xreadgroup group G c count 3 streams x >".to_owned(),
+            "xreadgroup group G c count 3 streams x >".to_owned(),
+            format!("xackdel x G R ids 2 {one} {other}"),
+            format!("xack x G {one} {other}"),
+            format!("xdelex x ids 2 {one} {other} R"),
+            format!("xdelex x R ids V {one}"),
+            format!("xtrim x minid {one} R"),
+        ];
+        compare(&filled(templates.choose(&mut random).unwrap(), &mut random));
+        ["xrange x - +", "xpending x g", "xpending x h"].into_iter().for_each(&mut compare);
+    }
+    cluster.end();
 }
 
 #[test]

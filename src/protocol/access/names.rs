@@ -10,7 +10,7 @@ use crate::topology::{ConfigError, ShardsFile};
 
 /// Redis and Valkey commands that are not in Pontoon's tables. Imported rules may name them.
 const ELSEWHERE: &str = "client|capa commandlog pubsub|help script|show \
-    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim xackdel xdelex \
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim \
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
 
 /// Checks the names in all users' rules, and fails at the first unknown one. `name` is what errors call the file.

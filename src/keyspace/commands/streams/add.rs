@@ -1,6 +1,7 @@
 //! Commands that modify a stream's entries: XADD, XTRIM, XDEL, XSETID.
 
 use super::arguments::{self, INVALID_ID};
+use super::references::{REFERENCE_STEPS, References};
 use super::replies::write_id;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
@@ -8,8 +9,10 @@ use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, Stream, StreamHead, StreamId};
 use crate::planted::{self, Bug};
+use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 pub const COMMANDS: Commands =
     &[("xadd", Write(xadd)), ("xtrim", Write(xtrim)), ("xdel", Write(xdel)), ("xsetid", Write(xsetid))];
@@ -89,10 +92,17 @@ impl Threshold {
 
 /// An upper bound on the steps of the trim of an XADD or XTRIM. `None` if it has none, or only one with the default limit.
 pub(super) fn trim_steps<'a>(args: Args<'_>, adds: bool, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> Option<u64> {
-    let options = Options::parse(args, adds).ok().filter(|it| !it.is_approximate || it.limit.is_some())?;
+    let options = Options::parse(args, adds, Level::NEWEST).ok();
+    let options = options.filter(|it| !it.is_approximate || it.limit.is_some() || it.considers_groups().is_some())?;
     let (threshold, stream) = (options.threshold?, find(args.get(1))?);
     let length = stream.length();
-    Some(threshold.excess(stream, length) as u64)
+    Some(match threshold.excess(stream, length) {
+        // It may also pass every pending entry.
+        excess @ 1.. if options.considers_groups().is_some() => {
+            (excess + stream.len() - length) * (stream.groups().len() + 1) * REFERENCE_STEPS
+        }
+        excess => excess,
+    } as u64)
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,6 +110,7 @@ struct Options {
     threshold: Option<Threshold>,
     is_approximate: bool,
     limit: Option<usize>,
+    references: Option<References>,
     must_exist: bool,
     id: NewId,
     /// The position after the options, where XADD has its ID.
@@ -108,7 +119,7 @@ struct Options {
 
 impl Options {
     #[inline]
-    fn parse(args: Args<'_>, adds: bool) -> Result<Self, ErrorReply> {
+    fn parse(args: Args<'_>, adds: bool, level: Level) -> Result<Self, ErrorReply> {
         let (mut options, mut at) = (Self::default(), 2);
         while at < args.len() && !(adds && args.get(at) == b"*") {
             let has_more = at + 1 < args.len();
@@ -119,6 +130,9 @@ impl Options {
                     options.limit = Some(usize::try_from(integer(args, at)?).map_err(|_| NEGATIVE_LIMIT)?);
                 }
                 b"NOMKSTREAM" if adds => options.must_exist = true,
+                word if options.references.is_none() && level >= REDIS_8_FROM && References::of(word).is_some() => {
+                    options.references = References::of(word);
+                }
                 _ if adds => {
                     options.id = NewId::parse(args.get(at))?;
                     break;
@@ -152,12 +166,24 @@ impl Options {
         Ok(at)
     }
 
+    fn considers_groups(&self) -> Option<References> {
+        self.references.filter(|references| *references != References::Keep)
+    }
+
     /// Returns the number of removed entries.
     #[inline]
     fn trim(&self, stream: &mut Stream) -> usize {
         let Some(threshold) = self.threshold else { return 0 };
         let length = stream.length();
         let excess = threshold.excess(stream, length);
+        if let Some(references) = self.considers_groups().filter(|_| excess > 0) {
+            let limit = self.limit.or(self.is_approximate.then_some(TRIMMED_MAX)).filter(|limit| *limit > 0);
+            let last = match threshold {
+                Threshold::Length(_) => StreamId::MAX,
+                Threshold::From(id) => id.previous().unwrap_or(StreamId::MIN),
+            };
+            return references.trim(stream, limit.map_or(excess, |limit| excess.min(limit)), last);
+        }
         let count = match self.limit {
             _ if !self.is_approximate => excess,
             Some(0) => whole_blocks(stream, length, excess),
@@ -188,7 +214,7 @@ fn whole_blocks(stream: &Stream, length: usize, most: usize) -> usize {
 
 fn xadd(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, now_ms) = (call.args, call.time.date_ms());
-    let (key, options) = (args.get(1), Options::parse(args, true)?);
+    let (key, options) = (args.get(1), Options::parse(args, true, call.keyspace.level())?);
     let strings = args.len().saturating_sub(options.end + 1);
     if strings == 0 || !strings.is_multiple_of(2) {
         return Err(errors::wrong_arity("xadd").into());
@@ -230,7 +256,7 @@ fn xadd(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn xtrim(call: &mut WriteCall<'_>) -> CommandResult {
-    let options = Options::parse(call.args, false)?;
+    let options = Options::parse(call.args, false, call.keyspace.level())?;
     remove(call, "xtrim", |stream| options.trim(stream))
 }
 

@@ -11,6 +11,7 @@ mod lag;
 mod pending;
 mod range;
 mod read;
+mod references;
 mod replies;
 #[cfg(test)]
 mod tests;
@@ -32,4 +33,5 @@ pub const COMMANDS: &[Commands] = &[
     pending::COMMANDS,
     range::COMMANDS,
     read::COMMANDS,
+    references::COMMANDS,
 ];

@@ -5,6 +5,7 @@ use super::add::trim_steps;
 use super::arguments::{self, count_of};
 use super::claim::{LOOKS_PER_CLAIM, auto_options};
 use super::read::{history_start, start_of};
+use super::references::REFERENCE_STEPS;
 use crate::keyspace::value::{Stream, StreamId};
 use crate::protocol::command::{CommandSpec, StreamRead};
 use crate::protocol::numbers::parse_i64;
@@ -37,6 +38,9 @@ pub fn listing_steps<'a>(
                 Some(listing(stream, stream.entries_after(start_of(Some(stream), id).ok()?).len().min(read.count)))
             });
             Some(each.sum())
+        }
+        "xackdel" | "xdelex" => {
+            find(args.get(1)).map(|it| (args.len() * (it.groups().len() + 1) * REFERENCE_STEPS) as u64)
         }
         "xrange" | "xrevrange" => {
             let (from, to) = if spec.name == "xrange" { (2, 3) } else { (3, 2) };

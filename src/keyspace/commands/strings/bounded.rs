@@ -42,7 +42,10 @@ impl<'a> Options<'a> {
             let mut value = || words.next().ok_or(errors::SYNTAX);
             match word.as_slice() {
                 word @ (b"BYINT" | b"BYFLOAT") if options.by.is_none() => {
-                    (options.by, options.is_float) = (Some(value()?), word == b"BYFLOAT");
+                    let (by, is_float) = (value()?, word == b"BYFLOAT");
+                    // This error takes priority over those of later options.
+                    if is_float { increment::<LongDouble>(by).map(drop) } else { increment::<i64>(by).map(drop) }?;
+                    (options.by, options.is_float) = (Some(by), is_float);
                 }
                 b"LBOUND" if options.lowest.is_none() => options.lowest = Some(value()?),
                 b"UBOUND" if options.highest.is_none() => options.highest = Some(value()?),
@@ -154,16 +157,17 @@ fn number<N: Number>(text: &[u8], name: &str) -> Result<N, ErrorReply> {
     N::parse(text)?.ok_or_else(|| format!("ERR {name} is not {}", N::KIND).into())
 }
 
+fn increment<N: Number>(text: &[u8]) -> Result<N, ErrorReply> {
+    Some(number::<N>(text, "Increment")?).filter(|by| by.is_finite()).ok_or_else(|| INFINITE_INCREMENT.into())
+}
+
 fn increx(call: &mut WriteCall<'_>) -> CommandResult {
     let options = Options::parse(call.args)?;
     if options.is_float { add::<LongDouble>(call, &options) } else { add::<i64>(call, &options) }
 }
 
 fn add<N: Number>(call: &mut WriteCall<'_>, options: &Options<'_>) -> CommandResult {
-    let (key, by) = (call.args.get(1), number::<N>(options.by.unwrap_or(b"1"), "Increment")?);
-    if !by.is_finite() {
-        return Err(INFINITE_INCREMENT.into());
-    }
+    let (key, by) = (call.args.get(1), increment::<N>(options.by.unwrap_or(b"1"))?);
     let lowest = options.lowest.map_or(Ok(N::RANGE.0), |text| number(text, "LBOUND"))?;
     let highest = options.highest.map_or(Ok(N::RANGE.1), |text| number(text, "UBOUND"))?;
     if lowest > highest {

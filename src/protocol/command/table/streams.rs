@@ -10,6 +10,7 @@ const UPDATES: &[KeySpec] = &[key(1, &[Rw, Update])];
 const DELETES: &[KeySpec] = &[key(1, &[Rw, Delete])];
 const ADDS: &[KeySpec] = &[UPDATES[0].note("It may trim too, so it updates.")];
 const LISTED: &[KeySpec] = &[READS[0].at(KeyPlace::Streams)];
+const ACKNOWLEDGES: &[KeySpec] = &[key(1, &[Rw, Update, Delete])];
 const SECOND_READ: &[KeySpec] = &[key(2, &[Ro, Access])];
 const SECOND_INSERT: &[KeySpec] = &[key(2, &[Rw, Insert])];
 const SECOND_DELETE: &[KeySpec] = &[key(2, &[Rw, Delete])];
@@ -36,6 +37,8 @@ const RUN: &str = "O(log(N)+M) for M entries";
 pub(super) const STREAMS: &[CommandSpec] = &[
     row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that were delivered to a group.")
         .does(Work::Streams),
+    row("xackdel", -6, &[Write, Fast], ACKNOWLEDGES).about("8.2.0", EACH, "Acknowledges entries, and deletes them.")
+        .level(REDIS_8_FROM).does(Work::Streams).costs(Cost::Streams),
     row("xadd", -5, &[Write, DenyOom, Fast], ADDS).tips(VARIES).waiter_effect(WaiterEffect::TrimsStream)
         .about("5.0.0", ONE, "Appends an entry to a stream.").does(Work::Streams).costs(Cost::Streams),
     row("xautoclaim", -6, &[Write, Fast], DELETES).tips(VARIES)
@@ -44,6 +47,8 @@ pub(super) const STREAMS: &[CommandSpec] = &[
     row("xclaim", -6, &[Write, Fast], UPDATES).tips(VARIES).about("5.0.0", EACH, "Gives pending entries to another consumer.")
         .does(Work::Streams).returns_values(),
     row("xdel", -3, &[Write, Fast], DELETES).about("5.0.0", EACH, "Deletes entries of a stream.").does(Work::Streams),
+    row("xdelex", -5, &[Write, Fast], DELETES).about("8.2.0", EACH, "Deletes entries, with regard to the groups.")
+        .level(REDIS_8_FROM).does(Work::Streams).costs(Cost::Streams),
     command("xgroup", -2).about("5.0.0", "Depends on subcommand.", "Changes consumer groups.").subcommands(&[
         row("xgroup|create", -5, &[Write, DenyOom], SECOND_INSERT).about("5.0.0", ONE, "Creates a consumer group."),
         row("xgroup|createconsumer", 5, &[Write, DenyOom], SECOND_INSERT).about("6.2.0", ONE, "Creates a consumer."),

@@ -41,7 +41,8 @@ pub(super) const STRINGS: &[CommandSpec] = &[
             "Deletes a key, or only if its value or digest passes a test."),
     command("digest", 2).flags(&[Read, Fast]).level(REDIS_8_FROM)
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[String])
-        .docs(CommandGroup::String, "8.4.0", "O(N) where N is the length of the string", "Returns a hash of a string."),
+        .docs(CommandGroup::String, "8.4.0", "O(N) where N is the length of the string", "Returns a hash of a string.")
+        .costs(Cost::Bits),
     command("increx", -2).flags(&[Write, DenyOom, Fast]).level(REDIS_8_FROM)
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[String])
         .docs(CommandGroup::String, "8.8.0", "O(1)", "Adds to a number within bounds, and may set when it expires."),
