@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use super::config_file::{all_may_read, is_fresh, load_known};
+use super::security::ServerCertificates;
 use super::watcher::{REST, log_wait};
+use crate::net::tls::Keyring;
 use crate::protocol::prose::os_reason;
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::{FileRead, read_small};
@@ -73,7 +75,9 @@ impl AcceptedFile {
         }
         let Some(last) = self.read() else { return file.map(|file| (file, None)) };
         let reason = match &file {
-            Ok(ShardsFile::Redis(edit)) => edit.may_follow(&last).err(),
+            Ok(ShardsFile::Redis(edit)) => {
+                edit.may_follow(&last).and_then(|_| ServerCertificates::new(Keyring::default()).load(edit)).err()
+            }
             Ok(ShardsFile::Cluster(_)) => None,
             Err(error) => Some(error.to_string()),
         };
@@ -179,6 +183,7 @@ mod tests {
             (text(2, "", &["a", "b", "c"]), 1, "it would re-map"),
             (text(1, "", &["a", "c"]), 1, "repeat your edit on a copy of the file in use"),
             ("version = 2\n[[shard".to_owned(), 1, "not TOML"),
+            (text(2, "", &["a", "b"]) + "tls = '/no/such/directory'", 1, "is not a directory"),
             (text(2, "remap = true", &["a", "b", "c"]), 2, ""),
             (text(2, "", &["a", "b"]), 2, ""),
         ] {

@@ -38,6 +38,8 @@ pub struct Follow<F> {
     followed: Followed,
     /// A draft that is not applied until it has rested.
     waiting: Option<RedisConfig>,
+    /// An edit that is refused only until its certificates can be loaded.
+    uncertified: Option<RedisConfig>,
     keyring: Keyring,
     certificates: ServerCertificates,
     report: F,
@@ -59,7 +61,18 @@ impl<F: Fn(&Followed)> Follow<F> {
         let followed = Followed { config, remapped: None, trouble: None };
         report(&followed);
         let (path, file) = (path.to_owned(), path.display().to_string());
-        Ok(Self { path, file, accepted, watcher, followed, waiting: None, keyring, certificates, report })
+        Ok(Self {
+            path,
+            file,
+            accepted,
+            watcher,
+            followed,
+            waiting: None,
+            uncertified: None,
+            keyring,
+            certificates,
+            report,
+        })
     }
 
     /// Runs until the watcher stops.
@@ -68,7 +81,10 @@ impl<F: Fn(&Followed)> Follow<F> {
             match tokio::time::timeout(CERTIFICATES_POLL, self.watcher.next()).await {
                 Ok(Some(event)) => self.take(event),
                 Ok(None) => return,
-                Err(_) => self.certificates.refresh(&self.followed.config),
+                Err(_) => match self.uncertified.take_if(|config| self.certificates.load(config).is_ok()) {
+                    Some(config) => self.judge(config),
+                    None => self.certificates.refresh(&self.followed.config),
+                },
             }
         }
     }
@@ -84,7 +100,7 @@ impl<F: Fn(&Followed)> Follow<F> {
                 }
             }
             WatchEvent::Rejected(error) => {
-                self.waiting = None;
+                (self.waiting, self.uncertified) = (None, None);
                 self.refuse(&error.to_string());
             }
             WatchEvent::Gone => tracing::warn!("{file} is gone; keeping the current configuration"),
@@ -96,7 +112,7 @@ impl<F: Fn(&Followed)> Follow<F> {
     fn take_edit(&mut self, edit: ShardsFile, is_draft: bool) {
         let current = ShardsFile::Redis(RedisConfig::clone(&self.followed.config));
         let reduction = edit.reduction_of(&current).filter(|_| is_draft);
-        self.waiting = None;
+        (self.waiting, self.uncertified) = (None, None);
         match (edit, reduction) {
             (ShardsFile::Redis(config), Some(reduction)) => {
                 log_wait(&self.file, config.version, &reduction);
@@ -116,8 +132,12 @@ impl<F: Fn(&Followed)> Follow<F> {
         let version = config.version;
         let lack = self.keyring.load().report().lack(config.access, "this proxy");
         let allowed = lack.map_or_else(|| config.may_follow(&self.followed.config), Err);
+        let is_allowed = allowed.is_ok();
         match allowed.and_then(|remapped| self.certificates.load(&config).map(|()| remapped)) {
-            Err(reason) => self.refuse(&format!("version {version} is refused: {reason}")),
+            Err(reason) => {
+                self.refuse(&format!("version {version} is refused: {reason}"));
+                self.uncertified = is_allowed.then_some(config);
+            }
             Ok(remapped) => {
                 self.keyring.update(|credentials| credentials.access = config.access);
                 if remapped.is_empty() {

@@ -309,6 +309,7 @@ impl Group {
 
     /// Reports that the connection to `replica` was lost.
     pub fn report_unreachable(&mut self, replica: ReplicaId) {
+        self.drop_inherited(replica);
         self.raw.report_unreachable(replica.0);
         self.acknowledged = LastAcknowledgment::default();
         if self.read_requests.quickest == Some(replica) {

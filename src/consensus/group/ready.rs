@@ -207,7 +207,7 @@ impl Group {
     /// Requests a snapshot from the leader, and accepts no entries until it arrives. Call this repeatedly until then.
     pub fn request_snapshot(&mut self) {
         // The arriving snapshot answers the pending request, whoever leads by now.
-        if self.is_receiving() && self.raw.raft.pending_request_snapshot != raft::INVALID_INDEX {
+        if self.awaits_requested() {
             return;
         }
         let raft = &mut self.raw.raft;

@@ -20,6 +20,8 @@ use crate::topology::{LogIndex, ReplicaId};
 pub(super) struct Transfers {
     /// The index of the snapshot that is arriving, and whether leaders are told.
     incoming: Option<(LogIndex, bool)>,
+    /// Whether its sender has been silent for a while.
+    is_idle: bool,
     /// The followers whose transfers this leader has inherited.
     inherited: Vec<ReplicaId>,
 }
@@ -51,7 +53,25 @@ impl Transfers {
 impl Group {
     /// Notes that a snapshot at `index` is arriving.
     pub const fn begin_receiving(&mut self, index: LogIndex, tells_leaders: bool) {
-        self.transfers.incoming = Some((index, tells_leaders));
+        (self.transfers.incoming, self.transfers.is_idle) = (Some((index, tells_leaders)), false);
+    }
+
+    /// Notes that the sender may be gone.
+    pub const fn note_idle_sender(&mut self) {
+        self.transfers.is_idle = true;
+    }
+
+    /// Whether a request for a snapshot stays pending under a new leader. Until it ends, this replica accepts no entries.
+    pub(super) fn awaits_requested(&self) -> bool {
+        self.is_receiving() && !self.transfers.is_idle && self.raw.raft.pending_request_snapshot != INVALID_INDEX
+    }
+
+    /// Stops waiting for a follower that may be gone. If it is still receiving, its next response says so.
+    pub(super) fn drop_inherited(&mut self, follower: ReplicaId) {
+        if self.transfers.is_inherited(follower) {
+            self.transfers.inherited.retain(|other| *other != follower);
+            self.raw.report_snapshot(follower.0, SnapshotStatus::Failure);
+        }
     }
 
     pub const fn stop_receiving(&mut self) {

@@ -12,10 +12,10 @@ use super::call::{CommandResult, ReadCall};
 use crate::keyspace::random::Random;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Removal;
-use crate::keyspace::value::{Collection, Hash};
+use crate::keyspace::value::{Collection, Hash, ValueType};
 use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
-use crate::topology::{Database, Level};
+use crate::topology::{Database, Level, LogTime};
 
 /// Below this feature level every removal gets a new version, and absent keys are watched by the version of the last one.
 const BOUNDS_FROM: Level = Level(2);
@@ -65,10 +65,19 @@ impl Store {
             Some(first) if first.get() <= now_ms => Hash::of(&record.value)?.next_expiry_after(now_ms),
             first => first,
         };
-        Some(match next_expiry.filter(|_| !planted::is(Bug::FieldExpiryUnwatched)) {
-            Some(at) => DIGEST | (Random::new(Random::new(record.version).next() ^ at.get()).next() % DIGEST),
-            None => record.version,
-        })
+        // Every hash has a digest, so that no version from below this level can match once a field has expired.
+        if record.value.value_type() != ValueType::Hash || planted::is(Bug::FieldExpiryUnwatched) {
+            return Some(record.version);
+        }
+        let at_ms = next_expiry.map_or(0, |at| at.get());
+        Some(DIGEST | (Random::new(Random::new(record.version).next() ^ at_ms).next() % DIGEST))
+    }
+
+    /// Whether `EXEC` may remove this watched key, or fields of it. That precedes the undo log, so a script that missed would leave that
+    /// trace (D2).
+    pub(in crate::keyspace) fn is_watched_key_due(&self, key: FullKey<'_>, time: LogTime) -> bool {
+        let now_ms = self.time_of(Some(key), time.max(self.log_time())).now_ms;
+        self.resident(key).is_some_and(|record| record.is_due(now_ms))
     }
 
     pub(in crate::keyspace) fn removal_by_expiry(&self) -> Removal {
@@ -189,7 +198,7 @@ mod tests {
                 assert!(survives([3, 3], before, after), "{before:?} {after:?}");
             }
             for before in [&[hash, soon][..], &[hash, early, soon], &[hash, early, soon, late]] {
-                assert!(!survives([3, 3], before, after), "{before:?} {after:?}");
+                assert!(!survives([3, 3], before, after) && !survives([2, 3], before, after), "{before:?} {after:?}");
             }
         }
         assert!(!survives([3, 3], &[hash, early, late], &["HSET {t}k b 3"]));

@@ -15,6 +15,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Applied, Entry, EntryError, Keyspace, Read, ReadAt, Store};
 use crate::protocol::command::{CommandSpec, Cost, Route, lookup, resolve};
 use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{LockDecision, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::wire::Wire;
@@ -145,7 +146,14 @@ impl Keyspace {
             // The commands that are split do constant work for each key.
             Entry::Split { body, .. } if is_short(body, limit.slow_steps()) => {}
             Entry::Split { body, .. } => estimate.add_body(RequestBody::Split(body), body, selection, spans),
-            Entry::Exec { body, .. } => estimate.add_body(RequestBody::Transaction(body), body, selection, spans),
+            Entry::Exec { body, time, .. } => {
+                estimate.add_body(RequestBody::Transaction(body), body, selection, spans);
+                // Its script could not start over, so it starts on a fork.
+                let is_due = |(database, key, _)| self.is_watched_key_due(FullKey::new(database, key), time);
+                if estimate.has_script && transaction::split(body, spans).is_ok_and(|it| it.watched().any(is_due)) {
+                    return true;
+                }
+            }
             Entry::Cover { body, .. } => estimate.add_body(RequestBody::Cover(body), body, selection, spans),
             Entry::CrossShard { step, .. } => match TxnStep::decoded(step) {
                 Some(TxnStep::Finish { work, .. }) => estimate.add_work(work, spans),

@@ -237,3 +237,22 @@ fn a_slow_script_leaves_no_trace_in_place_and_has_the_same_effect_on_a_fork() {
     }
     assert_eq!(twin.script_counts().over_budget, 0);
 }
+
+#[test]
+fn a_transaction_that_could_not_start_over_starts_on_a_fork() {
+    use crate::protocol::script::{CallHead, Sha};
+    let (request, source, mut spans, mut call) = (encoded("EVAL - 1 w"), b"return 1", Vec::new(), Vec::new());
+    parse_array(&request, &mut spans).unwrap();
+    CallHead { sha: Sha::of(source), source: Some(source), ..CallHead::default() }
+        .write(Args::new(&request, &spans), &mut call);
+    let (mut keyspace, mut body) = (whole(), Vec::new());
+    keyspace.rise(Level::NEWEST);
+    apply(&mut keyspace, 1, &tagged("SET w 1 PX 5"));
+    let watched = [(Database::FIRST, &b"{k}w"[..], 1)];
+    crate::protocol::internal::transaction::put(&mut body, watched.into_iter(), &call);
+    for (ms, is_slow) in [(2, false), (9, true)] {
+        let (time, selection) = (LogTime(ms), Selection::DEFAULT);
+        let entry = Entry::Exec { seen: 0, time, seed: 0, selection, resp3: false, identity: None, body: &body };
+        assert_eq!(keyspace.is_slow(&entry, &SlowLimit::default()), is_slow);
+    }
+}

@@ -162,10 +162,7 @@ impl Needs {
         let watched = transaction::split(body, &mut Vec::new()).map(|transaction| transaction.watched());
         for (database, key, _) in watched.into_iter().flatten() {
             self.add_key(store, database, key, Depth::Head);
-            // An expired watched key is removed before the undo log opens, so a script that missed would leave that trace (D2).
-            let key = FullKey::new(database, key);
-            let now_ms = store.time_of(Some(key), time.max(store.log_time())).now_ms;
-            self.blocks |= has_script && store.resident(key).is_some_and(|record| record.is_due(now_ms));
+            self.blocks |= has_script && store.is_watched_key_due(FullKey::new(database, key), time);
         }
     }
 

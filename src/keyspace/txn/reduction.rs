@@ -64,6 +64,9 @@ impl<'a> Combination<'a> {
             "sdiff" | "zdiff" => Kind::Difference,
             _ => return None,
         };
+        if spec.miscounts_keys(args) {
+            return None;
+        }
         let positions: Vec<usize> = spec.key_positions(args).skip(usize::from(spec.is_write())).collect();
         let (first, mut at) = (*positions.first()?, *positions.last()? + 1);
         let (is_sorted, counts_only) = (spec.name.starts_with('z'), spec.name.ends_with("card"));
@@ -177,7 +180,13 @@ impl TxnCall<'_> {
         let numbered = (0_u32..).map(|number| format!("\0partial {number}").into_bytes());
         let mut names = numbered.filter(|name| !sizes.contains_key(&name[..]));
         let mut next_name = || names.next().expect("a command has fewer keys");
+        // Filtering reorders the operands, which are added by size.
+        let travelling = combination.operands.iter().filter(|it| self.part_of(&it.key) != host).map(size_of);
+        let keeps_order = combination.rounds()
+            && combination.operands.len() > 2
+            && travelling.sum::<u64>() <= TRAVEL_BYTES_MAX as u64;
         let filter = match combination.kind {
+            _ if keeps_order => None,
             Kind::Intersection => combination.operands.iter().min_by_key(|operand| size_of(operand)),
             Kind::Difference => combination.operands.first(),
             Kind::Bits | Kind::Union => None,

@@ -405,6 +405,8 @@ fn large_sets_are_filtered_and_merged_in_their_shards() {
         ZUNIONSTORE {0}d 3 {0}az {1}bz {1}ez WEIGHTS 1 5 7 AGGREGATE MAX,ZUNIONSTORE {0}d 3 {0}az {1}bz {1}ez,\
         ZINTERCARD 3 {0}az {1}bz {1}ez,ZDIFF 3 {2}tz {1}ez {0}absent WITHSCORES,ZDIFFSTORE {0}d 3 {0}az {1}bz {1}e,\
         ZINTER 3 {0}az {1}bz {2}tz WEIGHTS 1 x 1,ZINTER 3 {0}az {1}bz {2}tz WEIGHTS 1,ZINTER 3 {0}az {1}bz {2}tz AGGREGATE,\
+        ZUNIONSTORE {0}d 9 {0}az {1}bz {1}ez,ZINTERCARD 9 {0}az {1}bz {2}tz,SINTERCARD 9 {0}a {1}b {2}t,\
+        ZINTER 4 {0}az {1}bz {2}cz {2}tz WEIGHTS 0.7 0.2 0.3 0.1 WITHSCORES,ZINTERSTORE {0}d 2 {1}bz {2}tz WEIGHTS 0.1 0.7,\
         SINTERSTORE {2}c {0}a {2}c {1}absent";
     compare_with_one_shard(&setup, &lines.split(',').collect::<Vec<_>>());
 }

@@ -230,6 +230,14 @@ impl Engine {
         Ok(())
     }
 
+    /// Called when no piece of a snapshot has arrived for a while.
+    pub fn note_idle_sender(&mut self, shard: ShardId) {
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.group_mut().note_idle_sender();
+            self.mark(shard);
+        }
+    }
+
     /// Cancels a transfer that [`begin_receiving`](Self::begin_receiving) accepted but that did not complete.
     pub fn stop_receiving(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {

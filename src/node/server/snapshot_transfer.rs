@@ -29,6 +29,8 @@ use crate::storage::StorageError;
 use crate::storage::snapshot::Replaced;
 use crate::topology::{NodeName, ReplicaId, ShardId};
 
+/// After so long without a piece, a replica no longer puts its snapshot before the needs of a new leader.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// How long the other end may be silent.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The delay before retrying a failed transfer. A receiver with a full disk keeps refusing for a while, and writes cost more while a
@@ -228,7 +230,11 @@ async fn stream_in(
     let begun = shared.borrow().call(shard, move |it| it.engine.begin_receiving((shard, id), &at));
     begun.await.unwrap_or(Err("the node is stopping")).map_err(io::Error::other)?;
     let arrived = shared.borrow_mut().arrivals.begin(shard);
-    let received = keep_stream(stream, (&mut unread, &arrived), snapshots, shard, id, point).await;
+    let keeping = keep_stream(stream, (&mut unread, &arrived), snapshots, shard, id, point);
+    let received = watch_progress(keeping, &arrived, || {
+        shared.borrow().engines().post(shard, move |it| it.engine.note_idle_sender(shard));
+    });
+    let received = received.await;
     let node = &mut *shared.borrow_mut();
     let replaced = match received {
         Ok((state, bytes, replaced)) => {
@@ -251,6 +257,19 @@ async fn stream_in(
         }
     };
     Ok((shard, replaced))
+}
+
+/// Awaits a transfer, and calls `on_idle` whenever nothing has arrived for a while.
+async fn watch_progress<T>(transfer: impl Future<Output = T>, arrived: &Cell<u64>, on_idle: impl Fn()) -> T {
+    let mut transfer = std::pin::pin!(transfer);
+    loop {
+        let before = arrived.get();
+        match timeout(IDLE_AFTER, &mut transfer).await {
+            Ok(result) => return result,
+            Err(_) if arrived.get() == before => on_idle(),
+            Err(_) => {}
+        }
+    }
 }
 
 /// Why an admitted snapshot was not stored.

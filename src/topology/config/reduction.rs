@@ -4,7 +4,7 @@
 
 use toml::{Table, Value};
 
-use super::{MemoryConfig, ShardsFile};
+use super::{MemoryConfig, SCRIPT_STEPS_DEFAULT, ShardsConfig, ShardsFile};
 
 impl ShardsFile {
     /// Describes the first thing that this file removes from `before`, or weakens.
@@ -25,8 +25,11 @@ impl ShardsFile {
         if before.users().opened_by(self.users()).is_some() {
             return Some("the need for a password");
         }
+        let steps = |file: &ShardsConfig| file.script_steps.map_or(SCRIPT_STEPS_DEFAULT, u64::from);
         match (before, self) {
             (Self::Cluster(old), Self::Cluster(new)) if keeps_less(old.memory, new.memory) => Some("[memory]"),
+            (Self::Cluster(old), Self::Cluster(new)) if old.balance.auto && !new.balance.auto => Some("[balance]"),
+            (Self::Cluster(old), Self::Cluster(new)) if steps(new) < steps(old) => Some("[scripts]"),
             _ => None,
         }
     }
@@ -60,6 +63,10 @@ fn reduced_table(old: &Table, new: &Table) -> Option<String> {
 
 fn reduced_key(place: &str, old: &Table, new: Option<&Table>) -> Option<String> {
     let Some(new) = new else { return Some(format!("removes {place}")) };
+    // Such as a weight, whose default is 1.
+    if let Some((key, _)) = new.iter().find(|(key, value)| value.as_integer() == Some(0) && !old.contains_key(*key)) {
+        return Some(format!("lowers `{key}` of {place}"));
+    }
     old.iter().find_map(|(key, old)| {
         let verb = match (old, new.get(key)) {
             (_, None) => "removes",
@@ -67,6 +74,7 @@ fn reduced_key(place: &str, old: &Table, new: Option<&Table>) -> Option<String> 
             (Value::Integer(old), Some(Value::Integer(new))) if new < old => "lowers",
             (Value::Boolean(true), Some(Value::Boolean(false))) => "turns off",
             (Value::String(old), Some(Value::String(new))) if key == "rules" && drops_word(old, new) => "shortens",
+            (Value::String(old), Some(Value::String(new))) if key == "rules" && adds_ban(old, new) => "narrows",
             _ => return None,
         };
         Some(format!("{verb} `{key}` of {place}"))
@@ -75,6 +83,13 @@ fn reduced_key(place: &str, old: &Table, new: Option<&Table>) -> Option<String> 
 
 fn drops_word(old: &str, new: &str) -> bool {
     old.split_whitespace().any(|word| new.split_whitespace().all(|other| other != word))
+}
+
+fn adds_ban(old: &str, new: &str) -> bool {
+    let is_ban = |word: &&str| {
+        word.starts_with(['-', '!']) || ["off", "reset", "no", "clear"].iter().any(|it| word.starts_with(it))
+    };
+    new.split_whitespace().filter(is_ban).any(|word| old.split_whitespace().all(|other| other != word))
 }
 
 #[cfg(test)]
@@ -119,6 +134,9 @@ mod tests {
             ("['n1', 'n2']", "['n1']", Some("shortens `nodes` of shard `a`")),
             ("weight = 10", "weight = 0", Some("lowers `weight` of shard `a`")),
             ("+get", "+set", Some("shortens `rules` of user `default`")),
+            ("+get", "+get -@all", Some("narrows `rules` of user `default`")),
+            ("zone = 'z'", "zone = 'z'\nweight = 0", Some("lowers `weight` of node `n1`")),
+            ("[access]", "[balance]\nauto = false\n[access]", Some("weakens [balance]")),
             ("'certificate'", "'tls'", Some("weakens [access]")),
             ("'64mb'", "'1mb'", Some("weakens [memory]")),
             ("'64mb'", "'64mb'\npolicy = 'allkeys-lru'", Some("weakens [memory]")),

@@ -64,6 +64,10 @@ fn servers_are_reached_with_tls_and_verified() {
 
     server.restart();
     until_true("it reconnects", || proxy.client().ask("SET k v") == "+OK");
-    proxy.edit(&text(4, "localhost", &quoted));
+    // The edit arrives before its certificates.
+    let late = files.with_file_name("late");
+    proxy.edit(&text(4, "localhost", &format!("'{}'", late.display())));
+    until_true("the edit is refused", || proxy.info().contains("late is not a directory"));
+    std::fs::rename(&files, &late).unwrap();
     fails_with("TLS: ");
 }

@@ -85,3 +85,33 @@ fn a_leader_that_lacks_the_entries_after_the_snapshot_sends_its_own() {
     trio.tick(LEASE_TICKS);
     assert!(offers(&mut trio).iter().any(|offer| offer.from == 2));
 }
+
+#[test]
+fn an_inherited_transfer_ends_when_its_receiver_is_gone_and_resumes_if_it_is_not() {
+    let (mut trio, _) = transferring();
+    hand_to(&mut trio, 1, 2);
+    trio.tick(LEASE_TICKS);
+    trio.of(2).report_unreachable(id(3));
+    assert!(trio.of(2).lags().all(|lag| lag.stage != crate::consensus::LagStage::Snapshot));
+    trio.tick(LEASE_TICKS);
+    assert!(trio.of(2).transfers.is_inherited(id(3)) && offers(&mut trio).is_empty());
+}
+
+#[test]
+fn a_request_for_a_snapshot_from_a_silent_sender_does_not_stop_the_next_leader() {
+    let mut trio = Trio::led();
+    trio.snapshots = Some(Vec::new());
+    trio.of(3).request_snapshot();
+    trio.tick(2);
+    let index = LogIndex(offers(&mut trio)[0].get_snapshot().get_metadata().index);
+    trio.of(3).begin_receiving(index, true);
+    trio.cut_off = Some(1);
+    trio.of(3).note_idle_sender();
+    for _ in 0..2 * ELECTION {
+        if trio.of(2).committed() == index {
+            trio.of(3).request_snapshot();
+        }
+        trio.tick(1);
+    }
+    assert!(trio.of(2).committed() > index);
+}
