@@ -1,5 +1,5 @@
 //! The planner of automatic placement drives the membership changes, on a clock so fast that ordinary faults look like dead nodes.
-//! Its proposals may arrive late, and it sometimes starts anew, as after an election of the catalog.
+//! Its proposals may arrive late, and it sometimes restarts, as after an election of the catalog.
 
 use std::time::Duration;
 

@@ -206,7 +206,7 @@ impl Group {
 
     /// Requests a snapshot from the leader, and accepts no entries until it arrives. Call this repeatedly until then.
     pub fn request_snapshot(&mut self) {
-        // The arriving snapshot answers the pending request, whoever leads by now.
+        // The arriving snapshot answers the pending request, even if the leader has changed.
         if self.awaits_requested() {
             return;
         }

@@ -4,7 +4,7 @@
 //! leader would start its own transfer and release the entries that follow the first one. So:
 //!
 //! - The receiver installs a snapshot of an earlier term.
-//! - While it receives one, its responses carry the snapshot's index, in a field that raft-rs uses only for votes.
+//! - While pieces of one arrive, its responses carry the snapshot's index, in a field that raft-rs uses only for votes.
 //! - A leader that would send a snapshot *inherits* that transfer instead: it waits for it, and retains the entries after its index.
 //!
 //! Invariant: an inherited transfer never raises a match index. When the mark disappears, the leader probes at the snapshot's index.
@@ -33,6 +33,7 @@ fn is_response(message: &Message) -> bool {
 impl Transfers {
     pub fn attach(&self, message: &mut Message) {
         if let Some((index, true)) = self.incoming
+            && !self.is_idle
             && is_response(message)
         {
             message.commit_term = index.0;
@@ -56,9 +57,9 @@ impl Group {
         (self.transfers.incoming, self.transfers.is_idle) = (Some((index, tells_leaders)), false);
     }
 
-    /// Notes that the sender may be gone.
-    pub const fn note_idle_sender(&mut self) {
-        self.transfers.is_idle = true;
+    /// Notes that the sender may be gone, or that it has resumed. No leader waits for an idle one.
+    pub const fn set_sender_idle(&mut self, is_idle: bool) {
+        self.transfers.is_idle = is_idle;
     }
 
     /// Whether a request for a snapshot stays pending under a new leader. Until it ends, this replica accepts no entries.
@@ -66,7 +67,7 @@ impl Group {
         self.is_receiving() && !self.transfers.is_idle && self.raw.raft.pending_request_snapshot != INVALID_INDEX
     }
 
-    /// Stops waiting for a follower that may be gone. If it is still receiving, its next response says so.
+    /// Stops waiting for a follower that may be gone. If it is still receiving, its next response reports that.
     pub(super) fn drop_inherited(&mut self, follower: ReplicaId) {
         if self.transfers.is_inherited(follower) {
             self.transfers.inherited.retain(|other| *other != follower);

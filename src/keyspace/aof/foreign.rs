@@ -6,8 +6,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
 /// Commands that change only the key in their first argument.
-const SINGLE_KEY: &str =
-    "ARDEL ARDELRANGE ARINSERT ARMSET ARRING ARSEEK ARSET DELEX INCREX VADD VREM VSETATTR XACKDEL XDELEX XNACK";
+const SINGLE_KEY: &str = "ARDEL ARDELRANGE ARINSERT ARMSET ARRING ARSEEK ARSET VADD VREM VSETATTR XNACK";
 /// The command prefixes of the modules for which the same holds.
 const SINGLE_KEY_MODULES: &str = "BF CF CMS JSON TDIGEST TOPK TS";
 /// Commands, and prefixes of module commands, that change no value.
@@ -35,10 +34,7 @@ impl<'a> ForeignEffect<'a> {
             names.split(' ').any(|name| module.unwrap_or(args.name()).eq_ignore_ascii_case(name.as_bytes()))
         };
         let slots = |from: usize, step| slot_ranges(args.from(from), step).map_or(Self::AnyKey, Self::FlushSlots);
-        if args.is(0, "MSETEX") {
-            msetex_keys(args)
-                .map_or(Self::AnyArgument, |count| Self::Keys(args.from(2).step_by(2).take(count).collect()))
-        } else if args.is(0, "JSON.MSET") || args.is(0, "TS.MADD") {
+        if args.is(0, "JSON.MSET") || args.is(0, "TS.MADD") {
             Self::Keys(args.from(1).step_by(3).collect())
         } else if args.is(0, "CLUSTER") && args.is(1, "FLUSHSLOT") {
             slots(2, 1)
@@ -61,12 +57,6 @@ impl<'a> ForeignEffect<'a> {
 /// The prefix of a command that is named like a module's.
 pub(super) fn module_of(args: Args<'_>) -> Option<&[u8]> {
     args.name().iter().position(|byte| *byte == b'.').map(|at| &args.name()[..at])
-}
-
-/// The number of keys of a well-formed `MSETEX count key value [key value ...] [option ...]`.
-pub(super) fn msetex_keys(args: Args<'_>) -> Option<usize> {
-    let count = usize::try_from(parse_i64(args.from(1).next().filter(|_| args.is(0, "MSETEX"))?)?).ok()?;
-    (1..=(args.len() - 2) / 2).contains(&count).then_some(count)
 }
 
 /// Parses slots, or pairs of a first and a last one.

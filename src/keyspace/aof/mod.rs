@@ -26,7 +26,7 @@ use super::value::{Collection, Stream, StreamId, Value};
 use crate::keyspace::{KeyWriter, Keyspace};
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::resp::request::{Args, parse_array, request_of};
+use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, registry_slot};
 use crate::topology::slot::redis_cluster_slot;
 use crate::topology::{Database, Epoch, Level, LogTime, Selection, Spread};
@@ -294,9 +294,6 @@ impl AofReplay {
 
     /// Handles a command of a module or a newer server, by spoiling every key that it may have changed.
     fn unknown(&mut self, database: u32, args: Args<'_>) -> Result<(), AofError> {
-        if let Some(count) = foreign::msetex_keys(args) {
-            return self.set_many(database, args, count);
-        }
         let name = args.name()[..args.name().len().min(REASON_BYTES_MAX)].to_ascii_uppercase();
         let reason = format!("the AOF has the command {}, which is not known here", name.escape_ascii());
         match ForeignEffect::of(args) {
@@ -325,29 +322,6 @@ impl AofReplay {
             ForeignEffect::Metadata => {}
         }
         self.note(reason);
-        Ok(())
-    }
-
-    /// Executes `MSETEX` as one `SET` for each key. A server logs it only if its `NX` or `XX` held, so the keys are spoiled otherwise.
-    fn set_many(&mut self, database: u32, args: Args<'_>, count: usize) -> Result<(), AofError> {
-        let (keys, options) = ((2..2 + 2 * count).step_by(2), args.from(2 + 2 * count));
-        let has_option = |word| (2 + 2 * count..args.len()).any(|at| args.is(at, word));
-        for at in keys.clone() {
-            if has_option(if self.has(database, args.get(at))? { "NX" } else { "XX" }) {
-                let reason = "MSETEX of the AOF failed: its condition does not hold";
-                return keys.clone().try_for_each(|at| self.spoil(database, args.get(at), reason));
-            }
-        }
-        // A key may be named twice.
-        let options = options.filter(|word| !word.eq_ignore_ascii_case(b"NX"));
-        let mut spans = Vec::new();
-        for at in keys {
-            let words: Vec<&[u8]> =
-                [b"SET", args.get(at), args.get(at + 1)].into_iter().chain(options.clone()).collect();
-            let request = request_of(&words);
-            parse_array(&request, &mut spans).expect("what was just encoded");
-            self.execute(database, Args::new(&request, &spans))?;
-        }
         Ok(())
     }
 

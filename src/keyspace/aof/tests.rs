@@ -106,6 +106,14 @@ fn msetex_sets_its_keys_and_not_its_count() {
 }
 
 #[test]
+fn the_commands_of_redis_8_are_replayed() {
+    let lines = ["0 MSET a 1 b 2 c 3", "0 DELEX a IFEQ 1", "0 DELEX b IFEQ 1", "0 SET c 4 IFEQ 3", "0 INCREX b"];
+    assert_eq!(keys_after(&lines), ["0 b: string 3", "0 c: string 4"]);
+    let plain = ["0 XADD s 1-1 f v", "0 XADD s 2-1 f v", "0 XDEL s 1-1"];
+    assert_eq!(keys_after(&[plain[0], plain[1], "0 XDELEX s DELREF IDS 1 1-1"]), keys_after(&plain));
+}
+
+#[test]
 fn no_old_or_partial_value_survives_an_unknown_command() {
     let unknown = |name| format!("the AOF has the command {name}, which is not known here");
     let lines = ["0 MSET a old other kept", "1 SET a kept", "0 SHUFFLE 2 a list value", "0 RPUSH list tail"];
@@ -117,7 +125,7 @@ fn no_old_or_partial_value_survives_an_unknown_command() {
 
 #[test]
 fn commands_with_known_keys_leave_their_other_arguments_alone() {
-    let lines = ["0 SET v kept", "0 JSON.MSET a $ v b $ v", "0 BF.ADD c v", "0 XDELEX d IDS 1 v", "0 FT.CREATE v"];
+    let lines = ["0 SET v kept", "0 JSON.MSET a $ v b $ v", "0 BF.ADD c v", "0 VADD d VALUES 1 1 v", "0 FT.CREATE v"];
     let names: Vec<String> = keys_after(&lines).iter().map(|line| line[..4].to_owned()).collect();
     assert_eq!(names, ["0 a!", "0 b!", "0 c!", "0 d!", "0 v:", "the "]);
 }

@@ -230,10 +230,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Called when no piece of a snapshot has arrived for a while.
-    pub fn note_idle_sender(&mut self, shard: ShardId) {
+    /// Called when no piece of a snapshot has arrived for a while, and again if the sender resumes.
+    pub fn set_sender_idle(&mut self, shard: ShardId, is_idle: bool) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.group_mut().note_idle_sender();
+            replica.group_mut().set_sender_idle(is_idle);
             self.mark(shard);
         }
     }

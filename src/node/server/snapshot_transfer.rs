@@ -231,8 +231,8 @@ async fn stream_in(
     begun.await.unwrap_or(Err("the node is stopping")).map_err(io::Error::other)?;
     let arrived = shared.borrow_mut().arrivals.begin(shard);
     let keeping = keep_stream(stream, (&mut unread, &arrived), snapshots, shard, id, point);
-    let received = watch_progress(keeping, &arrived, || {
-        shared.borrow().engines().post(shard, move |it| it.engine.note_idle_sender(shard));
+    let received = watch_progress(keeping, &arrived, |is_idle| {
+        shared.borrow().engines().post(shard, move |it| it.engine.set_sender_idle(shard, is_idle));
     });
     let received = received.await;
     let node = &mut *shared.borrow_mut();
@@ -259,15 +259,18 @@ async fn stream_in(
     Ok((shard, replaced))
 }
 
-/// Awaits a transfer, and calls `on_idle` whenever nothing has arrived for a while.
-async fn watch_progress<T>(transfer: impl Future<Output = T>, arrived: &Cell<u64>, on_idle: impl Fn()) -> T {
+/// Awaits a transfer, and calls `set_idle` when nothing has arrived for a while, and when pieces arrive again.
+async fn watch_progress<T>(transfer: impl Future<Output = T>, arrived: &Cell<u64>, set_idle: impl Fn(bool)) -> T {
     let mut transfer = std::pin::pin!(transfer);
+    let mut was_idle = false;
     loop {
         let before = arrived.get();
-        match timeout(IDLE_AFTER, &mut transfer).await {
-            Ok(result) => return result,
-            Err(_) if arrived.get() == before => on_idle(),
-            Err(_) => {}
+        if let Ok(result) = timeout(IDLE_AFTER, &mut transfer).await {
+            return result;
+        }
+        let is_idle = arrived.get() == before;
+        if std::mem::replace(&mut was_idle, is_idle) != is_idle {
+            set_idle(is_idle);
         }
     }
 }

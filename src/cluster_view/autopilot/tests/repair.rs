@@ -54,7 +54,7 @@ fn restarts_move_nothing() {
         model.stop(&[number]);
         assert_eq!(model.pass(3), []);
     }
-    // After a power cut, the planner starts anew while the nodes come back one by one.
+    // After a power cut, the planner restarts while the nodes come back one by one.
     model.history = History::default();
     for first_down in 1..=6 {
         model.stop(&Vec::from_iter(first_down..=6));

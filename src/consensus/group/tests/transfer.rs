@@ -106,12 +106,32 @@ fn a_request_for_a_snapshot_from_a_silent_sender_does_not_stop_the_next_leader()
     let index = LogIndex(offers(&mut trio)[0].get_snapshot().get_metadata().index);
     trio.of(3).begin_receiving(index, true);
     trio.cut_off = Some(1);
-    trio.of(3).note_idle_sender();
+    trio.of(3).set_sender_idle(true);
     for _ in 0..2 * ELECTION {
         if trio.of(2).committed() == index {
             trio.of(3).request_snapshot();
         }
         trio.tick(1);
+        // A replica declines a second snapshot while the first is open.
+        for offer in offers(&mut trio) {
+            trio.of(offer.from).report_snapshot(id(3), false);
+        }
     }
     assert!(trio.of(2).committed() > index);
+}
+
+#[test]
+fn a_leader_waits_for_an_inherited_transfer_only_while_its_sender_is_active() {
+    let (mut trio, _) = transferring();
+    hand_to(&mut trio, 1, 2);
+    trio.tick(LEASE_TICKS);
+    trio.of(3).set_sender_idle(true);
+    trio.tick(LEASE_TICKS);
+    assert!(!trio.of(2).transfers.is_inherited(id(3)));
+    assert_eq!(offers(&mut trio).len(), 1);
+
+    trio.of(3).set_sender_idle(false);
+    trio.of(2).report_snapshot(id(3), false);
+    trio.tick(LEASE_TICKS);
+    assert!(trio.of(2).transfers.is_inherited(id(3)));
 }

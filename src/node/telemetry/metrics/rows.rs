@@ -27,8 +27,10 @@ pub type ReplicaRow = (&'static str, &'static str, fn(&OfReplica<'_>) -> u64);
 /// A per-replica metric that the supervisor knows, even while the engine is stalled.
 pub type LoadRow = (&'static str, &'static str, fn(&ReplicaLoad) -> u64);
 
-/// A leader balancing metric. The argument is `None` if another node is the balancer.
+/// A metric of the autopilot.
 pub type AutopilotRow = (&'static str, &'static str, fn(&AutopilotStats) -> u64);
+
+/// A leader balancing metric. The argument is `None` if another node is the balancer.
 pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> u64);
 
 /// The inputs of the node metrics.
