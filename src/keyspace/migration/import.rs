@@ -131,6 +131,10 @@ impl Import {
         self.slots.iter().map(|(slot, imported)| SlotEpoch { slot: *slot, epoch: imported.epoch })
     }
 
+    pub fn has(&self, slot: Slot) -> bool {
+        self.slots.contains_key(&slot)
+    }
+
     /// The number of keys received so far.
     pub fn keys(&self) -> u64 {
         self.slots.values().map(|slot| slot.data.keys()).sum()

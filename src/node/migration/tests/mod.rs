@@ -31,6 +31,17 @@ fn slots_go_where_the_catalog_wants_them_with_all_that_is_in_them() {
 }
 
 #[test]
+fn r10_the_new_owner_of_its_first_slot_tells_a_retry_that_it_was_not_executed() {
+    let mut nodes = Nodes::led();
+    let keys = nodes.fill(2);
+    nodes.want(vec![keys[0].1], B);
+    nodes.until_served(B, &[keys[0].1]);
+    let retry = nodes.send_attempt((B, 1), &["RENAME", &keys[0].0, &keys[1].0], Some(900), Epoch(0), true);
+    nodes.ticks(4);
+    assert_eq!(nodes.told.answers[&retry], Answer::Elsewhere(None));
+}
+
+#[test]
 fn slots_move_between_leaders_of_one_node() {
     let mut nodes = Nodes::led();
     nodes.lead(B, 0);

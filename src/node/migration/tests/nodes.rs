@@ -351,6 +351,17 @@ impl Nodes {
         sequence: Option<u64>,
         epoch: Epoch,
     ) -> u64 {
+        self.send_attempt((shard, node), words, sequence, epoch, false)
+    }
+
+    pub(super) fn send_attempt(
+        &mut self,
+        (shard, node): (ShardId, usize),
+        words: &[&str],
+        sequence: Option<u64>,
+        epoch: Epoch,
+        retried: bool,
+    ) -> u64 {
         let mut body = Vec::new();
         write_array(&mut body, words.iter().map(|w| w.as_bytes()));
         let id = self.next_id;
@@ -360,7 +371,7 @@ impl Nodes {
         let kind = match sequence {
             Some(sequence) => {
                 let identity = Identity { id: name(sequence), low: 1, born: wall };
-                RequestKind::Write(WriteKind::Command(Some(Named { identity, retried: false, after: None })))
+                RequestKind::Write(WriteKind::Command(Some(Named { identity, retried, after: None })))
             }
             None => RequestKind::Read(ReadKind::default()),
         };

@@ -208,7 +208,15 @@ fn foreign_on_arrival(
         return None;
     }
     let is_known = || was_taken(kind, log) || kind.is_retried() && is_forgotten(kind, keyspace.log_time(), log);
-    kind.body(request.body).find_slot(request.head.selection, cx.turn.spans, is_foreign).filter(|_| !is_known())
+    // A retry asks the owner of its first slot whether it was executed, wherever its other slots are. If one of those was never here
+    // and is not on its way, "behind" would be the answer for ever. So apply answers.
+    let is_unrelated = |slot: Slot| {
+        !migration.is_frozen(slot)
+            && migration.location(slot, log).is_none()
+            && !keyspace.imports().any(|import| import.has(slot))
+    };
+    let is_turned_away = |slot: &Slot| is_foreign(slot) && !(kind.is_retried() && is_unrelated(*slot));
+    kind.body(request.body).find_slot(request.head.selection, cx.turn.spans, is_turned_away).filter(|_| !is_known())
 }
 
 /// Whether the keyspace knows the request's write ID. Such a retry gets its cached reply, or keeps waiting.
