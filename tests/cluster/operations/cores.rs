@@ -73,7 +73,8 @@ fn a_new_catalog_is_on_different_hosts_and_plan_warns_of_replicas_on_one() {
     cluster.init();
     let plan = || run(cluster.dir.path(), "plan new.toml --config shards.toml");
     fs::write(cluster.dir.path().join("new.toml"), &text).unwrap();
-    assert_eq!(plan(), (true, "version 1 is already accepted\nnothing moves\n".to_owned()));
+    let unchanged = "version 1 is already accepted\nnothing moves\nin the end, losing any one host stops nothing\n";
+    assert_eq!(plan(), (true, unchanged.to_owned()));
     let crowded = text.replace("version = 1", "version = 2").replace("\"n3\", ", "\"n2\", ");
     fs::write(cluster.dir.path().join("new.toml"), crowded).unwrap();
     let warning = "warning: host x has several replicas of shard a (n1, n2): they fail together\n";
