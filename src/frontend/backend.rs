@@ -71,6 +71,11 @@ pub trait ShardMap {
         Some(false)
     }
 
+    /// The feature level whose commands clients may use.
+    fn command_level(&self) -> Level {
+        self.offered_level()
+    }
+
     /// The feature level that requests from a proxy to its shards may use.
     fn offered_level(&self) -> Level {
         Level::FIRST

@@ -21,11 +21,22 @@ pub struct Env {
     wall: (LogTime, Moment),
     /// The slow log threshold, or `None` if `CONFIG SET` has disabled the log.
     pub(super) slow_from: Option<Duration>,
+    /// No smaller request or reply is logged for its size.
+    pub(super) large_from: usize,
 }
 
 impl Env {
     pub(super) fn new(settings: Settings, Shared { stats, process, server_state }: Shared, now: Moment) -> Self {
-        let mut env = Self { settings, stats, process, server_state, now, wall: (LogTime(0), now), slow_from: None };
+        let mut env = Self {
+            settings,
+            stats,
+            process,
+            server_state,
+            now,
+            wall: (LogTime(0), now),
+            slow_from: None,
+            large_from: usize::MAX,
+        };
         env.refresh(now);
         env
     }
@@ -34,6 +45,8 @@ impl Env {
     pub(super) fn refresh(&mut self, now: Moment) {
         self.now = now;
         self.slow_from = self.server_state.parameters.slow_from_microseconds().map(Duration::from_micros);
+        let [request, reply] = self.server_state.parameters.large_from_bytes();
+        self.large_from = request.min(reply);
     }
 
     pub(super) fn tick(&mut self, now: Moment, wall: LogTime) {

@@ -53,6 +53,7 @@ pub use apply::reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage
 pub use apply::{Applied, Read, ReadAt};
 pub use blocking::{DETACHING_FROM, Served, WaiterLink};
 pub use commands::hyperloglog::test_hyperloglog;
+pub use commands::streams::{ImportedAdd, imported_add};
 pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueAttention, QueueStep};
 pub use error::{EntryError, SnapshotError};
 pub use eviction::{ColdReads, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};

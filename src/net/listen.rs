@@ -1,9 +1,12 @@
-//! Lets several threads accept connections on one port, each with its own socket (`SO_REUSEPORT`).
+//! Lets several threads accept connections on one port, each with its own socket (`SO_REUSEPORT`), or on one Unix socket.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
 
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 const BACKLOG: i32 = 4096;
 
@@ -39,6 +42,23 @@ fn bind(address: SocketAddr, shared: bool) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
+/// Opens a Unix socket with these permission bits, and returns `count` handles of it. It replaces a socket that no process listens on.
+#[allow(clippy::disallowed_methods, reason = "a socket's file holds no data")]
+pub fn listen_unix(path: &Path, mode: u32, count: usize) -> io::Result<Vec<UnixListener>> {
+    let address = SockAddr::unix(path)?;
+    let open = || Socket::new(Domain::UNIX, Type::STREAM, None).and_then(|it| it.set_nonblocking(true).map(|()| it));
+    let is_socket = path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
+    if is_socket && open()?.connect(&address).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        std::fs::remove_file(path)?;
+    }
+    let socket = open()?;
+    socket.bind(&address)?;
+    // No client can connect before the permissions are set.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+    socket.listen(BACKLOG)?;
+    (0..count).map(|_| socket.try_clone().map(UnixListener::from)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpStream;
@@ -53,5 +73,18 @@ mod tests {
         let clients: Vec<_> = (0..20).map(|_| TcpStream::connect(address).unwrap()).collect();
         let accepted = listeners.iter().flat_map(|listener| std::iter::from_fn(|| listener.accept().ok()));
         assert_eq!(accepted.count(), clients.len());
+    }
+
+    #[test]
+    fn a_unix_socket_replaces_only_one_that_is_abandoned() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("redis.sock");
+        let first = listen_unix(&path, 0o600, 2).unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(listen_unix(&path, 0o600, 1).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        drop(first);
+        assert_eq!(listen_unix(&path, 0o600, 1).unwrap().len(), 1);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        assert_eq!(listen_unix(file.path(), 0o600, 1).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 }

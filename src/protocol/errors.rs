@@ -422,7 +422,7 @@ pub fn moved(slot: u16, owner: &str) -> String {
 }
 
 /// Appends the error for a command that is not in the table.
-pub fn write_unknown_command(out: &mut Vec<u8>, args: Args<'_>) {
+pub fn write_unknown_command(out: &mut Vec<u8>, args: Args<'_>, unsupported_family: Option<&str>) {
     // The quoted arguments together take 128 bytes or a little more, as in Redis.
     const QUOTED_BYTES_MAX: usize = 128;
     let mut quoted = Vec::new();
@@ -433,6 +433,9 @@ pub fn write_unknown_command(out: &mut Vec<u8>, args: Args<'_>) {
         quoted.extend_from_slice(b"' ");
     }
     let name = c_string(args.name(), QUOTED_BYTES_MAX);
+    if let Some(family) = unsupported_family {
+        quoted.extend_from_slice(format!("({family} are not supported)").as_bytes());
+    }
     write_error(out, &[b"ERR unknown command '", name, b"', with args beginning with: ", &quoted]);
 }
 
@@ -487,7 +490,7 @@ mod tests {
 
     #[test]
     fn unknown_commands_are_quoted_as_redis_does() {
-        let unknown = |words: &[&[u8]]| with_request(words, write_unknown_command);
+        let unknown = |words: &[&[u8]]| with_request(words, |out, args| write_unknown_command(out, args, None));
         assert_eq!(unknown(&[b"foo"]), "-ERR unknown command 'foo', with args beginning with: \r\n");
         assert_eq!(
             unknown(&[b"fo\r\no", b"a", b"b\nc"]),

@@ -19,5 +19,7 @@ pub mod resp;
 pub mod script;
 pub mod wire;
 
-/// The Redis version whose commands and replies Pontoon implements.
-pub const REDIS_VERSION: &str = "7.2.6";
+/// The Redis version whose commands Pontoon has at a feature level. Clients choose their commands by it.
+pub fn redis_version(level: crate::topology::Level) -> &'static str {
+    if level >= command::REDIS_8_FROM { "8.8.0" } else { "7.2.6" }
+}

@@ -13,4 +13,4 @@ pub mod redis;
 pub mod start;
 mod worker;
 
-pub use start::{BeanstalkOptions, MemcachedOptions, OtherPorts, Proxy, ProxyError, ProxyOptions, start};
+pub use start::{BeanstalkOptions, MemcachedOptions, OtherPorts, Proxy, ProxyError, ProxyOptions, UnixSocket, start};

@@ -14,7 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
-use super::worker::{self, Mail, Postbox, WorkerOptions, postbox};
+use super::worker::{self, Listener, Mail, Postbox, WorkerOptions, postbox};
 use super::{load_reports, raft, redis};
 use crate::admin_client::reload::Reload;
 use crate::cluster_view::accepted::AcceptedFile;
@@ -22,7 +22,6 @@ use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::follow::Follow;
 use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::security::ServerCertificates;
-use crate::frontend::OrderLimit;
 use crate::frontend::access::AccessControl;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
@@ -30,8 +29,9 @@ use crate::frontend::routing::masters::{ClusterClients, ClusterPresence};
 use crate::frontend::stats::load::LoadMeter;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
+use crate::frontend::{ClientProtocol, OrderLimit};
 use crate::frontend::{Parameters, ServerState, ServerStats, Settings, Shared};
-use crate::net::listen::listen;
+use crate::net::listen::{listen, listen_unix};
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::internal::frame::ReadLevel;
@@ -60,7 +60,7 @@ pub struct OtherPorts {
 #[derive(Clone, Debug)]
 pub struct BeanstalkOptions {
     /// The listen address. Port 0 picks a free port.
-    pub listen: SocketAddr,
+    pub listen: Option<SocketAddr>,
     /// The name of the space that holds the tubes.
     pub space: String,
     pub job_bytes_max: usize,
@@ -69,9 +69,20 @@ pub struct BeanstalkOptions {
 #[derive(Clone, Copy, Debug)]
 pub struct MemcachedOptions {
     /// The listen address. Port 0 picks a free port.
-    pub listen: SocketAddr,
+    pub listen: Option<SocketAddr>,
     pub may_flush: bool,
     pub data_bytes_max: usize,
+}
+
+/// A Unix socket for the clients of one protocol.
+#[derive(Clone, Debug)]
+pub struct UnixSocket {
+    pub protocol: ClientProtocol,
+    pub path: PathBuf,
+    /// Its permission bits.
+    pub mode: u32,
+    /// The flag that errors name.
+    pub flag: &'static str,
 }
 
 #[derive(Clone, Debug)]
@@ -87,6 +98,9 @@ pub struct ProxyOptions {
     /// The listen address for clients. Port 0 picks a free port.
     pub listen: SocketAddr,
     pub ports: OtherPorts,
+    pub unix_sockets: Vec<UnixSocket>,
+    /// The master names that Sentinel clients find in a list.
+    pub sentinel_names: Vec<String>,
     /// The address announced to Redis Cluster clients, if it is not the listen address.
     pub announce: Option<HostPort>,
     /// Which proxies are announced to Redis Cluster clients.
@@ -127,6 +141,8 @@ impl ProxyOptions {
             file: file.into(),
             listen,
             ports: OtherPorts::default(),
+            unix_sockets: Vec::new(),
+            sentinel_names: Vec::new(),
             announce: None,
             cluster_clients: ClusterClients::Shared,
             cluster_enabled: false,
@@ -151,6 +167,8 @@ impl ProxyOptions {
 pub enum ProxyError {
     #[error("cannot listen on {address}: {reason}; choose another address with {flag}")]
     Listen { flag: &'static str, address: SocketAddr, reason: String },
+    #[error("cannot listen on {}: {reason}; choose another path with {flag}", path.display())]
+    ListenUnix { flag: &'static str, path: PathBuf, reason: String },
     #[error("cannot watch {file}: {reason}")]
     Watch { file: String, reason: String },
     /// The proxy lacks the credentials that `[access]` or a shard's `tls` requires.
@@ -174,6 +192,7 @@ pub struct Proxy {
     address: SocketAddr,
     memcached_address: Option<SocketAddr>,
     beanstalk_address: Option<SocketAddr>,
+    has_beanstalk: bool,
     admin_address: Option<SocketAddr>,
     process: Arc<Process>,
     mail: Vec<Postbox>,
@@ -195,10 +214,10 @@ impl Proxy {
         self.beanstalk_address
     }
 
-    /// Returns a function that stops the proxy from accepting new beanstalkd jobs.
-    pub fn job_drain(&self) -> impl FnOnce() + use<> {
+    /// Returns a function that stops the proxy from accepting new beanstalkd jobs, if it accepts any.
+    pub fn job_drain(&self) -> Option<impl FnOnce() + use<>> {
         let process = Arc::clone(&self.process);
-        move || process.beanstalk.drain()
+        self.has_beanstalk.then_some(move || process.beanstalk.drain())
     }
 
     /// Where metrics are served.
@@ -257,20 +276,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         let clients_max = options.limits.connections_max * options.workers.max(1);
         tracing::info!(clients_max, "the file descriptor limit caps the number of clients");
     }
-    let listening = listen(options.listen, options.workers.max(1));
-    let (address, listeners) = listening.map_err(|error| refused("--listen", options.listen, &error))?;
-    let (memcached_address, mut memcached_listeners) = listen_beside(
-        &options,
-        "--memcached-listen",
-        options.ports.memcached.map(|it| it.listen),
-        ProxyError::MemcachedOverRedis,
-    )?;
-    let (beanstalk_address, mut beanstalk_listeners) = listen_beside(
-        &options,
-        "--beanstalk-listen",
-        options.ports.beanstalk.as_ref().map(|it| it.listen),
-        ProxyError::BeanstalkOverRedis,
-    )?;
+    let Listening { address, memcached_address, beanstalk_address, listeners } = Listening::open(&options)?;
     let admin = options.admin_listen.map(|address| {
         let listener = TcpListener::bind(address).and_then(|l| l.set_nonblocking(true).map(|()| l));
         listener.map_err(|error| refused("--admin-listen", address, &error))
@@ -302,6 +308,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let server_state = Arc::new(ServerState {
         parameters: parameters(&options, address, count),
         cluster: cluster_presence(&options, address),
+        sentinel_names: options.sentinel_names.clone(),
         ..ServerState::default()
     });
     let catalog = Arc::new(ArcSwapOption::empty());
@@ -313,13 +320,11 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let reports = load_reports::run(meter, options.clock.clone(), mail[0].clone());
     let supervised = supervise(admin, process.clone(), reload, reports)?;
     let mut workers = Vec::new();
-    for (number, ((listener, inbox), stats)) in listeners.into_iter().zip(inboxes).zip(stats).enumerate() {
+    for (number, ((listeners, inbox), stats)) in listeners.into_iter().zip(inboxes).zip(stats).enumerate() {
         let worker = WorkerOptions {
             number,
             settings: settings(&options, count),
-            listener,
-            memcached_listener: memcached_listeners.pop(),
-            beanstalk_listener: beanstalk_listeners.pop(),
+            listeners,
             clock: options.clock.clone(),
             shared: Shared { stats, process: process.clone(), server_state: server_state.clone() },
             catalog: catalog.clone(),
@@ -336,6 +341,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         address,
         memcached_address,
         beanstalk_address,
+        has_beanstalk: options.ports.beanstalk.is_some(),
         admin_address,
         process,
         mail,
@@ -348,19 +354,43 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     Ok(proxy)
 }
 
-/// Binds the port for another protocol, if it is enabled, with one socket per worker.
-fn listen_beside(
-    options: &ProxyOptions,
-    flag: &'static str,
-    wanted: Option<SocketAddr>,
-    over_redis: ProxyError,
-) -> Result<(Option<SocketAddr>, Vec<TcpListener>), ProxyError> {
-    let Some(wanted) = wanted else { return Ok((None, Vec::new())) };
-    if matches!(options.file, ShardsFile::Redis(_)) {
-        return Err(over_redis);
+/// A proxy's open client ports.
+struct Listening {
+    address: SocketAddr,
+    memcached_address: Option<SocketAddr>,
+    beanstalk_address: Option<SocketAddr>,
+    /// By worker.
+    listeners: Vec<Vec<Listener>>,
+}
+
+impl Listening {
+    fn open(options: &ProxyOptions) -> Result<Self, ProxyError> {
+        let OtherPorts { memcached, beanstalk } = &options.ports;
+        match options.file {
+            ShardsFile::Redis(_) if memcached.is_some() => return Err(ProxyError::MemcachedOverRedis),
+            ShardsFile::Redis(_) if beanstalk.is_some() => return Err(ProxyError::BeanstalkOverRedis),
+            _ => {}
+        }
+        let mut listeners: Vec<Vec<Listener>> = (0..options.workers.max(1)).map(|_| Vec::new()).collect();
+        let mut open = |protocol, flag, wanted| {
+            let (address, all) = listen(wanted, listeners.len()).map_err(|error| refused(flag, wanted, &error))?;
+            listeners.iter_mut().zip(all).for_each(|(own, socket)| own.push(Listener::Tcp(protocol, socket)));
+            Ok::<_, ProxyError>(address)
+        };
+        let address = open(ClientProtocol::Redis, "--listen", options.listen)?;
+        let memcached = memcached.and_then(|it| it.listen);
+        let memcached_address =
+            memcached.map(|at| open(ClientProtocol::Memcached, "--memcached-listen", at)).transpose()?;
+        let beanstalk = beanstalk.as_ref().and_then(|it| it.listen);
+        let beanstalk_address =
+            beanstalk.map(|at| open(ClientProtocol::Beanstalk, "--beanstalk-listen", at)).transpose()?;
+        for &UnixSocket { protocol, ref path, mode, flag } in &options.unix_sockets {
+            let refused = |error| ProxyError::ListenUnix { flag, path: path.clone(), reason: os_reason(&error) };
+            let all = listen_unix(path, mode, listeners.len()).map_err(refused)?;
+            listeners.iter_mut().zip(all).for_each(|(own, socket)| own.push(Listener::Unix(protocol, socket)));
+        }
+        Ok(Self { address, memcached_address, beanstalk_address, listeners })
     }
-    let listening = listen(wanted, options.workers.max(1));
-    listening.map(|(address, listeners)| (Some(address), listeners)).map_err(|error| refused(flag, wanted, &error))
 }
 
 fn lack(credentials: &TlsCredentials) -> Option<ProxyError> {
@@ -493,10 +523,12 @@ fn cluster_presence(options: &ProxyOptions, address: SocketAddr) -> ClusterPrese
 }
 
 fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Parameters {
+    let unix_socket = options.unix_sockets.iter().find(|socket| socket.protocol == ClientProtocol::Redis);
     let values = [
         ("port", address.port().to_string()),
         ("cluster-enabled", if options.cluster_enabled { "yes" } else { "no" }.to_owned()),
         ("bind", address.ip().to_string()),
+        ("unixsocket", unix_socket.map(|socket| socket.path.display().to_string()).unwrap_or_default()),
         ("maxclients", (options.limits.connections_max * workers).to_string()),
     ];
     Parameters::with(&values, &["maxclients", "timeout"])

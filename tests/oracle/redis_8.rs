@@ -125,3 +125,151 @@ fn zscan_leaves_out_scores_as_valkey_does() {
     }
     cluster.end();
 }
+
+/// Replaces the idle times of claimed and pending entries, each of which is followed by a count that ends its array.
+fn without_idle_times(reply: &str) -> String {
+    let lines: Vec<&str> = reply.split(' ').chain([""]).collect();
+    let is_idle_time = |at: usize| lines[at].starts_with(':') && lines[at] != ":-1" && lines[at + 1].starts_with(':');
+    Vec::from_iter((0..lines.len()).map(|at| if is_idle_time(at) { "idle" } else { lines[at] })).join(" ")
+}
+
+#[test]
+fn stream_entries_are_released_and_claimed_as_in_redis_8() {
+    let (cluster, redis) = (Cluster::start(1, &[&[1]], &[]), RedisServer::redis_8(&[]));
+    let (mut ours, mut theirs, mut random) = (client(&cluster), redis.client(), StdRng::seed_from_u64(1));
+    let mut compare =
+        |line: &str| assert_eq!(without_idle_times(&ours.ask(line)), without_idle_times(&theirs.ask(line)), "{line}");
+    ["xread streams x +", "xgroup create x g 0 mkstream", "xread streams x +"].into_iter().for_each(&mut compare);
+    for newest in 10..1500 {
+        let [one, other] = [(); 2].map(|()| newest - random.random_range(0..10));
+        let mode = ["silent", "fail", "fail", "fatal", "never"].choose(&mut random).unwrap();
+        let option = ["", "", "", "force", "retrycount 5", "retrycount V", "more"].choose(&mut random).unwrap();
+        let templates = [
+            format!("xadd x {newest} f v"),
+            format!("xadd x {newest} f v"),
+            "xreadgroup group g c count 3 streams x >".to_owned(),
+            "xreadgroup group g d count 2 claim 3600000 streams x >".to_owned(),
+            "xreadgroup group g d claim 3600000 noack streams x >".to_owned(),
+            "xreadgroup group g d count 2 claim V streams x 0".to_owned(),
+            format!("xnack x g {mode} ids 2 {one} {other} {option}"),
+            format!("xnack x g {mode} {option} ids 1 {one}"),
+            format!("xnack x G {mode} ids V {one}"),
+            format!("xclaim x g e 3600000 {one} {other}"),
+            format!("xack x g {one} {other}"),
+            format!("xdel x {one}"),
+            "xread streams x +".to_owned(),
+        ];
+        compare(&filled(templates.choose(&mut random).unwrap(), &mut random));
+        ["xpending x g - + 1000", "xpending x g"].into_iter().for_each(&mut compare);
+    }
+    // A dump has no entries without a consumer, and must still load.
+    let mut source = cluster.connect();
+    let payload: Vec<u8> = redis::cmd("DUMP").arg("x").query(&mut source).unwrap();
+    theirs.exchange(&[vec![b"RESTORE".to_vec(), b"copy".to_vec(), b"0".to_vec(), payload]]);
+    let count =
+        |client: &mut Client, key: &str| client.ask(&format!("xpending {key} g")).split(' ').nth(1).map(str::to_owned);
+    assert_eq!(count(&mut theirs, "copy"), count(&mut ours, "x"));
+    cluster.end();
+}
+
+#[test]
+fn idempotent_producers_add_what_they_add_in_redis_8() {
+    let (cluster, redis) = (Cluster::start(1, &[&[1]], &[]), RedisServer::redis_8(&[]));
+    let (mut ours, mut theirs, mut random) = (client(&cluster), redis.client(), StdRng::seed_from_u64(1));
+    // IDs from the far future depend on no clock.
+    let mut compare = |line: &str| {
+        let [ours, theirs] = [&mut ours, &mut theirs].map(|client| client.ask(line));
+        let from = |reply: &str| reply.find("last-generated-id").unwrap_or(0);
+        assert_eq!(ours[from(&ours)..], theirs[from(&theirs)..], "{line}");
+    };
+    ["xcfgset x idmp-maxsize 3", "xadd x 9999999999999-0 f v", "xcfgset x idmp-maxsize 3"]
+        .into_iter()
+        .for_each(&mut compare);
+    let templates = [
+        "xadd x idmp G K * f v",
+        "xadd x idmp G K * f v",
+        "xadd x maxlen 20 idmp G K * f v",
+        "xadd x idmpauto G * G 1 G 1",
+        "xadd x idmpauto G * f K",
+        "xadd x idmp G K V f v",
+        "xadd x idmp G K idmpauto G * f v",
+        "xidmprecord x G K 9999999999999-3",
+        "xcfgset x idmp-maxsize V",
+        "xcfgset x idmp-maxsize 3 idmp-duration 100",
+        "xcfgset x G 3",
+    ];
+    for _ in 0..1500 {
+        compare(&filled(templates.choose(&mut random).unwrap(), &mut random));
+        compare("xinfo stream x");
+    }
+    cluster.end();
+}
+
+#[test]
+fn polygons_hold_what_they_hold_in_valkey() {
+    let (cluster, valkey) = (Cluster::start(1, &[&[1], &[1]], &[]), RedisServer::valkey(&[]));
+    let (mut ours, mut theirs, mut random) = (client(&cluster), valkey.client(), StdRng::seed_from_u64(1));
+    let mut compare = |line: &str| assert_eq!(ours.ask(line), theirs.ask(line), "{line}");
+    let mut point = || format!("{:.3} {:.3}", random.random_range(8.0..14.0), random.random_range(47.0..54.0));
+    (0..300).for_each(|number| compare(&format!("geoadd g {} m{number}", point())));
+    for count in (3..9).cycle().take(120) {
+        let polygon = format!("bypolygon {count} {}", Vec::from_iter((0..count).map(|_| point())).join(" "));
+        compare(&format!("geosearch g {polygon} asc withdist"));
+        compare(&format!("geosearchstore t g {polygon} count 5"));
+        compare("zrange t 0 -1");
+    }
+    for wrong in ["2 0 0 1 1", "3 0 0 1 1", "x 0 0 1 1", "3 0 0 1 1 400 0", "3 0 0 1 1 2 0 fromlonlat 1 1"] {
+        compare(&format!("geosearch g bypolygon {wrong}"));
+    }
+    cluster.end();
+}
+
+#[test]
+fn scripts_client_filters_and_command_logs_answer_as_valkey_does() {
+    let (cluster, valkey) = (Cluster::start(1, &[&[1], &[1]], &[]), RedisServer::valkey(&[]));
+    let mut clients = [client(&cluster), valkey.client()];
+    let mut compare = |words: &[&str], shown: fn(String) -> String| {
+        let [ours, theirs] = clients.each_mut().map(|client| shown(client.ask_words(words)));
+        assert_eq!(ours, theirs, "{words:?}");
+    };
+    let library = "#!lua name=l\nserver.register_function('f', function(keys) return server.call('incr', keys[1]) end)";
+    let sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    for words in [
+        &["eval", "return {tostring(server == redis), server.call('incr', 'a'), server.call('incr', 'b')}", "0"][..],
+        &["function", "load", library],
+        &["fcall", "f", "1", "a"],
+        &["script", "show", sha],
+        &["script", "show", "x"],
+        &["script", "load", "return 1"],
+        &["script", "show", sha],
+        &["client", "setname", "me"],
+        &["client", "setinfo", "lib-name", "lib"],
+    ] {
+        compare(words, |reply| reply);
+    }
+    let filters = "name me, name other, not-name me, name me lib-name lib, name me not-lib-name lib, name me lib-ver 1, \
+        name me db 0, name me not-db 0, db 99, name me flags N, name me not-flags N, flags q, name me ip 127.0.0.1, not-ip 127.0.0.1, \
+        name me skipme yes, name me type normal, type primary, name me not-type pubsub, maxage 9999, maxage 0, idle 9999, idle x, \
+        capa r, name me not-capa r, capa z, name me user default, not-user default, user no, name me not-id 99999, not-maxage 1, name";
+    for filter in filters.split(", ") {
+        let words = Vec::from_iter(["client", "list"].into_iter().chain(filter.split(' ')));
+        compare(&words, |reply| if reply.starts_with('-') { reply } else { reply.contains("name=me").to_string() });
+    }
+    let large = "x".repeat(3000);
+    compare(
+        &["config", "set", "commandlog-request-larger-than", "2000", "commandlog-reply-larger-than", "2000"],
+        |it| it,
+    );
+    [&["set", "k", &large][..], &["get", "k"], &["echo", &large]].into_iter().for_each(|words| compare(words, |it| it));
+    for line in
+        ["len large-request", "len large-reply", "get 1 x", "get -2 slow", "reset large-request", "len large-request"]
+    {
+        compare(&Vec::from_iter(["commandlog"].into_iter().chain(line.split(' '))), |reply| reply);
+    }
+    // The entries without their times and addresses.
+    compare(&["commandlog", "get", "-1", "large-reply"], |reply| {
+        Vec::from_iter(reply.split(' ').filter(|word| !word.starts_with(['$', '1']) && !word.starts_with(":1")))
+            .join(" ")
+    });
+    cluster.end();
+}

@@ -1,6 +1,7 @@
 //! A proxy's flags for beanstalkd clients, and beanstalkd's drain signal.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,6 +17,9 @@ pub struct BeanstalkFlags {
     /// Address to listen on for beanstalkd clients [default: disabled]
     #[arg(long, env = "PONTOON_BEANSTALK_LISTEN", value_parser = listen_address)]
     pub beanstalk_listen: Option<SocketAddr>,
+    /// Unix socket to listen on for beanstalkd clients [default: disabled]
+    #[arg(long, env = "PONTOON_BEANSTALK_UNIX_SOCKET", value_name = "PATH")]
+    pub beanstalk_unix_socket: Option<PathBuf>,
     /// Namespace for tubes: tube t is the queue {NAME}t. Proxies with the same namespace act as one beanstalkd
     #[arg(long, env = "PONTOON_BEANSTALK_SPACE", value_name = "NAME", default_value = "beanstalk", value_parser = space)]
     pub beanstalk_space: String,
@@ -27,14 +31,16 @@ pub struct BeanstalkFlags {
 impl BeanstalkFlags {
     pub fn apply(&self, options: &mut ProxyOptions) {
         let (space, job_bytes_max) = (self.beanstalk_space.clone(), self.beanstalk_job_bytes_max);
-        options.ports.beanstalk = self.beanstalk_listen.map(|listen| BeanstalkOptions { listen, space, job_bytes_max });
+        let is_on = self.beanstalk_listen.is_some() || self.beanstalk_unix_socket.is_some();
+        options.ports.beanstalk =
+            is_on.then_some(BeanstalkOptions { listen: self.beanstalk_listen, space, job_bytes_max });
     }
 }
 
 /// Makes a proxy with a beanstalkd port reject new jobs after `SIGUSR1`, like beanstalkd's drain mode.
 pub fn drain_on_signal(proxy: &Proxy) -> std::io::Result<()> {
-    if proxy.beanstalk_address().is_some() {
-        let (mut signals, drain) = (signal(SignalKind::user_defined1())?, proxy.job_drain());
+    if let Some(drain) = proxy.job_drain() {
+        let mut signals = signal(SignalKind::user_defined1())?;
         tokio::spawn(async move {
             if signals.recv().await.is_some() {
                 tracing::info!("draining: beanstalkd clients can no longer put jobs");

@@ -1,6 +1,7 @@
 //! The flags for serving clients, which `proxy` and `dev` share.
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -9,11 +10,11 @@ use super::cluster_clients::ClusterClientFlags;
 use super::keys::KeyFlags;
 use super::memcached::MemcachedFlags;
 use crate::cli::args::{listen_address, read_level};
-use crate::frontend::OrderLimit;
+use crate::frontend::{ClientProtocol, OrderLimit};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
-use crate::proxy::{ProxyError, ProxyOptions};
+use crate::proxy::{ProxyError, ProxyOptions, UnixSocket};
 
 /// A proxy's ports and protocols.
 #[derive(Clone, Debug, Args)]
@@ -21,6 +22,15 @@ pub struct ClientFlags {
     /// Address to listen on for Redis clients
     #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:6379", value_parser = listen_address)]
     pub listen: SocketAddr,
+    /// Unix socket to listen on for Redis clients, in addition to --listen [default: disabled]
+    #[arg(long, env = "PONTOON_UNIX_SOCKET", value_name = "PATH")]
+    unix_socket: Option<PathBuf>,
+    /// Permissions of the Unix sockets, in octal. Their clients need no TLS
+    #[arg(long, env = "PONTOON_UNIX_SOCKET_MODE", value_name = "MODE", default_value = "660", value_parser = file_mode)]
+    unix_socket_mode: u32,
+    /// Master names to list for Sentinel clients that search a list, such as redis-py, separated by commas
+    #[arg(long, env = "PONTOON_SENTINEL_NAME", value_name = "NAME", default_value = "mymaster", value_delimiter = ',')]
+    sentinel_name: Vec<String>,
     /// Address to serve metrics and health checks on
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
     admin_listen: Option<SocketAddr>,
@@ -62,12 +72,30 @@ impl ClientFlags {
         Ok(())
     }
 
+    pub fn unix_sockets(&self) -> impl Iterator<Item = UnixSocket> {
+        let flags = [
+            ("--unix-socket", ClientProtocol::Redis, &self.unix_socket),
+            ("--memcached-unix-socket", ClientProtocol::Memcached, &self.memcached.memcached_unix_socket),
+            ("--beanstalk-unix-socket", ClientProtocol::Beanstalk, &self.beanstalk.beanstalk_unix_socket),
+        ];
+        let mode = self.unix_socket_mode;
+        flags
+            .into_iter()
+            .filter_map(move |(flag, protocol, path)| Some(UnixSocket { protocol, path: path.clone()?, mode, flag }))
+    }
+
     pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {
         (options.admin_listen, options.reads) = (self.admin_listen, self.reads);
         options.order = self.order;
         options.outage_errors = self.outage_errors;
+        options.sentinel_names.clone_from(&self.sentinel_name);
+        options.unix_sockets = self.unix_sockets().collect();
         self.memcached.apply(options);
         self.beanstalk.apply(options);
         self.cluster.apply(options)
     }
+}
+
+fn file_mode(text: &str) -> Result<u32, &'static str> {
+    u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777).ok_or("expected octal permissions, such as 660")
 }

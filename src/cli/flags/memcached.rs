@@ -1,6 +1,7 @@
 //! A proxy's flags for memcached clients.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -15,6 +16,9 @@ pub struct MemcachedFlags {
     /// Address to listen on for memcached clients [default: disabled]
     #[arg(long, env = "PONTOON_MEMCACHED_LISTEN", value_parser = listen_address)]
     pub memcached_listen: Option<SocketAddr>,
+    /// Unix socket to listen on for memcached clients [default: disabled]
+    #[arg(long, env = "PONTOON_MEMCACHED_UNIX_SOCKET", value_name = "PATH")]
+    pub memcached_unix_socket: Option<PathBuf>,
     /// Allow memcached's flush_all, which removes all keys of database 0, including those of Redis clients
     #[arg(long, env = "PONTOON_MEMCACHED_FLUSH")]
     pub memcached_flush: bool,
@@ -26,8 +30,9 @@ pub struct MemcachedFlags {
 impl MemcachedFlags {
     pub fn apply(&self, options: &mut ProxyOptions) {
         let (may_flush, data_bytes_max) = (self.memcached_flush, self.memcached_max_value);
+        let is_on = self.memcached_listen.is_some() || self.memcached_unix_socket.is_some();
         options.ports.memcached =
-            self.memcached_listen.map(|listen| MemcachedOptions { listen, may_flush, data_bytes_max });
+            is_on.then_some(MemcachedOptions { listen: self.memcached_listen, may_flush, data_bytes_max });
     }
 }
 

@@ -3,7 +3,8 @@
 //! Clients choose their commands by the version, and rely on the reported memory and persistence settings. So nothing is reported that any
 //! server does not guarantee. Parameters that are neither reported by the servers nor the proxy's own are omitted.
 
-use super::REDIS_VERSION;
+use crate::protocol::redis_version;
+use crate::topology::Level;
 
 /// The server properties that clients rely on. A field is `None` if no server reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,12 +24,14 @@ impl Behind {
     pub(super) const OWN: &[&str] = &[
         "bind", "client-output-buffer-limit", "client-query-buffer-limit", "cluster-enabled", "daemonize", "io-threads", "logfile",
         "loglevel", "maxclients", "port", "proto-max-bulk-len", "protected-mode", "requirepass", "slowlog-log-slower-than",
-        "slowlog-max-len", "supervised", "tcp-backlog", "tcp-keepalive", "timeout", "unixsocket",
+        "slowlog-max-len", "commandlog-execution-slower-than", "commandlog-large-reply-max-len", "commandlog-large-request-max-len",
+        "commandlog-reply-larger-than", "commandlog-request-larger-than", "commandlog-slow-execution-max-len",
+        "supervised", "tcp-backlog", "tcp-keepalive", "timeout", "unixsocket",
     ];
 
     /// The version by which clients choose their commands.
-    pub(super) fn version_of(behind: Option<&Self>) -> &str {
-        behind.and_then(|behind| behind.version.as_deref()).unwrap_or(REDIS_VERSION)
+    pub(super) fn version_of(behind: Option<&Self>, level: Level) -> &str {
+        behind.and_then(|behind| behind.version.as_deref()).unwrap_or(redis_version(level))
     }
 
     /// Parses a server's reply to `INFO`.

@@ -119,7 +119,7 @@ impl Call<'_, '_> {
     }
 
     fn client_list(&mut self) {
-        let chosen = match ClientFilter::of_list(self.args) {
+        let chosen = match ClientFilter::of_list(self.args, self.context.users) {
             Ok(filter) => filter,
             Err(error) => return self.reply.raw(&error),
         };

@@ -1,7 +1,7 @@
 //! `CLUSTER`: presents the [proxies as masters](crate::frontend::routing::masters), in Redis Cluster's reply formats.
 
 use std::fmt::Write;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::{Call, help};
 use crate::frontend::routing::masters::{ClusterClients, Master};
@@ -30,12 +30,16 @@ impl<'b> Call<'_, 'b> {
         roster
     }
 
+    /// The address at which the client has reached this process.
+    pub(super) fn local_ip(&self) -> IpAddr {
+        let local = self.context.connection_info.local_address.parse::<SocketAddr>();
+        local.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip().to_canonical())
+    }
+
     pub(super) fn cluster(&mut self) {
         let Some(roster) = self.roster() else { return };
         let own = self.context.process_info.server_stats().run_id;
-        let local = self.context.connection_info.local_address.parse::<SocketAddr>();
-        let local = local.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip().to_canonical());
-        let masters = self.context.server_state.cluster.masters(&own, local, roster);
+        let masters = self.context.server_state.cluster.masters(&own, self.local_ip(), roster);
         match self.spec.own_name() {
             "count-failure-reports" | "replicas" | "slaves"
                 if masters.iter().all(|master| master.id.as_bytes() != self.args.get(2)) =>

@@ -98,7 +98,8 @@ impl<'a> Call<'a, '_> {
         self.reply.bulk(b"server");
         self.reply.bulk(b"redis");
         self.reply.bulk(b"version");
-        self.reply.bulk(Behind::version_of(self.context.server_state.behind.load().as_deref()).as_bytes());
+        let behind = self.context.server_state.behind.load();
+        self.reply.bulk(Behind::version_of(behind.as_deref(), self.context.process_info.level()).as_bytes());
         self.reply.bulk(b"proto");
         self.reply.integer(if resp3 { 3 } else { 2 });
         self.reply.bulk(b"id");

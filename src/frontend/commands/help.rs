@@ -24,9 +24,10 @@ pub(super) const CLIENT: Help = &[
     ("KILL <ip:port>", "Close the connection from this address."),
     (
         "KILL <option> <value> [<option> <value> [...]]",
-        "Close connections. Options: ID, TYPE, ADDR, LADDR, USER, SKIPME (YES|NO).",
+        "Close the connections that match all options: ID, TYPE, ADDR, LADDR, IP, USER, NAME, LIB-NAME, LIB-VER, DB, FLAGS, \
+         CAPA, each also with NOT- before it, and MAXAGE, IDLE and SKIPME (YES|NO).",
     ),
-    ("LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [...]]", "Describe connections."),
+    ("LIST [<option> <value> [...]]", "Describe connections. The options are those of KILL."),
     ("NO-EVICT (ON|OFF)", "Keep this connection when clients use too much memory."),
     ("NO-TOUCH (ON|OFF)", "Do not mark keys as used."),
     ("ORDER [<requests>|ALL]", "Return or set the longest pipeline that keeps its order across shards."),
@@ -61,6 +62,12 @@ pub(super) const COMMAND: Help = &[
     ("GETKEYSANDFLAGS <full command>", "Return the keys of a command and their access flags."),
     ("INFO [<command> ...]", "Describe commands; all, if none is named."),
     ("LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]", "Return the names of commands."),
+];
+
+pub(super) const COMMAND_LOG: Help = &[
+    ("GET <count> (SLOW|LARGE-REQUEST|LARGE-REPLY)", "Return the latest entries of a log (-1 for all)."),
+    ("LEN (SLOW|LARGE-REQUEST|LARGE-REPLY)", "Return how many entries a log has."),
+    ("RESET (SLOW|LARGE-REQUEST|LARGE-REPLY)", "Clear a log."),
 ];
 
 pub(super) const CONFIG: Help = &[
@@ -121,6 +128,17 @@ pub(super) const SCRIPT: Help = &[
     ("FLUSH [ASYNC|SYNC]", "Clear the script cache."),
     ("KILL", "Stop the running script; none runs for long enough."),
     ("LOAD <script>", "Store a script, and return its SHA-1."),
+    ("SHOW <sha1>", "Return the source of a script."),
+];
+
+pub(super) const SENTINEL: Help = &[
+    ("CKQUORUM <name>", "Report that a master can always be found."),
+    ("GET-MASTER-ADDR-BY-NAME <name>", "Return the address of this proxy."),
+    ("MASTER <name>", "Describe this proxy as a master."),
+    ("MASTERS", "Describe this proxy as the master of each name in --sentinel-name."),
+    ("MYID", "Return the id of this proxy."),
+    ("REPLICAS <name>", "Return the replicas, of which there are none."),
+    ("SENTINELS <name>", "Describe the other proxies."),
 ];
 
 pub(super) const SLOW_LOG: Help = &[

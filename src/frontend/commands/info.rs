@@ -12,6 +12,7 @@ use crate::frontend::connection::subscriptions::LISTENER_FIELDS;
 use crate::frontend::routing::masters::ClusterPresence;
 use crate::protocol::command::lookup;
 use crate::protocol::reports::measures::HotKey;
+use crate::topology::Level;
 
 struct Section {
     name: &'static str,
@@ -53,6 +54,7 @@ struct Lines {
     text: String,
     /// The properties of the backend's Redis servers, if it has any.
     behind: Option<Arc<Behind>>,
+    level: Level,
     /// The ACL denial counts, by field name.
     denied: [(&'static str, u64); REASONS.len()],
     scripts: (usize, usize),
@@ -95,6 +97,7 @@ impl Call<'_, '_> {
             text: String::new(),
             denied,
             behind: state.behind.load_full(),
+            level: self.context.process_info.level(),
             scripts: state.scripts.size(),
             cluster: state.cluster.clone(),
             percentiles: if all || asked("latencystats") { self.percentiles() } else { String::new() },
@@ -132,7 +135,7 @@ impl Call<'_, '_> {
 
 fn server(lines: &mut Lines, server_stats: &ServerStats) {
     let uptime = server_stats.uptime.as_secs();
-    lines.put("redis_version", Behind::version_of(lines.behind.clone().as_deref()));
+    lines.put("redis_version", Behind::version_of(lines.behind.clone().as_deref(), lines.level));
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
     lines.put("redis_mode", lines.cluster.mode());

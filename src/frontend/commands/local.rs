@@ -10,7 +10,7 @@ use crate::frontend::connection::pause::ClientPause;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::routing::scatter::Scatter;
-use crate::frontend::stats::load::slow::{WaitedFor, log_slow};
+use crate::frontend::stats::load::slow::{WaitedFor, log_large, log_slow};
 use crate::frontend::stats::process::Process;
 use crate::frontend::transaction::ReplyPlan;
 use crate::frontend::{Action, Backend, ClientId, ClientRef, ClientView, Frontend, ServerStats};
@@ -21,7 +21,7 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, request_of};
-use crate::topology::DATABASE_NUMBERS;
+use crate::topology::{DATABASE_NUMBERS, Level};
 
 /// The process information that the commands can query.
 struct ProcessView<'a, B> {
@@ -44,6 +44,10 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
 
     fn databases(&self) -> u8 {
         if self.backend.has_databases() == Some(true) { DATABASE_NUMBERS } else { 1 }
+    }
+
+    fn level(&self) -> Level {
+        self.backend.command_level()
     }
 
     fn has_messages(&self) -> bool {
@@ -119,6 +123,7 @@ impl<B: Backend> Frontend<B> {
         } else {
             Vec::new()
         };
+        let start = out.len();
         let action = self.execute_command(id, spec, args, (clients, keys), out);
         if action == ConnectionAction::Messages
             && let Some(pubsub) = B::PubSub::SUPPORT
@@ -129,6 +134,10 @@ impl<B: Backend> Frontend<B> {
         self.env.refresh(self.env.now);
         if self.env.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
             log_slow(&self.clients[id], args, Duration::ZERO, (WaitedFor::Proxy, None), &self.env);
+        }
+        let bytes = [args.bytes().len(), out.len().saturating_sub(start)];
+        if bytes[0].max(bytes[1]) >= self.env.large_from && !is_secret(spec, args) {
+            log_large(&self.clients[id], args, bytes, &self.env);
         }
         action
     }

@@ -26,6 +26,7 @@ mod parameter_kind;
 mod parameters;
 pub(super) mod peer_views;
 mod replication;
+mod sentinel;
 mod server;
 mod slow_log;
 mod tracking;
@@ -44,12 +45,12 @@ use super::routing::masters::ClusterPresence;
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec};
+use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::protocol::{REDIS_VERSION, errors};
-use crate::topology::LogTime;
+use crate::topology::{Level, LogTime};
 
 pub use behind::Behind;
 pub use client_filter::ClientFilter;
@@ -74,6 +75,10 @@ pub struct ServerState {
     pub cluster: ClusterPresence,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
+    /// What `COMMANDLOG` also reads: the large requests, and those with large replies.
+    pub large_logs: [SlowLog; 2],
+    /// The master names that `SENTINEL MASTERS` lists.
+    pub sentinel_names: Vec<String>,
     /// What `INFO hotkeys` reads.
     pub hot_keys: arc_swap::ArcSwap<Vec<crate::protocol::reports::measures::HotKey>>,
     /// What `EVALSHA` finds without asking a shard.
@@ -103,6 +108,8 @@ pub trait ProcessInfo {
     /// The number of followers that are guaranteed to hold an acknowledged write: a majority minus one.
     fn replicas_acknowledging(&self) -> usize;
     fn databases(&self) -> u8;
+    /// The feature level that clients may use.
+    fn level(&self) -> Level;
     /// Whether the caller handles [`ConnectionAction::Messages`].
     fn has_messages(&self) -> bool {
         false
@@ -209,6 +216,7 @@ impl Call<'_, '_> {
             CommandId::Client => return self.client(),
             CommandId::Cluster => self.cluster(),
             CommandId::Command => self.command(),
+            CommandId::CommandLog => self.command_log(),
             CommandId::Config => return self.config(),
             CommandId::Debug => self.debug(),
             CommandId::Echo => self.echo(),
@@ -240,6 +248,7 @@ impl Call<'_, '_> {
             CommandId::Role => self.role(),
             CommandId::Save => self.save(),
             CommandId::Select => self.select(),
+            CommandId::Sentinel => self.sentinel(),
             CommandId::Shutdown => self.reply.error(errors::SHUTDOWN_REFUSED),
             CommandId::SlowLog => self.slow_log(),
             CommandId::SwapDb => self.swap_db(),

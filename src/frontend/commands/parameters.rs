@@ -1,6 +1,6 @@
 //! The parameters that clients read and set with `CONFIG`: Redis's own, with their initial values.
 //!
-//! `slowlog-*` take effect, as do the [`LIMITS`] that the process declares. Other settable Redis parameters are validated as in Redis,
+//! `slowlog-*` and `commandlog-*` take effect, as do the [`LIMITS`] that the process declares. Other settable Redis parameters are validated as in Redis,
 //! stored and reported, so that applications and test suites that set them work, although most have no effect here. A change is refused if
 //! it would suggest a protection that does not exist (the other limits, `requirepass`), if it is impossible at run time (`port`, `bind`),
 //! or if Redis refuses it too. Changes are local to this process and not persisted, except for [cluster-wide ones](super::MemoryRequest).
@@ -33,6 +33,8 @@ const TABLE: &[(&str, &str, ParameterKind)] = &[
     ("client-query-buffer-limit", "1073741824", Bytes(1 << 20)), ("cluster-announce-bus-port", "0", PORT),
     ("cluster-announce-port", "0", PORT), ("cluster-announce-tls-port", "0", PORT), ("cluster-enabled", "no", Fixed),
     ("cluster-node-timeout", "15000", COUNT), ("crash-log-enabled", "yes", Switch), ("daemonize", "no", Fixed),
+    (LARGE_BYTES[0], "1048576", Number(-1, i64::MAX)), (LARGE_BYTES[1], "1048576", Number(-1, i64::MAX)),
+    (LARGE_ENTRIES[0], "128", COUNT), (LARGE_ENTRIES[1], "128", COUNT),
     ("databases", "16", Fixed), ("dbfilename", "dump.rdb", Protected), ("dir", "", Protected),
     ("dynamic-hz", "yes", Switch), ("enable-debug-command", "no", Fixed), ("hash-max-listpack-entries", "512", COUNT),
     ("hash-max-listpack-value", "64", Bytes(0)), ("hll-sparse-max-bytes", "3000", Bytes(0)), ("hz", "10", INT),
@@ -68,9 +70,10 @@ const TABLE: &[(&str, &str, ParameterKind)] = &[
     ("unixsocket", "", Fixed), ("zset-max-listpack-entries", "128", COUNT), ("zset-max-listpack-value", "64", Bytes(0)),
 ];
 
-/// Older names, and the parameters that they stand for.
+/// Older names and Valkey's, and the parameters that they stand for.
 #[rustfmt::skip]
 const ALIASES: &[(&str, &str)] = &[
+    ("commandlog-execution-slower-than", SLOW_LOG_MICROSECONDS), ("commandlog-slow-execution-max-len", SLOW_LOG_ENTRIES),
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"), ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"), ("lua-time-limit", "busy-reply-threshold"),
     ("min-slaves-max-lag", "min-replicas-max-lag"), ("min-slaves-to-write", "min-replicas-to-write"),
@@ -108,7 +111,10 @@ pub(super) const OF_THE_CLUSTER: &str = "it is the cluster's: set it under [memo
     once an upgrade is finished; a node's own limit is its --max-memory";
 const SLOW_LOG_MICROSECONDS: &str = "slowlog-log-slower-than";
 const SLOW_LOG_ENTRIES: &str = "slowlog-max-len";
-/// A hard cap on `slowlog-max-len`.
+/// For the logs of large requests and of large replies.
+const LARGE_BYTES: [&str; 2] = ["commandlog-request-larger-than", "commandlog-reply-larger-than"];
+const LARGE_ENTRIES: [&str; 2] = ["commandlog-large-request-max-len", "commandlog-large-reply-max-len"];
+/// A hard cap on the length of each log.
 const SLOW_LOG_ENTRIES_MAX: usize = 10_000;
 
 #[derive(Debug)]
@@ -117,6 +123,8 @@ pub struct Parameters {
     changes: AtomicU64,
     slow_log_microseconds: AtomicI64,
     slow_log_entries: AtomicUsize,
+    large_bytes: [AtomicUsize; 2],
+    large_entries: [AtomicUsize; 2],
     memory_limit_bytes: AtomicU64,
     clients_max: AtomicU64,
     idle_seconds: AtomicU64,
@@ -133,6 +141,8 @@ impl Default for Parameters {
             changes: AtomicU64::new(0),
             slow_log_microseconds: AtomicI64::new(10_000),
             slow_log_entries: AtomicUsize::new(128),
+            large_bytes: [1 << 20; 2].map(AtomicUsize::new),
+            large_entries: [128; 2].map(AtomicUsize::new),
             memory_limit_bytes: AtomicU64::new(0),
             clients_max: AtomicU64::new(u64::MAX),
             idle_seconds: AtomicU64::new(0),
@@ -170,6 +180,16 @@ impl Parameters {
 
     pub fn slow_log_entries(&self) -> usize {
         self.slow_log_entries.load(Ordering::Relaxed)
+    }
+
+    /// The sizes from which requests and replies are logged.
+    pub fn large_from_bytes(&self) -> [usize; 2] {
+        self.large_bytes.each_ref().map(|bytes| bytes.load(Ordering::Relaxed))
+    }
+
+    /// The lengths of those two logs.
+    pub fn large_log_entries(&self) -> [usize; 2] {
+        self.large_entries.each_ref().map(|entries| entries.load(Ordering::Relaxed))
     }
 
     /// The value of `maxmemory`; zero: no limit.
@@ -221,7 +241,15 @@ impl Parameters {
     /// Stores a value that [`ParameterKind::fit`] has validated and normalized.
     pub(super) fn put(&self, name: &'static str, value: String) {
         let number = value.parse::<i64>().ok();
+        let among = |names: [&str; 2]| names.iter().position(|it| *it == name);
         match (name, number) {
+            (_, Some(number)) if let Some(log) = among(LARGE_BYTES) => {
+                self.large_bytes[log].store(usize::try_from(number).unwrap_or(usize::MAX), Ordering::Relaxed);
+            }
+            (_, Some(number)) if let Some(log) = among(LARGE_ENTRIES) => {
+                let entries = usize::try_from(number).unwrap_or(0).min(SLOW_LOG_ENTRIES_MAX);
+                self.large_entries[log].store(entries, Ordering::Relaxed);
+            }
             (SLOW_LOG_MICROSECONDS, Some(number)) => self.slow_log_microseconds.store(number, Ordering::Relaxed),
             (SLOW_LOG_ENTRIES, Some(number)) => {
                 let entries = usize::try_from(number).unwrap_or(0).min(SLOW_LOG_ENTRIES_MAX);

@@ -81,7 +81,7 @@ impl Call<'_, '_> {
 
     pub(super) fn lolwut(&mut self) {
         let behind = self.context.server_state.behind.load();
-        let version = Behind::version_of(behind.as_deref());
+        let version = Behind::version_of(behind.as_deref(), self.context.process_info.level());
         let art = format!(
             "      __________________________\n     /_________________________/|\n~~~~(o)~~~~(o)~~~~(o)~~~~(o)~~~~~~\n\
              ~ ~~ ~~ ~ ~~ ~ ~~~ ~ ~~ ~ ~~ ~ ~ ~\nRedis ver. {version}\n"

@@ -1,4 +1,4 @@
-//! The slow log: a bounded ring of recent slow requests, shared by all connections of a process.
+//! The slow log and the logs of large requests and replies: bounded rings that all connections of a process share.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -14,6 +14,10 @@ use crate::topology::{LogTime, ShardName};
 const ENTRY_ARGS_MAX: usize = 32;
 /// Bytes of an argument that are kept.
 const ARG_BYTES_MAX: usize = 128;
+const COUNT_DEFAULT: i64 = 10;
+
+const OUT_OF_RANGE: &str = "ERR count should be greater than or equal to -1";
+const UNKNOWN_LOG: &str = "ERR type should be one of the following: slow, large-request, large-reply";
 
 /// The latest slow requests.
 #[derive(Debug, Default)]
@@ -30,7 +34,7 @@ struct Ring {
 struct Entry {
     id: u64,
     wall: LogTime,
-    microseconds: u64,
+    measure: u64,
     args: Vec<Vec<u8>>,
     address: String,
     name: Vec<u8>,
@@ -41,7 +45,8 @@ struct Entry {
 #[derive(Clone, Debug)]
 pub struct SlowRequest<'a> {
     pub args: Args<'a>,
-    pub microseconds: u64,
+    /// Microseconds in the slow log, and bytes in the others.
+    pub measure: u64,
     /// When it was answered.
     pub wall: LogTime,
     pub address: &'a str,
@@ -58,11 +63,11 @@ impl SlowLog {
         let mut ring = self.ring();
         let id = ring.next_id;
         ring.next_id += 1;
-        let SlowRequest { args, microseconds, wall, address, name, waited_for, shard } = request;
+        let SlowRequest { args, measure, wall, address, name, waited_for, shard } = request;
         ring.newest_first.push_front(Entry {
             id,
             wall,
-            microseconds,
+            measure,
             args: kept_args(args),
             address: address.to_owned(),
             name: name.to_vec(),
@@ -97,7 +102,7 @@ impl Entry {
         let key = command.and_then(|(spec, args)| spec.key_positions(args).next().map(|at| key_text(args.get(at))));
         SlowReport {
             at_ms: self.wall.get(),
-            took_us: self.microseconds,
+            took_us: self.measure,
             command: command.map_or("others", |(spec, _)| spec.name).to_owned(),
             key,
             shard: self.shard.clone(),
@@ -126,36 +131,57 @@ fn kept_arg(arg: &[u8]) -> Vec<u8> {
 
 impl Call<'_, '_> {
     pub(super) fn slow_log(&mut self) {
+        let count = match (self.spec.own_name(), self.args.len()) {
+            ("help", _) => return self.help(super::help::SLOW_LOG),
+            (_, 2) => Some(COUNT_DEFAULT),
+            (_, 3) => self.entry_count(),
+            _ => return self.subcommand_syntax(),
+        };
+        if let Some(count) = count {
+            self.use_log(&self.context.server_state.slow_log, count);
+        }
+    }
+
+    pub(super) fn command_log(&mut self) {
+        let count = match self.spec.own_name() {
+            "help" => return self.help(super::help::COMMAND_LOG),
+            "get" => self.entry_count(),
+            _ => Some(0),
+        };
+        let Some(count) = count else { return };
+        let (state, last) = (self.context.server_state, self.args.len() - 1);
+        let logs =
+            [("slow", &state.slow_log), ("large-request", &state.large_logs[0]), ("large-reply", &state.large_logs[1])];
+        match logs.iter().find(|(name, _)| self.args.is(last, name)) {
+            Some((_, log)) => self.use_log(log, count),
+            None => self.reply.error(UNKNOWN_LOG),
+        }
+    }
+
+    /// Parses the count of `GET`. Returns `None` after writing an error reply.
+    fn entry_count(&mut self) -> Option<i64> {
+        let count = self.integer(2, OUT_OF_RANGE)?;
+        if count < -1 {
+            self.reply.error(OUT_OF_RANGE);
+        }
+        (count >= -1).then_some(count)
+    }
+
+    /// Runs `LEN`, `RESET`, or `GET` with this count.
+    fn use_log(&mut self, log: &SlowLog, count: i64) {
+        let mut ring = log.ring();
         match self.spec.own_name() {
-            "get" => self.slow_log_get(),
-            "len" => {
-                let length = self.context.server_state.slow_log.ring().newest_first.len();
-                self.reply.integer(length as i64);
-            }
+            "len" => self.reply.integer(ring.newest_first.len() as i64),
             "reset" => {
-                let mut ring = self.context.server_state.slow_log.ring();
                 ring.newest_first.clear();
                 ring.resets += 1;
                 self.reply.ok();
             }
-            "help" => self.help(super::help::SLOW_LOG),
-            _ => self.subcommand_syntax(),
+            _ => self.write_entries(&ring, count),
         }
     }
 
-    fn slow_log_get(&mut self) {
-        const COUNT_DEFAULT: i64 = 10;
-        const OUT_OF_RANGE: &str = "ERR count should be greater than or equal to -1";
-        let count = match self.args.len() {
-            2 => COUNT_DEFAULT,
-            3 => match self.integer(2, OUT_OF_RANGE) {
-                Some(count @ -1..) => count,
-                Some(_) => return self.reply.error(OUT_OF_RANGE),
-                None => return,
-            },
-            _ => return self.subcommand_syntax(),
-        };
-        let ring = self.context.server_state.slow_log.ring();
+    fn write_entries(&mut self, ring: &Ring, count: i64) {
         let all = ring.newest_first.len();
         let count = usize::try_from(count).unwrap_or(all).min(all);
         self.reply.array(count);
@@ -163,7 +189,7 @@ impl Call<'_, '_> {
             self.reply.array(6);
             self.reply.integer(entry.id as i64);
             self.reply.integer((entry.wall.get() / 1000) as i64);
-            self.reply.integer(entry.microseconds as i64);
+            self.reply.integer(entry.measure as i64);
             self.reply.array(entry.args.len());
             entry.args.iter().for_each(|arg| self.reply.bulk(arg));
             self.reply.bulk(entry.address.as_bytes());

@@ -31,6 +31,8 @@ use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{ScriptError, ScriptFlags, Sha, TOO_MANY_SCRIPTS, read_elsewhere, registry_slot};
 
+const NOT_SHOWN: &str = "NOSCRIPT No matching script.";
+
 /// The kind of a script-related request, which determines how its answer is handled.
 #[derive(Debug)]
 pub enum ScriptAnswer {
@@ -73,6 +75,7 @@ impl<B: Backend> Frontend<B> {
             // The flush must not overtake the offer of an earlier `EVAL`.
             "script|flush" if self.clients.must_drain(id) => Err(NotSent::Later),
             "script|load" => self.take_load(id, spec, args),
+            "script|show" => self.take_show(id, args),
             _ => Ok(self.take_for_registry(id, spec, args)),
         };
         let taken = result.unwrap_or_else(|not_sent| match not_sent {
@@ -138,6 +141,17 @@ impl<B: Backend> Frontend<B> {
             );
         }
         Ok(self.reply_or_queue(id, |out| out.append(&mut reply)))
+    }
+
+    fn take_show(&mut self, id: ClientId, args: Args<'_>) -> Result<Taken, NotSent> {
+        let sha = Sha::parse(args.get(2)).ok_or(NOT_SHOWN)?;
+        if self.known_script(sha).is_some() {
+            self.prefer_fresh(id, &[sha])?;
+        } else {
+            self.require_lookup(id, &[sha])?;
+        }
+        let script = self.known_script(sha).ok_or(NOT_SHOWN)?;
+        Ok(self.reply_or_queue(id, |out| ReplyWriter::new(out, false).bulk(&script.source)))
     }
 
     /// In a transaction the script is stored immediately, so that the transaction need not involve the registry's shard.

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
 use super::super::copy::other_database;
-use crate::keyspace::ForeignEffect;
+use crate::keyspace::{ForeignEffect, ImportedAdd, imported_add};
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, Route, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
@@ -112,6 +112,14 @@ impl KeyLedger {
                 is_sent.then_some((key, words))
             });
             return StreamStep::SendParts(parts.collect());
+        }
+        if spec.id == CommandId::XAdd
+            && let Some(add) = imported_add(args)
+        {
+            let ImportedAdd::Plain(words) = add else { return StreamStep::Nothing };
+            let key = (database, args.get(1).to_vec());
+            let is_sent = wants(database, &key.1) && self.judge(std::slice::from_ref(&key), &[], offset, is_plain);
+            return StreamStep::SendParts(Vec::from_iter(is_sent.then_some((key, words))));
         }
         let (mut written, read) = keys_of(spec, args, database);
         let mut all = written.iter().chain(&read);
@@ -254,6 +262,8 @@ mod tests {
             (20, "SET a 1 EX 5", 0, "0:a"),
             (20, "EVAL return 1 a", 0, "0:a"),
             (20, "PUBLISH a b", 0, ""),
+            (20, "XADD a IDMP p m 1-1 f v", 1, ""),
+            (20, "XADD a IDMP p m * f v", 0, ""),
             (20, "MSETEX 3 a 1 x 2 b 3 PXAT 5", 0, "0:a 0:b"),
         ] {
             assert_eq!(step(&mut ledger, offset, line), (sent, spoiled.to_owned()), "{line}");

@@ -1,4 +1,4 @@
-//! What is known about the commands that Pontoon does not implement: those of modules, and of newer releases of Redis and Valkey.
+//! What is known about the commands that Pontoon does not implement: those of modules, arrays, vector sets and Redis Cluster.
 
 use std::ops::RangeInclusive;
 
@@ -6,11 +6,11 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
 /// Commands that change only the key in their first argument.
-const SINGLE_KEY: &str = "ARDEL ARDELRANGE ARINSERT ARMSET ARRING ARSEEK ARSET VADD VREM VSETATTR XNACK";
+const SINGLE_KEY: &str = "ARDEL ARDELRANGE ARINSERT ARMSET ARRING ARSEEK ARSET VADD VREM VSETATTR";
 /// The command prefixes of the modules for which the same holds.
 const SINGLE_KEY_MODULES: &str = "BF CF CMS JSON TDIGEST TOPK TS";
 /// Commands, and prefixes of module commands, that change no value.
-const NO_VALUE: &str = "CLUSTER FT _FT XCFGSET XIDMPRECORD";
+const NO_VALUE: &str = "CLUSTER FT _FT";
 
 /// What a command that cannot be executed here does to the keys.
 #[derive(Debug, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use super::store::record::{ExpireAt, Record};
 use super::store::slot_time::SlotTime;
 use super::stored::{BlockingError, Depth, ReadError, Reader};
 use super::value::{Collection, Stream, StreamId, Value};
-use crate::keyspace::{KeyWriter, Keyspace};
+use crate::keyspace::{ImportedAdd, KeyWriter, Keyspace, imported_add};
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, request_of};
@@ -134,6 +134,11 @@ impl AofReplay {
             "function|load" | "function|delete" | "function|flush" | "function|restore" => self.function(args.bytes()),
             "move" | "copy" => self.transfer(database, spec.id, args)?,
             "eval" | "evalsha" => self.evaluate(database, spec, args)?,
+            "xadd" if let Some(add) = imported_add(args) => {
+                if let ImportedAdd::Plain(words) = add {
+                    self.write(database, spec, args, &request_of(&words))?;
+                }
+            }
             _ if spec.is_write() => self.write(database, spec, args, args.bytes())?,
             // Pub/sub, `PING` and `SCRIPT FLUSH` do not affect an import.
             _ => {}

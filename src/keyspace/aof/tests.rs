@@ -114,6 +114,12 @@ fn the_commands_of_redis_8_are_replayed() {
 }
 
 #[test]
+fn an_idempotent_producer_adds_each_entry_once() {
+    let lines = ["0 XADD s IDMPAUTO p 1-0 f v", "0 XADD s IDMP p a MAXLEN 5 2-0 f v", "0 XADD s IDMP p a * f v"];
+    assert_eq!(keys_after(&lines), keys_after(&["0 XADD s 1-0 f v", "0 XADD s 2-0 f v"]));
+}
+
+#[test]
 fn no_old_or_partial_value_survives_an_unknown_command() {
     let unknown = |name| format!("the AOF has the command {name}, which is not known here");
     let lines = ["0 MSET a old other kept", "1 SET a kept", "0 SHUFFLE 2 a list value", "0 RPUSH list tail"];

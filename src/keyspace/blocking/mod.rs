@@ -15,11 +15,12 @@
 //!
 //! Only waiters held by a live proxy are served: see `attachment`.
 //!
-//! `waiting` holds the queues, `commands` the handlers, `parting` the handling of slot migration, and `codec` the snapshot encoding.
+//! `waiting` holds the queues, `claims` the timers of `XREADGROUP CLAIM`, `commands` the handlers, `parting` the handling of slot migration, and `codec` the snapshot encoding.
 
 mod attachment;
 #[cfg(test)]
 mod attachment_tests;
+mod claims;
 mod codec;
 mod commands;
 mod parting;
@@ -273,9 +274,9 @@ impl Apply<'_> {
         Ok(Applied::Reply)
     }
 
-    /// Has the leader set alarms for the queues whose tasks a client waits for.
+    /// Has the leader set alarms for the queues whose tasks a client waits for, and the streams whose idle entries it claims.
     fn watch_queues_of(&mut self, waiter: &Waiter) {
-        if waiter.awaited == AwaitedType::Task {
+        if waiter.awaited == AwaitedType::Task || waiter.claim_idle_ms.is_some() {
             waiter.keys.iter().for_each(|key| self.state.queue_news.note(FullKey::new(waiter.database, key)));
         }
     }
@@ -430,18 +431,28 @@ impl Apply<'_> {
         }
     }
 
-    /// Serves stream readers. If one reader of a consumer group finds nothing, neither would the rest. Each `XREAD` has its own IDs.
+    /// Serves stream readers. If one reader of a consumer group finds nothing, neither would the rest, unless they claim entries sooner.
+    /// Each `XREAD` has its own IDs.
     fn serve_readers(&mut self, key: FullKey<'_>, group: &GroupName, spans: &mut Vec<Span>) {
         let mut after = None;
+        let mut unserved_idle_ms = None;
         while let Some((number, waiter)) = self.blocking.waiting.next_reader(key, group, after) {
             self.keys().remove_if_expired(key.bytes);
             if group.is_none() && self.record(key).is_none_or(|record| record.value.value_type() != ValueType::Stream) {
                 return;
             }
             after = Some(number);
+            let idle_ms = waiter.claim_idle_ms.unwrap_or(u64::MAX);
+            if unserved_idle_ms.is_some_and(|unserved| unserved <= idle_ms) {
+                continue;
+            }
             self.serve(&waiter, spans);
             if group.is_some() && self.blocking.waiting.contains(waiter.id) {
-                return;
+                let is_sooner = |(name, own_ms)| Some(name) == group.as_deref() && own_ms < idle_ms;
+                if !self.blocking.waiting.claims_for(key).any(is_sooner) {
+                    return;
+                }
+                unserved_idle_ms = Some(idle_ms);
             }
         }
     }

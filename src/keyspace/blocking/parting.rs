@@ -23,10 +23,12 @@ impl Waiter {
         request: &[u8],
     ) -> Self {
         let (awaited, keys) = (commands::special(spec).awaited, commands::awaited_keys(spec, args));
-        let read = (spec.id == CommandId::XReadGroup).then(|| StreamRead::parse(args, true).ok()).flatten();
+        let read =
+            (spec.id == CommandId::XReadGroup).then(|| StreamRead::parse(args, true, Level::NEWEST).ok()).flatten();
+        let claim_idle_ms = read.as_ref().and_then(|read| read.claim_idle_ms);
         let group = read.and_then(|read| read.member(args)).map(|(group, _)| group.into());
         let members_max = if awaited == AwaitedType::Place { members_max(args) } else { u64::MAX };
-        Self { id, awaited, group, members_max, resp3, database, keys, request: request.into() }
+        Self { id, awaited, group, claim_idle_ms, members_max, resp3, database, keys, request: request.into() }
     }
 
     /// Rebuilds a waiter from a snapshot or a migration piece. Fails unless the request is a well-formed blocking command.

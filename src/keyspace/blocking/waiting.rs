@@ -45,6 +45,8 @@ pub struct Waiter {
     pub awaited: AwaitedType,
     /// The consumer group that it reads in, if it does.
     pub group: GroupName,
+    /// If it also claims that group's pending entries: how long they must have been idle.
+    pub claim_idle_ms: Option<u64>,
     /// If it waits at a group of workers: it gets nothing while the group has this many members.
     pub members_max: u64,
     pub resp3: bool,
@@ -73,6 +75,8 @@ impl Waiter {
 pub struct WaitQueues {
     next_number: u64,
     bytes: usize,
+    /// How many waiters claim idle stream entries.
+    claimers: usize,
     waiters: BTreeMap<u64, Arc<Waiter>>,
     numbers: BTreeMap<WriteId, u64>,
     /// The connections of the attached waiters.
@@ -92,6 +96,8 @@ struct Queue {
     attached: BTreeSet<u64>,
     /// Stream readers by consumer group. A stream entry goes to one reader per group, so the others need not be tried.
     readers: BTreeMap<GroupName, BTreeSet<u64>>,
+    /// The readers that claim, by consumer group and [`Waiter::claim_idle_ms`].
+    claimers: BTreeMap<(GroupName, u64), BTreeSet<u64>>,
     /// Worker group waiters by [`Waiter::members_max`], so that those for whom the group is full are not tried.
     workers: BTreeMap<u64, BTreeSet<u64>>,
 }
@@ -109,6 +115,9 @@ impl Queue {
             self.attached.insert(number);
         } else {
             self.attached.remove(&number);
+        }
+        if let Some(idle_ms) = waiter.claim_idle_ms {
+            update(&mut self.claimers, (waiter.group.clone(), idle_ms), number, is_attached);
         }
         match waiter.awaited {
             AwaitedType::Stream => update(&mut self.readers, waiter.group.clone(), number, is_attached),
@@ -167,6 +176,16 @@ impl WaitQueues {
     /// The consumer groups that have attached readers waiting on a key.
     pub fn groups_for(&self, key: FullKey<'_>) -> impl Iterator<Item = &GroupName> {
         self.queue(key).into_iter().flat_map(|queue| queue.readers.keys())
+    }
+
+    pub const fn has_claimers(&self) -> bool {
+        self.claimers > 0
+    }
+
+    /// The consumer groups and idle times of the attached readers that claim on a key.
+    pub fn claims_for(&self, key: FullKey<'_>) -> impl Iterator<Item = (&[u8], u64)> {
+        let claims = self.queue(key).into_iter().flat_map(|queue| queue.claimers.keys());
+        claims.filter_map(|(group, idle_ms)| Some((group.as_deref()?, *idle_ms)))
     }
 
     /// The next attached reader of a consumer group on a key, after number `after`.
@@ -254,6 +273,7 @@ impl WaitQueues {
         }
         self.links.extend(link.map(|link| (number, link)));
         self.bytes += waiter.bytes();
+        self.claimers += usize::from(waiter.claim_idle_ms.is_some());
         self.numbers.insert(waiter.id, number);
         self.waiters.insert(number, waiter);
     }
@@ -264,6 +284,7 @@ impl WaitQueues {
         let waiter = self.waiters.remove(&number)?;
         self.links.remove(&number);
         self.bytes -= waiter.bytes();
+        self.claimers -= usize::from(waiter.claim_idle_ms.is_some());
         for key in &waiter.keys {
             let place = (waiter.database.slot(key), waiter.database);
             let Some(queues) = self.queues.get_mut(&place) else { continue };
@@ -315,6 +336,7 @@ mod tests {
             id: id(sequence),
             awaited: AwaitedType::List,
             group: None,
+            claim_idle_ms: None,
             members_max: u64::MAX,
             resp3: false,
             database: Database::FIRST,

@@ -59,7 +59,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
         Cost::Combines => command.combines(),
         Cost::Searches => Some(geo::candidates(store, database, spec, args) * PLACE_STEPS / 2),
         Cost::Streams => {
-            let searches = streams::searches(spec, args, find).saturating_mul(SEARCH_STEPS);
+            let searches = streams::searches(spec, args, store.level(), find).saturating_mul(SEARCH_STEPS);
             Some(searches.saturating_add(streams::listing_steps(spec, args, find).unwrap_or(0)))
         }
         Cost::Prepaid => return store.price_in_advance(database, spec, args),

@@ -204,16 +204,24 @@ fn write_group(out: &mut Vec<u8>, stream: &Stream, name: &[u8], group: ConsumerG
     write_length(out, stream.pending_count(group, None) as u64);
     for (id, delivery) in stream.pending(group, None, Stream::ALL) {
         out.extend_from_slice(&id.to_bytes());
-        out.extend_from_slice(&delivery.at_ms.to_le_bytes());
+        out.extend_from_slice(&delivery.date_ms().to_le_bytes());
         write_length(out, delivery.count);
     }
-    write_length(out, stream.consumers(group).len() as u64);
-    for (name, consumer) in stream.consumers(group) {
+    // This format has no entries without a consumer, so the released ones go to the consumer with the empty name.
+    let lacks_owner = stream.released(group).len() > 0 && stream.consumer(group, b"").is_none();
+    write_length(out, stream.consumers(group).len() as u64 + u64::from(lacks_owner));
+    let consumers = stream.consumers(group).map(|(name, consumer)| (name, Some(consumer)));
+    for (name, consumer) in lacks_owner.then_some((&b""[..], None)).into_iter().chain(consumers) {
         write_string(out, name);
-        out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-        let ids = stream.pending_ids(group, Some(consumer), Stream::ALL);
+        out.extend_from_slice(&consumer.map_or(0, |consumer| consumer.seen_ms).to_le_bytes());
+        let own = consumer.into_iter().flat_map(|consumer| stream.pending_ids(group, Some(consumer), Stream::ALL));
+        let mut ids: Vec<StreamId> = own.collect();
+        if name.is_empty() {
+            ids.extend(stream.released(group));
+            ids.sort_unstable();
+        }
         write_length(out, ids.len() as u64);
-        ids.for_each(|id| out.extend_from_slice(&id.to_bytes()));
+        ids.iter().for_each(|id| out.extend_from_slice(&id.to_bytes()));
     }
 }
 

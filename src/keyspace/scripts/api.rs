@@ -3,8 +3,10 @@
 use super::convert::{error_table, tagged, text};
 use super::prices;
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised};
-use crate::protocol::REDIS_VERSION;
+use crate::protocol::command::REDIS_8_FROM;
+use crate::protocol::redis_version;
 use crate::protocol::script::Sha;
+use crate::topology::Level;
 
 /// Longer `redis.log` lines are truncated.
 const LOG_BYTES_MAX: usize = 1024;
@@ -61,6 +63,32 @@ const LOG_LEVELS: [(&str, u8); 4] = [("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG
 const REPLICATION: [(&str, u8); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
+/// What the globals of an interpreter have. It follows from the feature level, because scripts can see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dialect {
+    Redis7,
+    /// A newer version number, and Valkey's `server` as a second name for `redis`.
+    Redis8,
+}
+
+impl Dialect {
+    pub fn at(level: Level) -> Self {
+        if level >= REDIS_8_FROM { Self::Redis8 } else { Self::Redis7 }
+    }
+
+    /// The names of the table.
+    pub const fn names(self) -> &'static [&'static str] {
+        match self {
+            Self::Redis7 => &["redis"],
+            Self::Redis8 => &["redis", "server"],
+        }
+    }
+
+    fn version(self) -> &'static str {
+        redis_version(if self == Self::Redis8 { REDIS_8_FROM } else { Level::FIRST })
+    }
+}
+
 /// The tables that libraries see instead of the script globals.
 #[derive(Clone, Copy)]
 pub struct LibraryTables {
@@ -68,26 +96,29 @@ pub struct LibraryTables {
     pub loading: LuaTable,
     /// `redis` while a function runs.
     pub redis: LuaValue,
+    pub dialect: Dialect,
 }
 
 /// Installs the script globals in a new interpreter.
-pub fn install(lua: &mut Lua) -> LuaResult<LibraryTables> {
+pub fn install(lua: &mut Lua, dialect: Dialect) -> LuaResult<LibraryTables> {
     for absent in ["os", "setfenv", "getfenv"] {
         lua.set_global(absent, LuaValue::Nil)?;
     }
-    let of_scripts = table_for(lua, Viewer::Script)?;
-    lua.set_global("redis", of_scripts.into())?;
-    let of_loading = table_for(lua, Viewer::Loading)?;
+    let of_scripts = table_for(lua, Viewer::Script, dialect)?;
+    dialect.names().iter().try_for_each(|name| lua.set_global(name, of_scripts.into()))?;
+    let of_loading = table_for(lua, Viewer::Loading, dialect)?;
     let loading = tagged(lua, "redis", of_loading.into())?;
+    dialect.names()[1..].iter().try_for_each(|name| lua.set_field(loading, name, of_loading.into()))?;
     lua.guard(of_loading);
     lua.guard(loading);
-    Ok(LibraryTables { loading, redis: table_for(lua, Viewer::Function)?.into() })
+    Ok(LibraryTables { loading, redis: table_for(lua, Viewer::Function, dialect)?.into(), dialect })
 }
 
-fn table_for(lua: &mut Lua, viewer: Viewer) -> LuaResult<LuaTable> {
-    let version = lua.string(REDIS_VERSION.as_bytes())?;
+fn table_for(lua: &mut Lua, viewer: Viewer, dialect: Dialect) -> LuaResult<LuaTable> {
+    let version = lua.string(dialect.version().as_bytes())?;
     let table = tagged(lua, "REDIS_VERSION", version)?;
-    let number = REDIS_VERSION.split('.').flat_map(str::parse::<f64>).fold(0.0, |number, part| number * 256.0 + part);
+    let number =
+        dialect.version().split('.').flat_map(str::parse::<f64>).fold(0.0, |number, part| number * 256.0 + part);
     lua.set_field(table, "REDIS_VERSION_NUM", number.into())?;
     for (name, number) in LOG_LEVELS.iter().chain(REPLICATION.iter().filter(|_| viewer != Viewer::Loading)) {
         lua.set_field(table, name, f64::from(*number).into())?;

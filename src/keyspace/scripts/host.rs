@@ -27,7 +27,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
-use crate::protocol::{REDIS_VERSION, errors, glob};
+use crate::protocol::{errors, glob, redis_version};
 use crate::topology::{Level, Selection};
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
@@ -367,7 +367,8 @@ impl<'a> ScriptHost<'a> {
                     .for_each(|part| reply.bulk(part.to_string().as_bytes()));
             }
             (CommandId::Info, _) => {
-                let text = format!("# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n");
+                let version = redis_version(self.level());
+                let text = format!("# Server\r\nredis_version:{version}\r\nredis_mode:standalone\r\n");
                 reply.verbatim("txt", text.as_bytes());
             }
             (CommandId::XGroup, _) if self.level() >= SCRIPT_HELP_FROM => write_help(args.name(), XGROUP, &mut reply),

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::ScriptStop;
-use super::api::{self, LibraryTables};
+use super::api::{self, Dialect, LibraryTables};
 use super::convert::{ResultWriter, error_of, strings};
 use super::fault::caught;
 use super::host::ScriptHost;
@@ -21,25 +21,28 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
 
 thread_local! {
-    static INTERPRETER: RefCell<(Lua, LibraryTables)> = RefCell::new(interpreter());
+    /// By dialect.
+    static INTERPRETERS: RefCell<[Option<(Lua, LibraryTables)>; 2]> = RefCell::default();
 }
 
-pub fn interpreter() -> (Lua, LibraryTables) {
+pub fn interpreter(dialect: Dialect) -> (Lua, LibraryTables) {
     let mut lua = Lua::new();
-    let tables = api::install(&mut lua).expect("no limits hold before the first run");
+    let tables = api::install(&mut lua, dialect).expect("no limits hold before the first run");
     lua.seal();
     (lua, tables)
 }
 
 fn with_run<R>(
+    dialect: Dialect,
     steps_left: &mut u64,
     seed: u64,
     run: impl FnOnce(&mut Lua, LibraryTables) -> R,
 ) -> Result<R, ScriptStop> {
-    INTERPRETER.with_borrow_mut(|(lua, tables)| {
+    INTERPRETERS.with_borrow_mut(|all| {
+        let (lua, tables) = all[dialect as usize].get_or_insert_with(|| interpreter(dialect));
         let result = run_in(lua, steps_left, seed, |lua| run(lua, *tables));
         if result.is_none() {
-            (*lua, *tables) = interpreter();
+            all[dialect as usize] = None;
         }
         result.ok_or(ScriptStop::Fault)
     })
@@ -67,15 +70,16 @@ pub fn run_call(
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
     let (seed, head) = (host.seeds.next(), host.head);
+    let dialect = Dialect::at(host.keyspace().level());
     if !head.function.is_empty() && host.keyspace().level() >= WORK_PRICED_FROM {
-        return with_library(head.sha, code, |lua, callbacks| {
+        return with_library((head.sha, dialect), code, |lua, callbacks| {
             run_in(lua, steps_left, seed, |lua| {
                 let result = call_function(lua, host, callbacks.get(head.function).copied(), args);
                 write_result(lua, host, result, out)
             })
         })?;
     }
-    with_run(steps_left, seed, |lua, tables| {
+    with_run(dialect, steps_left, seed, |lua, tables| {
         let result = result_of(lua, tables, host, code, args);
         write_result(lua, host, result, out)
     })?
@@ -154,8 +158,12 @@ fn write_error(
 }
 
 /// The functions that a library registers.
-pub fn functions_of(code: &Arc<Bytecode>, steps_left: &mut u64) -> Result<Vec<FunctionRecord>, ScriptError> {
-    with_run(steps_left, 0, |lua, tables| {
+pub fn functions_of(
+    code: &Arc<Bytecode>,
+    dialect: Dialect,
+    steps_left: &mut u64,
+) -> Result<Vec<FunctionRecord>, ScriptError> {
+    with_run(dialect, steps_left, 0, |lua, tables| {
         let error = match run_body(lua, tables, code) {
             Ok(functions) if functions.is_empty() => return Err("ERR No functions registered".into()),
             Ok(functions) => return Ok(functions.iter().map(|function| function.record(lua)).collect()),
@@ -175,8 +183,8 @@ mod tests {
 
     #[test]
     fn the_run_after_a_panic_has_an_interpreter_as_new() {
-        assert_eq!(with_run::<()>(&mut 1000, 0, |_, _| panic!("a bug")), Err(ScriptStop::Fault));
+        assert_eq!(with_run::<()>(Dialect::Redis8, &mut 1000, 0, |_, _| panic!("a bug")), Err(ScriptStop::Fault));
         let code = crate::lua::compile(b"redis.register_function('f', function() end)", "test").unwrap();
-        assert_eq!(functions_of(&code, &mut 1000).ok().map(|functions| functions.len()), Some(1));
+        assert_eq!(functions_of(&code, Dialect::Redis8, &mut 1000).ok().map(|functions| functions.len()), Some(1));
     }
 }

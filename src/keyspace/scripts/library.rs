@@ -30,7 +30,8 @@ impl Registered {
 /// Runs the body of a library, and leaves the globals as functions see them.
 pub fn run_body(lua: &mut Lua, tables: LibraryTables, code: &Arc<Bytecode>) -> Result<Vec<Registered>, LuaFailure> {
     let globals = lua.globals();
-    let prepared = lua.set_global("redis", tables.redis).and_then(|()| {
+    let named = tables.dialect.names().iter().try_for_each(|name| lua.set_global(name, tables.redis));
+    let prepared = named.and_then(|()| {
         lua.use_globals(tables.loading);
         Ok((lua.load(code)?, lua.table(0, 0)?))
     });

@@ -230,11 +230,12 @@ impl Scripts {
         budget.spend(running);
         budget.spend_on_loading(loading);
         if level >= WORK_PRICED_FROM && kind_of(head) == SourceKind::Library && budget.note_library(head.sha) {
-            let (was_loaded, left) = (loaded::is_loaded(head.sha), budget.left_for_loading());
+            let key = (head.sha, api::Dialect::at(level));
+            let (was_loaded, left) = (loaded::is_loaded(key), budget.left_for_loading());
             if planted::is(Bug::CachedLibraryFree) && was_loaded {
                 return Ok(Ok(code));
             }
-            let steps = loaded::load(head.sha, &code, left);
+            let steps = loaded::load(key, &code, left);
             self.count(|counts| counts.steps += if was_loaded { 0 } else { steps.unwrap_or(left) });
             match steps {
                 Ok(steps) => budget.spend_on_loading(steps),

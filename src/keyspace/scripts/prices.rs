@@ -113,7 +113,7 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
         }
         Work::Streams => {
             let find = |key: &[u8]| Stream::of(&store.record(FullKey::new(database, key))?.value);
-            streams::searches(spec, args, find).saturating_mul(SEARCH_STEPS)
+            streams::searches(spec, args, store.level(), find).saturating_mul(SEARCH_STEPS)
         }
     };
     work.saturating_add(SEARCH_STEPS * (count - 1))

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::rdb::{self, RdbError};
 use super::super::value::{Collection, Hash, Text, Value};
+use super::api::Dialect;
 use super::interpreter::functions_of;
 use super::prices;
 use super::shared::SHARED;
@@ -213,7 +214,7 @@ impl KeyWriter<'_> {
         if last == 2 && self.registry().field(LIBRARIES, &name).is_some() {
             return Err(ScriptError::quoting("ERR Library '", &name, "' already exists"));
         }
-        let library = library_of(args.get(last), steps_left)?;
+        let library = library_of(args.get(last), self.level(), steps_left)?;
         self.add_libraries(&Libraries::from([(name.clone(), library)]), false)?;
         Ok(name)
     }
@@ -234,7 +235,7 @@ impl KeyWriter<'_> {
             if new.contains_key(&name) || appends && self.registry().field(LIBRARIES, &name).is_some() {
                 return Err(ScriptError::quoting("ERR Library ", &name, " already exists"));
             }
-            new.insert(name, library_of(source, steps_left)?);
+            new.insert(name, library_of(source, self.level(), steps_left)?);
         }
         self.add_libraries(&new, args.is(3, "flush"))
     }
@@ -273,10 +274,10 @@ pub fn library_sources(table: &Table, seed: u64) -> impl Iterator<Item = &[u8]> 
 }
 
 /// Compiles a library and runs its body, charging the entry's budget.
-fn library_of(source: &[u8], steps_left: &mut u64) -> Result<Vec<u8>, ScriptError> {
+fn library_of(source: &[u8], level: Level, steps_left: &mut u64) -> Result<Vec<u8>, ScriptError> {
     let paid = steps_left.checked_sub(prices::of_source(source) + prices::RUN_STEPS);
     *steps_left = paid.ok_or("ERR FUNCTION LOAD timeout")?;
-    let functions = functions_of(&SourceKind::Library.compile(source)?, steps_left)?;
+    let functions = functions_of(&SourceKind::Library.compile(source)?, Dialect::at(level), steps_left)?;
     Ok(LibraryRecord { source, functions }.encode())
 }
 

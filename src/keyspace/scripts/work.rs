@@ -117,7 +117,7 @@ impl CommandPrices {
             (Work::Keys, _) => slots() + keys() * ITEM_STEPS,
             (Work::Streams, _) => {
                 let find = |key: &[u8]| Stream::of(&store.record(FullKey::new(database, key))?.value);
-                streams::certain_searches(spec, args, find).saturating_mul(SEARCH_STEPS)
+                streams::certain_searches(spec, args, store.level(), find).saturating_mul(SEARCH_STEPS)
             }
             // It counts the tasks that are due by the buckets of their index.
             (Work::Tasks, "task.info") if args.len() == 2 => 10 * PLACE_STEPS + len() / 32,

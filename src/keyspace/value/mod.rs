@@ -39,7 +39,9 @@ pub use queue::{
 };
 pub use set::{Set, SetEncoding, sort_numbers};
 pub use sorted_set::{LexBound, LexRange, ScoreRange, SortedSet, SortedSetEncoding, Updated};
-pub use stream::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamEntry, StreamHead, StreamId};
+pub use stream::{
+    Consumer, ConsumerGroup, LastDelivery, Message, Producers, Stream, StreamEntry, StreamHead, StreamId,
+};
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
 use super::store::record::ExpireAt;

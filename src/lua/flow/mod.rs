@@ -241,7 +241,7 @@ impl<'a> Analysis<'a> {
     fn global(&self, name: u32) -> Option<Value> {
         Some(Value::of(match self.text(self.constant(name))? {
             b"KEYS" => KEYS,
-            b"redis" => HOST,
+            b"redis" | b"server" => HOST,
             b"pairs" | b"ipairs" => PAIRS,
             b"next" => NEXT,
             b"unpack" => UNPACK,

@@ -1,5 +1,5 @@
 //! A leader's timers for task queues: it wakes blocked clients when a task becomes due, drains backlogs of due tasks, and schedules the
-//! next run of `CRON` tasks.
+//! next run of `CRON` tasks. It also wakes the clients that wait for idle stream entries.
 //!
 //! Invariant: every queue that needs attention has an alarm, or is in the keyspace's list of changed queues. An alarm may fire early, in
 //! which case the queue is simply checked again.
@@ -59,7 +59,7 @@ impl Alarms {
 
     /// On a leader: logs the queue steps that are due.
     pub fn tick(&mut self, log: &mut AppliedLog, proposals: &mut Proposals, turn: &Turn<'_>) {
-        if !log.led_keyspace().is_some_and(Keyspace::has_queues) {
+        if !log.led_keyspace().is_some_and(|keyspace| keyspace.has_queues() || keyspace.has_claimers()) {
             *self = Self::default();
             return;
         }
@@ -93,7 +93,9 @@ impl Alarms {
     fn ring(&mut self, keyspace: &mut Keyspace, time: LogTime) -> Vec<Vec<u8>> {
         let basis = Some((keyspace.ownership(), keyspace.wall_distance_ms()));
         let news = keyspace.take_queue_news().filter(|_| std::mem::replace(&mut self.basis, basis) == basis);
-        let news = news.unwrap_or_else(|| keyspace.queues().map(|(key, _)| key.into()).collect());
+        let news = news.unwrap_or_else(|| {
+            keyspace.queues().map(|(key, _)| key).chain(keyspace.claimed_keys()).map(OwnedKey::from).collect()
+        });
         news.into_iter().for_each(|key| self.set(key, Some(time)));
         let due = self.by_time.iter().take_while(|(at, _)| *at <= time).take(LOOKS_MAX);
         let mut steps = Vec::new();

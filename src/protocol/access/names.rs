@@ -2,15 +2,14 @@
 //!
 //! Every reader of an operator's file runs this check. The catalog does not, since its members may run releases with different commands.
 
-use crate::protocol::command::{Category, all_with_foreign};
+use crate::protocol::command::{Category, all_with_foreign, unsupported};
 use crate::topology::config::nearest;
 use crate::topology::password::masked;
 use crate::topology::rules::CommandRule;
 use crate::topology::{ConfigError, ShardsFile};
 
 /// Redis and Valkey commands that are not in Pontoon's tables. Imported rules may name them.
-const ELSEWHERE: &str = "client|capa commandlog pubsub|help script|show \
-    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim \
+const ELSEWHERE: &str = "client|capa client|import-source clusterscan hotkeys pubsub|help trimslots cluster|flushslot \
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
 
 /// Checks the names in all users' rules, and fails at the first unknown one. `name` is what errors call the file.
@@ -25,7 +24,7 @@ pub fn check_names(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
 }
 
 fn commands() -> impl Iterator<Item = &'static str> {
-    all_with_foreign().map(|spec| spec.name).chain(ELSEWHERE.split(' '))
+    all_with_foreign().map(|spec| spec.name).chain(ELSEWHERE.split(' ')).chain(unsupported::names())
 }
 
 fn complaint(rule: &CommandRule) -> Option<String> {

@@ -7,6 +7,7 @@ use super::{CommandGroup, CommandId, CommandSpec, Flag, StreamRead, TakeRequest,
 use crate::protocol::errors;
 use crate::protocol::numbers::{parse_float, parse_i64};
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 /// A timeout must not overflow when the current time in milliseconds is added, as in Redis.
 const MILLISECONDS_MAX: i64 = i64::MAX - (1 << 42);
@@ -40,7 +41,7 @@ impl CommandSpec {
 /// The timeout is invalid, or an argument that Redis checks before it is.
 pub fn blocking_timeout(spec: &CommandSpec, args: Args<'_>) -> Result<Option<Duration>, &'static str> {
     if spec.group == CommandGroup::Stream {
-        return StreamRead::parse(args, spec.is_write()).map(|read| read.timeout);
+        return StreamRead::parse(args, spec.is_write(), Level::NEWEST).map(|read| read.timeout);
     }
     if spec.id == CommandId::TaskTake {
         return TakeRequest::parse(args).map(|take| take.timeout);

@@ -124,7 +124,7 @@ told_apart! {
     // Answered without a shard.
     Acl Auth Client Cluster Command Config Debug Discard Echo Exec Function Hello Info LastSave Latency Lolwut Memory Module Multi Object
     PfSelfTest Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
-    Asking BgRewriteAof BgSave Failover Migrate Monitor PSync ReplConf ReplicaOf SlaveOf Sync WaitAof
+    Asking BgRewriteAof BgSave Failover Migrate Monitor PSync ReplConf ReplicaOf SlaveOf Sync WaitAof CommandLog Sentinel
     // Special key or timeout arguments.
     BitField BLMove BLMPop BRPopLPush BZMPop DelEx Move Set
     // Proxies count their hits.
@@ -139,6 +139,8 @@ told_apart! {
     Eval Eval_Ro FCall FCall_Ro Script
     // They wait for entries, or are answered without a shard.
     XGroup XInfo XRead XReadGroup
+    // An import rewrites it.
+    XAdd
     // Their patterns name further keys.
     Sort Sort_Ro
     // Special undo handling.

@@ -4,7 +4,7 @@ use super::table::COMMANDS;
 use super::table::foreign::FOREIGN;
 use super::table::keys::SWAPDB_WITHOUT_SHARD;
 use super::table::scripting::FLUSH_WITHOUT_FUNCTIONS;
-use super::{CommandGroup, CommandId, CommandSpec};
+use super::{CommandGroup, CommandId, CommandSpec, unsupported};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -27,7 +27,7 @@ impl CommandError {
     /// Appends the error reply to this request.
     pub fn write(self, args: Args<'_>, out: &mut Vec<u8>) {
         match self {
-            Self::UnknownCommand => errors::write_unknown_command(out, args),
+            Self::UnknownCommand => errors::write_unknown_command(out, args, unsupported::family_of(args.name())),
             Self::UnknownSubcommand => errors::write_unknown_subcommand(out, args),
             Self::WrongArity(spec) => ReplyWriter::new(out, false).error(&errors::wrong_arity(spec.name)),
             Self::Keyless(spec) => ReplyWriter::new(out, false).error(&errors::keyless_for_one_shard(spec.name)),

@@ -14,6 +14,7 @@ mod stream_read;
 mod swap;
 mod table;
 mod task_take;
+pub mod unsupported;
 
 pub use blocking::{ASK_AGAIN, blocking_timeout, timeout_position};
 pub use effort::{Cost, Work};

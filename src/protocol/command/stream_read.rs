@@ -3,10 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::REDIS_8_FROM;
 use super::blocking::timeout_of;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 const TIMEOUT_NOT_AN_INTEGER: &str = "ERR timeout is not an integer or out of range";
 const UNBALANCED: &str = "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.";
@@ -14,6 +16,9 @@ const UNBALANCED_IN_GROUP: &str =
     "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.";
 const GROUP_OF_XREAD: &str = "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.";
 const NO_ACK_OF_XREAD: &str = "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.";
+const CLAIM_OF_XREAD: &str = "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.";
+const IDLE_NOT_AN_INTEGER: &str = "ERR min-idle-time is not an integer or out of range";
+const NEGATIVE_IDLE: &str = "ERR min-idle-time must be a positive integer";
 const NO_GROUP: &str = "ERR Missing GROUP option for XREADGROUP";
 
 #[derive(Clone, Debug)]
@@ -24,6 +29,8 @@ pub struct StreamRead {
     pub count: usize,
     /// `NOACK`: delivered entries are not added to the pending entries list.
     pub no_ack: bool,
+    /// `CLAIM`: it first takes the pending entries that have been idle for this long.
+    pub claim_idle_ms: Option<u64>,
     /// The positions of its keys. As many ids follow.
     pub keys: Range<usize>,
     /// The position of the group; the consumer follows.
@@ -32,9 +39,11 @@ pub struct StreamRead {
 
 impl StreamRead {
     /// Parses `XREAD` or `XREADGROUP`. The error is the reply for the client.
-    pub fn parse(args: Args<'_>, of_group: bool) -> Result<Self, &'static str> {
-        let mut read = Self { timeout: None, count: usize::MAX, no_ack: false, keys: 0..0, group: None };
-        for at in stream_options(args) {
+    pub fn parse(args: Args<'_>, of_group: bool, level: Level) -> Result<Self, &'static str> {
+        let mut read =
+            Self { timeout: None, count: usize::MAX, no_ack: false, claim_idle_ms: None, keys: 0..0, group: None };
+        let mut options = stream_options(args);
+        while let Some(at) = options.next() {
             let more = args.len() - at - 1;
             let number = |error| parse_i64(args.get(at + 1)).ok_or(error);
             match () {
@@ -51,6 +60,11 @@ impl StreamRead {
                     read.group = Some(of_group.then_some(at + 1).ok_or(GROUP_OF_XREAD)?)
                 }
                 () if args.is(at, "noack") => read.no_ack = of_group.then_some(true).ok_or(NO_ACK_OF_XREAD)?,
+                () if args.is(at, "claim") && more > 0 && level >= REDIS_8_FROM => {
+                    of_group.then_some(()).ok_or(CLAIM_OF_XREAD)?;
+                    read.claim_idle_ms = Some(u64::try_from(number(IDLE_NOT_AN_INTEGER)?).map_err(|_| NEGATIVE_IDLE)?);
+                    options.next();
+                }
                 () => return Err(errors::SYNTAX),
             }
         }
@@ -73,6 +87,7 @@ impl StreamRead {
 }
 
 /// The positions of the options before `STREAMS`. Their values are skipped, because a group may be named like an option.
+/// The value of `CLAIM` is listed too, so that the keys of a request are the same at every feature level.
 pub(super) fn stream_options(args: Args<'_>) -> impl Iterator<Item = usize> {
     let next = move |at: &usize| match () {
         () if *at >= args.len() || args.is(*at, "streams") => None,

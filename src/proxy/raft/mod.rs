@@ -269,8 +269,12 @@ impl Backend for RaftShards {
             CommandId::SwapDb if frontend.backend.offers(SWAP_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
-            CommandId::Cluster => frontend.await_roster(client),
-            CommandId::Config | CommandId::Info => frontend.await_memory(client, spec, args),
+            CommandId::Cluster | CommandId::Sentinel => frontend.await_roster(client),
+            CommandId::Config => frontend.await_memory(client, spec, args),
+            CommandId::Info => frontend.await_version(client).or_else(|| frontend.await_memory(client, spec, args)),
+            CommandId::Hello => {
+                frontend.await_version(client).or_else(|| frontend.await_earlier_messages(client, spec))
+            }
             // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
             CommandId::Function if frontend.backend.offers(Level(1)).is_none() => {
                 Some(frontend.refuse_without_owner(client))

@@ -127,7 +127,15 @@ impl Frontend<RaftShards> {
         claimed.into_iter().for_each(|(part, place)| self.launch(part, place));
     }
 
-    /// Makes a `CLUSTER` command wait for the roster. Returns `None` if it can be answered now.
+    /// Makes a command that reports the Redis version wait briefly for the feature level, as just after the proxy starts.
+    pub(super) fn await_version(&mut self, id: ClientId) -> Option<Taken> {
+        if self.backend.offers(crate::protocol::command::REDIS_8_FROM).is_some() {
+            return None;
+        }
+        self.postpone_within(id, roster::TIMEOUT + self.backend.links.round_trip())
+    }
+
+    /// Makes a `CLUSTER` or `SENTINEL` command wait for the roster. Returns `None` if it can be answered now.
     pub(super) fn await_roster(&mut self, id: ClientId) -> Option<Taken> {
         // Wait until the feature level is known, because a client that is refused does not retry.
         let Some(is_offered) = self.backend.offers(ROSTER_FROM) else { return Some(self.refuse_without_owner(id)) };

@@ -345,7 +345,7 @@ impl Frontend<RedisShards> {
             return self.park_refused(key);
         }
         let outcome = if is_error(body) { Outcome::Error } else { Outcome::Ok };
-        self.count_answer(key, outcome);
+        self.count_answer(key, outcome, body.len());
         let request = &self.requests[key];
         let (shard, client, sequence) = (request.shard.at(), request.client, request.backend.sequence);
         if !request.write {
@@ -365,11 +365,11 @@ impl Frontend<RedisShards> {
     }
 
     #[inline]
-    pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome) {
+    pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome, reply_bytes: usize) {
         let request = &self.requests[key];
         let stats = &self.backend.shards[request.shard.at()].stats;
         stats.latencies(request.class, outcome).record(self.env.now().since(request.born));
-        self.note_if_slow(key, 0, |request| request.body().into());
+        self.note_if_slow(key, reply_bytes, |request| request.body().into());
     }
 
     pub const fn has_dirty_nodes(&self) -> bool {

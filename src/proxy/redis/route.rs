@@ -267,7 +267,7 @@ impl Frontend<RedisShards> {
     }
 
     pub(super) fn fail(&mut self, key: RequestKey, outcome: Outcome, text: &str) {
-        self.count_answer(key, outcome);
+        self.count_answer(key, outcome, 0);
         let reply = format!("-{text}\r\n");
         self.finish(key, reply.as_bytes(), None);
     }

@@ -112,7 +112,7 @@ impl<B: BackendLinks> Worker<B> {
         } else if socket.policy == ClientPolicy::Any {
             socket.transport = Transport::Plain;
             if credentials.certificate.is_some() {
-                self.shared.process.without_tls.note([socket.from], self.now);
+                self.shared.process.without_tls.note(socket.from, self.now);
             }
             return true;
         } else {
@@ -183,7 +183,7 @@ impl<B: BackendLinks> Worker<B> {
         self.tls.plain_noted = self.now;
         if self.shared.process.keyring.load().certificate.is_some() {
             let plain = self.clients.iter().flatten().filter(|socket| matches!(socket.transport, Transport::Plain));
-            self.shared.process.without_tls.note(plain.map(|socket| socket.from), self.now);
+            self.shared.process.without_tls.note(plain.filter_map(|socket| socket.from), self.now);
         }
     }
 
@@ -193,11 +193,12 @@ impl<B: BackendLinks> Worker<B> {
         self.turn_away(id);
     }
 
-    /// Closes the clients that were admitted under a weaker policy than this.
+    /// Closes the TCP clients that were admitted under a weaker policy than this.
     pub(super) fn close_clients_below(&mut self, policy: ClientPolicy) {
         for index in 0..self.clients.len() {
-            let is_below =
-                |socket: &ClientSocket| !matches!(socket.transport, Transport::Unknown) && socket.policy < policy;
+            let is_below = |socket: &ClientSocket| {
+                socket.from.is_some() && !matches!(socket.transport, Transport::Unknown) && socket.policy < policy
+            };
             if self.clients[index].as_ref().is_some_and(is_below) {
                 self.client_broke(ClientId(index as u32));
             }

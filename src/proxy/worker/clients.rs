@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::client_tls::Transport;
 use super::inflow::{Inflow, Inflowing};
+use super::listener::UNIX_ADDRESS;
 use super::{Port, Socket, Worker};
 use crate::frontend::{ClientId, ClientRef, Session};
 use crate::net::descriptors;
@@ -28,7 +29,8 @@ pub(super) const READS_PER_TURN_MAX: u32 = 4;
 pub struct ClientSocket {
     pub(super) serial: u64,
     pub(super) stream: TcpStream,
-    pub(super) from: IpAddr,
+    /// `None` for a Unix socket.
+    pub(super) from: Option<IpAddr>,
     pub(super) inflow: Inflow,
     pub(super) transport: Transport,
     /// The strictest policy that it is known to satisfy, once its transport is known.
@@ -38,12 +40,11 @@ pub struct ClientSocket {
 }
 
 impl<B: BackendLinks> Worker<B> {
-    pub(super) fn accept(&mut self, port: Port) {
+    pub(super) fn accept(&mut self, index: usize) {
         for _ in 0..ACCEPTED_PER_TURN_MAX {
-            let Some(accepted) = self.listeners[port as usize].as_ref().map(std::net::TcpListener::accept) else {
-                return;
-            };
-            match accepted {
+            let Some(listener) = self.listeners.get(index) else { return };
+            let port = listener.protocol();
+            match listener.accept() {
                 Ok((stream, address)) => {
                     self.end_exhaustion();
                     self.take_client(stream, address, port);
@@ -69,26 +70,30 @@ impl<B: BackendLinks> Worker<B> {
                 Err(error) => tracing::debug!(%error, "a connection was not accepted"),
             }
         }
-        self.again.push(Socket::Listener(port));
+        self.again.push(Socket::Listener(index));
     }
 
     /// Retries all ports, because connections pending on the others will get no new event.
     fn end_exhaustion(&mut self) {
         if self.exhausted_until.take().is_some() {
-            self.again.extend(Port::ALL.map(Socket::Listener));
+            self.again.extend((0..self.listeners.len()).map(Socket::Listener));
         }
     }
 
     /// Retries accepting after descriptors ran out, because no event signals that some are free again.
     pub(super) fn accept_after_exhaustion(&mut self) {
         if self.exhausted_until.is_some_and(|until| self.now >= until) {
-            self.accept(Port::Redis);
+            self.accept(0);
         }
     }
 
-    fn take_client(&mut self, stream: TcpStream, address: SocketAddr, port: Port) {
+    /// The client of a Unix socket has no address.
+    fn take_client(&mut self, stream: TcpStream, address: Option<SocketAddr>, port: Port) {
         let set_up = || {
             stream.set_nonblocking(true)?;
+            if address.is_none() {
+                return Ok(());
+            }
             stream.set_nodelay(true)?;
             descriptors::notice_death(&stream, CLIENT_SILENT_MAX)
         };
@@ -106,9 +111,9 @@ impl<B: BackendLinks> Worker<B> {
         }
         let serial = self.next_client;
         self.next_client += self.peers.len() as u64;
-        let local = stream.local_addr().ok();
+        let local = if address.is_some() { stream.local_addr().ok() } else { Some(UNIX_ADDRESS) };
         let session = Session::new(serial, port.read_level(self.reads), self.now);
-        let id = self.engine.client_opened_with(port, session, Some(address), local);
+        let id = self.engine.client_opened_with(port, session, address.or(Some(UNIX_ADDRESS)), local);
         if self.clients.len() <= id.index() {
             self.clients.resize_with(id.index() + 1, || None);
         }
@@ -121,9 +126,11 @@ impl<B: BackendLinks> Worker<B> {
             tracing::error!(%error, "cannot register a connection for polling");
             return self.engine.client_broke(id);
         }
-        let (inflow, transport, policy) = (Inflow::default(), Transport::Unknown, ClientPolicy::Any);
+        // A Unix socket is never encrypted: its file's permissions take the place of the policy.
+        let transport = if address.is_some() { Transport::Unknown } else { Transport::Plain };
+        let (inflow, policy, from) = (Inflow::default(), ClientPolicy::Any, address.map(|address| address.ip()));
         self.clients[id.index()] =
-            Some(ClientSocket { serial, stream, from: address.ip(), inflow, transport, policy, blocked: false });
+            Some(ClientSocket { serial, stream, from, inflow, transport, policy, blocked: false });
         self.expect_handshake(ClientRef { id, serial });
     }
 

@@ -9,8 +9,8 @@ use std::io::Read;
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
+use super::Worker;
 use super::clients::ClientSocket;
-use super::{Port, Worker};
 use crate::net::{Moment, descriptors};
 use crate::proxy::links::BackendLinks;
 
@@ -61,8 +61,9 @@ impl<B: BackendLinks> Worker<B> {
     pub(super) fn begin_drain(&mut self) {
         if self.drain.is_none() {
             // Clients in the accept backlog already consider themselves connected.
-            Port::ALL.into_iter().for_each(|port| self.accept(port));
-            self.listeners = Default::default();
+            (0..self.listeners.len()).for_each(|index| self.accept(index));
+            // Closing does not end the events of a Unix socket that other workers still have open.
+            self.listeners.drain(..).for_each(|listener| self.readiness.unwatch(&listener));
             B::announce_shutdown(&mut self.engine);
             self.drain = Some(Drain { began: self.now, lingering: VecDeque::new() });
         }

@@ -11,6 +11,7 @@ mod flush;
 mod inflow;
 mod link_tls;
 mod links;
+mod listener;
 mod lookups;
 mod mail;
 mod sync;
@@ -18,7 +19,6 @@ mod sync;
 mod tests;
 mod write_coalescing;
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +38,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::Catalog;
 use clients::ClientSocket;
 use links::LinkSocket;
+pub use listener::Listener;
 use lookups::Lookups;
 pub use mail::{Inbox, Mail, Postbox, postbox};
 use write_coalescing::{Came, WriteCoalescing};
@@ -54,10 +55,7 @@ pub struct WorkerOptions {
     /// Its number, from 0.
     pub number: usize,
     pub settings: Settings,
-    /// Its non-blocking listener, one of several on the same port.
-    pub listener: TcpListener,
-    pub memcached_listener: Option<TcpListener>,
-    pub beanstalk_listener: Option<TcpListener>,
+    pub listeners: Vec<Listener>,
     pub clock: Clock,
     pub shared: Shared,
     /// Where the newest catalog is published.
@@ -74,7 +72,8 @@ pub struct WorkerOptions {
 enum Socket {
     Client(ClientId),
     Link(NodeIndex),
-    Listener(Port),
+    /// By its index.
+    Listener(usize),
     Bell,
     /// A closed client's socket, by its number in [`LingeringSockets`].
     Lingering(u32),
@@ -89,7 +88,7 @@ impl Socket {
         match self {
             Self::Client(ClientId(id)) => id as u64,
             Self::Link(NodeIndex(node)) => 1 << Self::KIND_SHIFT | node as u64,
-            Self::Listener(port) => 2 << Self::KIND_SHIFT | port as u64,
+            Self::Listener(index) => 2 << Self::KIND_SHIFT | index as u64,
             Self::Bell | Self::Handshakes => 3 << Self::KIND_SHIFT,
             Self::Lingering(number) => 4 << Self::KIND_SHIFT | number as u64,
         }
@@ -100,7 +99,7 @@ impl Socket {
         match token >> Self::KIND_SHIFT {
             0 => Self::Client(ClientId(place)),
             1 => Self::Link(NodeIndex(place)),
-            2 => Self::Listener(Port::ALL[place as usize]),
+            2 => Self::Listener(place as usize),
             4 => Self::Lingering(place),
             _ => Self::Bell,
         }
@@ -130,8 +129,7 @@ struct Worker<B: BackendLinks> {
     write_coalescing: WriteCoalescing,
     /// The number of client reads that returned data.
     client_reads: u64,
-    /// The listeners, indexed by port.
-    listeners: [Option<TcpListener>; Port::ALL.len()],
+    listeners: Vec<Listener>,
     /// When to try accepting again, if the process ran out of file descriptors.
     exhausted_until: Option<Moment>,
     mail: Inbox,
@@ -162,9 +160,8 @@ pub fn run<B: BackendLinks>(options: WorkerOptions) -> std::io::Result<()> {
 impl<B: BackendLinks> Worker<B> {
     fn new(options: WorkerOptions) -> std::io::Result<Self> {
         let readiness = Readiness::new()?;
-        let listeners = [Some(options.listener), options.memcached_listener, options.beanstalk_listener];
-        for (listener, port) in listeners.iter().zip(Port::ALL) {
-            listener.iter().try_for_each(|listener| readiness.watch(listener, Socket::Listener(port).token()))?;
+        for (index, listener) in options.listeners.iter().enumerate() {
+            readiness.watch(listener, Socket::Listener(index).token())?;
         }
         readiness.watch(&*options.mail.bell, Socket::Bell.token())?;
         let now = options.clock.now();
@@ -185,7 +182,7 @@ impl<B: BackendLinks> Worker<B> {
             catalog: options.catalog,
             write_coalescing: WriteCoalescing::new(now),
             client_reads: 0,
-            listeners,
+            listeners: options.listeners,
             exhausted_until: None,
             mail: options.mail,
             next_client: options.number as u64 + 1,
@@ -291,7 +288,7 @@ impl<B: BackendLinks> Worker<B> {
         match socket {
             Socket::Client(id) => self.read_client(id),
             Socket::Link(node) => self.read_link(node),
-            Socket::Listener(port) => self.accept(port),
+            Socket::Listener(index) => self.accept(index),
             Socket::Bell => self.read_mail(),
             Socket::Lingering(number) => self.read_lingering(number),
             Socket::Handshakes => self.continue_handshakes(),

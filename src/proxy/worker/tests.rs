@@ -3,6 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use std::net::TcpListener;
+
 use super::*;
 use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::limits::WorkerLimits;
@@ -61,9 +63,7 @@ fn worker() -> (Worker<Shards>, SocketAddr) {
     let options = WorkerOptions {
         number: 0,
         settings,
-        listener,
-        memcached_listener: None,
-        beanstalk_listener: None,
+        listeners: vec![Listener::Tcp(Port::Redis, listener)],
         clock: Clock::system(),
         shared,
         catalog: Arc::default(),

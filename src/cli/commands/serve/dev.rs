@@ -239,6 +239,9 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
     if let Some(address) = proxy.beanstalk_address() {
         writeln!(text, "  beanstalk {address}")?;
     }
+    for socket in args.clients.unix_sockets() {
+        writeln!(text, "  socket    {}", socket.path.display())?;
+    }
     writeln!(text, "  config    {} (edit it: it is watched)", path.display())?;
     let tls = args.clients.keys.tls.as_ref().map(|dir| {
         let trusted = Some(dir.join("ca.crt")).filter(|path| path.exists()).unwrap_or_else(|| dir.join("tls.crt"));

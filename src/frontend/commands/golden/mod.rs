@@ -18,6 +18,10 @@ impl ProcessInfo for Process {
         crate::topology::DATABASE_NUMBERS
     }
 
+    fn level(&self) -> crate::topology::Level {
+        crate::topology::Level(2)
+    }
+
     fn server_stats(&self) -> ServerStats {
         ServerStats {
             version: "0.1.0".into(),

@@ -118,7 +118,7 @@ impl<B: Backend> Frontend<B> {
         taken
     }
 
-    /// Adds an answered request to the slow log if it was slow. Its record must still hold the request, which `bytes` extracts.
+    /// Adds an answered request to the logs if it was slow or large. Its record must still hold the request, which `bytes` extracts.
     #[inline]
     pub fn note_if_slow<'a>(
         &'a self,
@@ -128,7 +128,8 @@ impl<B: Backend> Frontend<B> {
     ) {
         let request = &self.requests[key];
         let took = self.env.now.since(request.born);
-        if self.env.slow_from.is_some_and(|slow| took >= slow) {
+        let is_large = (request.body().len() | reply_bytes) >= self.env.large_from;
+        if is_large || self.env.slow_from.is_some_and(|slow| took >= slow) {
             self.note_slow(request, took, &bytes(request), reply_bytes);
         }
     }
@@ -136,13 +137,10 @@ impl<B: Backend> Frontend<B> {
     #[cold]
     fn note_slow(&self, request: &Request<B>, took: Duration, bytes: &[u8], reply_bytes: usize) {
         // Time spent blocked does not count as latency.
-        if request.class == CommandClass::Blocking {
-            return;
-        }
+        let is_slow = request.class != CommandClass::Blocking && self.env.slow_from.is_some_and(|slow| took >= slow);
         let named;
         let bytes = match &request.answer {
-            // Log only the last part, which is the one that the request waited for.
-            Answer::Part(whole) if !lacks_one_part(&self.requests[*whole]) => return,
+            Answer::Part(whole) if is_internal(&self.requests[*whole]) => return,
             // A transaction's commands are timed as a whole.
             Answer::Exec(_) => EXEC,
             Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) | Answer::Batch(_) => return,
@@ -153,16 +151,25 @@ impl<B: Backend> Frontend<B> {
             _ => bytes,
         };
         let mut spans = Vec::new();
-        if parse_array(bytes, &mut spans).is_ok() {
-            let cause = B::waited_for(self, request, reply_bytes);
-            log_slow(&self.clients[request.client], Args::new(bytes, &spans), took, cause, &self.env);
+        if parse_array(bytes, &mut spans).is_err() {
+            return;
+        }
+        let (client, args) = (&self.clients[request.client], Args::new(bytes, &spans));
+        log_large(client, args, [request.body().len(), reply_bytes], &self.env);
+        // Only the last part counts as slow, because it is the one that the request waited for.
+        if is_slow && !matches!(request.answer, Answer::Part(whole) if !lacks_one_part(&self.requests[whole])) {
+            log_slow(client, args, took, B::waited_for(self, request, reply_bytes), &self.env);
         }
     }
 }
 
-/// Whether only one part is outstanding. False for the parts of `INFO`, which are internal requests.
+/// Whether its parts are those of `INFO`, which the client did not send.
+fn is_internal<B: Backend>(whole: &Request<B>) -> bool {
+    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.info)
+}
+
 fn lacks_one_part<B: Backend>(whole: &Request<B>) -> bool {
-    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.missing == 1 && !scatter.info)
+    matches!(&whole.answer, Answer::Scatter(scatter) if scatter.missing == 1)
 }
 
 /// Adds a client's request to the slow log.
@@ -173,7 +180,18 @@ pub(in crate::frontend) fn log_slow<B: Backend>(
     (waited_for, shard): (WaitedFor, Option<ShardName>),
     env: &Env,
 ) {
-    let (microseconds, address, name) = (took.as_micros() as u64, &client.address(), client.session.name());
-    let request = SlowRequest { args, microseconds, wall: env.wall(), address, name, waited_for, shard };
+    let (measure, address, name) = (took.as_micros() as u64, &client.address(), client.session.name());
+    let request = SlowRequest { args, measure, wall: env.wall(), address, name, waited_for, shard };
     env.server_state.slow_log.push(request, env.server_state.parameters.slow_log_entries());
+}
+
+/// Adds a client's request to the logs whose thresholds it reaches. `bytes` are the sizes of the request and of its reply.
+pub(in crate::frontend) fn log_large<B: Backend>(client: &Client<B>, args: Args<'_>, bytes: [usize; 2], env: &Env) {
+    let parameters = &env.server_state.parameters;
+    for log in (0..bytes.len()).filter(|log| bytes[*log] >= parameters.large_from_bytes()[*log]) {
+        let (measure, address, name) = (bytes[log] as u64, &client.address(), client.session.name());
+        let waited_for = WaitedFor::LargeValue;
+        let request = SlowRequest { args, measure, wall: env.wall(), address, name, waited_for, shard: None };
+        env.server_state.large_logs[log].push(request, parameters.large_log_entries()[log]);
+    }
 }

@@ -51,6 +51,8 @@ impl SessionReplies {
 
     pub fn find(&self, sequence: u64) -> Option<&CachedAnswer> {
         let last = |chunk: &Arc<VecDeque<Kept>>| chunk.back().map_or(0, |kept| kept.sequence);
+        // Nearly every write is newer than all others, and needs no search.
+        self.chunks.back().filter(|newest| last(newest) >= sequence)?;
         let chunk = self.chunks.get(self.chunks.partition_point(|chunk| last(chunk) < sequence))?;
         let at = chunk.binary_search_by_key(&sequence, |kept| kept.sequence).ok()?;
         Some(&chunk[at].answer)

@@ -8,6 +8,7 @@
 mod cell;
 mod members;
 mod point;
+mod polygon;
 mod query;
 mod search;
 mod shape;

@@ -1,11 +1,14 @@
 //! The arguments of GEORADIUS, GEOSEARCH and their variants, validated in the same order as in Redis 7.2.
 
 use super::point::GeoPoint;
+use super::polygon::Polygon;
 use super::shape::Shape;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
 use crate::keyspace::value::SortedSet;
+use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 const NO_MEMBER: &str = "ERR could not decode requested zset member";
 const COUNT_NOT_POSITIVE: &str = "ERR COUNT must be > 0";
@@ -27,12 +30,13 @@ pub enum SearchSyntax {
     Options,
 }
 
-/// The properties of a search that follow from the command name.
+/// The properties of a search that follow from the command name and the feature level.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchForm {
     pub syntax: SearchSyntax,
     /// Whether it is a write: one that may store, or must.
     pub writes: bool,
+    pub level: Level,
 }
 
 impl SearchForm {
@@ -43,7 +47,7 @@ impl SearchForm {
 }
 
 /// A parsed search request.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct GeoQuery {
     /// Meaningless if the key does not exist.
     pub centre: GeoPoint,
@@ -73,6 +77,7 @@ struct Given {
     point: bool,
     circle: bool,
     rectangle: bool,
+    polygon: bool,
 }
 
 impl GeoQuery {
@@ -121,6 +126,9 @@ impl GeoQuery {
     ) -> Result<usize, ErrorReply> {
         let (next, is_search) = (position + 1, form.syntax == SearchSyntax::Options);
         let rest = args.len() - next;
+        // A polygon takes the place of both the centre and the shape.
+        let is_around_point = is_search && !given.polygon;
+        let may_have_polygon = is_search && !(given.member || given.point || given.circle || given.rectangle);
         match Word::of(args.get(position)).as_slice() {
             b"WITHDIST" => self.with_distance = true,
             b"WITHHASH" => self.with_score = true,
@@ -138,21 +146,29 @@ impl GeoQuery {
                 self.count = Some(count.ok_or(COUNT_NOT_POSITIVE)?);
                 return Ok(1);
             }
-            b"FROMMEMBER" if is_search && rest >= 1 && !given.point => {
+            b"FROMMEMBER" if is_around_point && rest >= 1 && !given.point => {
                 (self.centre, given.member) = (place_of(set, args.get(next))?, true);
                 return Ok(1);
             }
-            b"FROMLONLAT" if is_search && rest >= 2 && !given.member => {
+            b"FROMLONLAT" if is_around_point && rest >= 2 && !given.member => {
                 (self.centre, given.point) = (GeoPoint::parse(args, next)?, true);
                 return Ok(2);
             }
-            b"BYRADIUS" if is_search && rest >= 2 && !given.rectangle => {
+            b"BYRADIUS" if is_around_point && rest >= 2 && !given.rectangle => {
                 (self.shape, given.circle) = (Some(Shape::parse_circle(args, next)?), true);
                 return Ok(2);
             }
-            b"BYBOX" if is_search && rest >= 3 && !given.circle => {
+            b"BYBOX" if is_around_point && rest >= 3 && !given.circle => {
                 (self.shape, given.rectangle) = (Some(Shape::parse_box(args, next)?), true);
                 return Ok(3);
+            }
+            b"BYPOLYGON" if may_have_polygon && rest >= 2 && form.level >= REDIS_8_FROM => {
+                let polygon = Polygon::parse(args, next)?;
+                let count = 1 + 2 * polygon.vertex_count();
+                self.centre = polygon.centre();
+                self.shape = Some(Shape::of_polygon(polygon));
+                given.polygon = true;
+                return Ok(count);
             }
             _ => return Err(errors::SYNTAX.into()),
         }
@@ -165,7 +181,7 @@ impl GeoQuery {
         if self.target.is_some() && self.details() > 0 {
             return Err(if is_search { SEARCH_STORE_WITH } else { RADIUS_STORE_WITH }.into());
         }
-        if is_search && !given.member && !given.point {
+        if is_search && !given.member && !given.point && !given.polygon {
             return Err(ErrorReply::quoting(NO_CENTRE, args.name()));
         }
         if is_search && self.shape.is_none() {

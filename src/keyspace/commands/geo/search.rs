@@ -8,6 +8,7 @@ use super::super::sorted_sets::store;
 use super::point::{GeoPoint, write_distance};
 use super::query::SearchSyntax::{self, Options, Radius, RadiusByMember};
 use super::query::{GeoQuery, SearchForm};
+use super::shape::Shape;
 use crate::keyspace::Store;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, collection_of};
 use crate::keyspace::commands::meter;
@@ -39,28 +40,30 @@ struct Found<'a> {
     distance_m: f64,
 }
 
-/// An upper bound on the number of members that a search request examines.
+/// An upper bound on the number of members that a search request examines. With many edges to test, each counts several times.
 pub fn candidates(store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let syntax = match spec.name.trim_end_matches("_ro") {
         "georadius" => Radius,
         "georadiusbymember" => RadiusByMember,
         _ => Options,
     };
-    let form = SearchForm { syntax, writes: spec.is_write() };
+    let form = SearchForm { syntax, writes: spec.is_write(), level: store.level() };
     let record = store.record(FullKey::new(database, args.get(form.source())));
     let Some(Ok(set)) = record.map(collection_of::<SortedSet>) else { return 0 };
-    GeoQuery::parse(args, form, Some(set)).map_or(0, |query| ranks(set, &query).map(|ranks| ranks.len() as u64).sum())
+    let Ok(query) = GeoQuery::parse(args, form, Some(set)) else { return 0 };
+    let members: u64 = ranks(set, &query).map(|ranks| ranks.len() as u64).sum();
+    members * (1 + query.shape.as_ref().map_or(0, Shape::edge_count) / DISTANCE_STEPS) as u64
 }
 
 fn search(call: &mut ReadCall<'_>, syntax: SearchSyntax) -> CommandResult {
     let set = call.collection::<SortedSet>(call.args.get(1))?;
-    let query = GeoQuery::parse(call.args, SearchForm { syntax, writes: false }, set)?;
+    let query = GeoQuery::parse(call.args, SearchForm { syntax, writes: false, level: call.keyspace.level() }, set)?;
     write_found(&mut call.reply, &query, &find(set, &query));
     Ok(())
 }
 
 fn search_or_store(call: &mut WriteCall<'_>, syntax: SearchSyntax) -> CommandResult {
-    let (args, form) = (call.args, SearchForm { syntax, writes: true });
+    let (args, form) = (call.args, SearchForm { syntax, writes: true, level: call.keyspace.level() });
     let record = call.keyspace.peek(args.get(form.source()));
     record.into_iter().for_each(|record| record.touch(call.keyspace.log_time().get()));
     let set = record.map(collection_of::<SortedSet>).transpose()?;
@@ -82,14 +85,16 @@ fn search_or_store(call: &mut WriteCall<'_>, syntax: SearchSyntax) -> CommandRes
 
 /// The rank range of each cell that covers the shape.
 fn ranks(set: &SortedSet, query: &GeoQuery) -> impl Iterator<Item = Range<usize>> {
-    let cells = query.shape.into_iter().flat_map(|shape| shape.cells(query.centre));
+    let cells = query.shape.iter().flat_map(|shape| shape.cells(query.centre));
     cells.map(|cell| set.ranks_of_scores(&cell.scores()))
 }
 
 fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Vec<Found<'a>> {
-    let (Some(set), Some(shape)) = (set, query.shape) else { return Vec::new() };
+    let (Some(set), Some(shape)) = (set, &query.shape) else { return Vec::new() };
     let count = query.count.unwrap_or(usize::MAX);
-    let examined = ranks(set, query).flat_map(|ranks| set.range(ranks)).take_while(|_| meter::spend(DISTANCE_STEPS));
+    let examined = ranks(set, query)
+        .flat_map(|ranks| set.range(ranks))
+        .take_while(|_| meter::spend(DISTANCE_STEPS + shape.edge_count()));
     let inside = examined.filter_map(|(member, score)| {
         Some(Found { member, score, distance_m: shape.distance_within(query.centre, GeoPoint::of_score(score))? })
     });
@@ -105,7 +110,7 @@ fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Vec<Found<'a>> {
 }
 
 fn in_unit(query: &GeoQuery, found: &Found<'_>) -> f64 {
-    found.distance_m / query.shape.map_or(1.0, |shape| shape.unit_m)
+    found.distance_m / query.shape.as_ref().map_or(1.0, |shape| shape.unit_m)
 }
 
 fn write_found(reply: &mut ReplyWriter<'_>, query: &GeoQuery, all: &[Found<'_>]) {

@@ -1,7 +1,8 @@
-//! The search area: a circle or box around a point, and up to nine cells that cover it.
+//! The search area: a circle or box around a point, or a polygon, and up to nine cells that cover it.
 
 use super::cell::{Cell, Corners, DEPTH_MAX};
 use super::point::{DEGREE, EARTH_RADIUS_M, GeoPoint, parse_unit};
+use super::polygon::Polygon;
 use crate::keyspace::apply::call::ErrorReply;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
@@ -17,18 +18,18 @@ const HALF_EQUATOR_M: f64 = 20_037_726.37;
 /// Neighbour offsets (east, north) in Redis's search order, which determines the order of an unsorted reply.
 const NEIGHBOURS: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// A circle or a box.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Shape {
     outline: Outline,
     /// The length in metres of the unit used for its size and for reported distances.
     pub unit_m: f64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Outline {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
+    Polygon(Polygon),
 }
 
 impl Shape {
@@ -49,8 +50,17 @@ impl Shape {
         Ok(Self { outline: Outline::Box { width, height }, unit_m: parse_unit(args.get(position + 2))? })
     }
 
+    pub const fn of_polygon(polygon: Polygon) -> Self {
+        Self { outline: Outline::Polygon(polygon), unit_m: 1.0 }
+    }
+
+    /// How many edges are tested for each point.
+    pub const fn edge_count(&self) -> usize {
+        if let Outline::Polygon(polygon) = &self.outline { polygon.vertex_count() } else { 0 }
+    }
+
     /// The distance in metres from the centre to `point`, if the point is inside the shape.
-    pub fn distance_within(self, centre: GeoPoint, point: GeoPoint) -> Option<f64> {
+    pub fn distance_within(&self, centre: GeoPoint, point: GeoPoint) -> Option<f64> {
         match self.outline {
             Outline::Circle { radius } => Some(centre.distance_m(point)).filter(|it| *it <= radius * self.unit_m),
             Outline::Box { width, height } => {
@@ -59,19 +69,24 @@ impl Shape {
                     && point.distance_m(abreast) <= width * self.unit_m / 2.0;
                 is_inside.then(|| centre.distance_m(point))
             }
+            Outline::Polygon(ref polygon) => polygon.contains(point).then(|| centre.distance_m(point)),
         }
     }
 
     /// The cells that cover it, each once.
-    pub fn cells(self, centre: GeoPoint) -> impl Iterator<Item = Cell> {
+    pub fn cells(&self, centre: GeoPoint) -> impl Iterator<Item = Cell> + use<> {
         let bounds = self.bounds(centre);
         let mut depth = self.depth(centre);
-        let edge = |east, north| Cell::around(centre, depth).beside(east, north).corners();
-        let falls_short = edge(0, 1).high.latitude < bounds.high.latitude
-            || edge(0, -1).low.latitude > bounds.low.latitude
-            || edge(1, 0).high.longitude < bounds.high.longitude
-            || edge(-1, 0).low.longitude > bounds.low.longitude;
-        if depth > 1 && falls_short {
+        let falls_short = |depth| {
+            let edge = |east, north| Cell::around(centre, depth).beside(east, north).corners();
+            edge(0, 1).high.latitude < bounds.high.latitude
+                || edge(0, -1).low.latitude > bounds.low.latitude
+                || edge(1, 0).high.longitude < bounds.high.longitude
+                || edge(-1, 0).low.longitude > bounds.low.longitude
+        };
+        // One step is all that Redis takes for a circle or a box. A polygon can be far wider in degrees than in metres.
+        let coarsest = if self.edge_count() > 0 { 1 } else { (depth - 1).max(1) };
+        while depth > coarsest && falls_short(depth) {
             depth -= 1;
         }
         let middle = Cell::around(centre, depth);
@@ -91,10 +106,11 @@ impl Shape {
     }
 
     /// A bounding rectangle, with the width that the shape has on the side of the nearer pole.
-    fn bounds(self, centre: GeoPoint) -> Corners {
+    fn bounds(&self, centre: GeoPoint) -> Corners {
         let (half_width, half_height) = match self.outline {
             Outline::Circle { radius } => (radius, radius),
             Outline::Box { width, height } => (width / 2.0, height / 2.0),
+            Outline::Polygon(ref polygon) => return polygon.bounds(),
         };
         let up = self.unit_m * half_height / EARTH_RADIUS_M / DEGREE;
         let poleward = if centre.latitude < 0.0 { centre.latitude - up } else { centre.latitude + up };
@@ -106,10 +122,20 @@ impl Shape {
     }
 
     /// The depth of cells that are about as large as it is.
-    fn depth(self, centre: GeoPoint) -> u32 {
+    fn depth(&self, centre: GeoPoint) -> u32 {
         let radius = match self.outline {
             Outline::Circle { radius } => radius,
             Outline::Box { width, height } => ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt(),
+            Outline::Polygon(ref polygon) => {
+                let Corners { low, high } = polygon.bounds();
+                let corners = [
+                    low,
+                    high,
+                    GeoPoint { latitude: high.latitude, ..low },
+                    GeoPoint { latitude: low.latitude, ..high },
+                ];
+                corners.into_iter().map(|corner| centre.distance_m(corner)).fold(0.0, f64::max)
+            }
         };
         let doubled = std::iter::successors(Some(radius * self.unit_m), |metres| Some(metres * 2.0));
         let doublings = doubled.take(2 * DEPTH_MAX as usize).take_while(|metres| *metres < HALF_EQUATOR_M).count();

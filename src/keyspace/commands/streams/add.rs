@@ -7,7 +7,7 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Wr
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
-use crate::keyspace::value::{Collection, Stream, StreamHead, StreamId};
+use crate::keyspace::value::{Collection, Message, Stream, StreamHead, StreamId};
 use crate::planted::{self, Bug};
 use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
@@ -29,6 +29,11 @@ const NEGATIVE_LIMIT: &str = "ERR The LIMIT argument must be >= 0.";
 const LIMIT_ALONE: &str = "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy";
 const LIMIT_OF_EXACT: &str = "ERR syntax error, LIMIT cannot be used without the special ~ option";
 const NO_THRESHOLD: &str = "ERR syntax error, XTRIM must be called with a trimming strategy";
+const TWO_PRODUCERS: &str = "ERR syntax error, IDMP/IDMPAUTO specified multiple times";
+const PRODUCER_WITH_ID: &str = "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs";
+const NO_PRODUCER: &str = "ERR syntax error, IDMP requires a non-empty producer ID";
+const NO_AUTO_PRODUCER: &str = "ERR syntax error, IDMPAUTO requires a non-empty producer ID";
+const NO_MESSAGE: &str = "ERR syntax error, IDMP requires a non-empty idempotent ID";
 const LEAST_ID: &str = "ERR The ID specified in XADD must be greater than 0-0";
 const OLD_ID: &str = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
 const NO_ID_LEFT: &str = "ERR The stream has exhausted the last possible ID, unable to add more items";
@@ -112,6 +117,8 @@ struct Options {
     limit: Option<usize>,
     references: Option<References>,
     must_exist: bool,
+    /// The position of `IDMP` or `IDMPAUTO`, and its number of arguments.
+    producer: Option<(usize, usize)>,
     id: NewId,
     /// The position after the options, where XADD has its ID.
     end: usize,
@@ -133,6 +140,10 @@ impl Options {
                 word if options.references.is_none() && level >= REDIS_8_FROM && References::of(word).is_some() => {
                     options.references = References::of(word);
                 }
+                b"IDMP" if adds && at + 2 < args.len() && level >= REDIS_8_FROM => {
+                    at = options.take_producer(args, at, 2)?
+                }
+                b"IDMPAUTO" if adds && has_more && level >= REDIS_8_FROM => at = options.take_producer(args, at, 1)?,
                 _ if adds => {
                     options.id = NewId::parse(args.get(at))?;
                     break;
@@ -164,6 +175,24 @@ impl Options {
             false => Threshold::Length(usize::try_from(integer(args, at)?).map_err(|_| NEGATIVE_LENGTH)?),
         });
         Ok(at)
+    }
+
+    /// Parses `IDMP` or `IDMPAUTO`, which has `count` arguments, and returns the position of the last.
+    fn take_producer(&mut self, args: Args<'_>, at: usize, count: usize) -> Result<usize, &'static str> {
+        match self.producer.replace((at, count)) {
+            Some(_) => Err(TWO_PRODUCERS),
+            None if args.get(at + 1).is_empty() => Err(if count == 1 { NO_AUTO_PRODUCER } else { NO_PRODUCER }),
+            None if args.get(at + count).is_empty() => Err(NO_MESSAGE),
+            None => Ok(at + count),
+        }
+    }
+
+    #[inline]
+    fn message(&self, args: Args<'_>) -> Option<Message> {
+        Some(match self.producer? {
+            (at, 1) => Message::of_content(args.get(at + 1), args.from(self.end + 1)),
+            (at, _) => Message::named(args.get(at + 1), args.get(at + 2)),
+        })
     }
 
     fn considers_groups(&self) -> Option<References> {
@@ -212,9 +241,31 @@ fn whole_blocks(stream: &Stream, length: usize, most: usize) -> usize {
     count
 }
 
+/// What an import makes of an idempotent XADD that Redis has logged. An import leaves out the messages that a stream remembers.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ImportedAdd<'a> {
+    /// The same request without its producer.
+    Plain(Vec<&'a [u8]>),
+    /// It added nothing: Redis replaces the `*` of any other with the new ID.
+    Duplicate,
+}
+
+/// `None` unless this XADD has a producer.
+pub fn imported_add(args: Args<'_>) -> Option<ImportedAdd<'_>> {
+    let options = Options::parse(args, true, Level::NEWEST).ok()?;
+    let (at, count) = options.producer?;
+    Some(match options.id {
+        NewId::Any => ImportedAdd::Duplicate,
+        _ => ImportedAdd::Plain(args.from(0).take(at).chain(args.from(at + 1 + count)).collect()),
+    })
+}
+
 fn xadd(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, now_ms) = (call.args, call.time.date_ms());
     let (key, options) = (args.get(1), Options::parse(args, true, call.keyspace.level())?);
+    if options.producer.is_some() && options.id != NewId::Any {
+        return Err(PRODUCER_WITH_ID.into());
+    }
     let strings = args.len().saturating_sub(options.end + 1);
     if strings == 0 || !strings.is_multiple_of(2) {
         return Err(errors::wrong_arity("xadd").into());
@@ -222,12 +273,20 @@ fn xadd(call: &mut WriteCall<'_>) -> CommandResult {
     if options.id == NewId::Exactly(StreamId::MIN) {
         return Err(LEAST_ID.into());
     }
+    let message = options.message(args);
+    // Returns the entry's ID and, unless the message is a duplicate, the number of trimmed entries.
     let add = |stream: &mut Stream| {
+        if let Some(id) = message.and_then(|message| stream.note_if_duplicate(message, now_ms)) {
+            return Ok((id, None));
+        }
         let head = stream.head();
         let id = options.id.after(head.last, now_ms)?;
         stream.push(id, args.from(options.end + 1));
         stream.set_head(StreamHead { last: id, added: head.added.wrapping_add(1), ..head });
-        Ok::<_, &str>((id, options.trim(stream)))
+        if let Some(message) = message {
+            stream.remember(message, id, now_ms);
+        }
+        Ok::<_, &str>((id, Some(options.trim(stream))))
     };
     let present = call.keyspace.edit_present(key, |stream| {
         let added = add(stream);
@@ -247,6 +306,7 @@ fn xadd(call: &mut WriteCall<'_>) -> CommandResult {
         }
     };
     write_id(&mut call.reply, id);
+    let Some(trimmed) = trimmed else { return Ok(()) };
     call.notify(EventClass::Stream, "xadd", key);
     if trimmed > 0 {
         call.notify(EventClass::Stream, "xtrim", key);

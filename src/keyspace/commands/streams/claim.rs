@@ -87,7 +87,7 @@ impl Claim {
         } else {
             write_entry(reply, entry);
         }
-        let count = self.count.unwrap_or(before.wrapping_add(u64::from(!self.just_ids)));
+        let count = self.count.unwrap_or(if self.just_ids { before } else { visit.next_count(before) });
         visit.stream.deliver(
             visit.group,
             id,

@@ -1,11 +1,13 @@
 //! XGROUP, and the logic shared by all commands that name a consumer.
 
 use super::arguments::{self, no_group, subcommand_syntax};
+use super::release::FATAL_COUNT;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
+use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
@@ -25,6 +27,15 @@ pub struct Visit<'a> {
     pub group: ConsumerGroup,
     pub consumer: Consumer,
     pub now_ms: u64,
+    /// Whether a delivery count stops at [`FATAL_COUNT`]. Below the feature level of XNACK, it overflows.
+    caps_counts: bool,
+}
+
+impl Visit<'_> {
+    /// A delivery count after one more delivery.
+    pub const fn next_count(&self, count: u64) -> u64 {
+        if self.caps_counts && count == FATAL_COUNT { count } else { count.wrapping_add(1) }
+    }
 }
 
 /// Runs an action for a consumer in an existing group, creating the consumer if necessary.
@@ -33,13 +44,14 @@ pub fn visit<R>(
     [key, group_name, name]: [&[u8]; 3],
     act: impl FnOnce(&mut Visit<'_>, &mut ReplyWriter<'_>) -> R,
 ) -> R {
+    let caps_counts = call.keyspace.level() >= REDIS_8_FROM;
     let (now_ms, reply) = (call.time.date_ms(), &mut call.reply);
     let (result, is_new) = call.keyspace.edit_collection(key, |stream: &mut Stream| {
         let group = stream.group(group_name).expect("the command has looked for it");
         let known = stream.consumer(group, name);
         let mut consumer = known.unwrap_or_else(|| stream.add_consumer(group, name, now_ms));
         consumer.seen_ms = now_ms;
-        let mut visit = Visit { stream, group, consumer, now_ms };
+        let mut visit = Visit { stream, group, consumer, now_ms, caps_counts };
         let result = act(&mut visit, reply);
         if visit.group != group {
             visit.stream.set_group(group_name, visit.group);

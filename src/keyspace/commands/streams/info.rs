@@ -6,7 +6,7 @@ use super::pending::PENDING_STEPS;
 use super::replies::{write_entries, write_entry, write_id};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
 use crate::keyspace::commands::meter;
-use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
+use crate::keyspace::value::{Consumer, ConsumerGroup, Producers, Stream, StreamId};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -75,8 +75,7 @@ impl<'b> Info<'_, 'b> {
     }
 
     fn summary(&mut self) {
-        self.reply.map(10);
-        self.head();
+        self.begin(3);
         self.count("groups", self.stream.groups().len());
         for (name, count) in [("first-entry", self.stream.length()), ("last-entry", 1)] {
             match self.stream.first_of_last(count) {
@@ -88,12 +87,11 @@ impl<'b> Info<'_, 'b> {
 
     fn full(&mut self, listed_max: usize) {
         let stream = self.stream;
-        self.reply.map(9);
-        self.head();
+        self.begin(2);
         write_entries(self.field("entries"), stream.entries(Stream::ALL).take(listed_max));
         self.field("groups").array(stream.groups().len());
         for (name, group) in stream.groups() {
-            self.reply.map(7);
+            self.reply.map(7 + usize::from(stream.releases(group) > 0));
             self.field("name").bulk(name);
             self.progress(group);
             self.pending(group, None, listed_max);
@@ -108,9 +106,10 @@ impl<'b> Info<'_, 'b> {
         }
     }
 
-    /// Writes seven reply fields.
-    fn head(&mut self) {
-        let (head, length) = (self.stream.head(), self.stream.length());
+    /// Begins a reply that has `more` fields after the common ones. A stream that uses no feature of Redis 8 has the fields of Redis 7.2.
+    fn begin(&mut self, more: usize) {
+        let (head, length, producers) = (self.stream.head(), self.stream.length(), self.stream.producers());
+        self.reply.map(7 + if producers.is_some() { 6 } else { 0 } + more);
         self.count("length", length);
         self.count("radix-tree-keys", length.div_ceil(NODE_ENTRIES));
         self.count("radix-tree-nodes", length.div_ceil(NODE_ENTRIES) + 1);
@@ -118,6 +117,14 @@ impl<'b> Info<'_, 'b> {
         self.id("max-deleted-entry-id", head.deleted);
         self.field("entries-added").integer(head.added as i64);
         self.id("recorded-first-entry-id", self.stream.first_id());
+        if let Some(Producers { seconds, messages_max, count, added, duplicates }) = producers {
+            self.field("idmp-duration").integer(seconds as i64);
+            self.field("idmp-maxsize").integer(messages_max as i64);
+            self.field("pids-tracked").integer(count as i64);
+            self.count("iids-tracked", self.stream.message_count());
+            self.field("iids-added").integer(added as i64);
+            self.field("iids-duplicates").integer(duplicates as i64);
+        }
     }
 
     /// Writes three reply fields.
@@ -131,10 +138,13 @@ impl<'b> Info<'_, 'b> {
         }
     }
 
-    /// Writes two reply fields.
+    /// Writes two reply fields, and a third for a group that has released entries.
     fn pending(&mut self, group: ConsumerGroup, consumer: Option<Consumer>, listed_max: usize) {
         let (stream, count) = (self.stream, self.stream.pending_count(group, consumer));
         self.count("pel-count", count);
+        if consumer.is_none() && stream.releases(group) > 0 {
+            self.count("nacked-count", stream.released(group).len());
+        }
         self.field("pending").array(count.min(listed_max));
         for (id, delivery) in stream.pending(group, consumer, Stream::ALL).take(listed_max) {
             if !meter::spend(PENDING_STEPS) {
@@ -145,7 +155,7 @@ impl<'b> Info<'_, 'b> {
             if consumer.is_none() {
                 self.reply.bulk(stream.recipient(group, delivery));
             }
-            self.reply.integer(delivery.at_ms as i64);
+            self.reply.integer(delivery.date_ms() as i64);
             self.reply.integer(delivery.count as i64);
         }
     }

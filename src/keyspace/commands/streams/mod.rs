@@ -6,17 +6,22 @@ mod add;
 mod arguments;
 mod claim;
 mod groups;
+mod idle;
 mod info;
 mod lag;
 mod pending;
+mod producers;
 mod range;
 mod read;
 mod references;
+mod release;
 mod replies;
 #[cfg(test)]
 mod tests;
 mod work;
 
+pub use add::{ImportedAdd, imported_add};
+pub use idle::next_claim_in_ms;
 pub use lag::entries_up_to;
 pub use read::with_fixed_ids;
 #[cfg(test)]
@@ -31,7 +36,9 @@ pub const COMMANDS: &[Commands] = &[
     groups::COMMANDS,
     info::COMMANDS,
     pending::COMMANDS,
+    producers::COMMANDS,
     range::COMMANDS,
     read::COMMANDS,
     references::COMMANDS,
+    release::COMMANDS,
 ];

@@ -54,7 +54,7 @@ fn xpending(call: &mut ReadCall<'_>) -> CommandResult {
         reply.array(4);
         write_id(reply, id);
         reply.bulk(stream.recipient(group, delivery));
-        reply.integer(now_ms.saturating_sub(delivery.at_ms) as i64);
+        reply.integer(if delivery.is_released() { -1 } else { now_ms.saturating_sub(delivery.date_ms()) as i64 });
         reply.integer(delivery.count as i64);
         listed += 1;
     }

@@ -10,9 +10,13 @@ use crate::keyspace::value::{Stream, StreamId};
 use crate::protocol::command::{CommandSpec, StreamRead};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
 
 /// The cost of delivering, claiming or acknowledging one entry.
 const SEARCHES_PER_DELIVERY: usize = 6;
+
+/// How many pending entries `CLAIM` reads in the time of one delivery.
+const READS_PER_DELIVERY: usize = 32;
 
 /// The steps of listing an entry or a pending ID, and the bytes of its fields that take one more.
 const LISTING_STEPS: u64 = 16;
@@ -32,10 +36,13 @@ pub fn listing_steps<'a>(
     match spec.name {
         "xadd" | "xtrim" => trim_steps(args, spec.name == "xadd", find),
         "xread" => {
-            let read = StreamRead::parse(args, false).ok()?;
+            let read = StreamRead::parse(args, false, Level::NEWEST).ok()?;
             let each = read.streams(args).filter_map(|(key, id)| {
                 let stream = find(key)?;
-                Some(listing(stream, stream.entries_after(start_of(Some(stream), id).ok()?).len().min(read.count)))
+                Some(listing(
+                    stream,
+                    stream.entries_after(start_of(Some(stream), id, Level::NEWEST).ok()?).len().min(read.count),
+                ))
             });
             Some(each.sum())
         }
@@ -65,11 +72,16 @@ pub fn listing_steps<'a>(
 }
 
 /// An upper bound on a command's cost, in tree searches. `find` looks up the stream at a key.
-pub fn searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> u64 {
+pub fn searches<'a>(
+    spec: &CommandSpec,
+    args: Args<'_>,
+    level: Level,
+    find: impl Fn(&[u8]) -> Option<&'a Stream>,
+) -> u64 {
     let group = |at: usize| find(args.get(at)).and_then(|stream| Some((stream, stream.group(args.get(at + 1))?)));
     let pending = |at: usize| group(at).map_or(0, |(stream, group)| stream.pending_count(group, None));
     let count = match spec.name {
-        "xack" | "xclaim" | "xdel" => args.len() * SEARCHES_PER_DELIVERY,
+        "xack" | "xclaim" | "xdel" | "xnack" => args.len() * SEARCHES_PER_DELIVERY,
         "xautoclaim" => auto_options(args).map_or(0, |(count, _)| {
             (pending(1).min(count * LOOKS_PER_CLAIM) + pending(1).min(count)) * SEARCHES_PER_DELIVERY
         }),
@@ -79,21 +91,26 @@ pub fn searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> 
             let consumer = stream.consumer(group, args.get(4));
             consumer.map_or(0, |consumer| stream.pending_count(group, Some(consumer))) * SEARCHES_PER_DELIVERY
         }),
-        "xreadgroup" => deliveries(args, find).unwrap_or(0).saturating_mul(SEARCHES_PER_DELIVERY),
+        "xreadgroup" => deliveries(args, level, find).unwrap_or(0).saturating_mul(SEARCHES_PER_DELIVERY),
         _ => 0,
     };
     (count as u64).saturating_add(SEARCHES_PER_DELIVERY as u64)
 }
 
 /// Like [`searches`], without the pending entries that a command may or may not examine. It reports those to the meter.
-pub fn certain_searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> u64 {
+pub fn certain_searches<'a>(
+    spec: &CommandSpec,
+    args: Args<'_>,
+    level: Level,
+    find: impl Fn(&[u8]) -> Option<&'a Stream>,
+) -> u64 {
     let is_metered = spec.name == "xautoclaim" || spec.name == "xpending" && args.len() > 3;
-    if is_metered { SEARCHES_PER_DELIVERY as u64 } else { searches(spec, args, find) }
+    if is_metered { SEARCHES_PER_DELIVERY as u64 } else { searches(spec, args, level, find) }
 }
 
 /// An upper bound on the deliveries of an XREADGROUP. A key may appear twice, and the second occurrence may redeliver the same entries.
-fn deliveries<'a>(args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> Option<usize> {
-    let read = StreamRead::parse(args, true).ok()?;
+fn deliveries<'a>(args: Args<'_>, level: Level, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> Option<usize> {
+    let read = StreamRead::parse(args, true, level).ok()?;
     let (group, consumer) = read.member(args)?;
     let mut sum = 0_usize;
     for (at, (key, id)) in read.streams(args).enumerate() {
@@ -104,7 +121,8 @@ fn deliveries<'a>(args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) ->
             let own = |consumer| stream.pending_ids(group, Some(consumer), from..=StreamId::MAX).len();
             stream.consumer(group, consumer).map_or(0, own) + if at > 0 { new } else { 0 }
         });
-        sum = sum.saturating_add(count.min(read.count) + 1);
+        let pending = read.claim_idle_ms.map_or(0, |_| stream.pending_count(group, None));
+        sum = sum.saturating_add((count + pending).min(read.count) + 1 + pending / READS_PER_DELIVERY);
     }
     Some(sum)
 }

@@ -26,7 +26,7 @@ wire_enum! {
     pub enum QueueStep<'a> {
         /// A new leader's first entry. The time since the previous entry does not count against leases.
         Lead {} = 0,
-        /// A task has become due for waiting clients, or a member's lease has expired.
+        /// A task has become due or a stream entry idle for waiting clients, or a member's lease has expired.
         Wake { database: Database, key: &'a [u8] } = 1,
         /// The next run time (`None` for never) of a task that became unplanned in the change `since`.
         Plan { database: Database, key: &'a [u8], name: &'a [u8], since: u64, next_ms: Option<u64> } = 2,
@@ -122,7 +122,9 @@ impl Keyspace {
 
     /// What the leader has to do for `key` at log time `clock`.
     pub fn attention_for(&self, key: FullKey<'_>, clock: LogTime) -> QueueAttention {
-        let Some(queue) = self.queue_at(key, clock) else { return QueueAttention::default() };
+        let Some(queue) = self.queue_at(key, clock) else {
+            return QueueAttention { wake_in_ms: self.claim_in_ms(key, clock), ..QueueAttention::default() };
+        };
         let now = self.slot_clocks(key, clock).of(queue);
         let spots = queue.spots_from(TaskSpot::before(TaskLine::Unplanned, 0)).take(PLANNED_MAX);
         QueueAttention {

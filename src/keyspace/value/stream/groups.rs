@@ -5,7 +5,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::rows::{CONSUMER, GROUP, GROUPS_MAX, IdKey, NAME, OWNED, PENDING, id_of};
+use super::rows::{CONSUMER, GROUP, GROUPS_MAX, IdKey, NAME, OWNED, PENDING, RELEASED, id_of};
 use super::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamId};
 use crate::keyspace::collections::packed::Iter;
 
@@ -101,6 +101,30 @@ impl Stream {
         self.pending_ids(group, consumer, ids).filter_map(move |id| Some((id, self.delivery(group, id)?)))
     }
 
+    /// All pending entries of a group. Unlike [`Self::pending`], this needs no search for each.
+    pub fn deliveries(&self, group: ConsumerGroup) -> impl ExactSizeIterator<Item = (StreamId, LastDelivery)> {
+        self.rows_of(group.prefix(PENDING)).map(|row| (id_of(row), LastDelivery::decode(row)))
+    }
+
+    /// The pending IDs that no consumer owns.
+    pub fn released(&self, group: ConsumerGroup) -> impl ExactSizeIterator<Item = StreamId> {
+        self.rows_of(owned(group, RELEASED)).map(id_of)
+    }
+
+    /// How many times an entry of the group was released.
+    pub fn releases(&self, group: ConsumerGroup) -> u64 {
+        let row = self.rows.find(group.prefix(NAME), &[]);
+        row.and_then(|row| row.part(1).try_into().ok()).map_or(0, u64::from_le_bytes)
+    }
+
+    /// Makes an ID pending without a consumer, behind those that were released before.
+    pub fn release(&mut self, group: ConsumerGroup, id: StreamId, count: u64) {
+        let number = self.releases(group).wrapping_add(1);
+        self.rows.remove_found(group.prefix(NAME), &[]);
+        self.set_row(group.prefix(NAME), &[], &number.to_le_bytes());
+        self.deliver(group, id, LastDelivery { consumer: RELEASED, at_ms: number, count });
+    }
+
     /// How many ids are pending in a group, or for one of its consumers.
     pub fn pending_count(&self, group: ConsumerGroup, consumer: Option<Consumer>) -> usize {
         self.pending_ids(group, consumer, Self::ALL).len()
@@ -111,8 +135,11 @@ impl Stream {
         self.rows.find(group.prefix(PENDING), IdKey::of(id).whole()).map(LastDelivery::decode)
     }
 
-    /// The name of the consumer that received a delivery.
+    /// The name of the consumer that received a delivery. It is empty for a released entry.
     pub fn recipient(&self, group: ConsumerGroup, delivery: LastDelivery) -> &[u8] {
+        if delivery.is_released() {
+            return &[];
+        }
         self.rows.find(group.prefix(NAME) | u64::from(delivery.consumer), &[]).map_or(&[], |row| row.part(1))
     }
 
@@ -161,14 +188,6 @@ impl Stream {
         let number = u32::try_from(low + 1).ok().filter(|number| *number <= most)?;
         self.set_row(prefix | u64::from(number), &[], name);
         Some(number)
-    }
-
-    /// Inserts or overwrites a row. An existing row's second part must have the same length.
-    fn set_row(&mut self, prefix: u64, first: &[u8], second: &[u8]) {
-        match self.rows.search(prefix, first) {
-            Ok(rank) => self.rows.overwrite(rank, 1, second),
-            Err(rank) => self.rows.insert(rank, prefix, &[first.into(), second.into()]),
-        }
     }
 
     fn ranks(&self, prefixes: Range<u64>) -> Range<usize> {

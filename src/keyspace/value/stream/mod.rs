@@ -9,12 +9,14 @@
 mod fields;
 mod groups;
 mod id;
+mod producers;
 mod rows;
 
 use std::ops::{Range, RangeInclusive};
 
 pub use fields::EntryFields;
 pub use id::StreamId;
+pub use producers::{Message, Producers};
 pub use rows::{Consumer, ConsumerGroup, LastDelivery, StreamHead};
 use rows::{ENTRY, HEAD, IdKey, StreamRow, id_of};
 
@@ -169,6 +171,14 @@ impl Stream {
     #[inline]
     fn head_row(&self) -> Option<StreamRow<'_>> {
         self.rows.get(0).filter(|row| row.prefix() == HEAD)
+    }
+
+    /// Inserts or overwrites a row. An existing row's second part must have the same length.
+    fn set_row(&mut self, prefix: u64, first: &[u8], second: &[u8]) {
+        match self.rows.search(prefix, first) {
+            Ok(rank) => self.rows.overwrite(rank, 1, second),
+            Err(rank) => self.rows.insert(rank, prefix, &[first.into(), second.into()]),
+        }
     }
 
     /// How many items sort before this one, whether or not it exists.

@@ -3,6 +3,7 @@
 //! | kind | rest of the prefix | first part | second part |
 //! | --- | --- | --- | --- |
 //! | head | | | last id, greatest deleted id, entries added |
+//! | head | 1 to 4 | [the producers' messages](super::producers) | |
 //! | group | | name | number, last delivered id, entries read |
 //! | consumer | group | name | number, when seen, when active |
 //! | name | group, consumer | | the consumer's name |
@@ -12,6 +13,9 @@
 //!
 //! Groups and consumers are numbered from 1, so that a long name is stored only twice, not with every pending entry. Group numbers also
 //! have `name` rows, as if they were the consumers of a group 0.
+//!
+//! Consumer 0 owns the pending entries that `XNACK` has released. Their time of delivery is their number in the order of releases, and the
+//! `name` row of consumer 0 holds the last such number.
 
 use super::{EntryFields, StreamId};
 use crate::keyspace::collections::packed::PackedItem;
@@ -20,6 +24,10 @@ pub(super) type StreamRow<'a> = PackedItem<'a, 8>;
 
 const KIND_SHIFT: u32 = 56;
 pub(super) const HEAD: u64 = 0;
+pub(super) const PRODUCERS: u64 = 1;
+pub(super) const MESSAGE: u64 = 2;
+pub(super) const BY_PRODUCER: u64 = 3;
+pub(super) const BY_AGE: u64 = 4;
 pub(super) const GROUP: u64 = 1 << KIND_SHIFT;
 pub(super) const CONSUMER: u64 = 2 << KIND_SHIFT;
 pub(super) const NAME: u64 = 3 << KIND_SHIFT;
@@ -28,6 +36,8 @@ pub(super) const OWNED: u64 = 5 << KIND_SHIFT;
 pub(super) const ENTRY: u64 = 6 << KIND_SHIFT;
 /// A group's number has 24 bits.
 pub(super) const GROUPS_MAX: u32 = (1 << 24) - 1;
+/// The consumer that owns released entries.
+pub(super) const RELEASED: u32 = 0;
 /// Marks an unknown number.
 const NONE: u64 = u64::MAX;
 
@@ -65,8 +75,7 @@ pub struct Consumer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastDelivery {
     pub(super) consumer: u32,
-    /// The wall-clock time of the last delivery.
-    pub at_ms: u64,
+    pub(super) at_ms: u64,
     pub count: u64,
 }
 
@@ -116,9 +125,24 @@ impl LastDelivery {
         Self { consumer: consumer.number, at_ms, count }
     }
 
-    /// Whether the delivery was at least `idle_ms_min` ago.
+    /// Whether `XNACK` has taken the entry from its consumer.
+    pub const fn is_released(self) -> bool {
+        self.consumer == RELEASED
+    }
+
+    /// The wall-clock time of the delivery, or zero for a released entry.
+    pub const fn date_ms(self) -> u64 {
+        if self.is_released() { 0 } else { self.at_ms }
+    }
+
+    /// Sorts released entries first, in the order of their releases, and then the others from the longest idle on.
+    pub const fn claim_order(self) -> (bool, u64) {
+        (!self.is_released(), self.at_ms)
+    }
+
+    /// Whether the delivery was at least `idle_ms_min` ago, or the entry is released.
     pub fn is_idle(self, idle_ms_min: i64, now_ms: u64) -> bool {
-        i128::from(now_ms.saturating_sub(self.at_ms)) >= idle_ms_min.into()
+        self.is_released() || i128::from(now_ms.saturating_sub(self.at_ms)) >= idle_ms_min.into()
     }
 
     pub(super) fn encode(self) -> [u8; 24] {
@@ -177,7 +201,10 @@ fn id_at(prefix: u64, part: &[u8]) -> StreamId {
 pub(super) fn is_valid(prefix: u64, first: &[u8], second: &[u8]) -> bool {
     let key = || IdKey::of(id_at(prefix, first));
     match prefix >> KIND_SHIFT << KIND_SHIFT {
-        HEAD => prefix == HEAD && first.is_empty() && second.len() == 40,
+        HEAD => matches!(
+            (prefix, first.len(), second.len()),
+            (HEAD | PRODUCERS, 0, 40) | (MESSAGE, 32, 24) | (BY_PRODUCER, 24, 16) | (BY_AGE, 8, 32)
+        ),
         GROUP => prefix == GROUP && second.len() == 32,
         CONSUMER => prefix as u32 == 0 && second.len() == 24,
         NAME => first.is_empty(),
@@ -198,13 +225,13 @@ fn known(number: u64) -> Option<u64> {
 }
 
 #[inline]
-fn encode<const NUMBERS: usize, const BYTES: usize>(numbers: [u64; NUMBERS]) -> [u8; BYTES] {
+pub(super) fn encode<const NUMBERS: usize, const BYTES: usize>(numbers: [u64; NUMBERS]) -> [u8; BYTES] {
     let bytes = numbers.map(u64::to_le_bytes);
     bytes.as_flattened().try_into().expect("eight bytes for each number")
 }
 
 #[inline]
-fn decode<const NUMBERS: usize>(row: StreamRow<'_>) -> [u64; NUMBERS] {
+pub(super) fn decode<const NUMBERS: usize>(row: StreamRow<'_>) -> [u64; NUMBERS] {
     let (numbers, _) = row.part(1).as_chunks();
     std::array::from_fn(|at| u64::from_le_bytes(numbers[at]))
 }

@@ -107,6 +107,10 @@ impl ShardMap for OwnReplicas {
         Some(self.level >= DATABASES_FROM)
     }
 
+    fn command_level(&self) -> Level {
+        self.level
+    }
+
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
         resolve_at(args, self.level)
     }

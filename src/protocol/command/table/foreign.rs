@@ -62,6 +62,7 @@ pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
         at_leader("script|exists", -3, Scripting).every_shard(Merge::Least),
         at_leader("script|flush", -2, Scripting).every_shard(Merge::AllOk),
         at_leader("script|load", 3, Scripting).every_shard(Merge::AnyOne),
+        at_leader("script|show", 3, Scripting),
     ]),
     write("spublish", 3).keys(UPDATES).only(&[PubSub, Category::Fast]),
     listen("ssubscribe", -2), listen("subscribe", -2), listen("sunsubscribe", -1), listen("unsubscribe", -1),

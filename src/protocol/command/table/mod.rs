@@ -16,6 +16,7 @@ mod messages;
 mod numbered;
 mod replication;
 pub(super) mod scripting;
+mod sentinel;
 mod server;
 mod sets;
 mod sorted_sets;
@@ -58,6 +59,7 @@ const TABLES: &[&[CommandSpec]] = &[
     server::SERVER,
     cluster::CLUSTER,
     replication::REPLICATION,
+    sentinel::SENTINEL,
     transactions::TRANSACTIONS,
 ];
 
@@ -241,11 +243,11 @@ mod tests {
 
     /// What redis-server 7.2.6 says in `COMMAND INFO`: name, arity, flags, range of keys, categories, tips, runs of keys.
     const REDIS: &str = include_str!("samples/redis_7_2.txt");
-    /// What valkey-server 9.1.2 says of the commands on expiring fields, which Redis 7.2 does not have.
+    /// What valkey-server 9.1.2 says of its commands that Redis 7.2 does not have.
     const VALKEY: &str = include_str!("samples/valkey_9_1.txt");
     /// What redis-server 8.8.0 says of its new commands.
     const REDIS_8: &str = include_str!("samples/redis_8_8.txt");
-    /// Pontoon's own, besides those for memcached.
+    /// Pontoon's own, besides those for memcached and `SENTINEL`, which a Redis server does not have.
     const NOT_REDIS: [&str; 6] =
         ["client|order", "client|reads", "import.held", "import.hold", "import.holder", "import.release"];
 
@@ -280,7 +282,8 @@ mod tests {
         let specs = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let (known, mut checked) = (|| [REDIS, VALKEY, REDIS_8].into_iter().flat_map(str::lines), 0);
         for spec in specs
-            .filter(|spec| !NOT_REDIS.contains(&spec.name) && !spec.name.starts_with("mc.") && !spec.is_of_queues())
+            .filter(|spec| !NOT_REDIS.contains(&spec.name) && spec.id != CommandId::Sentinel)
+            .filter(|spec| !spec.name.starts_with("mc.") && !spec.is_of_queues())
         {
             let expected = known().find(|line| line.split(' ').next() == Some(spec.name));
             let expected = expected.map(|line| match spec.name {

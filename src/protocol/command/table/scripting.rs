@@ -79,5 +79,6 @@ pub(super) const SCRIPTING: &[CommandSpec] = &[
             local("script|help", 2, &[Loading, Stale], "5.0.0", "Lists the subcommands."),
             local("script|kill", 2, &[NoScript, AllowBusy], "2.6.0", "Reports that no script is running.").tips(ANY_SHARD),
             routed("script|load", 3, &[NoScript, Stale], "2.6.0", "Stores a script.").tips(ALL_NODES),
+            routed("script|show", 3, &[NoScript, Stale], "8.0.0", "Returns the source of a script.").level(REDIS_8_FROM),
         ]),
 ];

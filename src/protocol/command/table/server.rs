@@ -59,6 +59,21 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .tips(&["nondeterministic_output_order"])
                 .docs(CommandGroup::Server, "7.0.0", "O(N)", "Returns the names of commands."),
         ]),
+    command("commandlog", -2).level(REDIS_8_FROM)
+        .docs(CommandGroup::Server, "8.1.0", "Depends on subcommand.", "Inspects the logs of slow and large commands.")
+        .subcommands(&[
+            command("commandlog|get", 4).flags(&[Admin, Loading, Stale]).level(REDIS_8_FROM)
+                .tips(&["request_policy:all_nodes", "nondeterministic_output"])
+                .docs(CommandGroup::Server, "8.1.0", "O(N)", "Returns the latest entries of a log."),
+            command("commandlog|help", 2).flags(&[Loading, Stale]).level(REDIS_8_FROM)
+                .docs(CommandGroup::Server, "8.1.0", "O(1)", "Lists the subcommands."),
+            command("commandlog|len", 3).flags(&[Admin, Loading, Stale]).level(REDIS_8_FROM)
+                .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
+                .docs(CommandGroup::Server, "8.1.0", "O(1)", "Returns the number of entries of a log."),
+            command("commandlog|reset", 3).flags(&[Admin, Loading, Stale]).level(REDIS_8_FROM)
+                .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+                .docs(CommandGroup::Server, "8.1.0", "O(N)", "Clears a log."),
+        ]),
     command("config", -2)
         .docs(CommandGroup::Server, "2.0.0", "Depends on subcommand.", "Reads and changes parameters.")
         .subcommands(&[

@@ -44,6 +44,8 @@ pub(super) const STREAMS: &[CommandSpec] = &[
     row("xautoclaim", -6, &[Write, Fast], DELETES).tips(VARIES)
         .about("6.2.0", EACH, "Gives a consumer the entries that have been pending for long.")
         .does(Work::Streams).costs(Cost::Streams).returns_values(),
+    row("xcfgset", -2, &[Write, Fast], UPDATES).about("8.6.0", "O(N) for N remembered messages", "Sets how a stream remembers messages.")
+        .level(REDIS_8_FROM).does(Work::Streams),
     row("xclaim", -6, &[Write, Fast], UPDATES).tips(VARIES).about("5.0.0", EACH, "Gives pending entries to another consumer.")
         .does(Work::Streams).returns_values(),
     row("xdel", -3, &[Write, Fast], DELETES).about("5.0.0", EACH, "Deletes entries of a stream.").does(Work::Streams),
@@ -57,6 +59,8 @@ pub(super) const STREAMS: &[CommandSpec] = &[
         help("xgroup|help"),
         row("xgroup|setid", -5, &[Write], &[key(2, &[Rw, Update])]).about("5.0.0", ONE, "Sets the last delivered id of a consumer group."),
     ]).does(Work::Streams).costs(Cost::Streams),
+    row("xidmprecord", 5, &[Write, DenyOom, Fast], UPDATES).about("8.6.2", ONE, "Remembers the message of an existing entry.")
+        .level(REDIS_8_FROM).does(Work::Streams),
     command("xinfo", -2).about("5.0.0", "Depends on subcommand.", "Describes a stream.").subcommands(&[
         row("xinfo|consumers", 4, &[Read], SECOND_READ).tips(VARIES).about("5.0.0", ONE, "Describes the consumers of a group."),
         row("xinfo|groups", 3, &[Read], SECOND_READ).about("5.0.0", ONE, "Describes the consumer groups of a stream."),
@@ -64,6 +68,8 @@ pub(super) const STREAMS: &[CommandSpec] = &[
         row("xinfo|stream", -3, &[Read], SECOND_READ).about("5.0.0", ONE, "Describes a stream."),
     ]).does(Work::Streams).costs(Cost::Streams),
     row("xlen", 2, &[Read, Fast], &[key(1, &[Ro])]).about("5.0.0", ONE, "Counts the entries of a stream."),
+    row("xnack", -7, &[Write, Fast], UPDATES).about("8.8.0", EACH, "Releases pending entries for other consumers.")
+        .level(REDIS_8_FROM).does(Work::Streams),
     row("xpending", -3, &[Read], READS).tips(VARIES).about("5.0.0", EACH, "Lists the pending entries of a group.")
         .does(Work::Streams).costs(Cost::Streams),
     row("xrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids.")
