@@ -323,8 +323,10 @@ impl Group {
         if self.transfers.is_inherited(replica) {
             return;
         }
-        let status = if arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
-        self.raw.report_snapshot(replica.0, status);
+        match arrived {
+            true => self.raw.report_snapshot(replica.0, raft::SnapshotStatus::Finish),
+            false => self.probe_after_failure(replica),
+        }
     }
 
     /// Whether this replica leads, as far as it knows.

@@ -10,7 +10,7 @@
 //! Invariant: an inherited transfer never raises a match index. When the mark disappears, the leader probes at the snapshot's index.
 
 use raft::eraftpb::{Message, MessageType};
-use raft::{INVALID_ID, INVALID_INDEX, SnapshotStatus, StateRole};
+use raft::{INVALID_ID, INVALID_INDEX, ProgressState, SnapshotStatus, StateRole};
 
 use super::Group;
 use crate::planted::{self, Bug};
@@ -71,7 +71,19 @@ impl Group {
     pub(super) fn drop_inherited(&mut self, follower: ReplicaId) {
         if self.transfers.is_inherited(follower) {
             self.transfers.inherited.retain(|other| *other != follower);
-            self.raw.report_snapshot(follower.0, SnapshotStatus::Failure);
+            self.probe_after_failure(follower);
+        }
+    }
+
+    /// Ends a transfer that failed. raft-rs resumes at the match index, which is zero until the follower's first acknowledgment in this
+    /// term. It would then offer snapshots for ever to a follower that has the log and only requested one, so probe from the end instead.
+    pub(super) fn probe_after_failure(&mut self, follower: ReplicaId) {
+        let last = self.last_index().0;
+        let was_sending = self.raw.raft.prs().get(follower.0).is_some_and(|it| it.state == ProgressState::Snapshot);
+        self.raw.report_snapshot(follower.0, SnapshotStatus::Failure);
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(follower.0).filter(|it| was_sending && it.matched == 0)
+        {
+            progress.next_idx = last + 1;
         }
     }
 
