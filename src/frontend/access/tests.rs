@@ -94,7 +94,12 @@ fn no_command_is_taken_without_a_login() {
     let mut side = Side::new("off", "'on $1 ~* +@all'");
     let client = side.connect();
     let specs = crate::protocol::command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    for spec in specs.filter(|spec| spec.subcommands.is_empty() && !["auth", "quit", "reset"].contains(&spec.name)) {
+    // Sentinel clients find their server before they log in. They learn only the address that they have connected to.
+    let discovery =
+        "get-master-addr-by-name get-primary-addr-by-name master masters primaries primary replicas sentinels slaves";
+    let mut open = Vec::from_iter(discovery.split(' ').map(|name| format!("sentinel|{name}")));
+    open.extend(["auth", "quit", "reset"].map(String::from));
+    for spec in specs.filter(|spec| spec.subcommands.is_empty() && !open.iter().any(|name| name == spec.name)) {
         let words: Vec<&str> = spec.name.split('|').chain(["1"; 16]).take(spec.arity.unsigned_abs().into()).collect();
         assert!(side.ask(client, &words.join(" ")).contains("NOAUTH "), "{words:?}");
     }

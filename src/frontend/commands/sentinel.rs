@@ -1,18 +1,24 @@
 //! `SENTINEL`: lets clients that are configured for Sentinel find a proxy.
 //!
 //! Every proxy serves all keys, so each names itself as the master, whatever the master's name, and the other proxies as its fellow
-//! Sentinels. When a proxy stops, its clients ask the next one. A client that has not logged in learns of no other proxy.
+//! Sentinels. When a proxy stops, its clients ask the next one. Only a user who may run `CLUSTER NODES` learns their addresses.
 
 use super::{Call, help};
+use crate::frontend::access::Seat;
 use crate::frontend::routing::masters::Master;
+use crate::protocol::command::lookup;
+
+const NOT_A_PROXY: &str = "ERR SENTINEL needs a proxy with a TCP port; connect to one";
 
 impl Call<'_, '_> {
     pub(super) fn sentinel(&mut self) {
         let id = self.context.process_info.server_stats().run_id;
-        let is_known = self.session.seat().is_some() || !self.context.users.needs_login;
         let roster = self.context.process_info.roster().unwrap_or_default();
         let mut others = self.context.server_state.cluster.masters(&id, self.local_ip(), roster);
         let own = others.remove(others.iter().position(|proxy| proxy.id == id).expect("this one is always among them"));
+        if own.port == 0 {
+            return self.reply.error(NOT_A_PROXY);
+        }
         let (args, count) = (self.args, others.len());
         match self.spec.own_name() {
             "ckquorum" => self.reply.simple(&format!("OK {} usable Sentinels. No quorum is needed", count + 1)),
@@ -30,12 +36,20 @@ impl Call<'_, '_> {
             "myid" => self.reply.bulk(id.as_bytes()),
             "replicas" | "slaves" => self.reply.array(0),
             "sentinels" => {
-                others.retain(|_| is_known);
+                let may_know = self.may_know_proxies();
+                others.retain(|_| may_know);
                 self.reply.array(others.len());
                 others.iter().for_each(|other| self.describe(other.id.as_bytes(), other, "sentinel", &[]));
             }
             _ => self.help(help::SENTINEL),
         }
+    }
+
+    fn may_know_proxies(&self) -> bool {
+        let cluster = lookup(b"cluster").expect("CLUSTER is a command");
+        let nodes = cluster.subcommands.iter().find(|spec| spec.own_name() == "nodes").expect("it has NODES");
+        let allows = |seat: &Seat| seat.user.rights.check(nodes, self.args).is_ok();
+        self.session.seat().map_or(!self.context.users.needs_login, allows)
     }
 
     fn describe_master(&mut self, name: &[u8], proxy: &Master<'_>, others: usize) {

@@ -44,6 +44,11 @@ fn two_shards_are_one_server() {
         (format!("BLPOP {a} {b} 0"), format!("RPUSH {b} job")),
         (format!("BLMOVE {a} {b} LEFT LEFT 0"), format!("RPUSH {a} job")),
         (format!("XREAD BLOCK 0 STREAMS {{{a}}}s {{{b}}}s $ $"), format!("XADD {{{b}}}s * job 1")),
+        // The reader gets every entry that was added while it waited, and not only the last.
+        (
+            format!("XREAD BLOCK 0 STREAMS {{{a}}}t {{{b}}}t + +"),
+            format!("EVAL redis.call('XADD',KEYS[1],1,'job',1)redis.call('XADD',KEYS[1],2,'other',1) 1 {{{b}}}t"),
+        ),
     ];
     for (wait, push) in waits {
         std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! Redis's persistence and replication commands. Pontoon's shards do both automatically.
+//! Redis's commands for persistence, replication and Sentinel. Pontoon's shards persist, replicate and fail over automatically.
 
 use super::*;
 
@@ -36,4 +36,32 @@ pub(super) const REPLICATION: &[CommandSpec] = &[
     command("waitaof", 4).flags(&[NoScript]).categories(&[Connection]).level(Level(1))
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(CommandGroup::Generic, "7.2.0", "O(1)", "Returns the number of disks that hold the connection's writes."),
+];
+
+const fn sentinel(name: &'static str, arity: i8, summary: &'static str) -> CommandSpec {
+    let spec = command(name, arity).flags(&[NoScript, Loading, Stale]).categories(&[Connection]);
+    spec.level(REDIS_8_FROM).docs(CommandGroup::Connection, "2.8.4", "O(N) for N proxies", summary)
+}
+
+/// A command with which Sentinel clients find their server. Such clients often have no password for a Sentinel, so none is needed.
+const fn discovery(name: &'static str, arity: i8, summary: &'static str) -> CommandSpec {
+    sentinel(name, arity, summary).flags(&[NoScript, Loading, Stale, NoAuth]).categories(&[Connection])
+}
+
+#[rustfmt::skip]
+pub(super) const SENTINEL: &[CommandSpec] = &[
+    sentinel("sentinel", -2, "Presents the proxy as the master that a Sentinel watches.").subcommands(&[
+        sentinel("sentinel|ckquorum", 3, "Reports that a master can always be found."),
+        discovery("sentinel|get-master-addr-by-name", 3, "Returns the address of this proxy."),
+        discovery("sentinel|get-primary-addr-by-name", 3, "Returns the address of this proxy."),
+        sentinel("sentinel|help", 2, "Lists the subcommands."),
+        discovery("sentinel|master", 3, "Describes this proxy as a master."),
+        discovery("sentinel|masters", 2, "Describes this proxy as the master of each configured name."),
+        sentinel("sentinel|myid", 2, "Returns the id of this proxy."),
+        discovery("sentinel|primaries", 2, "Describes this proxy as the master of each configured name."),
+        discovery("sentinel|primary", 3, "Describes this proxy as a master."),
+        discovery("sentinel|replicas", 3, "Returns no replicas."),
+        discovery("sentinel|sentinels", 3, "Describes the other proxies."),
+        discovery("sentinel|slaves", 3, "Returns no replicas."),
+    ]),
 ];
