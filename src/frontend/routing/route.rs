@@ -142,7 +142,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    #[inline]
+    #[inline(always)]
     pub(in crate::frontend) fn take_ordinary(
         &mut self,
         id: ClientId,
@@ -286,7 +286,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Allocates and fills the record of an unsplit request, and appends it to its client's reply order.
-    #[inline]
+    #[inline(always)]
     pub fn prepare(&mut self, id: ClientId, spec: &CommandSpec, bytes: &[u8], large: Option<Bytes>) -> RequestKey {
         let request = self.claim_whole(id, spec, bytes.len());
         self.requests[request].fill(bytes, large);
@@ -294,7 +294,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Allocates an empty record for a request of `cost_bytes` bytes, and appends it to its client's reply order.
-    #[inline]
+    #[inline(always)]
     pub fn claim_whole(&mut self, id: ClientId, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
         let request_key = self.claim(id, spec, cost_bytes);
         let client = &mut self.clients[id];

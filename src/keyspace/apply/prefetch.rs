@@ -3,13 +3,12 @@
 //! Keys are spread at random, so each request incurs about six dependent cache misses: the slot, its directory, its chunk, the record and its
 //! value. Performing each step for many requests at once overlaps those misses. No state is modified.
 
-use std::hint::black_box;
-
 use super::entry::Entry;
 use crate::keyspace::Store;
+use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::HashPosition;
+use crate::keyspace::store::record::{HashPosition, Record};
 use crate::protocol::resp::request::second_argument;
 use crate::topology::Database;
 
@@ -35,15 +34,16 @@ impl Store {
     fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = FullKey<'a>>) {
         let mut places = Vec::with_capacity(PREFETCHED_ENTRIES);
         places.extend(keys.map(|key| (key.slot(), key.database, HashPosition::of_key(key.bytes, self.seed()))));
-        let (mut searches, mut fetched) = (Vec::with_capacity(places.len()), 0);
+        places.iter().for_each(|(slot, ..)| prefetch(&self.slots()[slot.index()]));
+        places.iter().filter_map(|(slot, ..)| self.slot(*slot)).for_each(prefetch_shared);
+        let mut searches = Vec::with_capacity(places.len());
         for (slot, database, position) in places {
-            let Some(data) = self.slot(slot) else { continue };
-            fetched ^= data.fetch();
-            searches.extend(data.table(database).map(|table| (table.records(), position)));
+            searches.extend(self.slot(slot).and_then(|data| data.table(database)).map(|it| (it.records(), position)));
         }
         let nearest = ChunkMap::search_together(searches.into_iter(), |record| record.position);
-        let records = nearest.filter(|(record, position)| record.position == *position);
-        black_box(records.fold(fetched, |sum, (record, _)| sum ^ record.fetch()));
+        Record::prefetch_all(
+            nearest.filter(|(record, position)| record.position == *position).map(|(record, _)| record),
+        );
     }
 }
 

@@ -13,6 +13,8 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use super::cache_lines::{prefetch, prefetch_shared};
+
 /// A chunk is split in two before it would hold more items than this.
 pub const CHUNK_ITEMS_MAX: usize = 128;
 /// A chunk smaller than this is merged with a neighbor if possible.
@@ -89,14 +91,20 @@ impl<T> ChunkMap<T> {
     pub fn search_together<'a, K: Copy + Ord>(
         searches: impl ExactSizeIterator<Item = (&'a Self, K)>,
         key: impl Fn(&T) -> K,
-    ) -> impl Iterator<Item = (&'a T, K)>
+    ) -> impl Iterator<Item = (&'a T, K)> + Clone
     where
         T: 'a,
     {
         let mut chunks: Vec<_> = searches.map(|(map, wanted)| (&map.chunks[..], wanted)).collect();
+        chunks.iter().for_each(|(chunks, _)| prefetch(*chunks));
+        chunks
+            .iter()
+            .filter_map(|(chunks, _)| chunks.get(chunks.len() / 2))
+            .for_each(|middle| prefetch_shared(&**middle));
         narrow(&mut chunks, |chunk| key(&chunk[0]));
         let mut items: Vec<_> =
             chunks.into_iter().filter_map(|(chunks, wanted)| Some((&chunks.first()?[..], wanted))).collect();
+        items.iter().for_each(|(items, _)| prefetch(*items));
         narrow(&mut items, key);
         items.into_iter().map(|(items, wanted)| (&items[0], wanted))
     }

@@ -1,4 +1,5 @@
 //! The copy-on-write containers that slots and values are built from.
 
+pub(super) mod cache_lines;
 pub(super) mod chunk_map;
 pub(super) mod packed;

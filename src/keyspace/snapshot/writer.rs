@@ -9,6 +9,7 @@ use super::{
     FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER, KIND_MOVES,
     KIND_SCRIPTS, KIND_SLOT, KIND_TABLE, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
+use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::fields::KeyHead;
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
@@ -18,6 +19,9 @@ use crate::keyspace::store::table::Table;
 use crate::keyspace::stored::{Depth, ReadError, Reader};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, SLOT_COUNT, Slot};
+
+/// How many records are brought into the CPU cache together.
+const PREFETCHED_RECORDS: usize = 32;
 
 /// The pieces of a snapshot. Each is one or more whole records of the stream. If a cold key cannot be read, they end before the
 /// end record, so that no loader accepts them.
@@ -159,6 +163,7 @@ impl Pieces {
             return;
         };
         let data = self.frozen.slots[slot].clone().expect("found a line above");
+        prefetch_slots(&self.frozen.slots[slot + 1..]);
         let is_first = self.frozen.header.level.is_first();
         let aside = slot.checked_sub(SLOT_COUNT).and_then(|at| self.frozen.aside.get(at)).copied();
         self.record(piece, KIND_SLOT, |out| {
@@ -201,6 +206,9 @@ impl Pieces {
         self.record(piece, KIND_KEYS, |out| {
             let start = out.len();
             loop {
+                if place.item.is_multiple_of(PREFETCHED_RECORDS) {
+                    Record::prefetch_all(source.chunk(place)[place.item..].iter().take(PREFETCHED_RECORDS));
+                }
                 let room = room.saturating_sub(out.len() - start);
                 let rest = write_key(out, place.database, source.record(place), room);
                 next = source.next(place, rest);
@@ -297,6 +305,18 @@ impl Source {
         self.fetched = self.reader.chunk(self.table(place), from, Depth::Value);
         !self.fetched.is_empty()
     }
+}
+
+/// Prefetches one more step of the way to each coming slot's first records. In a slot of few keys, that way has most of the cache misses.
+fn prefetch_slots(coming: &[Option<Arc<SlotData>>]) {
+    let data = |distance: usize| coming.get(distance)?.as_deref();
+    let chunks = |distance| Some(data(distance)?.table(Database::FIRST)?.records().chunks());
+    let chunk = |distance| Some(&**chunks(distance)?.first()?);
+    data(4).into_iter().for_each(prefetch_shared);
+    chunks(3).into_iter().for_each(prefetch);
+    chunk(2).into_iter().for_each(prefetch);
+    chunk(1).into_iter().for_each(|records| prefetch(&records[..]));
+    chunk(0).into_iter().flatten().take(PREFETCHED_RECORDS).for_each(Record::prefetch_body);
 }
 
 /// Writes a key and as much of its value as fits in `room`, at least one byte. Returns where to resume if the value is unfinished.

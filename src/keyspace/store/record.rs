@@ -11,6 +11,7 @@ use std::ops::{Deref, DerefMut};
 use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::eviction::LastAccess;
 use crate::keyspace::value::{Collection, Hash, Value};
 
@@ -109,13 +110,21 @@ impl DerefMut for Record {
 }
 
 impl Record {
-    /// Prefetches everything that a write modifies or frees into the CPU cache.
-    pub fn fetch(&self) -> u64 {
-        let held = match &self.value {
-            Value::String(text) => text.fetch(),
-            _ => 0,
-        };
-        self.version ^ held
+    /// Prefetches the bodies of records into the CPU cache, and then their keys and strings.
+    pub fn prefetch_all<'a>(records: impl Iterator<Item = &'a Self> + Clone) {
+        records.clone().for_each(Self::prefetch_body);
+        for record in records {
+            if let Form::Boxed(key) = &record.key.0 {
+                prefetch(&**key);
+            }
+            if let Value::String(text) = &record.value {
+                text.prefetch();
+            }
+        }
+    }
+
+    pub fn prefetch_body(&self) {
+        prefetch_shared(&*self.body);
     }
 
     pub fn new(position: HashPosition, key: &[u8], value: Value, expire_at: Option<ExpireAt>, version: u64) -> Self {

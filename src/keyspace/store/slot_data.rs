@@ -88,11 +88,6 @@ impl SlotData {
         Self { epoch, version, last_removal_version, ..Self::default() }
     }
 
-    /// Prefetches everything that a write modifies into the CPU cache.
-    pub fn fetch(&self) -> u64 {
-        self.version ^ self.tables.first.fetch() ^ self.tables.others.len() as u64
-    }
-
     /// The slot's time when log time is `clock`.
     pub const fn now_ms(&self, clock: LogTime) -> u64 {
         clock.get().saturating_add_signed(self.shift_ms)

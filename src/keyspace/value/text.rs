@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::overlay::{Overlay, RangeEditor};
 use super::short_bytes::ShortBytes;
+use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::protocol::numbers::parse_i64;
 
 /// The longest string stored inline.
@@ -253,14 +254,12 @@ impl Text {
         }
     }
 
-    /// Prefetches the string's heap memory into the CPU cache by reading from it.
-    pub fn fetch(&self) -> u64 {
+    /// Prefetches the string's heap memory into the CPU cache.
+    pub fn prefetch(&self) {
         match &self.0 {
-            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => {
-                bytes.first().zip(bytes.last()).map_or(0, |(first, last)| u64::from(first ^ last))
-            }
-            Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() as u64,
-            Form::Integer(_) | Form::Inline { .. } | Form::Overlaid(_) => 0,
+            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => prefetch(&**bytes),
+            Form::Shared(bytes) | Form::NotedShared(bytes) => prefetch_shared(&**bytes),
+            Form::Integer(_) | Form::Inline { .. } | Form::Overlaid(_) => {}
         }
     }
 

@@ -53,11 +53,6 @@ pub struct Sums {
 }
 
 impl Table {
-    /// Prefetches everything that a write modifies into the CPU cache.
-    pub const fn fetch(&self) -> u64 {
-        self.expiring ^ self.records.len() as u64 ^ self.expiries.len() as u64
-    }
-
     /// The resident records in hash order.
     pub const fn records(&self) -> &ChunkMap<Record> {
         &self.records

@@ -81,11 +81,16 @@ pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
 #[inline(always)]
 pub(super) fn length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {
     let value = |digit: &u8| usize::from(digit - b'0');
-    // Fast path for one or two digits: nearly all lengths are short, and every process parses several per request.
+    // Fast path for up to three digits: nearly all lengths are short, and every process parses several per request.
     match bytes.get(at..) {
         Some([first, ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => Ok((value(ones), at + 4)),
         Some([first, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => {
             Ok((value(tens) * 10 + value(ones), at + 5))
+        }
+        Some([first, hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..])
+            if *first == kind =>
+        {
+            Ok((value(hundreds) * 100 + value(tens) * 10 + value(ones), at + 6))
         }
         _ => any_length_line(bytes, at, kind),
     }
