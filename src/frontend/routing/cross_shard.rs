@@ -28,7 +28,7 @@ pub enum Destination<C> {
 
 impl<B: Backend> Frontend<B> {
     /// Routes an incoming request. `Err` means that it was refused or postponed.
-    #[inline]
+    #[inline(always)]
     pub fn find_destination(
         &mut self,
         id: ClientId,

@@ -15,8 +15,6 @@ use crate::topology::Slot;
 
 /// A longer request would keep a shard busy, or exceed its limit.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Commands that read undeclared keys, or compute distances whose last bit depends on the platform.
-const NOT_REPEATABLE: [&str; 4] = ["sort", "georadius", "georadiusbymember", "geosearchstore"];
 
 /// A database number and a key name.
 pub type NamedKey = (u32, Vec<u8>);
@@ -100,6 +98,8 @@ impl KeyLedger {
         match spec.id {
             CommandId::FlushAll => return StreamStep::Flush(None),
             CommandId::FlushDb => return StreamStep::Flush(Some(database)),
+            // An import leaves out the messages that a stream remembers.
+            _ if spec.name == "xidmprecord" => return StreamStep::Nothing,
             _ if !spec.is_write() && !is_script => return StreamStep::Nothing,
             _ => {}
         }
@@ -132,8 +132,7 @@ impl KeyLedger {
         let count = written.len();
         written.retain(|(database, name)| wants(*database, name));
         let is_whole = written.len() == count && read.iter().all(|(database, name)| wants(*database, name));
-        let is_repeatable =
-            !(is_script || NOT_REPEATABLE.contains(&spec.name) || command.is_late && has_duration(spec, args));
+        let is_repeatable = !(is_script || !spec.is_repeatable || command.is_late && has_duration(spec, args));
         match self.judge(&written, &read, offset, is_plain && is_together && is_whole && is_repeatable) {
             true => StreamStep::Send(written),
             false if is_script => StreamStep::Script,
@@ -264,6 +263,7 @@ mod tests {
             (20, "PUBLISH a b", 0, ""),
             (20, "XADD a IDMP p m 1-1 f v", 1, ""),
             (20, "XADD a IDMP p m * f v", 0, ""),
+            (20, "XIDMPRECORD a p m 1-1", 0, ""),
             (20, "MSETEX 3 a 1 x 2 b 3 PXAT 5", 0, "0:a 0:b"),
         ] {
             assert_eq!(step(&mut ledger, offset, line), (sent, spoiled.to_owned()), "{line}");

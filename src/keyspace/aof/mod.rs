@@ -139,6 +139,8 @@ impl AofReplay {
                     self.write(database, spec, args, &request_of(&words))?;
                 }
             }
+            // An import leaves out the messages that a stream remembers.
+            "xidmprecord" => {}
             _ if spec.is_write() => self.write(database, spec, args, args.bytes())?,
             // Pub/sub, `PING` and `SCRIPT FLUSH` do not affect an import.
             _ => {}

@@ -117,6 +117,7 @@ fn the_commands_of_redis_8_are_replayed() {
 fn an_idempotent_producer_adds_each_entry_once() {
     let lines = ["0 XADD s IDMPAUTO p 1-0 f v", "0 XADD s IDMP p a MAXLEN 5 2-0 f v", "0 XADD s IDMP p a * f v"];
     assert_eq!(keys_after(&lines), keys_after(&["0 XADD s 1-0 f v", "0 XADD s 2-0 f v"]));
+    assert_eq!(keys_after(&["0 XADD s 1-0 f v", "0 XIDMPRECORD s p a 1-0"]), keys_after(&["0 XADD s 1-0 f v"]));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::keyspace::commands::lists::end_of;
 use crate::keyspace::commands::lists::pop::{pop_many, pop_one};
 use crate::keyspace::commands::lists::relocate::move_one;
 use crate::keyspace::commands::sorted_sets::{PopForm, PopFrom, pop, pop_members};
-use crate::protocol::command::{CommandSpec, blocking_timeout};
+use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
@@ -56,7 +56,10 @@ pub fn execute(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
 
 /// Executes a blocking command if data is available. Otherwise it writes no reply, changes nothing and returns false.
 pub fn attempt(spec: &CommandSpec, call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
-    blocking_timeout(spec, call.args)?;
+    // A stream read validates its own options, which depend on the feature level.
+    if spec.group != CommandGroup::Stream {
+        blocking_timeout(spec, call.args)?;
+    }
     (special(spec).attempt)(call)
 }
 

@@ -1,9 +1,10 @@
 //! Decides whether a write would grow a value that has reached its size limit, by trying it on a copy of its slots.
 
+use crate::keyspace::commands::streams::approximation_position;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
 use crate::keyspace::{Entry, Keyspace, SLOW_STEPS};
-use crate::protocol::command::{CommandGroup, Flag, KeyFlag, Route, resolve};
+use crate::protocol::command::{CommandId, Flag, KeyFlag, Route, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::txn::Operation;
 use crate::protocol::resp::request::{Args, request_of};
@@ -81,7 +82,7 @@ impl Keyspace {
         };
         let mut words = Vec::from_iter(args.from(0));
         // Approximate trimming bounds a stream too, although most calls remove nothing.
-        if let Some(at) = (3..args.len().min(5)).find(|at| spec.group == CommandGroup::Stream && args.is(*at, "~")) {
+        if let Some(at) = (spec.id == CommandId::XAdd).then(|| approximation_position(args)).flatten() {
             words[at] = b"=";
             if args.len() > at + 3 && args.is(at + 2, "limit") {
                 words.drain(at + 2..at + 4);
@@ -140,7 +141,8 @@ mod tests {
             keyspace.grows_full_value(RequestBody::Command(&request), Selection::DEFAULT, 500)
         };
         let allowed = "HSET h element-01 x;HINCRBY h element-01 1;BLMOVE l other LEFT RIGHT 0;RPOPLPUSH l l;LSET l 0 x;\
-            XADD s MAXLEN 50 * f v;XADD s MAXLEN ~ 50 LIMIT 200 * f v;ZINCRBY z 1 element-01;ZUNIONSTORE other 1 z;SET h v;\
+            XADD s MAXLEN 50 * f v;XADD s MAXLEN ~ 50 LIMIT 200 * f v;XADD s NOMKSTREAM KEEPREF MAXLEN ~ 50 * f v;\
+            ZINCRBY z 1 element-01;ZUNIONSTORE other 1 z;SET h v;\
             SETRANGE t 998 ab;SETBIT t 7999 1;BITFIELD t GET u8 9000 INCRBY u8 #999 1";
         let refused = format!(
             "APPEND t x;SETRANGE t 999 ab;SETBIT t 8000 1;BITFIELD t SET u8 7993 1;\

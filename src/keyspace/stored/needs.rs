@@ -18,7 +18,7 @@ use crate::protocol::command::{
 };
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction;
-use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep, taking};
+use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, LogTime, Selection, Slot};
@@ -262,7 +262,7 @@ impl Needs {
 /// Whether a command uses only a few elements of its collections.
 fn is_frugal(spec: &CommandSpec) -> bool {
     use CommandGroup::{Hash, List, Set, SortedSet, Stream};
-    spec.flags.has(Flag::Fast) && matches!(spec.group, Hash | List | Set | SortedSet | Stream) || taking(spec).is_some()
+    spec.flags.has(Flag::Fast) && matches!(spec.group, Hash | List | Set | SortedSet | Stream) || spec.taking.is_some()
 }
 
 fn depth_of(spec: &CommandSpec, args: Args<'_>) -> Depth {

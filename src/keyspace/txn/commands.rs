@@ -15,11 +15,9 @@ use std::collections::BTreeMap;
 use super::parts::{Asked, Halt, Parts, Purpose};
 use super::reduction::{Combination, Reduction, put_result};
 use crate::keyspace::apply::call::ErrorReply;
-use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
+use crate::protocol::command::{CommandId, CommandSpec, Merge, Route, Taking};
 use crate::protocol::errors;
-use crate::protocol::internal::txn::{
-    Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, is_nothing, taking,
-};
+use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX, for_one_key, is_nothing};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, integer, is_error, is_null};
 use crate::protocol::resp::request::{Args, parse_array, request_of};
@@ -120,8 +118,8 @@ impl TxnCall<'_> {
         let first = of_keys.next().unwrap_or(0);
         let is_of_one = of_keys.all(|part| part == first);
         let by_key = spec.key_positions(args).map(|at| Some((at, for_one_key(spec, args, at)?)));
-        let by_key: Option<Vec<_>> = taking(spec).filter(|_| !is_of_one).and_then(|_| by_key.collect());
-        let reply = match (spec.route, taking(spec), by_key) {
+        let by_key: Option<Vec<_>> = spec.taking.filter(|_| !is_of_one).and_then(|_| by_key.collect());
+        let reply = match (spec.route, spec.taking, by_key) {
             _ if spec.publishes() => self.publish()?,
             _ if spec.is_beyond_locks(self.selection.database) => self.over_all_keys(owner)?,
             _ if self.is_sorted_here() => self.sort(owner)?,

@@ -31,7 +31,7 @@ const READ_PIN_MAX: Duration = Duration::from_secs(1);
 
 /// Whether a command may give a checkpoint a value to write.
 fn changes_values(args: Args<'_>) -> bool {
-    resolve(args).is_ok_and(|spec| !matches!(spec.name, "del" | "unlink" | "flushall" | "flushdb" | "mc.delete"))
+    resolve(args).is_ok_and(|spec| !spec.only_removes)
 }
 
 impl Replica {

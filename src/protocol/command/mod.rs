@@ -108,6 +108,17 @@ pub enum WaiterEffect {
     Pushes { is_left: bool },
 }
 
+/// How a command takes from its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Taking {
+    /// From the first non-empty key.
+    First,
+    /// From the first key, pushing the element to the second.
+    Moving,
+    /// From each stream that has something.
+    Streams,
+}
+
 /// One command, or one subcommand of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSpec {
@@ -134,6 +145,12 @@ pub struct CommandSpec {
     pub returns_values: bool,
     /// Whether it never looks at the present values of its keys, so that cold ones stay on disk.
     pub ignores_values: bool,
+    /// If it has one, it is executed key by key across shards, so that no value travels between them.
+    pub taking: Option<Taking>,
+    /// Whether it removes whole keys and changes no value.
+    pub only_removes: bool,
+    /// Whether an import can repeat it and get Redis's result. Not if it reads undeclared keys, or its last bits depend on the platform.
+    pub is_repeatable: bool,
     /// Whether its arguments come in pairs, which an arity cannot express.
     takes_pairs: bool,
     pub categories: flags::Categories,

@@ -22,11 +22,11 @@ use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, CommandSpec, KeyPlace};
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, Taking};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::transaction;
-use crate::protocol::internal::txn::{NOTHING_CAME, Taking, for_one_key, is_nothing, taking};
+use crate::protocol::internal::txn::{NOTHING_CAME, for_one_key, is_nothing};
 use crate::protocol::outage::Outage;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::resp::reply_scan::integer;
@@ -36,6 +36,8 @@ use crate::topology::{Selection, Slot};
 
 /// After this many empty long polls the client looks again, because it is not notified when a group is destroyed.
 const EMPTY_POLLS_MAX: usize = 5;
+/// The last ID of a stream without entries.
+const NO_ENTRY: &[u8] = b"0-0";
 
 /// The state of a client's cross-shard wait.
 #[derive(Debug)]
@@ -97,9 +99,9 @@ impl Command {
     fn of(request: &Request) -> Self {
         let (bytes, mut spans) = (request.body(), Vec::new());
         let (spec, args) = command_of(bytes, &mut spans).expect("it was accepted as a command");
-        let awaited = if taking(spec) == Some(Taking::Moving) { 1 } else { usize::MAX };
+        let awaited = if spec.taking == Some(Taking::Moving) { 1 } else { usize::MAX };
         let positions = spec.key_positions(args).take(awaited).collect();
-        Self { bytes: bytes.into(), spans, spec, taking: taking(spec), positions, selection: request.selection }
+        Self { bytes: bytes.into(), spans, spec, taking: spec.taking, positions, selection: request.selection }
     }
 
     fn args(&self) -> Args<'_> {
@@ -213,11 +215,13 @@ impl CrossShardWait {
         }
     }
 
-    /// Replaces each `$` with its stream's last ID, so that entries added between two long polls are not missed.
+    /// Replaces each `$` with its stream's last ID, so that entries added between two long polls are not missed. For an empty
+    /// stream, `+` means the same as `$`.
     fn fix_ids(&self, command: &Command) -> Vec<u8> {
         let mut words: Vec<&[u8]> = command.args().from(0).collect();
         for (position, seen) in command.positions.iter().zip(&self.seen) {
-            if let (Some(id @ &mut b"$"), Some(last)) = (words.get_mut(position + command.positions.len()), seen)
+            if let (Some(id), Some(last)) = (words.get_mut(position + command.positions.len()), seen)
+                && (*id == b"$" || *id == b"+" && last == NO_ENTRY)
                 && !command.spec.is_write()
             {
                 *id = last;
@@ -342,7 +346,7 @@ fn unserved(whole: &Request, how: CancelHow) -> Next<'static> {
 /// Parses the reply to a look: empty for an existing list or sorted set, the last ID for a stream. `None` for a missing key or an error.
 fn seen_in(answer: &[u8]) -> Option<Vec<u8>> {
     match answer {
-        b"*0\r\n" => Some(b"0-0".into()),
+        b"*0\r\n" => Some(NO_ENTRY.into()),
         // `*1 *2 $length id`
         [b'*', ..] => answer.split(|byte| *byte == b'\n').nth(3)?.strip_suffix(b"\r").map(Vec::from),
         _ => (integer(answer)? > 0).then(Vec::new),

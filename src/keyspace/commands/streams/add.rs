@@ -114,6 +114,8 @@ pub(super) fn trim_steps<'a>(args: Args<'_>, adds: bool, find: impl Fn(&[u8]) ->
 struct Options {
     threshold: Option<Threshold>,
     is_approximate: bool,
+    /// The position after `MAXLEN` or `MINID`.
+    threshold_start: usize,
     limit: Option<usize>,
     references: Option<References>,
     must_exist: bool,
@@ -166,6 +168,7 @@ impl Options {
             return Err(TWO_THRESHOLDS.into());
         }
         at += 1;
+        self.threshold_start = at;
         if at + 1 < args.len() && matches!(args.get(at), b"~" | b"=") {
             self.is_approximate = args.get(at) == b"~";
             at += 1;
@@ -239,6 +242,12 @@ fn whole_blocks(stream: &Stream, length: usize, most: usize) -> usize {
         count = end;
     }
     count
+}
+
+/// The position of the `~` in an XADD that trims approximately.
+pub fn approximation_position(args: Args<'_>) -> Option<usize> {
+    let options = Options::parse(args, true, Level::NEWEST).ok()?;
+    options.is_approximate.then_some(options.threshold_start)
 }
 
 /// What an import makes of an idempotent XADD that Redis has logged. An import leaves out the messages that a stream remembers.

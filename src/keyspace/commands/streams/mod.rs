@@ -20,7 +20,7 @@ mod replies;
 mod tests;
 mod work;
 
-pub use add::{ImportedAdd, imported_add};
+pub use add::{ImportedAdd, approximation_position, imported_add};
 pub use idle::next_claim_in_ms;
 pub use lag::entries_up_to;
 pub use read::with_fixed_ids;

@@ -15,6 +15,7 @@ const SETTINGS: [(&str, u64, &str); 2] = [("IDMP-DURATION", 86_400, "seconds"), 
 const NO_SETTING: &str = "ERR At least one parameter must be specified";
 const NO_PRODUCER: &str = "ERR producer ID must be non-empty";
 const NO_MESSAGE: &str = "ERR idempotent ID must be non-empty";
+const OTHER_ENTRY: &str = "ERR IID already exists for this producer with a different stream ID";
 const NO_ENTRY: &str = "ERR No such message in stream";
 
 fn xcfgset(call: &mut WriteCall<'_>) -> CommandResult {
@@ -47,8 +48,13 @@ fn xidmprecord(call: &mut WriteCall<'_>) -> CommandResult {
     if producer.is_empty() || name.is_empty() {
         return Err(if producer.is_empty() { NO_PRODUCER } else { NO_MESSAGE }.into());
     }
-    call.collection::<Stream>(key)?.ok_or(errors::NO_SUCH_KEY)?.entry(id).ok_or(NO_ENTRY)?;
-    call.edit(key, |stream: &mut Stream| (Changed::Yes, stream.remember(Message::named(producer, name), id, now_ms)))?;
+    let message = Message::named(producer, name);
+    let stream = call.collection::<Stream>(key)?.ok_or(errors::NO_SUCH_KEY)?;
+    stream.entry(id).ok_or(NO_ENTRY)?;
+    if stream.remembered(message, now_ms).is_some_and(|known| known != id) {
+        return Err(OTHER_ENTRY.into());
+    }
+    call.edit(key, |stream: &mut Stream| (Changed::Yes, stream.remember(message, id, now_ms)))?;
     call.reply.ok();
     Ok(())
 }

@@ -124,7 +124,7 @@ fn try_xreadgroup(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
         let history = history_start(id)?;
         served += usize::from(visit(call, [key, group, consumer], |visit, reply| {
             let idle_ms = read.claim_idle_ms.filter(|_| history.is_none());
-            let claimed = idle_ms.map(|ms| claimable(visit.stream, visit.group, ms, visit.now_ms, read.count));
+            let claimed = idle_ms.map(|ms| claimable(visit, ms, read.count));
             let claimed = claimed.unwrap_or_default();
             let is_served =
                 history.is_some() || !claimed.is_empty() || visit.stream.entries_after(visit.group.last).len() > 0;

@@ -53,7 +53,8 @@ impl Release {
                     counting = Counting::Set(u64::try_from(integer(args, at)?).map_err(|_| NEGATIVE_COUNT)?);
                 }
                 b"IDS" if rest > 0 => {
-                    let count = parse_i64(args.get(at + 1)).filter(|count| *count > 0).ok_or(BAD_ID_COUNT)?;
+                    let count = parse_i64(args.get(at + 1)).and_then(|count| i32::try_from(count).ok());
+                    let count = count.filter(|count| *count > 0).ok_or(BAD_ID_COUNT)?;
                     let count = usize::try_from(count).ok().filter(|count| *count < rest).ok_or(TOO_FEW_IDS)?;
                     positions = Some(at + 2..at + 2 + count);
                     at += 1 + count;

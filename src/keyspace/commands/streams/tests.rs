@@ -212,3 +212,43 @@ fn a_dump_comes_back_whole_and_a_damaged_one_is_refused_or_a_stream() {
     }
     assert!(refused > 2500, "{refused}");
 }
+
+#[test]
+fn claims_follow_the_index_through_deliveries_releases_and_deletions() {
+    let mut keyspace = newest();
+    (1..=6).for_each(|id| drop(apply(&mut keyspace, 1, &format!("XADD s {id} f v"))));
+    apply(&mut keyspace, 1, "XGROUP CREATE s g 0");
+    apply(&mut keyspace, 10, "XREADGROUP GROUP g a COUNT 3 STREAMS s >");
+    let claim = |keyspace: &mut Keyspace, now: u64, options: &str| {
+        let reply = apply(keyspace, now, &format!("XREADGROUP GROUP g b CLAIM {options} STREAMS s >"));
+        Vec::from_iter(words(reply.as_bytes()).split(' ').filter_map(|word| word.strip_suffix("-0"))).join(" ")
+    };
+    let backlog = |keyspace: &Keyspace| {
+        let stream = Stream::of(&keyspace.peek(b"s").unwrap().value).unwrap();
+        stream.claim_index_backlog(stream.group(b"g").unwrap())
+    };
+    assert_eq!(backlog(&keyspace), 3);
+    assert_eq!(claim(&mut keyspace, 20, "10 COUNT 1"), "1");
+    assert_eq!(claim(&mut keyspace, 30, "1000"), "4 5 6");
+    assert_eq!(backlog(&keyspace), 0);
+
+    let mut keyspace = restarted(&keyspace);
+    for line in ["XACK s g 4", "XNACK s g FAIL IDS 1 6", "XDEL s 2", "XCLAIM s g c 0 5 IDLE 39"] {
+        apply(&mut keyspace, 40, line);
+    }
+    assert!(backlog(&keyspace) >= 1);
+    assert_eq!(claim(&mut keyspace, 50, "0"), "6 5 3 1");
+    let stream = Stream::of(&keyspace.peek(b"s").unwrap().value).unwrap();
+    let group = stream.group(b"g").unwrap();
+    assert_eq!((stream.claim_queue(group).count(), stream.pending_count(group, None)), (4, 5));
+}
+
+#[test]
+fn below_its_feature_level_claim_is_a_syntax_error_whatever_follows() {
+    let mut keyspace = whole();
+    keyspace.rise(Level(2));
+    for line in ["XREADGROUP GROUP g c CLAIM x STREAMS s >", "XREADGROUP GROUP g c CLAIM 1 BLOCK x STREAMS s >"] {
+        assert_eq!(apply(&mut keyspace, 1, line), "-ERR syntax error\r\n");
+        assert_eq!(block(&mut keyspace, line.len() as u128, line).unwrap(), "-ERR syntax error");
+    }
+}

@@ -15,9 +15,6 @@ use crate::topology::Level;
 /// The cost of delivering, claiming or acknowledging one entry.
 const SEARCHES_PER_DELIVERY: usize = 6;
 
-/// How many pending entries `CLAIM` reads in the time of one delivery.
-const READS_PER_DELIVERY: usize = 32;
-
 /// The steps of listing an entry or a pending ID, and the bytes of its fields that take one more.
 const LISTING_STEPS: u64 = 16;
 const LISTED_BYTES_PER_STEP: u64 = 16;
@@ -122,7 +119,8 @@ fn deliveries<'a>(args: Args<'_>, level: Level, find: impl Fn(&[u8]) -> Option<&
             stream.consumer(group, consumer).map_or(0, own) + if at > 0 { new } else { 0 }
         });
         let pending = read.claim_idle_ms.map_or(0, |_| stream.pending_count(group, None));
-        sum = sum.saturating_add((count + pending).min(read.count) + 1 + pending / READS_PER_DELIVERY);
+        let indexing = read.claim_idle_ms.map_or(0, |_| stream.claim_index_backlog(group));
+        sum = sum.saturating_add((count + pending).min(read.count) + 1 + indexing / 2);
     }
     Some(sum)
 }

@@ -61,7 +61,6 @@ impl<'a> Options<'a> {
         }
         match options.expiry {
             ExpiryOption::Persist if options.keeps_expiry => Err(errors::SYNTAX.into()),
-            ExpiryOption::NotGiven if options.keeps_expiry => Err(ENX_ALONE.into()),
             _ => Ok(options),
         }
     }
@@ -175,6 +174,7 @@ fn add<N: Number>(call: &mut WriteCall<'_>, options: &Options<'_>) -> CommandRes
     }
     let expire_at = match options.expiry {
         ExpiryOption::At(given) => Some(given.resolve(call.time, "increx")?),
+        ExpiryOption::NotGiven if options.keeps_expiry => return Err(ENX_ALONE.into()),
         _ => None,
     };
     let old = call.text(key)?.map_or(Ok(N::ZERO), |text| text.with_bytes(|bytes| number(bytes, "value")))?;

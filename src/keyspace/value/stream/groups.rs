@@ -5,7 +5,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::rows::{CONSUMER, GROUP, GROUPS_MAX, IdKey, NAME, OWNED, PENDING, RELEASED, id_of};
+use super::rows::{CLAIM_INDEX, CONSUMER, GROUP, GROUPS_MAX, IdKey, NAME, OWNED, PENDING, RELEASED, id_of};
 use super::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamId};
 use crate::keyspace::collections::packed::Iter;
 
@@ -24,7 +24,8 @@ impl Stream {
 
     /// Adds a group, whose name must be new. Returns `None` if there are too many groups.
     pub fn add_group(&mut self, name: &[u8], last: StreamId, read: Option<u64>) -> Option<ConsumerGroup> {
-        let group = ConsumerGroup { number: self.take_number(NAME, GROUPS_MAX, &[])?, last, read };
+        let number = self.take_number(NAME, GROUPS_MAX, &[])?;
+        let group = ConsumerGroup { number, has_claim_index: false, last, read };
         self.set_group(name, group);
         Some(group)
     }
@@ -55,7 +56,8 @@ impl Stream {
 
     /// Adds a consumer, whose name must be new, as last seen at `seen_ms`.
     pub fn add_consumer(&mut self, group: ConsumerGroup, name: &[u8], seen_ms: u64) -> Consumer {
-        let number = self.take_number(group.prefix(NAME), u32::MAX, name).expect("no memory holds so many consumers");
+        let number =
+            self.take_number(group.prefix(NAME), CLAIM_INDEX - 1, name).expect("no memory holds so many consumers");
         let consumer = Consumer { number, seen_ms, active_ms: None };
         self.set_consumer(group, name, consumer);
         consumer
@@ -102,7 +104,7 @@ impl Stream {
     }
 
     /// All pending entries of a group. Unlike [`Self::pending`], this needs no search for each.
-    pub fn deliveries(&self, group: ConsumerGroup) -> impl ExactSizeIterator<Item = (StreamId, LastDelivery)> {
+    pub(super) fn deliveries(&self, group: ConsumerGroup) -> impl ExactSizeIterator<Item = (StreamId, LastDelivery)> {
         self.rows_of(group.prefix(PENDING)).map(|row| (id_of(row), LastDelivery::decode(row)))
     }
 
@@ -148,7 +150,7 @@ impl Stream {
         let (key, prefix) = (IdKey::of(id), group.prefix(PENDING));
         let before = match self.rows.search(prefix, key.whole()) {
             Ok(rank) => {
-                let before = self.rows.get(rank).map(|row| LastDelivery::decode(row).consumer);
+                let before = self.rows.get(rank).map(LastDelivery::decode);
                 self.rows.overwrite(rank, 1, &delivery.encode());
                 before
             }
@@ -157,6 +159,11 @@ impl Stream {
                 None
             }
         };
+        if let Some(before) = before {
+            self.remove_from_claim_index(group, id, before);
+        }
+        self.add_to_claim_index(group, id, delivery);
+        let before = before.map(|before| before.consumer);
         if before != Some(delivery.consumer) {
             if let Some(consumer) = before {
                 self.rows.remove_found(owned(group, consumer), key.whole());
@@ -169,6 +176,7 @@ impl Stream {
     pub fn acknowledge(&mut self, group: ConsumerGroup, id: StreamId) -> bool {
         let Some(delivery) = self.delivery(group, id) else { return false };
         let key = IdKey::of(id);
+        self.remove_from_claim_index(group, id, delivery);
         self.rows.remove_found(owned(group, delivery.consumer), key.whole());
         self.rows.remove_found(group.prefix(PENDING), key.whole())
     }
@@ -194,7 +202,7 @@ impl Stream {
         self.rank(prefixes.start, &[])..self.rank(prefixes.end, &[])
     }
 
-    fn rows_of(&self, prefix: u64) -> Iter<'_, 8, 2> {
+    pub(super) fn rows_of(&self, prefix: u64) -> Iter<'_, 8, 2> {
         self.rows.range(self.ranks(prefix..prefix + 1))
     }
 }

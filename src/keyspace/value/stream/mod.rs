@@ -6,6 +6,7 @@
 //!
 //! Invariant: every item is well-formed for its kind. `groups` keeps the rows consistent with each other; inconsistent rows cause no panic.
 
+mod claim_index;
 mod fields;
 mod groups;
 mod id;

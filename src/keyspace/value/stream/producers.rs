@@ -106,20 +106,26 @@ impl Stream {
         self.set_producers(producers);
     }
 
+    /// The ID of a message's entry, unless the message is unknown or has expired.
+    pub fn remembered(&self, message: Message, now_ms: u64) -> Option<StreamId> {
+        let producers = self.producers()?;
+        self.find_message(message).map(|(id, _)| id).filter(|id| !producers.has_expired(*id, now_ms))
+    }
+
     /// If a message is remembered, counts it as a duplicate and returns the ID of its entry.
     pub fn note_if_duplicate(&mut self, message: Message, now_ms: u64) -> Option<StreamId> {
+        let id = self.remembered(message, now_ms)?;
         let producers = self.producers()?;
-        let (id, _) = self.find_message(message).filter(|(id, _)| !producers.has_expired(*id, now_ms))?;
         self.set_producers(Producers { duplicates: producers.duplicates.wrapping_add(1), ..producers });
         Some(id)
     }
 
     /// Remembers a message's entry, unless the message has one already.
     pub fn remember(&mut self, message: Message, id: StreamId, now_ms: u64) {
-        let mut producers = self.producers().unwrap_or_default();
-        if self.find_message(message).is_some_and(|(id, _)| !producers.has_expired(id, now_ms)) {
+        if self.remembered(message, now_ms).is_some() {
             return;
         }
+        let mut producers = self.producers().unwrap_or_default();
         self.forget(message, &mut producers);
         self.forget_expired(&mut producers, now_ms);
         let own = self.messages_of_producer(message);

@@ -4,11 +4,12 @@
 //! | --- | --- | --- | --- |
 //! | head | | | last id, greatest deleted id, entries added |
 //! | head | 1 to 4 | [the producers' messages](super::producers) | |
-//! | group | | name | number, last delivered id, entries read |
+//! | group | | name | number and flags, last delivered id, entries read |
 //! | consumer | group | name | number, when seen, when active |
 //! | name | group, consumer | | the consumer's name |
 //! | pending | group | id | consumer, when delivered, how often |
 //! | owned | group, consumer | id | |
+//! | owned | group, [`CLAIM_INDEX`] | [`ClaimKey`] | |
 //! | entry | upper seven bytes of the id's time | rest of the id | [fields and values](super::fields) |
 //!
 //! Groups and consumers are numbered from 1, so that a long name is stored only twice, not with every pending entry. Group numbers also
@@ -38,6 +39,10 @@ pub(super) const ENTRY: u64 = 6 << KIND_SHIFT;
 pub(super) const GROUPS_MAX: u32 = (1 << 24) - 1;
 /// The consumer that owns released entries.
 pub(super) const RELEASED: u32 = 0;
+/// The consumer number under which the [claim index](super::claim_index) is stored.
+pub(super) const CLAIM_INDEX: u32 = u32::MAX;
+/// A flag in the word that holds a group's number.
+const HAS_CLAIM_INDEX: u64 = 1 << 32;
 /// Marks an unknown number.
 const NONE: u64 = u64::MAX;
 
@@ -55,6 +60,7 @@ pub struct StreamHead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerGroup {
     pub(super) number: u32,
+    pub(super) has_claim_index: bool,
     /// The last id that was delivered.
     pub last: StreamId,
     /// How many entries were added up to `last`, if known.
@@ -95,12 +101,18 @@ impl StreamHead {
 
 impl ConsumerGroup {
     pub(super) fn encode(self) -> [u8; 32] {
-        encode([self.number.into(), self.last.ms, self.last.sequence, self.read.unwrap_or(NONE)])
+        let flags = if self.has_claim_index { HAS_CLAIM_INDEX } else { 0 };
+        encode([u64::from(self.number) | flags, self.last.ms, self.last.sequence, self.read.unwrap_or(NONE)])
     }
 
     pub(super) fn decode(row: StreamRow<'_>) -> Self {
         let [number, ms, sequence, read] = decode(row);
-        Self { number: number as u32 & GROUPS_MAX, last: StreamId { ms, sequence }, read: known(read) }
+        let has_claim_index = number & HAS_CLAIM_INDEX != 0;
+        Self { number: number as u32 & GROUPS_MAX, has_claim_index, last: StreamId { ms, sequence }, read: known(read) }
+    }
+
+    pub const fn has_claim_index(self) -> bool {
+        self.has_claim_index
     }
 
     /// The prefix of the group's rows of one kind. The prefixes of its consumers follow it.
@@ -133,11 +145,6 @@ impl LastDelivery {
     /// The wall-clock time of the delivery, or zero for a released entry.
     pub const fn date_ms(self) -> u64 {
         if self.is_released() { 0 } else { self.at_ms }
-    }
-
-    /// Sorts released entries first, in the order of their releases, and then the others from the longest idle on.
-    pub const fn claim_order(self) -> (bool, u64) {
-        (!self.is_released(), self.at_ms)
     }
 
     /// Whether the delivery was at least `idle_ms_min` ago, or the entry is released.
@@ -184,6 +191,28 @@ impl IdKey {
     }
 }
 
+/// Sorts released entries first, in the order of their releases, and then the others from the longest idle on: whether the entry has
+/// an owner, its time of delivery and its ID, all big endian.
+pub(super) struct ClaimKey([u8; 25]);
+
+impl ClaimKey {
+    pub fn of(id: StreamId, delivery: LastDelivery) -> Self {
+        let mut bytes = [u8::from(!delivery.is_released()); 25];
+        bytes[1..].copy_from_slice([delivery.at_ms, id.ms, id.sequence].map(u64::to_be_bytes).as_flattened());
+        Self(bytes)
+    }
+
+    pub const fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// `None` if the bytes are no such key.
+    pub fn id(bytes: &[u8]) -> Option<StreamId> {
+        let key = Self(bytes.try_into().ok()?);
+        Some(StreamId { ms: big_endian(&key.0[9..17]), sequence: big_endian(&key.0[17..]) })
+    }
+}
+
 /// The ID that a row refers to.
 #[inline]
 pub(super) fn id_of(row: StreamRow<'_>) -> StreamId {
@@ -209,6 +238,7 @@ pub(super) fn is_valid(prefix: u64, first: &[u8], second: &[u8]) -> bool {
         CONSUMER => prefix as u32 == 0 && second.len() == 24,
         NAME => first.is_empty(),
         PENDING => prefix as u32 == 0 && key().whole() == first && second.len() == 24,
+        OWNED if prefix as u32 == CLAIM_INDEX => ClaimKey::id(first).is_some() && second.is_empty(),
         OWNED => key().whole() == first && second.is_empty(),
         ENTRY => key().of_entry().1 == first && EntryFields::is_valid(second),
         _ => false,

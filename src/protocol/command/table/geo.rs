@@ -37,14 +37,14 @@ pub(super) const GEO: &[CommandSpec] = &[
     row("geopos", -2, &[Read], SOURCE)
         .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns longitude and latitude of locations.")
         .does(Work::Locates).costs(Cost::Constant),
-    row("georadius", -6, MAY_STORE, RADIUS_KEYS)
+    row("georadius", -6, MAY_STORE, RADIUS_KEYS).not_repeatable()
         .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the locations within a distance of a point.")
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`")
         .does(Work::Searches).costs(Cost::Searches),
     row("georadius_ro", -6, &[Read], SOURCE)
         .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the locations within a distance of a point.")
         .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS`").does(Work::Searches).costs(Cost::Searches),
-    row("georadiusbymember", -5, MAY_STORE, BY_MEMBER_KEYS)
+    row("georadiusbymember", -5, MAY_STORE, BY_MEMBER_KEYS).not_repeatable()
         .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the locations within a distance of another.")
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`")
         .does(Work::Searches).costs(Cost::Searches),
@@ -55,7 +55,7 @@ pub(super) const GEO: &[CommandSpec] = &[
     row("geosearch", -7, &[Read], SOURCE)
         .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Returns the locations within a circle or a box.")
         .does(Work::Searches).costs(Cost::Searches),
-    row("geosearchstore", -8, WRITES, &[key(1, &[Ow, Update]), key(2, &[Ro, Access])])
+    row("geosearchstore", -8, WRITES, &[key(1, &[Ow, Update]), key(2, &[Ro, Access])]).not_repeatable()
         .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Stores the locations within a circle or a box.")
         .does(Work::Searches).costs(Cost::Searches),
 ];

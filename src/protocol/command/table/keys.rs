@@ -20,7 +20,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
     command("dbsize", 1).flags(&[Read, Fast]).every_shard(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Returns the number of keys."),
-    command("del", -2).flags(&[Write])
+    command("del", -2).flags(&[Write]).only_removes()
         .keys(&[key(1, &[Rm, Delete]).through(-1, 1)]).split(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(CommandGroup::Generic, "1.0.0", "O(N)", "Deletes keys.")
@@ -40,10 +40,10 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "7.0.0", "O(1)", "Returns when a key expires, as Unix time in seconds.")
         .ignores_values(),
-    command("flushall", -1).flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous])
+    command("flushall", -1).flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).only_removes()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys.").does(Work::Slots).costs(Cost::Prepaid),
-    command("flushdb", -1).flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous])
+    command("flushdb", -1).flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).only_removes()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys of the selected database.")
         .does(Work::Slots).costs(Cost::Prepaid),
@@ -127,7 +127,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .ignores_values(),
     command("type", 2).flags(&[Read, Fast]).keys(&[key(1, &[Ro])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Returns the type of the value of a key.").ignores_values(),
-    command("unlink", -2).flags(&[Write, Fast])
+    command("unlink", -2).flags(&[Write, Fast]).only_removes()
         .keys(&[key(1, &[Rm, Delete]).through(-1, 1)]).split(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(CommandGroup::Generic, "4.0.0", "O(1)", "Deletes keys and frees their memory later.").ignores_values(),
@@ -140,7 +140,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
         .docs(CommandGroup::Generic, "2.6.0", "O(1)",
             "Creates a key from a DUMP payload.").does(Work::Decodes),
-    command("sort", -2).flags(&[Write, DenyOom, MovableKeys])
+    command("sort", -2).flags(&[Write, DenyOom, MovableKeys]).not_repeatable()
         .keys(&[key(1, &[Ro, Access]), key(1, &[Ro, Access]).at(KeyPlace::Unknown)
             .note("For the optional BY/GET keyword. It is marked 'unknown' because the key names derive from the content of the key we sort"), key(1, &[Ow, Update]).at(KeyPlace::SortStore)
             .note("For the optional STORE keyword. It is marked 'unknown' because the keyword can appear anywhere in the argument array")]).one_shard().categories(&[SetCategory, SortedSet, List, Dangerous])

@@ -16,12 +16,12 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(1)",
             "Returns the length of a list."),
-    command("lmove", 5).flags(&[Write, DenyOom]).may_create_list()
+    command("lmove", 5).flags(&[Write, DenyOom]).may_create_list().takes(Taking::Moving)
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "6.2.0", "O(1)",
             "Moves an element from one end of a list to an end of another one.")
         .does(Work::Little).costs(Cost::Constant).returns_values(),
-    command("lmpop", -4).flags(&[Write, MovableKeys])
+    command("lmpop", -4).flags(&[Write, MovableKeys]).takes(Taking::First)
         .keys(&[counted_keys(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "7.0.0", "O(N+M)",
             "Pops elements from the first list that is not empty.")
@@ -62,7 +62,7 @@ pub(super) const LISTS: &[CommandSpec] = &[
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.0.0", "O(N)",
             "Pops elements from the tail of a list.").costs(Cost::Pops).returns_values(),
-    command("rpoplpush", 3).flags(&[Write, DenyOom]).may_create_list()
+    command("rpoplpush", 3).flags(&[Write, DenyOom]).may_create_list().takes(Taking::Moving)
         .keys(&[key(1, &[Rw, Access, Delete]), key(2, &[Rw, Insert])]).one_shard().categories(&[List])
         .docs(CommandGroup::List, "1.2.0", "O(1)",
             "Moves the last element of a list to the head of another one.")

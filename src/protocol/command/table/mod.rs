@@ -16,7 +16,6 @@ mod messages;
 mod numbered;
 mod replication;
 pub(super) mod scripting;
-mod sentinel;
 mod server;
 mod sets;
 mod sorted_sets;
@@ -34,7 +33,7 @@ use super::flags::KeyFlag::*;
 use super::flags::{Categories, Category, Flag, Flags, KeyFlag, KeyFlags};
 use super::{
     CommandGroup, CommandId, CommandRow, CommandSpec, Cost, KeyPlace, KeySpec, Merge, QueueHandling, REDIS_8_FROM,
-    Route, WaiterEffect, Work,
+    Route, Taking, WaiterEffect, Work,
 };
 use crate::topology::Level;
 
@@ -59,7 +58,7 @@ const TABLES: &[&[CommandSpec]] = &[
     server::SERVER,
     cluster::CLUSTER,
     replication::REPLICATION,
-    sentinel::SENTINEL,
+    replication::SENTINEL,
     transactions::TRANSACTIONS,
 ];
 
@@ -80,6 +79,9 @@ const fn command(name: &'static str, arity: i8) -> CommandSpec {
         cost: None,
         returns_values: false,
         ignores_values: false,
+        taking: None,
+        only_removes: false,
+        is_repeatable: true,
         takes_pairs: false,
         categories: Categories::of(&[Slow]),
         tips: &[],
@@ -152,6 +154,21 @@ impl CommandSpec {
 
     const fn ignores_values(mut self) -> Self {
         self.ignores_values = true;
+        self
+    }
+
+    const fn takes(mut self, taking: Taking) -> Self {
+        self.taking = Some(taking);
+        self
+    }
+
+    const fn only_removes(mut self) -> Self {
+        self.only_removes = true;
+        self
+    }
+
+    const fn not_repeatable(mut self) -> Self {
+        self.is_repeatable = false;
         self
     }
 

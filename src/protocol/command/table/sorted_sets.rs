@@ -44,7 +44,7 @@ pub(super) const SORTED_SETS: &[CommandSpec] = &[
         .keys(&[key(1, &[Ro, Access])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "2.8.9", "O(log(N))",
             "Returns how many members of a sorted set are in a lexicographical range."),
-    command("zmpop", -4).flags(&[Write, MovableKeys])
+    command("zmpop", -4).flags(&[Write, MovableKeys]).takes(Taking::First)
         .keys(&[counted_keys(1, &[Rw, Access, Delete])]).one_shard().categories(&[SortedSet])
         .docs(CommandGroup::SortedSet, "7.0.0", "O(K)",
             "Pops the members with the lowest or highest scores from the first sorted set that is not empty.")

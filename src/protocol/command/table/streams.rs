@@ -74,10 +74,10 @@ pub(super) const STREAMS: &[CommandSpec] = &[
         .does(Work::Streams).costs(Cost::Streams),
     row("xrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids.")
         .does(Work::Streams).costs(Cost::Streams),
-    row("xread", -4, &[Read, Blocking, MovableKeys], LISTED).categories(&[Blocks])
+    row("xread", -4, &[Read, Blocking, MovableKeys], LISTED).categories(&[Blocks]).takes(Taking::Streams)
         .about("5.0.0", RUN, "Returns the entries of streams after given ids, blocking until one is available.")
         .does(Work::Streams).costs(Cost::Streams),
-    row("xreadgroup", -7, &[Write, Blocking, MovableKeys], LISTED).categories(&[Blocks])
+    row("xreadgroup", -7, &[Write, Blocking, MovableKeys], LISTED).categories(&[Blocks]).takes(Taking::Streams)
         .about("5.0.0", EACH, "Delivers entries to a consumer of a group, blocking until one is available.")
         .does(Work::Streams).costs(Cost::Streams).returns_values(),
     row("xrevrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids, the last first.")

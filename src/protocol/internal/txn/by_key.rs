@@ -5,29 +5,6 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply_scan::is_null;
 use crate::protocol::resp::request::{Args, write_array};
 
-/// How a command takes from its keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taking {
-    /// From the first non-empty key.
-    First,
-    /// From the first key, pushing the element to the second.
-    Moving,
-    /// From each stream that has something.
-    Streams,
-}
-
-/// Classifies a command. Returns `None` if it is not executed key by key.
-pub fn taking(spec: &CommandSpec) -> Option<Taking> {
-    match spec.name {
-        "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "zmpop" | "blmpop" | "bzmpop" | "task.take" => {
-            Some(Taking::First)
-        }
-        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => Some(Taking::Moving),
-        "xread" | "xreadgroup" => Some(Taking::Streams),
-        _ => None,
-    }
-}
-
 /// Whether a reply says that there was nothing to take.
 pub fn is_nothing(reply: &[u8]) -> bool {
     is_null(reply) || reply == b"*0\r\n"

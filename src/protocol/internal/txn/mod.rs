@@ -10,7 +10,7 @@ mod message;
 mod operation;
 mod step;
 
-pub use by_key::{Taking, for_one_key, is_nothing, taking};
+pub use by_key::{for_one_key, is_nothing};
 pub use directive::{CollectCursor, Directive, PREDICTION_FROM, PrepareReport};
 pub use message::{LockName, SlotList, TxnBody, TxnMessage};
 pub use operation::{ALL_KEYS_FROM, Operation, OperationAnswer, ScannedKey};

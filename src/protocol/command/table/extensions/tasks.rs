@@ -37,7 +37,7 @@ pub(in crate::protocol::command::table) const TASKS: &[CommandSpec] = &[
         .does(Work::Tasks),
     row("task.retry", -3, &[Write], UPDATES, "Makes failed tasks ready again.").does(Work::Tasks),
     row("task.set", -2, &[Write, Fast], UPDATES, "Changes the settings of a queue.").does(Work::Tasks),
-    row("task.take", -2, &[Write, Blocking, MovableKeys], TAKES, "Leases tasks, blocking until one is available.").categories(&[Blocks])
+    row("task.take", -2, &[Write, Blocking, MovableKeys], TAKES, "Leases tasks, blocking until one is available.").categories(&[Blocks]).takes(Taking::First)
         .queue(QueueHandling::TakesInTurn).does(Work::Tasks),
     row("task.touch", -5, &[Write, Fast], UPDATES, "Extends the leases of tasks.").does(Work::Tasks),
 ];
