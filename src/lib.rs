@@ -26,6 +26,7 @@ pub mod node;
 pub mod planted;
 pub mod protocol;
 pub mod proxy;
+pub mod random;
 mod status;
 pub mod storage;
 pub mod topology;

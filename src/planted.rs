@@ -2,11 +2,23 @@
 //! a release build, [`is`] is the constant `false`.
 //!
 //! Each bug is one condition at the place that enforces the rule it breaks. The environment variable `PONTOON_PLANTED`
-//! selects one bug for the lifetime of a process.
+//! selects one bug for the lifetime of a process, by the name of its variant: `lane-ignored` for `LaneIgnored`.
 
-/// A deliberate violation of one rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
+/// Defines [`Bug`], and the list of all its variants.
+macro_rules! bugs {
+    ($($(#[$doc:meta])+ $bug:ident,)+) => {
+        /// A deliberate violation of one rule.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Bug {
+            $($(#[$doc])+ $bug,)+
+        }
+
+        #[cfg(debug_assertions)]
+        const ALL: &[Bug] = &[$(Bug::$bug,)+];
+    };
+}
+
+bugs! {
     /// Leases keep running while a shard has no leader.
     LeasesByLogTime,
     /// A task that is taken again keeps the token of its last worker.
@@ -98,7 +110,7 @@ pub enum Bug {
     /// A retried cross-shard transaction is decided again.
     DecidedWithoutRecord,
     /// A group commits although one of its members was decided before.
-    GroupDecidedWithoutRecord,
+    GroupWithoutRecord,
     /// Two copies of a request join the same group.
     DuplicateInGroup,
     /// A deposed leader refuses the members of a group whose decision is in its log as not executed.
@@ -288,150 +300,6 @@ pub enum Bug {
     RoomIgnoresMoves,
 }
 
-/// Every bug, with its name for `PONTOON_PLANTED`.
-#[cfg(debug_assertions)]
-pub const ALL: &[(Bug, &str)] = &[
-    (Bug::LeasesByLogTime, "leases-by-log-time"),
-    (Bug::TokenGivenAgain, "token-given-again"),
-    (Bug::LaneIgnored, "lane-ignored"),
-    (Bug::SharesMoveAtOnce, "shares-move-at-once"),
-    (Bug::OrphanCoversUpdate, "orphan-covers-update"),
-    (Bug::RequestsBeforeEvents, "requests-before-events"),
-    (Bug::CatalogAnnouncedFirst, "catalog-announced-first"),
-    (Bug::TicksPileUp, "ticks-pile-up"),
-    (Bug::LateBatchCompleted, "late-batch-completed"),
-    (Bug::FeedAdvancedAsRecorded, "feed-advanced-as-recorded"),
-    (Bug::AcknowledgedUnchecked, "acknowledged-unchecked"),
-    (Bug::MemoryCountedLate, "memory-counted-late"),
-    (Bug::LateOrderObeyed, "late-order-obeyed"),
-    (Bug::AcknowledgedBeforeSync, "acknowledged-before-sync"),
-    (Bug::SnapshotBesideBacklog, "snapshot-beside-backlog"),
-    (Bug::ForkedReadOvertaken, "forked-read-overtaken"),
-    (Bug::ParkedOutliveRefusal, "parked-outlive-refusal"),
-    (Bug::ChangedBesideFork, "changed-beside-fork"),
-    (Bug::StaleForkAdopted, "stale-fork-adopted"),
-    (Bug::VoteNotSynced, "vote-not-synced"),
-    (Bug::AnsweredBeforeMajority, "answered-before-majority"),
-    (Bug::StrongReadUnasked, "strong-read-unasked"),
-    (Bug::ReadIndexJoinedLate, "question-joined-late"),
-    (Bug::LeaseForEver, "lease-for-ever"),
-    (Bug::SessionBelowFloor, "session-below-floor"),
-    (Bug::AnyHoweverOld, "any-however-old"),
-    (Bug::RepeatsExecuted, "repeats-executed"),
-    (Bug::RepliesNotInSnapshots, "replies-not-in-snapshots"),
-    (Bug::LowTooFar, "low-too-far"),
-    (Bug::RepliesSwapped, "replies-swapped"),
-    (Bug::RefusalsForgotten, "refusals-forgotten"),
-    (Bug::RetriesReordered, "retries-reordered"),
-    (Bug::UnknownCalledNotSent, "unknown-called-not-sent"),
-    (Bug::FeedNotReplayed, "feed-not-replayed"),
-    (Bug::SettledUnconfirmed, "settled-unconfirmed"),
-    (Bug::RepeatsDelivered, "repeats-delivered"),
-    (Bug::SubscribedUnheard, "subscribed-unheard"),
-    (Bug::InvalidationBeforeValue, "invalidation-before-value"),
-    (Bug::ExpiryByOwnClock, "expiry-by-own-clock"),
-    (Bug::RewrittenEvicted, "rewritten-evicted"),
-    (Bug::VictimSparedLocally, "victim-spared-locally"),
-    (Bug::PersistentEvicted, "persistent-evicted"),
-    (Bug::LockedSlotsOpen, "locked-slots-open"),
-    (Bug::LockedSlotsFreeze, "locked-slots-freeze"),
-    (Bug::DecidedWithoutRecord, "decided-without-record"),
-    (Bug::GroupDecidedWithoutRecord, "group-without-record"),
-    (Bug::DuplicateInGroup, "duplicate-in-group"),
-    (Bug::DecidingGroupRefused, "deciding-group-refused"),
-    (Bug::GroupOvertakesWaiters, "group-overtakes-waiters"),
-    (Bug::WorkAtLaterTime, "work-at-later-time"),
-    (Bug::LentKeyExpires, "lent-key-expires"),
-    (Bug::FlushBeyondLock, "flush-beyond-lock"),
-    (Bug::WatchedElsewhereIgnored, "watched-elsewhere-ignored"),
-    (Bug::GuessesTrusted, "guesses-trusted"),
-    (Bug::DroppedWritesStay, "dropped-writes-stay"),
-    (Bug::AbortedWhileDeciding, "aborted-while-deciding"),
-    (Bug::AbortedByStaleLeader, "aborted-by-stale-leader"),
-    (Bug::DecisionForgottenEarly, "decision-forgotten-early"),
-    (Bug::LockNumberIgnored, "lock-number-ignored"),
-    (Bug::LocksInAnyOrder, "locks-in-any-order"),
-    (Bug::FinishedByWhoIsBehind, "finished-by-who-is-behind"),
-    (Bug::RetiredWithDecisions, "retired-with-decisions"),
-    (Bug::UnknownShardRetired, "unknown-shard-retired"),
-    (Bug::HeldLineOvertaken, "held-line-overtaken"),
-    (Bug::TxnOvertakes, "across-overtakes"),
-    (Bug::GuardIgnored, "guard-ignored"),
-    (Bug::ReadPassesStray, "read-passes-stray"),
-    (Bug::StrayBesideOtherShard, "stray-beside-other-shard"),
-    (Bug::FirstReadsWeak, "first-reads-weak"),
-    (Bug::PopTimedOutEarly, "pop-timed-out-early"),
-    (Bug::EvictionTargetsUnsent, "eviction-targets-unsent"),
-    (Bug::DroppedBySnapshot, "dropped-by-snapshot"),
-    (Bug::CompactedBeforeSnapshot, "compacted-before-snapshot"),
-    (Bug::DamageCut, "damage-cut"),
-    (Bug::TailCutTooFar, "tail-cut-too-far"),
-    (Bug::ManifestUnchecked, "manifest-unchecked"),
-    (Bug::RepliesStayBehind, "replies-stay-behind"),
-    (Bug::ReturnForgotten, "return-forgotten"),
-    (Bug::EpochNotCompared, "epoch-not-compared"),
-    (Bug::FlushNotedForFirst, "flush-noted-for-first"),
-    (Bug::SwapKeepsVersion, "swap-keeps-version"),
-    (Bug::ScanSkipsSlots, "scan-skips-slots"),
-    (Bug::WaiterLosesDatabase, "waiter-loses-database"),
-    (Bug::WaitingReadLosesDatabase, "waiting-read-loses-database"),
-    (Bug::DollarNotFixed, "dollar-not-fixed"),
-    (Bug::DollarAskedAgain, "dollar-asked-again"),
-    (Bug::IdByClockAlone, "id-by-clock-alone"),
-    (Bug::DetachedWaiterServed, "detached-waiter-served"),
-    (Bug::WaitersSurviveElection, "waiters-survive-election"),
-    (Bug::SilentProxyServed, "silent-proxy-served"),
-    (Bug::DetachmentNotStored, "detachment-not-stored"),
-    (Bug::ReadBeforeWriteUnlogged, "read-before-write-unlogged"),
-    (Bug::WritePassesSentRead, "write-passes-sent-read"),
-    (Bug::SpoolUnused, "spool-unused"),
-    (Bug::LibraryStateKept, "library-state-kept"),
-    (Bug::CachedLibraryFree, "cached-library-free"),
-    (Bug::WritersNotSlowed, "writers-not-slowed"),
-    (Bug::LeaderLeavesThroughFourVoters, "leader-leaves-through-four-voters"),
-    (Bug::FollowerReadWithoutMajority, "follower-read-without-majority"),
-    (Bug::MissIsAbsence, "miss-is-absence"),
-    (Bug::MissedAttemptTraced, "missed-attempt-traced"),
-    (Bug::HeadChangedInPlace, "head-changed-in-place"),
-    (Bug::DroppedWhileCheckpointed, "dropped-while-checkpointed"),
-    (Bug::FetchUnpinned, "fetch-unpinned"),
-    (Bug::FetchOfAnyGeneration, "fetch-of-any-generation"),
-    (Bug::LaterGenerationRetired, "later-generation-retired"),
-    (Bug::ScratchKeepsView, "scratch-keeps-view"),
-    (Bug::FetchOfReplacedState, "fetch-of-replaced-state"),
-    (Bug::ParkedUnpinned, "parked-unpinned"),
-    (Bug::ParkedRequestOvertaken, "parked-request-overtaken"),
-    (Bug::CompactedBeforeCheckpoint, "compacted-before-checkpoint"),
-    (Bug::CheckpointWithinPack, "checkpoint-within-pack"),
-    (Bug::ApplyWaitsForMemory, "apply-waits-for-memory"),
-    (Bug::EngineReadsStore, "engine-reads-store"),
-    (Bug::OrderedByShard, "ordered-by-shard"),
-    (Bug::PipelineOutlivesFailure, "pipeline-outlives-failure"),
-    (Bug::WaitingRequestsDropped, "waiting-requests-dropped"),
-    (Bug::UnknownBatchResent, "unknown-batch-resent"),
-    (Bug::BatchSkipsItem, "batch-skips-item"),
-    (Bug::BatchNeverShortened, "batch-never-shortened"),
-    (Bug::AnyRecoveryCommits, "any-recovery-commits"),
-    (Bug::SurvivorTailDropped, "survivor-tail-dropped"),
-    (Bug::UncommittedCopyWins, "uncommitted-copy-wins"),
-    (Bug::FixedVersionSkip, "fixed-version-skip"),
-    (Bug::LeaderlessCalledLost, "leaderless-called-lost"),
-    (Bug::RecoveredDuringMove, "recovered-during-move"),
-    (Bug::SurvivingDecisionDropped, "surviving-decision-dropped"),
-    (Bug::RetryOutlivesRecovery, "retry-outlives-recovery"),
-    (Bug::ExpiredKeyPutBack, "expired-key-put-back"),
-    (Bug::TransferEndsWithTerm, "transfer-ends-with-term"),
-    (Bug::InheritedTransferMatches, "inherited-transfer-matches"),
-    (Bug::RecentRemovalUnnoted, "recent-removal-unnoted"),
-    (Bug::FieldExpiryUnwatched, "field-expiry-unwatched"),
-    (Bug::LateDecisionApplies, "late-decision-applies"),
-    (Bug::DecisionIgnoresPause, "decision-ignores-pause"),
-    (Bug::DecisionDropsVoter, "decision-drops-voter"),
-    (Bug::RepairCrowdsZone, "repair-crowds-zone"),
-    (Bug::RepairDuringPartition, "repair-during-partition"),
-    (Bug::RoomIgnoresMoves, "room-ignores-moves"),
-];
-
 /// Whether this bug is active. Always `false` in a release build.
 #[cfg(not(debug_assertions))]
 #[inline(always)]
@@ -448,8 +316,8 @@ pub fn is(bug: Bug) -> bool {
     use std::sync::LazyLock;
     static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
         let name = std::env::var("PONTOON_PLANTED").ok()?;
-        let found = ALL.iter().find(|(_, known)| *known == name);
-        Some(found.unwrap_or_else(|| panic!("no bug is called `{name}`; there are {ALL:?}")).0)
+        let found = ALL.iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(&name.replace('-', "")));
+        Some(*found.unwrap_or_else(|| panic!("no bug is called `{name}`; there are {ALL:?}")))
     });
     *CHOSEN == Some(bug)
 }

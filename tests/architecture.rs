@@ -1,4 +1,4 @@
-//! Keeps the code in order: imports follow the layers, the node's core does not import its shell, folders and files stay small, and the
+//! Keeps the code in order: imports follow the layers, also inside `node/`, folders and files stay small, and the
 //! documentation names only paths that exist. `docs/internals/architecture.md` describes the layers.
 
 use std::collections::BTreeSet;
@@ -21,11 +21,29 @@ const LAYERS: &[&[&str]] = &[
     &["keyspace"],
     &["protocol"],
     &["topology"],
-    &["lua"],
+    &["lua", "random"],
     &["planted"],
 ];
-/// The modules of `node` that do I/O. All others are its core.
-const NODE_SHELL: [&str; 4] = ["server", "control", "telemetry", "data_dir"];
+/// The same for the modules of `node`, with its shell on top.
+const NODE_LAYERS: &[&[&str]] = &[
+    &["shell/server"],
+    &["shell/control"],
+    &["shell/telemetry"],
+    &["shell/own_port"],
+    &["shell/runtime"],
+    &["shell/data_dir"],
+    &["supervisor"],
+    &["workers"],
+    &["engine"],
+    &["reports"],
+    &["replica"],
+    &["options", "actions"],
+    &["forks", "tier"],
+    &["txn", "reads", "migration", "members", "spool", "audit"],
+    &["machine", "parking"],
+    &["answers"],
+    &["limits", "pubsub"],
+];
 /// A folder with more entries needs subfolders.
 const FOLDER_ENTRIES_MAX: usize = 22;
 const FORBIDDEN_NAMES: [&str; 11] =
@@ -200,23 +218,66 @@ fn imports_go_down_only() {
     complain(&wrong);
 }
 
-#[test]
-fn the_core_of_a_node_does_not_import_its_shell() {
-    let mut wrong = Vec::new();
-    for (path, text) in sources("src/node") {
-        if path == Path::new("src/node/mod.rs")
-            || NODE_SHELL.iter().any(|shell| path.starts_with(format!("src/node/{shell}")))
-        {
+/// The module of `node` that a path like `node/shell/server/run` is in.
+fn node_module(path: &str) -> Option<String> {
+    let parts = Vec::from_iter(path.strip_prefix("node/")?.split('/'));
+    Some(parts.get(..if parts[0] == "shell" { 2 } else { 1 })?.join("/"))
+}
+
+/// The paths that the code of a module names through `crate::` or `super::`, with the lines. Slashes separate their parts.
+fn resolved_paths(module: &str, text: &str) -> Vec<(usize, String)> {
+    let mut found = Vec::new();
+    let starts = text.match_indices("crate::").chain(text.match_indices("super::"));
+    for (start, _) in starts.filter(|(at, _)| !text[..*at].ends_with([':', '$'])) {
+        let line = text[..start].matches('\n').count() + 1;
+        if text.lines().nth(line - 1).is_some_and(|text| text.trim_start().starts_with("//")) {
             continue;
         }
-        for (i, line) in text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//")) {
-            let starts = ["node::", "super::"].into_iter().flat_map(|start| line.split(start).skip(1));
-            for name in starts.flat_map(first_names).filter(|name| NODE_SHELL.contains(&name.as_str())) {
-                wrong.push(format!("{}:{}: the core may not import `{name}`", path.display(), i + 1));
+        let (mut parts, mut rest) = (Vec::from_iter(module.split('/')), &text[start..]);
+        while let Some((part, after)) =
+            rest.split_once("::").filter(|(part, _)| part.chars().all(|c| c.is_alphanumeric() || c == '_'))
+        {
+            match part {
+                "crate" => parts.clear(),
+                "super" => drop(parts.pop()),
+                _ => parts.push(part),
+            }
+            rest = after;
+        }
+        found.extend(first_names(rest).into_iter().map(|name| (line, format!("{}/{name}", parts.join("/")))));
+    }
+    found
+}
+
+#[test]
+fn imports_inside_a_node_go_down_only() {
+    let layer = |module: &str| NODE_LAYERS.iter().position(|row| row.contains(&module));
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src/node").into_iter().filter(|(path, _)| !is_test(path)) {
+        let module = path.to_str().unwrap().trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
+        let Some(own) = node_module(module) else { continue };
+        let Some(own_layer) = layer(&own) else {
+            wrong.push(format!("{}: `{own}` has no layer in tests/architecture.rs", path.display()));
+            continue;
+        };
+        for (line, imported) in resolved_paths(module, without_tests(&text)) {
+            let Some(other) = node_module(&imported).filter(|other| *other != own && other != "TICK") else { continue };
+            if layer(&other).is_none_or(|other| other <= own_layer) {
+                wrong.push(format!("{}:{line}: `{own}` may not import `{other}`", path.display()));
             }
         }
     }
     complain(&wrong);
+}
+
+#[test]
+fn relative_paths_are_resolved() {
+    let text = "use super::super::{a::B, c};\n// super::none\nlet x = crate::node::d::e(super::f);\n";
+    let mut found =
+        Vec::from_iter(resolved_paths("node/g/h", text).into_iter().map(|(line, path)| format!("{line} {path}")));
+    found.sort();
+    assert_eq!(found, ["1 node/a", "1 node/c", "3 node/d/e", "3 node/g/f"]);
+    assert_eq!(node_module("node/shell/control/status").unwrap(), "shell/control");
 }
 
 #[test]

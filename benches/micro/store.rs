@@ -23,7 +23,7 @@ use std::{env, fs, thread};
 
 use bytes::Bytes;
 use pontoon::storage::store::lsm::{LsmStore, StoreOptions, Stores};
-use pontoon::storage::store::{Change, Live, Store, part_bytes};
+use pontoon::storage::store::{Change, DiskStore, Live, part_bytes};
 use pontoon::storage::{Disk, LogOptions, SegmentLog, WriteBatch};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};

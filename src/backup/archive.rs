@@ -1,8 +1,8 @@
-//! A backup's objects by their content: the [`Store`] below it sees only [framed](super::framing) bytes. All calls block.
+//! A backup's objects by their content: the [`BackupStore`] below it sees only [framed](super::framing) bytes. All calls block.
 
 use super::objects::{self, MANIFESTS};
 use super::store::{ObjectVersion, Place};
-use super::{BackupError, BackupKey, Store, framing};
+use super::{BackupError, BackupKey, BackupStore, framing};
 use crate::topology::Level;
 
 /// Below this feature level the operator may still roll back to a release that reads only format 1.
@@ -17,13 +17,13 @@ const KEY_TRIALS_MAX: usize = 100;
 /// A handle to a backup.
 #[derive(Clone)]
 pub struct Archive {
-    pub(super) store: Store,
+    pub(super) store: BackupStore,
     key: Option<BackupKey>,
     level: Level,
 }
 
 impl Archive {
-    pub const fn new(store: Store, key: Option<BackupKey>) -> Self {
+    pub const fn new(store: BackupStore, key: Option<BackupKey>) -> Self {
         Self { store, key, level: Level::NEWEST }
     }
 

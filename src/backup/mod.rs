@@ -44,7 +44,7 @@ pub use key::BackupKey;
 pub use manifest::{Manifest, TimeSpan};
 pub use recorder::{BackupOptions, Recorded, record};
 pub use replay::{RestoredCluster, restore};
-pub use store::Store;
+pub use store::BackupStore;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {

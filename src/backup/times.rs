@@ -1,11 +1,11 @@
 //! Parses and formats the timestamps and durations that operators use. A timestamp is in Unix milliseconds.
 
-use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::AmbiguousOffset;
 
 use crate::backup::TimeSpan;
 use crate::net::time_zones::time_zone;
+use crate::protocol::prose::date;
 
 const EXAMPLES: &str = "a point in time looks like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400";
 const MONTHS: &str = "january february march april may june july august september october november december";
@@ -52,12 +52,6 @@ pub fn moment(text: &str) -> Result<u64, String> {
     let (local, zone) = local_time(text).ok_or(EXAMPLES)?;
     let ms = local.duration_since(jiff::civil::date(1970, 1, 1).into()).as_millis();
     u64::try_from(ms - i128::from(seconds_ahead(local, &zone)?) * 1000).map_err(|_| EXAMPLES.to_owned())
-}
-
-/// Formats a timestamp in UTC, in a form that [`moment`] parses.
-pub fn date(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.map_or_else(|| format!("@{}", ms / 1000), |time| format!("{time:.3}"))
 }
 
 /// Formats the restorable times, with one line for each span and each gap.

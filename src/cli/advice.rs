@@ -7,7 +7,7 @@ use anyhow::anyhow;
 
 use super::args::NodeArgs;
 use crate::node::NodeError;
-use crate::node::data_dir::NodeDataError;
+use crate::node::shell::data_dir::NodeDataError;
 use crate::storage::StorageError;
 use crate::topology::ConfigError;
 

@@ -1,5 +1,5 @@
 //! The latest status of a node's replicas, as received on one proxy connection. The node sends only deltas
-//! (`node/server/status_deltas.rs`).
+//! (`node/shell/runtime/status_deltas.rs`).
 //!
 //! Invariant: this equals the node's status at some version, apart from leaders' clocks; or the version is zero, which requests a full
 //! status.

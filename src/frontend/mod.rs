@@ -32,7 +32,7 @@ pub mod stats;
 mod tests;
 pub mod transaction;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use backend::{Backend, ShardMap, Taken, TickRate};
@@ -300,9 +300,4 @@ impl<B: Backend> Frontend<B> {
         stats.readiness.observe(self.backend.reach(), self.env.now());
         self.backend.report(stats);
     }
-}
-
-/// Locks a mutex. A panic aborts the process, so a lock is never poisoned.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,12 +14,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::account::key_text;
 use super::args::SourceAddress;
 use super::job::ImportJob;
-use super::lock;
 use super::meter::ImportPhase;
 use super::redis::scan::{DumpReader, scan_page};
 use super::source::{KeySink, KeySource, Reread, SourceKey};
 use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
+use crate::net::lock;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::workspace::SpillingSet;
 

@@ -98,12 +98,9 @@ fn parse(line: &[u8]) -> Result<Option<ListedKey>> {
 }
 
 fn percent_decoded(text: &[u8]) -> Option<Vec<u8>> {
-    let (mut bytes, mut decoded) = (text.iter(), Vec::with_capacity(text.len()));
-    while let Some(&byte) = bytes.next() {
-        let mut digit = || char::from(*bytes.next()?).to_digit(16);
-        decoded.push(if byte == b'%' { (digit()? << 4 | digit()?) as u8 } else { byte });
-    }
-    Some(decoded)
+    // The library would keep a `%` that has no digits.
+    let has_digits = |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    text.split(|byte| *byte == b'%').skip(1).all(has_digits).then(|| percent_encoding::percent_decode(text).collect())
 }
 
 #[cfg(test)]

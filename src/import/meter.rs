@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::lock;
+use crate::net::lock;
 use crate::protocol::prose::{duration, size};
 
 /// The phase of a source's reader. With several readers, the earliest phase is shown.

@@ -36,8 +36,6 @@ mod text_protocol;
 mod window;
 mod writer;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use anyhow::{Result, bail, ensure};
 use serde::Serialize;
 
@@ -148,9 +146,4 @@ fn open<'a>(
         SourceAddress::GoBeansDb(address) => Box::new(gobeansdb::GoBeansDbSource::open(job, address)?),
         SourceAddress::Path(path) => Box::new(files::RedisFiles::check(job, path)?),
     })
-}
-
-/// Locks a mutex. A panic aborts the process, so a lock is never poisoned.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

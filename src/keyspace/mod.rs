@@ -30,7 +30,6 @@ mod eviction;
 mod fields;
 mod fork;
 mod migration;
-mod random;
 pub mod rdb;
 mod scripts;
 mod snapshot;
@@ -61,7 +60,6 @@ pub use fork::{SLOW_STEPS, SlowLimit};
 pub use migration::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
 };
-pub use random::Random;
 pub use scripts::{ScriptCounts, SourceKind, SourcePin, is_panic_caught};
 pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};

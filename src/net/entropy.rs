@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::keyspace::Random;
+use crate::random::Random;
 
 /// A source of random numbers. Cheap to clone; clones share the source.
 #[derive(Clone)]

@@ -5,9 +5,10 @@
 //! writer has closed may be opened again. Only Linux reports a close, and only for local writers. Elsewhere the writer's state is
 //! [`Writer::Unknown`].
 
+use crate::net::lock;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use notify::event::{AccessKind, AccessMode, ModifyKind, RenameMode};
@@ -162,10 +163,6 @@ impl Seen {
 
 fn length_of(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|file| file.len())
-}
-
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether every writer of this file goes through this kernel, which then reports its close.

@@ -28,4 +28,4 @@ pub use connect::connect;
 pub use entropy::Entropy;
 pub use resolver::Resolver;
 pub use round_trip::RoundTrip;
-pub use tasks::concurrently;
+pub use tasks::{concurrently, lock};

@@ -1,5 +1,7 @@
 //! Runs requests to several servers concurrently.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use tokio::task::JoinSet;
 
 /// Runs each future as a task, and returns their outputs in the order of the futures. Dropping the call aborts the tasks.
@@ -16,4 +18,9 @@ pub async fn concurrently<F: Future<Output: Send> + Send + 'static>(futures: Vec
     }
     outputs.sort_by_key(|(at, _)| *at);
     outputs.into_iter().map(|(_, output)| output).collect()
+}
+
+/// Locks a mutex. A panic aborts the process, so a lock is never poisoned.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,45 +8,48 @@
 //!   plain RESP clients <--> supervisor, the catalog's engine, the control plane       (main thread)
 //! ```
 //!
-//! The core uses no sockets, files or clocks, so the simulation runs it unchanged. It never imports the shell (`tests/architecture.rs`).
+//! The core uses no sockets, files or clocks, so the simulation runs it unchanged. A module imports only from the rows below its own
+//! (`tests/architecture.rs`).
 //!
-//! | part | modules |
+//! | layer | modules |
 //! | --- | --- |
-//! | core: the node | `supervisor` (node-wide decisions), `workers` (the tasks and their mailboxes), `pubsub` |
-//! | core: an engine | `engine` (some replicas), `replica`, `machine`, `reads` (ReadIndex), `txn` (two-phase commit), `migration`, `blocked`, `forks` (slow commands), `tier` (data on disk) |
-//! | shell | `server` (threads, sockets, the log), `control` (the catalog and operators), `telemetry`, `data_dir` |
+//! | I/O | `shell`: threads, sockets, files, the control plane, telemetry |
+//! | the node | `supervisor` (node-wide decisions), then `workers` (the tasks and their mailboxes) |
+//! | an engine | `engine` (some replicas), `reports` (what leaders tell the catalog) |
+//! | a replica | `replica` |
+//! | between these and the shell | `options` (settings), `actions` (work for other threads) |
+//! | a replica's mechanisms | `forks` (slow commands) and `tier` (data on disk), then `txn` (two-phase commit), `reads` (ReadIndex), `migration`, `members`, `spool`, `audit` |
+//! | what they share | `machine`, `parking` (requests that wait), then `answers`, then `limits` (memory, CPU, disk) and `pubsub` |
 //!
 //! An engine owns its replicas, so a request takes no lock. Tasks pass each other batches.
 
+pub mod actions;
 pub mod answers;
 mod audit;
-mod blocked;
-mod control;
-pub mod data_dir;
 pub mod engine;
 pub mod forks;
+pub mod limits;
 pub mod machine;
 mod members;
 pub mod migration;
+pub mod options;
+pub mod parking;
 pub mod pubsub;
 mod reads;
 pub mod replica;
 pub mod reports;
-pub mod server;
+pub mod shell;
 pub mod spool;
 pub mod supervisor;
-pub mod telemetry;
 pub mod tier;
 pub mod txn;
 pub mod workers;
 
-use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
-pub use server::cgroup_limit::CgroupLimit;
-pub use server::idle_sleep::IdleSleep;
-pub use server::run::{NodeError, NodeHandle, NodeOptions, address_of, start};
+pub use shell::runtime::idle_sleep::IdleSleep;
+pub use shell::server::cgroup_limit::CgroupLimit;
+pub use shell::server::run::{NodeError, NodeHandle, NodeOptions, address_of, start};
 
-/// A panic may have left the contents half changed, so they must not be used again.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no thread has panicked while it held the lock")
-}
+/// The timer interval.
+pub const TICK: Duration = Duration::from_millis(25);

@@ -1,9 +1,15 @@
-//! Formats lists, counts, sizes, durations, tables and errors for human-readable output.
+//! Formats lists, counts, sizes, dates, durations, tables and errors for human-readable output.
 
 use std::fmt::Display;
 
 /// The maximum number of names listed on one line.
 const NAMED_MAX: usize = 8;
+
+/// Formats a timestamp in UTC, in a form that `--at` accepts.
+pub fn date(ms: u64) -> String {
+    let time = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(|| format!("@{}", ms / 1000), |time| format!("{time:.3}"))
+}
 
 /// Formats a complete list like `a, b, c`.
 pub fn joined(items: impl IntoIterator<Item = impl Display>) -> String {

@@ -3,9 +3,8 @@
 use serde::Serialize;
 
 use super::gather::Gathered;
-use crate::backup::times::date;
 use crate::net::Clock;
-use crate::protocol::prose::duration;
+use crate::protocol::prose::{date, duration};
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
 use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
 

@@ -1,8 +1,8 @@
 //! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
 
 use super::gather::Gathered;
-use crate::backup::times::date;
 use crate::cluster_view::upgrade::hindrances;
+use crate::protocol::prose::date;
 use crate::protocol::reports::backups::BackupReport;
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{Catalog, Level, NodeName, Release, ShardRecord};

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::disk::{BLOCK_BYTES, Disk, Volume, VolumeFile, parent};
-use crate::keyspace::Random;
+use crate::random::Random;
 
 /// The unit in which a disk keeps or loses a write.
 const SECTOR_BYTES: u64 = 512;

@@ -4,8 +4,9 @@ use std::fs;
 
 use super::*;
 use crate::keyspace::rdb::file::RdbKey;
-use crate::keyspace::{AofError, AofReplay, Random, ReplayedKey};
+use crate::keyspace::{AofError, AofReplay, ReplayedKey};
 use crate::protocol::resp::request::{Args, parse_array, request_of, split_words};
+use crate::random::Random;
 use crate::topology::LogTime;
 
 fn options(parent: &Path, memory_bytes: u64) -> WorkOptions {

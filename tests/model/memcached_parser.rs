@@ -1,9 +1,10 @@
 //! The parser under mangled requests that come in pieces, and the keyspace under mangled commands.
 
-use pontoon::keyspace::{Entry, Keyspace, Random};
+use pontoon::keyspace::{Entry, Keyspace};
 use pontoon::protocol::command::{CommandId, resolve, resolve_at};
 use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions, base64, lines, translate};
 use pontoon::protocol::resp::request::{Args, parse_array, write_array};
+use pontoon::random::Random;
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 use crate::memcached_requests::{Generator, OLD_TOKEN, TOKEN};

@@ -1,6 +1,6 @@
 //! Random requests, of which about one in five is wrong in some way.
 
-use pontoon::keyspace::Random;
+use pontoon::random::Random;
 
 /// Of both shards of a cluster of two.
 pub const KEYS: [&str; 6] = ["a", "b", "c", "d", "{a}e", "noreply"];

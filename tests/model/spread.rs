@@ -2,7 +2,7 @@
 //! nodes, and 100 single-worker proxies. The real engines run in virtual time, over links with 5 ms of latency.
 //!
 //! `cargo test --release --test model -- spread --ignored --nocapture` prints a table. Deliberately absent: the catalog's
-//! own group; three nodes know the edit at once, and the others ask them as `node::control::catalog` does, four times a second.
+//! own group; three nodes know the edit at once, and the others ask them as `node::shell::control::catalog` does, four times a second.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,11 +21,11 @@ use pontoon::frontend::stats::process::Process;
 use pontoon::frontend::{Action, ServerState, ServerStats, Settings, Shared};
 use pontoon::keyspace::Keyspace;
 use pontoon::net::{Clock, Moment};
-use pontoon::node::engine::EngineOptions;
 use pontoon::node::machine::Machine;
+use pontoon::node::options::EngineOptions;
 use pontoon::node::replica::Replica;
-use pontoon::node::server::connections::Connections;
-use pontoon::node::server::proxy_link;
+use pontoon::node::shell::runtime::connections::Connections;
+use pontoon::node::shell::runtime::proxy_link;
 use pontoon::node::supervisor::Supervisor;
 use pontoon::node::workers::{Dialect, GroupCommit, LinkState, Outlet, Router, Worker};
 use pontoon::protocol::internal::control::Welcome;
@@ -118,8 +118,8 @@ impl Node {
     }
 
     /// Answers a heartbeat on one of its connections.
-    fn take_heartbeat(&mut self, outlet: usize, heartbeat: Heartbeat, now: Moment) {
-        proxy_link::take_heartbeat(&self.supervisor, &mut self.connections, self.outlets[outlet].id, heartbeat, now);
+    fn handle_heartbeat(&mut self, outlet: usize, heartbeat: Heartbeat, now: Moment) {
+        proxy_link::handle_heartbeat(&self.supervisor, &mut self.connections, self.outlets[outlet].id, heartbeat, now);
     }
 }
 
@@ -196,7 +196,7 @@ impl World {
             heartbeat.put(&mut asked);
             self.traffic.note("nodes to nodes", Kind::Heartbeat, asked.len());
             let member = &mut self.nodes[node % 3];
-            member.take_heartbeat(PROXIES + node, heartbeat, now);
+            member.handle_heartbeat(PROXIES + node, heartbeat, now);
             let answer = take_output(&member.outlets[PROXIES + node]);
             let (mut assembler, mut rest) = (Assembler::new(64 << 20), answer.as_slice());
             while let Some(frame) = split_frame(rest).unwrap() {
@@ -270,7 +270,7 @@ impl World {
                     let json = serde_json::to_vec(&welcome).unwrap();
                     node.outlets[proxy].send(|out| put_message(out, Kind::Welcome, |out| out.extend(json)));
                 }
-                Kind::Heartbeat => node.take_heartbeat(proxy, Heartbeat::decode(message.payload).unwrap(), now),
+                Kind::Heartbeat => node.handle_heartbeat(proxy, Heartbeat::decode(message.payload).unwrap(), now),
                 Kind::Catalog => {
                     let (_, json) = split_numbered(message.payload).unwrap();
                     node.supervisor.adopt_catalog(Catalog::decode(json).unwrap().into());

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use pontoon::keyspace::Random;
+use pontoon::random::Random;
 
 use crate::support::beanstalk::{Client, start_proxy};
 use crate::support::{Cluster, Process, free_ports, setting};

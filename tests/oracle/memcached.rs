@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
-use pontoon::keyspace::Random;
+use pontoon::random::Random;
 
 use crate::memcached_requests::{Generator, KEYS, OLD_TOKEN, TOKEN};
 use crate::support::memcached::{Client, start_proxy};

@@ -3,12 +3,12 @@
 //!
 //! The catalog is a single value here and never fails. Any node that can reach another node can send it commands, and
 //! its revisions propagate with delays. Nodes apply revisions and send reports as the I/O shell does
-//! (`node::control::catalog`).
+//! (`node::shell::control::catalog`).
 
 use std::sync::Arc;
 
-use pontoon::node::data_dir::NodeDataError;
 use pontoon::node::reports;
+use pontoon::node::shell::data_dir::NodeDataError;
 use pontoon::topology::config::MemoryConfig;
 use pontoon::topology::{
     Catalog, CatalogCommand, CatalogOutcome, Epoch, Level, LogIndex, ReplicaId, ShardId, Slot, SlotRange,
@@ -288,7 +288,7 @@ impl World {
         }
         let is_kept = running.home.keep_catalog(&catalog).map_err(|e| e.to_string())?;
         if running.home.level() != running.supervisor.level() {
-            running.supervisor.take_on(running.home.level());
+            running.supervisor.adopt_level(running.home.level());
         }
         if !is_kept {
             return Ok(());

@@ -559,7 +559,7 @@ pub fn transfer(world: &mut World) {
 }
 
 /// Transfers leaderships until they are balanced over the hosts, as the catalog's leader does
-/// (`node::control::balance`) but with shorter waits. The plan is stale on arrival: leaders may have changed, and
+/// (`node::shell::control::balance`) but with shorter waits. The plan is stale on arrival: leaders may have changed, and
 /// targets may have fallen behind.
 fn spread(world: &mut World) {
     let told = world.members.iter().filter(|member| member.is_responsive());

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use pontoon::node::replica::MAX_STALENESS;
+use pontoon::node::options::MAX_STALENESS;
 
 use super::checkers::fleeting::{self, Fleeting};
 use super::checkers::history::{self as judged, Level, NEVER, Outcome, Reply, Verdict};

@@ -5,10 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pontoon::net::Entropy;
-use pontoon::node::data_dir::{NodeData, NodeDataError};
-use pontoon::node::engine::{Engine, EngineOptions, Room};
-use pontoon::node::replica::{ReadOptions, Replica};
-use pontoon::node::server::connections::Connections;
+use pontoon::node::engine::Engine;
+use pontoon::node::limits::disk_room::Room;
+use pontoon::node::options::{EngineOptions, ReadOptions};
+use pontoon::node::replica::Replica;
+use pontoon::node::shell::data_dir::{NodeData, NodeDataError};
+use pontoon::node::shell::runtime::connections::Connections;
 use pontoon::node::supervisor::Supervisor;
 use pontoon::node::workers::{Engines, GroupCommit, Mailbox, Worker};
 use pontoon::protocol::internal::control::LeadersReport;
@@ -178,7 +180,7 @@ impl Member {
         let (mut supervisor, workers) =
             Supervisor::new(self.name.clone(), options, concurrency.data_engines, entropy.next());
         supervisor.resources().snapshots.set_count(concurrency.snapshots_at_once);
-        supervisor.take_on(home.level());
+        supervisor.adopt_level(home.level());
         supervisor.adopt_catalog(catalog);
         replicas.into_iter().for_each(|replica| supervisor.add_replica(replica));
         let mut scheduler = Scheduler::new(concurrency.delays_per_mille);

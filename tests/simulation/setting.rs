@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pontoon::node::engine::EngineOptions;
+use pontoon::node::options::EngineOptions;
 use pontoon::node::tier::SLACK_BYTES;
 use pontoon::node::workers::Engines;
 use pontoon::topology::{Catalog, ClusterId, Incarnation, Level, ShardsConfig, SlotRange};

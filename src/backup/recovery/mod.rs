@@ -20,7 +20,7 @@ pub use self::survivors::Survivors;
 use super::link::ReadCluster;
 use super::recorder::record_except;
 use super::replay::Replay;
-use super::{Archive, BackupError, BackupOptions, Manifest, Store};
+use super::{Archive, BackupError, BackupOptions, BackupStore, Manifest};
 use crate::admin_client::operator::Operator;
 use crate::storage::Disk;
 use crate::topology::{Catalog, ShardId, ShardsConfig};
@@ -93,7 +93,7 @@ impl Recovery {
 
 /// An archive that is removed together with the workspace.
 fn scratch(workspace: &Workspace, name: &str) -> Result<Archive, BackupError> {
-    let archive = Archive::new(Store::directory(Disk::system(), &workspace.directory().open()?.join(name)), None);
+    let archive = Archive::new(BackupStore::directory(Disk::system(), &workspace.directory().open()?.join(name)), None);
     archive.store().claim()?;
     Ok(archive)
 }

@@ -43,9 +43,9 @@ pub(super) trait Place: Send + Sync {
 
 /// A handle to a backup destination.
 #[derive(Clone)]
-pub struct Store(pub(super) Arc<dyn Place>);
+pub struct BackupStore(pub(super) Arc<dyn Place>);
 
-impl Store {
+impl BackupStore {
     /// Opens the destination at a path or URL. Only `cloud_credentials` lets a bucket use a role, such as the machine's.
     ///
     /// # Errors

@@ -83,7 +83,7 @@ impl World {
                 .insert(id, Shard { keyspace, ahead_ms, last: BIRTH_INDEX, stored: BIRTH_INDEX, entries: Vec::new() });
         }
         let machine = SimulatedDisk::new(1);
-        let store = Store::directory(machine.disk(), Path::new("/backup"));
+        let store = BackupStore::directory(machine.disk(), Path::new("/backup"));
         store.0.claim().unwrap();
         let manifest = Manifest { writers: vec![(0, 1)], ..Manifest::new(1, ClusterId(1), SEED, Spread::DEFAULT) };
         Self { now_ms: BEGIN_MS, shards, machine, archive: Archive::new(store, None), manifest }
@@ -417,7 +417,7 @@ fn an_unreadable_object_is_damage_and_an_unreadable_store_is_not() {
     for name in world.manifest.objects().into_iter().chain(objects::MANIFESTS.map(str::to_owned)) {
         std::fs::write(dir.path().join(&name), world.archive.store().get(&name).unwrap().unwrap()).unwrap();
     }
-    world.archive = Archive::new(Store::directory(crate::storage::Disk::system(), dir.path()), None);
+    world.archive = Archive::new(BackupStore::directory(crate::storage::Disk::system(), dir.path()), None);
     let make_unreadable = |name: &str| {
         let path = dir.path().join(name);
         std::fs::remove_file(&path).unwrap();

@@ -7,11 +7,11 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::admin_client::operator::Operator;
-use crate::backup::times::date;
 use crate::cli::flags::output::OutputFlag;
 use crate::cluster_view::autopilot::{Facts, Forecast, Loss, losses};
 use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::prose;
+use crate::protocol::prose::date;
 use crate::protocol::reports::autopilot::decision_text;
 use crate::status::autopilot::{AutopilotStatus, forecast, forecast_lines, loss_lines};
 use crate::status::cluster_files::ClusterFiles;

@@ -16,7 +16,8 @@ use crate::import::args::ImportArgs;
 use crate::import::compare::ImportComparison;
 use crate::import::job::{ImportJob, StopRequested};
 use crate::import::meter::MeterReading;
-use crate::import::{Ending, lock, work};
+use crate::import::{Ending, work};
+use crate::net::lock;
 use crate::protocol::prose::duration;
 
 const SHOW_INTERVAL: Duration = Duration::from_secs(1);

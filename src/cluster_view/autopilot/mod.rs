@@ -2,7 +2,7 @@
 //! (docs/internals/autopilot.md, whose rules are A1 to A9). No I/O and no clock.
 //!
 //! `facts` condenses the nodes' reports, and `history` adds what only time can tell. `planner` turns them into a [`Round`]. The catalog's
-//! leader proposes its decisions (`node::control::autopilot`), and dry runs call the same code.
+//! leader proposes its decisions (`node::shell::control::autopilot`), and dry runs call the same code.
 
 mod facts;
 mod history;

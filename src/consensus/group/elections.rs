@@ -129,7 +129,7 @@ impl Group {
 
     /// Makes the election timeout expire in `ticks`, because the leader is known to be gone. An election in progress is left alone: a new
     /// one would void its votes, and would do so repeatedly if votes take longer than the caller waits.
-    pub fn hurry_election(&mut self, ticks: usize) {
+    pub fn shorten_election_timeout(&mut self, ticks: usize) {
         if self.awaits_result() {
             return;
         }

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use super::{Users, UsersSource, locked};
+use super::{Users, UsersSource};
 use crate::cluster_view::AUDIT;
+use crate::net::lock;
 use crate::topology::LogTime;
 
 /// As in Redis, identical denials within this time share one entry, if it is among the newest.
@@ -85,7 +86,7 @@ impl AclLog {
         wall: LogTime,
         entries_max: usize,
     ) -> Option<AclLogEntry> {
-        let kept = &mut *locked(&self.0);
+        let kept = &mut *lock(&self.0);
         *kept.totals.entry(incident.reason).or_default() += 1;
         let is_recent = |then: LogTime| wall.0.abs_diff(then.0) <= GROUPED_MS;
         let same = kept
@@ -121,16 +122,16 @@ impl AclLog {
 
     /// Up to `count` entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<AclLogEntry> {
-        locked(&self.0).entries.iter().take(count).cloned().collect()
+        lock(&self.0).entries.iter().take(count).cloned().collect()
     }
 
     pub fn reset(&self) {
-        locked(&self.0).entries.clear();
+        lock(&self.0).entries.clear();
     }
 
     /// How many incidents had this reason since the process started.
     pub fn total(&self, reason: &str) -> u64 {
-        locked(&self.0).totals.get(reason).copied().unwrap_or(0)
+        lock(&self.0).totals.get(reason).copied().unwrap_or(0)
     }
 }
 

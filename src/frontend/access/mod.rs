@@ -24,8 +24,7 @@ pub use users::{Seat, User, Users, UsersSource};
 
 use self::audit::AclLog;
 use self::visitors::Visitors;
-use crate::frontend::locked;
-use crate::net::{Entropy, Moment};
+use crate::net::{Entropy, Moment, lock};
 use crate::protocol::reports::users::UsersReport;
 use crate::topology::config::UserList;
 
@@ -61,7 +60,7 @@ impl AccessControl {
 
     /// The newest users.
     pub fn users(&self) -> Arc<Users> {
-        locked(&self.users).clone()
+        lock(&self.users).clone()
     }
 
     /// Whether clients on other machines get in without a login.
@@ -71,7 +70,7 @@ impl AccessControl {
 
     /// The users of this file version, or of a newer one. Only the first worker to ask calls `read`.
     pub fn adopt(&self, version: u64, read: impl FnOnce() -> Option<UserList>) -> Arc<Users> {
-        let mut users = locked(&self.users);
+        let mut users = lock(&self.users);
         if version > users.version {
             let next = users.next(version, read().as_ref());
             audit::tell_changes(&users, &next, self.is_exposed);

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use super::locked;
 use crate::net::Moment;
+use crate::net::lock;
 use crate::protocol::reports::users::LastSeen;
 
 const REMEMBERED: Duration = Duration::from_secs(3600);
@@ -19,7 +19,7 @@ pub struct Visitors(Mutex<BTreeMap<IpAddr, Moment>>);
 
 impl Visitors {
     pub fn note(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Moment) {
-        let mut seen = locked(&self.0);
+        let mut seen = lock(&self.0);
         for address in addresses {
             seen.insert(address.to_canonical(), now);
             if seen.len() > ADDRESSES_MAX
@@ -36,7 +36,7 @@ impl Visitors {
 
     /// The addresses seen in the last hour.
     pub fn recent(&self, now: Moment) -> LastSeen {
-        let mut seen = locked(&self.0);
+        let mut seen = lock(&self.0);
         seen.retain(|_, at| now.since(*at) < REMEMBERED);
         seen.iter().map(|(address, at)| (*address, now.since(*at).as_secs() / 60)).collect()
     }

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use crate::frontend::locked;
+use crate::net::lock;
 
 /// For each channel, the subscribers beyond each worker's first, summed over a proxy's workers.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub struct HiddenSubscribers {
 impl HiddenSubscribers {
     /// Records that such a subscriber has come or gone.
     pub fn change(&self, is_sharded: bool, channel: &Arc<[u8]>, has_come: bool) {
-        let counts = &mut locked(&self.counts)[usize::from(is_sharded)];
+        let counts = &mut lock(&self.counts)[usize::from(is_sharded)];
         let count = counts.entry(Arc::clone(channel)).or_default();
         *count = if has_come { *count + 1 } else { *count - 1 };
         if *count == 0 {
@@ -25,6 +25,6 @@ impl HiddenSubscribers {
     }
 
     pub fn of(&self, is_sharded: bool, channel: &[u8]) -> u64 {
-        locked(&self.counts)[usize::from(is_sharded)].get(channel).copied().unwrap_or(0)
+        lock(&self.counts)[usize::from(is_sharded)].get(channel).copied().unwrap_or(0)
     }
 }

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use super::proof::KeyScope;
-use crate::frontend::locked;
 use crate::keyspace::SourceKind;
+use crate::net::lock;
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, ShareOutcome};
 
 /// Beyond either limit, the least recently used half is evicted. Some applications embed their data in their scripts.
@@ -209,7 +209,7 @@ impl ScriptCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Scripts> {
-        locked(&self.scripts)
+        lock(&self.scripts)
     }
 }
 

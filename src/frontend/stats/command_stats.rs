@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::metrics::{BUCKETS_US, BucketCounts, Counter};
 use super::server_stats::CommandCount;
-use crate::frontend::locked;
+use crate::net::lock;
 use crate::protocol::command::{self, CommandError, CommandId, CommandRow, CommandSpec, Route};
 use crate::protocol::errors::{FAILURE_CODES, failure_in};
 use crate::protocol::resp::reply_scan::{is_error, reply_end};
@@ -163,7 +163,7 @@ impl CommandStats {
         let text_at = if reply.starts_with(b"!") { memchr::memchr(b'\n', reply) } else { None };
         let code =
             reply[text_at.unwrap_or(0) + 1..].split(|byte| matches!(byte, b' ' | b'\r')).next().unwrap_or_default();
-        let mut errors = locked(&self.errors);
+        let mut errors = lock(&self.errors);
         let is_word = (1..=CODE_BYTES_MAX).contains(&code.len())
             && code.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(byte));
         let has_room =
@@ -216,7 +216,7 @@ impl CommandTotals {
                 }
             }
             sum.failures.iter_mut().zip(&command_stats.failures).for_each(|(sum, count)| *sum += count.get());
-            for (code, count) in &*locked(&command_stats.errors) {
+            for (code, count) in &*lock(&command_stats.errors) {
                 *sum.errors.entry(code.clone()).or_default() += count;
             }
         }

@@ -14,12 +14,11 @@ use crate::cluster_view::follow::Followed;
 use crate::frontend::access::AccessControl;
 use crate::frontend::access::visitors::Visitors;
 use crate::frontend::connection::subscriber_counts::HiddenSubscribers;
-use crate::frontend::locked;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
 use crate::frontend::protocols::memcached::MemcachedPort;
 use crate::net::tls::Keyring;
 use crate::net::usage::{processor_seconds, resident_bytes};
-use crate::net::{Clock, Moment};
+use crate::net::{Clock, Moment, lock};
 use crate::protocol::reports::tls::TlsReport;
 
 /// One proxy, as all of its workers see it.
@@ -99,7 +98,7 @@ impl Process {
     }
 
     pub fn set_followed(&self, followed: Followed) {
-        *locked(&self.followed) = Some(followed);
+        *lock(&self.followed) = Some(followed);
     }
 
     pub fn set_file_trouble(&self, trouble: FileTrouble) {
@@ -117,7 +116,7 @@ impl Process {
         if self.file_trouble().is_some() {
             return true;
         }
-        let followed = locked(&self.followed);
+        let followed = lock(&self.followed);
         followed.as_ref().is_some_and(|followed| followed.trouble.is_some())
     }
 
@@ -128,13 +127,13 @@ impl Process {
 
     /// Whether access is possible without credentials, either as a client here or by impersonating a proxy to the nodes.
     pub fn is_open(&self) -> bool {
-        let has_nodes = locked(&self.followed).is_none();
+        let has_nodes = lock(&self.followed).is_none();
         !self.access.users().needs_login || has_nodes && self.keyring.load().admits_link(None)
     }
 
     pub fn server_stats(&self) -> ServerStats {
         // Read the baseline before the totals, so that a concurrent reset cannot make the baseline exceed them.
-        let base = locked(&self.baseline).clone();
+        let base = lock(&self.baseline).clone();
         let totals = self.totals();
         let commands = totals.commands.since(&base.commands);
         let (keyspace_hits, keyspace_misses) = commands.reads();
@@ -167,7 +166,7 @@ impl Process {
 
     /// Resets the counters that `INFO` reports.
     pub fn reset_statistics(&self) {
-        *locked(&self.baseline) = self.totals();
+        *lock(&self.baseline) = self.totals();
     }
 
     /// Whether every worker knows a leader that it can reach for every shard.
@@ -204,7 +203,7 @@ impl Process {
     }
 
     fn rate(&self, requests: u64) -> u64 {
-        let mut rate = locked(&self.rate);
+        let mut rate = lock(&self.rate);
         let now = self.clock.now();
         let span = now.since(rate.at);
         if span >= Duration::from_secs(1) {
@@ -222,7 +221,7 @@ impl Process {
             let key = (stats.shard.to_string(), stats.node.to_string());
             *reads.entry(key).or_default() += stats.reads.get();
         }
-        let followed = locked(&self.followed).clone();
+        let followed = lock(&self.followed).clone();
         let mut lines = match &followed {
             Some(followed) => lines_of(followed),
             None => vec![("catalog_revision".to_owned(), revision.to_string())],

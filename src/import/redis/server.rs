@@ -8,8 +8,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::super::connection::is_refusal;
 use super::super::job::ImportJob;
-use super::super::lock;
 use super::scan::DumpReader;
+use crate::net::lock;
 use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
 use crate::topology::address::join_host_port;
 use crate::topology::slot::redis_cluster_slot;

@@ -19,9 +19,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::super::job::ImportJob;
-use super::super::lock;
 use super::server::{RedisMaster, SLOTS_MOVED};
-use crate::net::Moment;
+use crate::net::{Moment, lock};
 
 const SEGMENT_BYTES: u64 = 64 << 20;
 const HEAD_FILE: &str = "head.json";

@@ -14,11 +14,11 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::super::compare::{self, ImportComparison};
 use super::super::job::{ImportJob, POLL_INTERVAL, RETRY_PAUSE};
-use super::super::lock;
 use super::guard::MinReplicas;
 use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED, ServerInfo};
 use super::spool::MasterSpool;
+use crate::net::lock;
 
 use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
 

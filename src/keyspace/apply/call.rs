@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use super::context::Caller;
 use super::keys::OtherType;
 use crate::keyspace::blocking::AwaitedType;
-use crate::keyspace::random::Random;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::Changed;
@@ -16,6 +15,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::random::Random;
 use crate::topology::{LogTime, Selection};
 
 /// An error reply, starting with its error code.

@@ -24,7 +24,6 @@ pub(super) mod watch;
 
 use super::commands::keys::scan_slot;
 use super::error::EntryError;
-use super::random::Random;
 use super::store::full_key::FullKey;
 use super::store::slot_time::ShardClock;
 use super::stored::{Depth, TIERED_FROM};
@@ -36,6 +35,7 @@ use crate::protocol::internal::identity::Identity;
 use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::random::Random;
 use crate::topology::{DATABASES_FROM, LogTime, Selection, Slot, Spread, WriteId};
 use call::{ReadCall, WriteCall};
 use context::{Caller, Scope};

@@ -10,12 +10,12 @@ use super::context::Scope;
 use super::watch::{is_unchanged, watch};
 use crate::keyspace::Apply;
 use crate::keyspace::error::EntryError;
-use crate::keyspace::random::Random;
 use crate::protocol::command::{Route, resolve, resolve_at};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::transaction::{EncodedTransaction, split};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
+use crate::random::Random;
 use crate::topology::{Level, Selection, Slot};
 
 /// Below this feature level, the undo log copies a long string that a command beside a script changes. Scripts pay for what it has not saved.

@@ -9,12 +9,12 @@
 //! version, and a hash is watched by a digest of its version and its next field expiry.
 
 use super::call::{CommandResult, ReadCall};
-use crate::keyspace::random::Random;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Removal;
 use crate::keyspace::value::{Collection, Hash, ValueType};
 use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
+use crate::random::Random;
 use crate::topology::{Database, Level, LogTime};
 
 /// Below this feature level every removal gets a new version, and absent keys are watched by the version of the last one.

@@ -37,7 +37,6 @@ use super::apply::context::Scope;
 use super::apply::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::commands::streams::with_fixed_ids;
 use super::error::EntryError;
-use super::random::Random;
 use super::store::full_key::{FullKey, OwnedKey};
 use super::value::ValueType;
 use crate::keyspace::{Apply, Keyspace};
@@ -48,6 +47,7 @@ use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::random::Random;
 use crate::topology::{Database, LogTime, Selection, Slot, WriteId};
 
 pub use attachment::{DETACHING_FROM, WaiterLink};

@@ -117,7 +117,7 @@ impl Stamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::Random;
+    use crate::random::Random;
 
     const NOW_MS: u64 = 1_800_000_000_000;
 

@@ -3,7 +3,6 @@
 //! Each table is divided by hash position into cells of a few keys, and a sample consists of whole cells. A cursor walks the cells with a
 //! stride that spreads evenly and visits each cell once per cycle. So no key appears twice in a sample, and none is skipped for long.
 
-use super::super::random::Random;
 use super::{Address, Eviction, Victim};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
@@ -11,6 +10,7 @@ use crate::keyspace::store::table::{Table, at_or_after};
 use crate::keyspace::stored::Depth;
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
+use crate::random::Random;
 use crate::topology::{Database, EvictionPolicy, LogTime, Slot};
 
 /// The number of keys sampled per victim.

@@ -1,9 +1,10 @@
 //! Tests of victim selection, and of applying an eviction entry.
 
+use super::super::Entry;
 use super::super::tests::{apply, read, whole};
 use super::super::value::{Text, Value};
-use super::super::{Entry, Random};
 use super::*;
+use crate::random::Random;
 use crate::topology::EvictionPolicy::*;
 use crate::topology::Slot;
 use crate::topology::{Level, LogTime};

@@ -82,9 +82,10 @@ impl Store {
 mod tests {
     use super::*;
 
+    use crate::keyspace::Loader;
     use crate::keyspace::tests::{apply, tick, whole};
     use crate::keyspace::value::{Text, Value};
-    use crate::keyspace::{Loader, Random};
+    use crate::random::Random;
     use crate::topology::{Epoch, Level, Slot};
 
     fn text(bytes: usize) -> Value {

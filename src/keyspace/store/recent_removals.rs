@@ -80,7 +80,7 @@ impl RecentRemovals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::Random;
+    use crate::random::Random;
 
     #[test]
     fn no_date_is_ever_earlier_than_the_last_removal() {

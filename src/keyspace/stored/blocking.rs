@@ -5,11 +5,10 @@
 
 use super::{Depth, Need, Needs, ReadError, Reader};
 use crate::keyspace::store::record::{HashPosition, Record};
-use crate::keyspace::{
-    Applied, Entry, EntryError, Export, ExportReader, Keyspace, Next, Piece, Random, Read, ReadAt, Victim,
-};
+use crate::keyspace::{Applied, Entry, EntryError, Export, ExportReader, Keyspace, Next, Piece, Read, ReadAt, Victim};
 use crate::protocol::internal::coverage::SlotRuns;
 use crate::protocol::resp::request::Args;
+use crate::random::Random;
 use crate::topology::{Database, LogTime, Selection};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

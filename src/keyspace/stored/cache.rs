@@ -10,13 +10,13 @@ use super::reader::{read_stored_keys, read_values};
 use super::{Depth, Need, ReadError, View};
 use crate::keyspace::Keyspace;
 use crate::keyspace::eviction::Stamp;
-use crate::keyspace::random::Random;
 use crate::keyspace::store::address::{Address, TableId};
 use crate::keyspace::store::cache_usage::CacheUsage;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Table, at_or_after};
 use crate::planted::{self, Bug};
+use crate::random::Random;
 use crate::topology::{Database, LogTime, Slot};
 
 /// One in this many sampled addresses is dropped.

@@ -27,7 +27,7 @@ impl Apply<'_> {
         // One member may show that the sender has given up on another.
         members().for_each(|member| self.state.reply_cache.hear(member.identity, now));
         let mut are_new = members().all(|member| self.reply_cache.judge(member.identity, now) == CacheLookup::New);
-        if planted::is(Bug::GroupDecidedWithoutRecord) {
+        if planted::is(Bug::GroupWithoutRecord) {
             are_new = true;
         }
         let Some(own) = own.filter(|_| are_new) else { return Applied::Nothing };

@@ -7,7 +7,6 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use super::super::apply::ReadAt;
-use super::super::random::Random;
 use super::super::scripts::{RemoteRun, ScriptCounts, ScriptStop};
 use super::commands::{PendingReply, TxnCall};
 use super::execution::ExecutionStart;
@@ -22,6 +21,7 @@ use crate::protocol::internal::txn::{ACROSS_FROM, ALL_KEYS_FROM, Operation, Oper
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
+use crate::random::Random;
 use crate::topology::{LogTime, Selection, ShardId, Slot};
 
 /// The step budget of all scripts of a request: one or two seconds. Without prediction, their restarts count too.

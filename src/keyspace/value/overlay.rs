@@ -131,7 +131,7 @@ impl RangeEditor<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::Random;
+    use crate::random::Random;
 
     #[test]
     fn an_overlay_reads_like_a_copy_and_leaves_its_base_alone() {

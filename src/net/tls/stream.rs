@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use rustls::ServerConfig;
@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 
 use super::session::{count_handshake, explained};
 use super::{Fingerprint, LinkKey, REFUSAL, TlsCredentials, TlsSession};
+use crate::net::lock;
 
 /// The maximum number of decrypted bytes that one read appends to a buffer.
 const APPENDED_BYTES_MAX: usize = 64 * 1024;
@@ -151,10 +152,6 @@ impl Stream {
         // The connection may already be closed.
         let _ = SockRef::from(&self.socket).shutdown(how);
     }
-}
-
-fn lock(tls: &Mutex<Box<TlsSession>>) -> MutexGuard<'_, Box<TlsSession>> {
-    tls.lock().expect("no thread has panicked while it used the session")
 }
 
 /// The `ClientHello` of a TLS connection to a node, which shows whether it is a link or a client.

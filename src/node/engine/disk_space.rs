@@ -16,68 +16,17 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use super::{Conditions, Engine};
 use crate::consensus::{Message, appends_entries};
+use crate::node::limits::disk_room::{LEAST_BYTES, Room, ShardRoom};
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::RequestKind;
 use crate::topology::{NodeName, ReplicaId, ShardId};
 
-/// With less free space than this, only the node's own records and the entries that reads need are written.
-pub const LEAST_BYTES: u64 = 8 << 20;
-/// The part of that space for entries, until the disk has free space again.
+/// The part of [`LEAST_BYTES`] that is for entries, until the disk has free space again.
 const RESERVE_BYTES: u64 = LEAST_BYTES / 2;
 /// What an append takes in the log in addition to its own length: the framing of its batch, and the record of its commit.
 const APPEND_OVERHEAD_BYTES: u64 = 256;
-/// Hysteresis: this much extra space must be free before all writes are accepted again.
-const AGAIN_BYTES: u64 = 8 << 20;
-/// The hysteresis for accepting deletions again. Discarding a received snapshot that did not fit may free only a little.
-const LITTLE_AGAIN_BYTES: u64 = 1 << 20;
 /// An engine tells the others of the bytes that it accepts in steps of this size.
 const STEP_BYTES: usize = 64 << 10;
-
-/// Which writes a disk has space for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum Room {
-    /// No writes.
-    Nothing = 0,
-    /// Only writes that add no data, such as deletions.
-    Little = 1,
-    /// All writes.
-    #[default]
-    Enough = 2,
-}
-
-impl Room {
-    fn of(free: u64, wanted: u64, before: Self) -> Self {
-        let more = |than: Self, bytes| if before < than { bytes } else { 0 };
-        if free < LEAST_BYTES + more(Self::Little, LITTLE_AGAIN_BYTES) {
-            Self::Nothing
-        } else if free < wanted + more(Self::Enough, AGAIN_BYTES) {
-            Self::Little
-        } else {
-            Self::Enough
-        }
-    }
-
-    pub const fn from_byte(byte: u8) -> Option<Self> {
-        match byte {
-            0 => Some(Self::Nothing),
-            1 => Some(Self::Little),
-            2 => Some(Self::Enough),
-            _ => None,
-        }
-    }
-}
-
-/// Which writes a shard's leader may accept.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShardRoom {
-    /// The space on the disks that a commit needs.
-    pub room: Room,
-    /// Whether another voter has more space and should lead.
-    pub is_elsewhere: bool,
-    /// Whether this replica votes, and nothing can commit without a voter whose disk is full.
-    pub needs_full_voters: bool,
-}
 
 /// The free space of this node's disk at the last check.
 #[derive(Clone, Copy, Debug, Default)]
@@ -195,7 +144,7 @@ impl Engine {
     }
 
     /// Accounts for bytes that are about to be written.
-    pub(super) fn take_room(&mut self, bytes: usize) {
+    pub(super) fn use_disk_space(&mut self, bytes: usize) {
         let room = self.conditions.disk.room_after(self.disk.take(bytes));
         if room < self.disk.room {
             self.disk.room = room;
@@ -227,11 +176,11 @@ impl Engine {
         if own == Room::Enough && conditions.full_peers.is_empty() {
             return self.replicas.values_mut().for_each(|replica| replica.set_room(ShardRoom::default()));
         }
-        let (node, homes, peers) = (&self.node, &self.homes, &self.peers);
+        let peers = &self.peers;
         // A disconnected node cannot acknowledge writes, however much space it has.
-        let of = |id: ReplicaId| match homes.get(&id) {
-            Some(home) if home == node => own,
-            Some(home) if peers.get(home).is_some_and(|peer| peer.connected) => conditions.room_of(home),
+        let of = |id: ReplicaId| match peers.homes().get(&id) {
+            Some(home) if home == peers.own() => own,
+            Some(home) if peers.is_connected(home) => conditions.room_of(home),
             _ => Room::Nothing,
         };
         for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {

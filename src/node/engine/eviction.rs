@@ -9,73 +9,20 @@
 
 use std::collections::BTreeMap;
 
-use super::{Engine, EngineAction, PeerOutbox};
-use crate::keyspace::{Holding, SAMPLES_MIN, SAMPLES_PER_VICTIM};
+use super::{Engine, PeerOutbox};
+use crate::keyspace::Holding;
 use crate::net::Moment;
+use crate::node::actions::EngineAction;
+use crate::node::limits::weight::Weight;
 use crate::node::replica::{EvictionTarget, Replica};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};
 use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
 
-/// The most keys sampled per shard to split an excess.
-const SAMPLES_PER_SHARD_MAX: u64 = 128;
 /// Advisory messages to a peer are dropped while more than this is queued for it.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// For how many ticks leaders look for keys to evict after there was a reason to. Followers resend their targets at every tick.
 const ALERT_TICKS: u64 = 8;
-
-/// The data of one engine, or of all, as eviction sees it.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Weight {
-    pub data_bytes: u64,
-    pub evictable_bytes: u64,
-    pub target_bytes: u64,
-    /// The data of replicas that are still catching up. It may have been deleted long ago, so other shards must not evict for it.
-    pub starting_bytes: u64,
-    /// The targets of stalled shards. They keep them, or an election would cost the other shards their keys.
-    pub stalled_bytes: u64,
-    /// The number of replicas that can take a higher target, and their evictable keys.
-    pub evictors: u64,
-    pub evictor_keys: u64,
-    pub evictor_bytes: u64,
-}
-
-impl Weight {
-    pub(super) const fn replace(&mut self, before: &Self, after: &Self) {
-        self.data_bytes = self.data_bytes - before.data_bytes + after.data_bytes;
-        self.evictable_bytes = self.evictable_bytes - before.evictable_bytes + after.evictable_bytes;
-        self.target_bytes = self.target_bytes - before.target_bytes + after.target_bytes;
-        self.starting_bytes = self.starting_bytes - before.starting_bytes + after.starting_bytes;
-        self.stalled_bytes = self.stalled_bytes - before.stalled_bytes + after.stalled_bytes;
-        self.evictors = self.evictors - before.evictors + after.evictors;
-        self.evictor_keys = self.evictor_keys - before.evictor_keys + after.evictor_keys;
-        self.evictor_bytes = self.evictor_bytes - before.evictor_bytes + after.evictor_bytes;
-    }
-
-    /// What all targets together should be. A large excess is evicted in steps: nodes split it slightly differently, and each shard
-    /// evicts the most that any node asks for.
-    const fn wanted_bytes(&self, limit_bytes: u64) -> u64 {
-        if limit_bytes == 0 {
-            return 0;
-        }
-        let excess = self.data_bytes.saturating_sub(limit_bytes).saturating_sub(self.starting_bytes);
-        excess - excess.saturating_sub(limit_bytes / 4) / 4
-    }
-
-    /// The part of the excess that is in no target yet, if any replica could take it.
-    pub const fn undivided_bytes(&self, limit_bytes: u64) -> u64 {
-        if self.evictors == 0 { 0 } else { self.wanted_bytes(limit_bytes).saturating_sub(self.target_bytes) }
-    }
-
-    /// The fraction of the evictable keys to sample, and how many of the sampled keys would be victims, in order to free `bytes`.
-    pub fn sampling(&self, bytes: u64) -> (f64, usize) {
-        let victims = bytes.div_ceil((self.evictor_bytes / self.evictor_keys.max(1)).max(1));
-        let samples_max = (SAMPLES_PER_SHARD_MAX * self.evictors).max(SAMPLES_MIN);
-        let samples = (victims * SAMPLES_PER_VICTIM).clamp(SAMPLES_MIN, samples_max);
-        let part = (samples as f64 / self.evictor_keys.max(1) as f64).min(1.0);
-        (part, (samples / SAMPLES_PER_VICTIM).max((victims as f64 * part) as u64).min(victims) as usize)
-    }
-}
 
 /// A key that a shard could evict beyond its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,7 +58,7 @@ impl Engine {
     pub(super) fn configure_memory(&mut self) {
         let catalog = self.catalog.as_ref().filter(|_| !self.level.is_first());
         let record = catalog.map_or_else(MemoryRecord::default, |catalog| catalog.memory);
-        if self.memory.configure(record, (self.revision(), self.level)) {
+        if self.shared.memory.configure(record, (self.revision(), self.level)) {
             tracing::info!("memory: {}", record.config);
         }
         self.replicas.values_mut().for_each(|replica| replica.follow_policy());
@@ -120,27 +67,27 @@ impl Engine {
 
     /// Lets leaders propose eviction rounds. Returns whether any did.
     pub(super) fn evict(&mut self, now: Moment, wall: LogTime) -> bool {
-        if !self.memory.evicts() {
+        if !self.shared.memory.evicts() {
             return false;
         }
-        let limit = self.memory.limit_bytes();
-        if self.eviction.weight.target_bytes > 0 || limit > 0 && self.memory.used_bytes() > limit - limit / 8 {
+        let limit = self.shared.memory.limit_bytes();
+        if self.eviction.weight.target_bytes > 0 || limit > 0 && self.shared.memory.used_bytes() > limit - limit / 8 {
             self.weigh_memory();
         }
-        if self.ticks >= self.eviction.alert_until {
+        if self.timer.ticks() >= self.eviction.alert_until {
             return false;
         }
         for replica in self.replicas.values_mut() {
             if replica.evict(now, wall, &mut self.random) {
-                replica.schedule(&mut self.dirty);
+                self.run_queue.push(replica);
             }
         }
-        !self.dirty.is_empty()
+        !self.run_queue.is_empty()
     }
 
     /// At each tick, sends the keys that were read and resends the eviction targets.
     pub(super) fn tick_eviction(&mut self) {
-        if self.memory.evicts() {
+        if self.shared.memory.evicts() {
             self.replicas.values_mut().for_each(|replica| replica.share_mut().tick());
             self.weigh_memory();
             self.tell_reads();
@@ -162,21 +109,21 @@ impl Engine {
     pub fn peer_eviction_target(&mut self, payload: &[u8]) {
         let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
         let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
-        if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.memory.evicts()) {
-            self.eviction.alert_until = self.ticks + ALERT_TICKS;
+        if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.shared.memory.evicts()) {
+            self.eviction.alert_until = self.timer.ticks() + ALERT_TICKS;
             replica.adopt_target(EvictionTarget { bytes, held_bytes, index: LogIndex(index) });
         }
     }
 
     /// Updates the node's total, and caps the eviction targets at what is needed and evictable.
     pub(super) fn weigh_memory(&mut self) {
-        let (mut total, limit) = (self.reweigh(u64::MAX), self.memory.limit_bytes());
+        let (mut total, limit) = (self.reweigh(u64::MAX), self.shared.memory.limit_bytes());
         let surplus = total.target_bytes.saturating_sub(total.wanted_bytes(limit));
         if surplus > 0 && self.eviction.weight.target_bytes > 0 {
             total = self.reweigh(self.eviction.weight.target_bytes.saturating_sub(surplus));
         }
         if self.eviction.weight.target_bytes > 0 {
-            self.eviction.alert_until = self.ticks + ALERT_TICKS;
+            self.eviction.alert_until = self.timer.ticks() + ALERT_TICKS;
         }
         if total.undivided_bytes(limit) > 0 {
             self.actions.push(EngineAction::MemoryExceeded);
@@ -202,7 +149,7 @@ impl Engine {
                 weight.evictor_bytes += evictable.bytes;
             }
         }
-        self.memory.reweigh(&std::mem::replace(&mut self.eviction.weight, weight), &weight)
+        self.shared.memory.reweigh(&std::mem::replace(&mut self.eviction.weight, weight), &weight)
     }
 
     /// Samples this `part` of the evictable keys of each replica that can take a higher target.
@@ -271,7 +218,7 @@ impl Engine {
     fn advise(&mut self, to: ReplicaId, kind: Kind, shard: ShardId, body: &[u8]) {
         let takes =
             |peer: &&mut PeerOutbox| peer.connected && !peer.level.is_first() && peer.frame_bytes() < BACKLOG_BYTES_MAX;
-        if let Some(peer) = self.homes.get(&to).and_then(|node| self.peers.get_mut(node)).filter(takes) {
+        if let Some(peer) = self.peers.outbox_of(to).filter(takes) {
             put_numbered(&mut peer.frames, kind, shard.0, body);
         }
     }

@@ -1,9 +1,10 @@
 //! Passes the [forks](crate::node::forks) of slow commands, and the jobs of [tiered](crate::node::tier) replicas, between the replicas and
 //! the shell.
 
-use super::{Engine, Job, NodeAction, Replica};
+use super::{Engine, Replica};
 use crate::keyspace::Garbage;
 use crate::net::Moment;
+use crate::node::actions::{Job, NodeAction};
 use crate::node::answers::Answers;
 use crate::node::forks::ForkDone;
 use crate::node::tier::{TierDone, TierEvent};
@@ -41,7 +42,7 @@ impl Engine {
     #[inline]
     pub(super) fn start_forks(&mut self, replica: &mut Replica) {
         if replica.pass_stops(&mut self.actions) {
-            replica.schedule(&mut self.dirty);
+            self.run_queue.push(replica);
         }
         replica.start_forks(&mut self.actions);
     }

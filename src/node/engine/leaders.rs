@@ -1,18 +1,18 @@
 //! Leader placement and leadership transfer. A node avoids leading when its clock is off (`supervisor::clocks`), its disk hangs or is fuller than
 //! others (`disk_space`), it is shutting down, or an operator has drained it (`pontoon evict-leaders`). The balancer also requests
-//! transfers, to spread leaders evenly (`node::control::balance`).
+//! transfers, to spread leaders evenly (`node::shell::control::balance`).
 //!
 //! On such a node a replica transfers its leadership and does not campaign, unless its shard has had no leader for [`LEADERLESS_MAX`]. A
 //! leader with no possible successor stays. A transfer for balance happens only if the shard has no other operation in progress, and only
 //! to a caught-up voter.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Engine, EngineAction};
+use super::Engine;
 use crate::net::Moment;
+use crate::node::actions::EngineAction;
 use crate::node::members;
-use crate::node::replica::Replica;
+use crate::node::replica::{Replica, TransferReason};
 use crate::protocol::internal::control::LeaderReport;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
@@ -22,40 +22,6 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 /// Ticks between two attempts to transfer leadership to a node with a better clock.
 pub(super) const CLOCK_TICKS: u64 = 40;
 
-/// The reason for a leadership transfer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HandOver {
-    /// The balancer requested it, to spread leaders evenly.
-    Balance,
-    /// An operator wants leaders to leave the node.
-    Eviction,
-    /// The node's clock is wrong.
-    Clock,
-    /// The node's disk hangs or is nearly full.
-    Disk,
-    /// The node is shutting down.
-    Stop,
-    /// The replica's scripts ran differently than the previous leader's.
-    Divergence,
-}
-
-impl HandOver {
-    /// Its label in metrics.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Balance => "balance",
-            Self::Eviction => "eviction",
-            Self::Clock => "clock",
-            Self::Disk => "disk",
-            Self::Stop => "stop",
-            Self::Divergence => "divergence",
-        }
-    }
-}
-
-/// The number of leadership transfers since startup, by reason.
-pub type HandOvers = BTreeMap<HandOver, u64>;
-
 impl Engine {
     /// Transfers the leaderships of data shards if this node's clock is far off.
     pub(super) fn yield_to_better_clocks(&mut self) {
@@ -63,11 +29,12 @@ impl Engine {
         for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {
             let shard = replica.shard();
             let is_able = |id: &ReplicaId| {
-                stays(self.catalog.as_deref(), shard, *id) && self.homes.get(id).is_some_and(|it| better.contains(it))
+                stays(self.catalog.as_deref(), shard, *id)
+                    && self.peers.homes().get(id).is_some_and(|it| better.contains(it))
             };
             let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(is_able).collect();
             if let Some(to) = replica.group_mut().hand_over(&able) {
-                replica.count_hand_over(HandOver::Clock);
+                replica.count_hand_over(TransferReason::Clock);
                 tracing::warn!(%shard, replica = %to, "transferring leadership because this node's clock is far off");
             }
         }
@@ -77,7 +44,7 @@ impl Engine {
     pub(super) fn place_leaders(&mut self, now: Moment) {
         let catalog = self.catalog.as_deref();
         let is_evicted = |node: &NodeName| catalog.and_then(|c| c.nodes.get(node)).is_some_and(|record| record.evicted);
-        let (is_far, evicted) = (self.conditions.better_clocks.is_some(), is_evicted(&self.node));
+        let (is_far, evicted) = (self.conditions.better_clocks.is_some(), is_evicted(self.peers.own()));
         for replica in self.replicas.values_mut() {
             replica.sample_pulse(now);
             let hangs = self.conditions.disk_hangs || replica.hangs(now);
@@ -93,7 +60,7 @@ impl Engine {
             if !evicted && !is_unfit {
                 continue;
             }
-            let homes = &self.homes;
+            let homes = self.peers.homes();
             let stays = |id: &ReplicaId| stays(catalog, replica.shard(), *id);
             let has_room = |node: &NodeName| !lacks_room || self.conditions.room_of(node) > self.disk.room();
             let welcome =
@@ -101,17 +68,17 @@ impl Engine {
             let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(welcome).collect();
             if let Some(to) = replica.group_mut().hand_over(&able) {
                 let (why, reason) = if self.stops {
-                    (HandOver::Stop, "this node is shutting down")
+                    (TransferReason::Stop, "this node is shutting down")
                 } else if hangs {
-                    (HandOver::Disk, "this node's disk hangs")
+                    (TransferReason::Disk, "this node's disk hangs")
                 } else if replica.log().is_damaged() {
-                    (HandOver::Disk, "its stored data is damaged")
+                    (TransferReason::Disk, "its stored data is damaged")
                 } else if replica.log().has_diverged() {
-                    (HandOver::Divergence, "scripts ran differently here")
+                    (TransferReason::Divergence, "scripts ran differently here")
                 } else if lacks_room {
-                    (HandOver::Disk, "this node's disk is nearly full")
+                    (TransferReason::Disk, "this node's disk is nearly full")
                 } else {
-                    (HandOver::Eviction, "leaders are being evicted from this node")
+                    (TransferReason::Eviction, "leaders are being evicted from this node")
                 };
                 replica.count_hand_over(why);
                 tracing::info!(shard = %replica.shard(), replica = %to, "transferring leadership because {reason}");
@@ -150,7 +117,7 @@ impl Engine {
     /// # Errors
     /// A human-readable reason why the transfer was not started.
     pub fn give_leadership(&mut self, shard: ShardId, to: ReplicaId, term: Term, why: &str) -> Result<(), String> {
-        let (catalog, node) = (self.catalog.clone(), self.homes.get(&to).cloned());
+        let (catalog, node) = (self.catalog.clone(), self.peers.homes().get(&to).cloned());
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return Err("it has no replica of the shard".to_owned());
         };
@@ -167,7 +134,7 @@ impl Engine {
         if replica.group().leads() {
             return Err(format!("the group does not accept replica {to} as its next leader"));
         }
-        replica.count_hand_over(HandOver::Balance);
+        replica.count_hand_over(TransferReason::Balance);
         let to_node = node.map_or_else(|| "?".to_owned(), |node| node.to_string());
         tracing::info!(%shard, replica = %to, node = to_node, "transferring leadership: {why}");
         self.mark(shard);
@@ -183,7 +150,7 @@ fn stays(catalog: Option<&Catalog>, shard: ShardId, id: ReplicaId) -> bool {
 
 impl Replica {
     /// Counts the start of a leadership transfer.
-    fn count_hand_over(&mut self, why: HandOver) {
+    fn count_hand_over(&mut self, why: TransferReason) {
         *self.counts_mut().transfers.entry(why).or_default() += 1;
     }
 

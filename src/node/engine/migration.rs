@@ -2,32 +2,49 @@
 
 use std::time::Duration;
 
-use super::{Engine, PEER_BYTES_MAX, Replica, Room, Turn};
+use super::{Engine, Replica, Turn};
 use crate::net::Moment;
+use crate::node::actions::{EngineAction, NodeAction};
 use crate::node::answers::Answers;
-use crate::node::engine::{EngineAction, NodeAction};
-use crate::node::replica::MoveEnvelope;
-use crate::protocol::internal::frame::{Kind, put_message, split_numbered};
+use crate::node::limits::disk_room::Room;
+use crate::node::migration::{Bucket, Waits};
+use crate::protocol::internal::frame::{Kind, split_numbered};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
 use crate::topology::{LogTime, NodeName, ShardId};
 
-/// Migration and transaction messages are dropped while more than this is queued for a peer, since Raft heartbeats share the link.
-const MOVE_BYTES_MAX: usize = PEER_BYTES_MAX / 16;
 /// The most messages between two leaders on this node that are delivered in one batch.
 const LOCAL_MESSAGES_MAX: usize = 64;
 /// Ticks between two checks of migration progress.
 pub(super) const LOOK_TICKS: u64 = 10;
 
-impl Engine {
-    /// Lowers the node's migration rate if this engine's tick is `late`, or its clients see high latency.
-    pub(super) fn pace_moves(&mut self, late: Duration, now: Moment) {
+/// Adapts the node's migration rate to what an engine observes.
+pub(super) struct MovePace {
+    /// The rate limiter for outgoing slot migrations.
+    bucket: Bucket,
+    /// Whether a shard here had a migration in progress at the last check.
+    slots_move: bool,
+}
+
+impl MovePace {
+    pub const fn new(bucket: Bucket) -> Self {
+        Self { bucket, slots_move: false }
+    }
+
+    pub const fn slots_move(&self) -> bool {
+        self.slots_move
+    }
+
+    /// Lowers the rate if this engine's tick is `late`, or its clients see high latency.
+    pub fn tick(&self, late: Duration, waits: &Waits, slots_move_on_node: bool, now: Moment) {
         let is_used = self.bucket.is_used(now);
-        let clients_wait = self.waits.tick(self.conditions.slots_move || self.slots_move || is_used);
+        let clients_wait = waits.tick(slots_move_on_node || self.slots_move || is_used);
         if is_used {
             self.bucket.report(late, clients_wait);
         }
     }
+}
 
+impl Engine {
     /// Handles a migration message from another node.
     pub fn peer_move(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         self.is_active = true;
@@ -47,16 +64,16 @@ impl Engine {
             return;
         }
         let mut turn = self.buffers.turn(now, wall, answers);
-        let messages = replica.receive_move(&message, &catalog, &self.bucket, &mut turn);
-        self.post(Kind::Move, messages);
+        let messages = replica.receive_move(&message, &catalog, &self.moves.bucket, &mut turn);
+        self.peers.post(Kind::Move, messages);
         self.mark(shard);
     }
 
     /// Delivers messages between leaders on this node. Returns whether there were any.
     pub(super) fn deliver_local_messages(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
-        let count = self.local_messages.len().min(LOCAL_MESSAGES_MAX);
+        let count = self.peers.local_message_count().min(LOCAL_MESSAGES_MAX);
         for _ in 0..count {
-            let Some((kind, message)) = self.local_messages.pop_front() else { break };
+            let Some((kind, message)) = self.peers.pop_local_message() else { break };
             match split_numbered(&message).map(|(to, _)| ShardId(to)) {
                 Ok(to) if !self.replicas.contains_key(&to) => {
                     self.actions.push(EngineAction::Forward(to, kind, message))
@@ -74,8 +91,8 @@ impl Engine {
             return;
         }
         let Some(catalog) = &self.catalog else { return };
-        let messages = replica.drive_moves(catalog, &self.bucket, turn);
-        self.post(Kind::Move, messages);
+        let messages = replica.drive_moves(catalog, &self.moves.bucket, turn);
+        self.peers.post(Kind::Move, messages);
     }
 
     /// Called periodically: updates statistics, and ensures that there are links to all migration peers.
@@ -86,41 +103,23 @@ impl Engine {
             partners.extend(replica.moves_with());
             if replica.log().is_leading() && replica.failure().is_none() {
                 let mut turn = self.buffers.turn(now, wall, answers);
-                messages.extend(replica.review_moves(&catalog, &self.bucket, &mut turn));
+                messages.extend(replica.review_moves(&catalog, &self.moves.bucket, &mut turn));
                 if replica.has_unproposed() {
-                    replica.schedule(&mut self.dirty);
+                    self.run_queue.push(replica);
                 }
             }
         }
-        self.post(Kind::Move, messages);
-        self.slots_move = !partners.is_empty();
+        self.peers.post(Kind::Move, messages);
+        self.moves.slots_move = !partners.is_empty();
         let replicas = partners.iter().filter_map(|shard| catalog.shard(*shard)).flat_map(|it| it.all_replicas());
         replicas.for_each(|replica| self.meet(&replica.node));
     }
 
-    pub(super) fn is_stranger(&self, node: &NodeName) -> bool {
-        *node != self.node && !self.peers.contains_key(node)
-    }
-
     /// Asks for a link to a node, unless it has been asked for. Messages are dropped until the link is up, and resent.
     pub(super) fn meet(&mut self, node: &NodeName) {
-        if self.is_stranger(node) {
-            self.peers.insert(node.clone(), super::PeerOutbox::default());
+        if self.peers.is_unknown(node) {
+            self.peers.add(node.clone());
             self.actions.push(NodeAction::Meet(node.clone()).into());
-        }
-    }
-
-    pub(super) fn post(&mut self, kind: Kind, messages: Vec<MoveEnvelope>) {
-        for (to, message) in messages {
-            let Some(node) = self.homes.get(&to) else { continue };
-            if *node == self.node {
-                self.local_messages.push_back((kind, message));
-                continue;
-            }
-            let Some(outbox) = self.peers.get_mut(node) else { continue };
-            if outbox.connected && outbox.frame_bytes() <= MOVE_BYTES_MAX {
-                put_message(&mut outbox.frames, kind, |out| out.extend_from_slice(&message));
-            }
         }
     }
 }

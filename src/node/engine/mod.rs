@@ -7,128 +7,109 @@
 //!
 //! An idle replica gets no turns: its heartbeats, and the responses to them, are sent where they arise. It still has a turn with each
 //! staleness probe, so at least once a second.
-//!
-//! Invariant: at most one of its batches is being written. The next one accumulates meanwhile.
 
-mod actions;
 mod activity;
 mod admission;
 mod disk_space;
 mod eviction;
 mod jobs;
 mod leaders;
+mod log_buffer;
 pub mod long;
-pub mod memory;
 mod migration;
 mod old_copy;
-mod options;
 mod peers;
-pub(super) mod pulse;
 mod removal;
 mod resources;
-pub(super) mod script_pace;
+mod run_queue;
 mod snapshots;
 mod spools;
 mod summary;
 mod txn;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::snapshots::Snapshots;
 use super::answers::{Answers, Ticket};
 use super::members;
-use super::migration::{Bucket, Waits};
+use super::migration::Waits;
 use super::replica::{REMOVALS_MAX, Replica, Shared, Tick, Turn, TurnBuffers};
-use super::tier::Budget;
 use crate::consensus::{GroupActions, Message, PendingMessages, snapshot_point};
-use crate::keyspace::{Keyspace, Random};
+use crate::keyspace::Keyspace;
 use crate::net::Moment;
+use crate::node::actions::{EngineAction, Job, NodeAction};
+use crate::node::limits::disk_room::Room;
+use crate::node::limits::memory::Memory;
+use crate::node::limits::script_pace::ScriptPace;
+use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::frame::{Kind, RefusalReason, RequestHead};
+use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::MarkId;
+use crate::random::Random;
 use crate::storage::WriteBatch;
 use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
+use activity::Timer;
 use admission::can_be_logged;
-use memory::Memory;
-use script_pace::ScriptPace;
+use disk_space::DiskUse;
+use eviction::Eviction;
+use log_buffer::{AfterSync, LogBuffer};
+use migration::MovePace;
+use peers::Peers;
+use removal::Removals;
+use run_queue::RunQueue;
+use snapshots::Snapshots;
 
-pub use actions::{EngineAction, Job, NodeAction};
-pub use disk_space::{DiskSpace, LEAST_BYTES, LogLoad, Room, ShardRoom};
-pub use eviction::{EvictionSample, Weight, divide_excess};
-pub use leaders::{HandOver, HandOvers};
-pub use old_copy::{Extent, OldCopy};
-pub use options::{CLOCK_OFF_MAX, EngineOptions};
+pub use disk_space::{DiskSpace, LogLoad};
+pub use eviction::{EvictionSample, divide_excess};
 pub use peers::{Homes, PeerOutbox};
-use peers::{Hurry, RaftSender};
 pub use resources::{Conditions, Resources};
 pub use snapshots::SnapshotPermits;
 pub use summary::{ReplicaSummary, Summary};
 
-/// The timer interval.
-pub const TICK: Duration = Duration::from_millis(25);
 /// Ticks between two checks for expired keys, and for requests that have waited too long.
 const CHECK_TICKS: u64 = 4;
 /// Ticks between two steps of a membership change, and between two checks of leader placement.
 const MEMBERS_TICKS: u64 = 4;
 /// How long an operator's request may wait for its entry.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most bytes queued for a peer. A peer that lets this much accumulate is effectively unreachable.
-const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The replicas that run on one CPU at a time.
 pub struct Engine {
     options: EngineOptions,
-    node: NodeName,
     /// Boxed, because each turn removes and reinserts a replica, which would otherwise move it and its neighbours in the map.
     replicas: BTreeMap<ShardId, Box<Replica>>,
-    dirty: Vec<ShardId>,
-    /// Shards whose leaders here can execute reads speculatively.
-    asking: Vec<ShardId>,
+
+    // What it has been told about its node and the cluster.
     conditions: Arc<Conditions>,
-    stops: bool,
-    is_rolled_back: bool,
+    catalog: Option<Arc<Catalog>>,
     /// The cluster's feature level, as adopted by this node.
     level: Level,
-    catalog: Option<Arc<Catalog>>,
-    homes: Arc<Homes>,
-    peers: BTreeMap<NodeName, PeerOutbox>,
-    lost_peers: BTreeMap<NodeName, Hurry>,
-    /// The connected nodes that have leader leases enabled.
-    lease_keepers: BTreeSet<NodeName>,
-    disk: disk_space::DiskUse,
-    /// The rate limiter for outgoing slot migrations.
-    bucket: Bucket,
-    /// The write latency that clients see.
-    waits: Waits,
-    /// Whether a shard here had a migration in progress at the last check.
-    slots_move: bool,
-    /// When the last tick came.
-    ticked: Option<Moment>,
-    /// Messages between shards whose leaders are both here.
-    local_messages: VecDeque<(Kind, Vec<u8>)>,
-    memory: Memory,
-    budget: Budget,
-    eviction: eviction::Eviction,
-    batch: WriteBatch,
-    /// Requests received since the last batch was taken.
-    requests: usize,
-    parts: Vec<(ShardId, PendingMessages)>,
-    /// The messages that wait for the batch being written.
-    in_flight: Option<Vec<(ShardId, PendingMessages)>>,
-    script_pace: ScriptPace,
-    removals: removal::Removals,
-    /// Replicas whose state is new, so that their pub/sub feeds must be restarted.
-    new_states: Vec<ShardId>,
-    actions: Vec<EngineAction>,
-    group_actions: GroupActions,
-    buffers: TurnBuffers,
-    ticks: u64,
-    is_active: bool,
+
+    // Its parts.
+    run_queue: RunQueue,
+    log: LogBuffer,
+    peers: Peers,
+    timer: Timer,
+    /// The node-wide limits that its replicas draw on.
+    shared: Shared,
+    disk: DiskUse,
+    eviction: Eviction,
+    moves: MovePace,
+    removals: Removals,
     /// The snapshot scheduler.
     snapshots: Snapshots,
     random: Random,
+
+    // What its worker asks for after a turn.
+    actions: Vec<EngineAction>,
+    is_active: bool,
+    stops: bool,
+    is_rolled_back: bool,
+
+    // Buffers that every turn reuses.
+    group_actions: GroupActions,
+    buffers: TurnBuffers,
 }
 
 impl Engine {
@@ -136,66 +117,51 @@ impl Engine {
     pub fn new(node: NodeName, options: EngineOptions, resources: &Resources, seed: u64) -> Self {
         Self {
             options,
-            node,
             replicas: BTreeMap::new(),
-            dirty: Vec::new(),
-            asking: Vec::new(),
             conditions: Arc::default(),
-            stops: false,
-            is_rolled_back: false,
-            level: Level::FIRST,
             catalog: None,
-            homes: Arc::default(),
-            peers: BTreeMap::new(),
-            lost_peers: BTreeMap::new(),
-            lease_keepers: BTreeSet::new(),
-            disk: disk_space::DiskUse::new(resources.log.clone()),
-            bucket: resources.moves.clone(),
-            waits: Waits::default(),
-            slots_move: false,
-            ticked: None,
-            local_messages: VecDeque::new(),
-            memory: resources.memory.for_engine(),
-            budget: resources.budget.clone(),
-            eviction: eviction::Eviction::default(),
-            batch: WriteBatch::default(),
-            requests: 0,
-            parts: Vec::new(),
-            in_flight: None,
-            script_pace: ScriptPace::new(resources.scripts.clone()),
-            removals: removal::Removals::default(),
-            new_states: Vec::new(),
-            actions: Vec::new(),
-            group_actions: GroupActions::default(),
-            buffers: TurnBuffers::default(),
-            ticks: 0,
-            is_active: false,
+            level: Level::FIRST,
+            run_queue: RunQueue::default(),
+            log: LogBuffer::default(),
+            peers: Peers::new(node),
+            timer: Timer::default(),
+            shared: Shared {
+                memory: resources.memory.for_engine(),
+                budget: resources.budget.clone(),
+                waits: Waits::default(),
+                script_pace: ScriptPace::new(resources.scripts.clone()),
+            },
+            disk: DiskUse::new(resources.log.clone()),
+            eviction: Eviction::default(),
+            moves: MovePace::new(resources.moves.clone()),
+            removals: Removals::default(),
             snapshots: Snapshots::new(resources.snapshots.clone()),
             random: Random::new(seed),
+            actions: Vec::new(),
+            is_active: false,
+            stops: false,
+            is_rolled_back: false,
+            group_actions: GroupActions::default(),
+            buffers: TurnBuffers::default(),
         }
     }
 
     /// Adds a replica. Its state machine and its Raft group must be at the same index.
     pub fn add_replica(&mut self, mut replica: Replica) {
         let shard = replica.shard();
-        let shared = Shared {
-            memory: self.memory.clone(),
-            budget: self.budget.clone(),
-            waits: self.waits.clone(),
-            script_pace: self.script_pace.clone(),
-        };
+        debug_assert!(!self.log.is_forgetting(shard), "no write of the shard's previous replica is in flight");
         replica.log_mut().adopt_level(self.level);
-        replica.attach(shared, &self.options, self.random.next());
+        replica.attach(self.shared.clone(), &self.options, self.random.next());
         replica.set_round_trip(self.conditions.round_trip);
         spools::limit_spool(&mut replica, &self.options, &self.conditions.disk);
         if replica.log().needs_reset() {
             let start = replica.group().applied();
-            self.batch.reset(shard.0, start.index.0, start.term.0);
+            self.log.batch().reset(shard.0, start.index.0, start.term.0);
         }
-        replica.schedule(&mut self.dirty);
+        self.run_queue.push(&mut replica);
         self.catalog_applied(&replica);
         self.replicas.insert(shard, Box::new(replica));
-        self.new_states.push(shard);
+        self.run_queue.note_new_state(shard);
         self.actions.push(EngineAction::StatusChanged);
     }
 
@@ -216,7 +182,7 @@ impl Engine {
 
     /// The node's memory.
     pub const fn memory(&self) -> &Memory {
-        &self.memory
+        &self.shared.memory
     }
 
     pub const fn catalog(&self) -> Option<&Arc<Catalog>> {
@@ -234,7 +200,7 @@ impl Engine {
     }
 
     /// Raises the feature level for logging and sending. The level must already be durable on this node.
-    pub fn take_on(&mut self, level: Level) {
+    pub fn adopt_level(&mut self, level: Level) {
         self.level = self.level.max(level);
         self.replicas.values_mut().for_each(|replica| replica.log_mut().adopt_level(self.level));
         self.configure_memory();
@@ -256,9 +222,9 @@ impl Engine {
         answers: &mut dyn Answers,
     ) {
         let seed = self.random.next();
-        self.requests += 1;
+        self.log.count_request();
         let is_busy = head.kind.is_write() && {
-            self.take_room(body.len());
+            self.use_disk_space(body.len());
             self.is_log_behind()
         };
         self.is_active = true;
@@ -321,18 +287,16 @@ impl Engine {
 
     /// Advances all timers. `passed` is more than one tick if the node has slept.
     pub fn tick(&mut self, passed: u64, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
-        let before = self.ticks;
-        self.ticks += passed;
-        let scripts_wait = !self.script_pace.has_room();
-        if let Some(before) = self.ticked.replace(now) {
-            let late = now.since(before).saturating_sub(TICK * passed as u32);
-            self.pace_moves(late, now);
-            self.script_pace.tick(late);
+        let before = self.timer.ticks();
+        let scripts_wait = !self.shared.script_pace.has_room();
+        if let Some(late) = self.timer.advance(passed, now) {
+            self.moves.tick(late, &self.shared.waits, self.conditions.slots_move, now);
+            self.shared.script_pace.tick(late);
         }
-        self.hurry_elections();
+        self.start_early_elections();
         self.retry_removals(now, wall, answers);
         self.tick_eviction();
-        let ticks = self.ticks;
+        let ticks = self.timer.ticks();
         let due = |every: u64| ticks / every != before / every;
         if due(leaders::CLOCK_TICKS) {
             self.yield_to_better_clocks();
@@ -343,12 +307,11 @@ impl Engine {
         let probe_ticks = self.options.probe_ticks();
         let sweepers = self.replicas.values().filter(|replica| replica.log().has_expired());
         let sweepers = if due(CHECK_TICKS) { sweepers.count() } else { 0 };
-        self.is_active |= sweepers > 0 || self.slots_move;
+        self.is_active |= sweepers > 0 || self.moves.slots_move();
         let removals_max = REMOVALS_MAX / sweepers.clamp(1, REMOVALS_MAX);
         let (checks, probes, reconciles) = (due(CHECK_TICKS), due(probe_ticks), due(MEMBERS_TICKS));
         let (catalog, per_thread) = (self.catalog.as_deref(), self.per_thread(self.replicas.len()));
-        let has_disk = self.memory.has_disk();
-        let mut sender = RaftSender { peers: &mut self.peers, homes: &self.homes, level: self.level };
+        let has_disk = self.shared.memory.has_disk();
         for replica in self.replicas.values_mut() {
             let mut turn = self.buffers.turn(now, wall, answers);
             self.is_active = self.is_active || activity::is_unsettled(replica);
@@ -358,27 +321,23 @@ impl Engine {
             }
             (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group_mut().tick());
             let spool_bytes = spools::limit_spool(replica, &self.options, &self.conditions.disk);
-            let keeps = |id| {
-                let home = self.homes.get(id);
-                home.is_some_and(|home| *home == self.node || self.lease_keepers.contains(home))
-            };
-            let leases = self.options.reads.lease && replica.group().members().voters.iter().all(keeps);
+            let leases = self.options.reads.lease
+                && replica.group().members().voters.iter().all(|id| self.peers.keeps_leases(id));
             replica.tick(&Tick { catalog, spool_bytes, leases, checks, removals_max, probes, has_disk }, &mut turn);
             if let Some(catalog) = catalog.filter(|_| reconciles) {
                 members::reconcile((replica.shard(), replica.id()), replica.group_mut(), catalog);
             }
             let is_idle = !probes && replica.is_idle(catalog) && !replica.is_snapshot_due(&self.options, per_thread);
-            if !(is_idle && sender.send_heartbeats(replica, self.options.window_bytes_max)) {
-                replica.schedule(&mut self.dirty);
+            if !(is_idle && self.peers.send_heartbeats(self.level, replica, self.options.window_bytes_max)) {
+                self.run_queue.push(replica);
             }
         }
         // The node may have more permits now.
         self.write_next_snapshot();
         if scripts_wait {
             self.is_active = true;
-            // The list is popped from the end, so the replica whose scripts have waited longest runs first.
-            self.dirty
-                .sort_by_key(|shard| std::cmp::Reverse(self.replicas.get(shard).map(|it| it.log().backlog().ran_at())));
+            // The replica whose scripts have waited longest runs first.
+            self.run_queue.prioritize(|shard| self.replicas.get(&shard).map(|it| it.log().backlog().ran_at()));
         }
         if due(migration::LOOK_TICKS) {
             self.look_at_moves(now, wall, answers);
@@ -389,7 +348,7 @@ impl Engine {
     pub fn turn(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let mut may_evict = true;
         loop {
-            while let Some(shard) = self.dirty.pop() {
+            while let Some(shard) = self.run_queue.pop() {
                 self.run(shard, now, wall, answers);
             }
             if self.deliver_local_messages(now, wall, answers)
@@ -397,68 +356,57 @@ impl Engine {
             {
                 continue;
             }
-            if self.in_flight.is_some() || !self.batch.is_empty() || self.parts.is_empty() {
-                break;
-            }
-            // There is nothing to write, so the pending messages need not wait for a sync.
-            let parts = std::mem::take(&mut self.parts);
-            self.complete(parts);
+            let Some(messages) = self.log.release_unwritten() else { break };
+            self.complete(messages);
         }
-        while let Some(shard) = self.new_states.pop() {
+        while let Some(shard) = self.run_queue.pop_new_state() {
             let progress = self.replicas.get(&shard).and_then(|replica| replica.log().progress());
             progress.into_iter().for_each(|progress| _ = answers.resume_feed(progress));
         }
-        self.memory.publish();
+        self.shared.memory.publish();
     }
 
     /// Whether any replica has a use for [`Self::read_ahead`].
     pub const fn may_read_ahead(&self) -> bool {
-        !self.asking.is_empty()
+        self.run_queue.may_read_ahead()
     }
 
     /// Speculatively executes the reads that wait for a ReadIndex response. Call it after the requests have been sent.
     pub fn read_ahead(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let mut turn = self.buffers.turn(now, wall, answers);
-        for shard in self.asking.drain(..) {
+        for shard in self.run_queue.drain_read_ahead() {
             self.replicas.get_mut(&shard).into_iter().for_each(|replica| replica.read_ahead(&mut turn));
         }
     }
 
     /// Takes the next batch to write and sync, unless it is empty or another is in flight.
     pub fn take_batch(&mut self) -> Option<WriteBatch> {
-        if self.in_flight.is_some() || self.batch.is_empty() {
-            self.disk.gather(self.batch.len());
+        if !self.log.can_begin_write() {
+            self.disk.gather(self.log.bytes());
             return None;
         }
-        let mut parts = std::mem::take(&mut self.parts);
         if planted::is(Bug::AcknowledgedBeforeSync) {
-            self.complete(std::mem::take(&mut parts));
+            let messages = self.log.release_all();
+            self.complete(messages);
         }
-        self.in_flight = Some(parts);
         self.disk.gather(0);
-        self.requests = 0;
-        self.forgetting_taken();
+        let mut batch = self.log.begin_write();
         if self.disk.room() < Room::Enough {
-            self.batch.make_room();
+            batch.make_room();
         }
-        Some(std::mem::take(&mut self.batch))
+        Some(batch)
     }
 
     /// The number of requests since the last batch was taken, which predicts how many will arrive while this one is written.
     pub const fn requests_since_batch(&self) -> usize {
-        self.requests
+        self.log.requests()
     }
 
     /// Called when the in-flight batch is durable.
-    pub fn batch_written(&mut self, mut batch: WriteBatch) {
-        if self.batch.is_empty() {
-            batch.clear();
-            self.batch = batch;
-        }
-        self.forgetting_written();
-        if let Some(parts) = self.in_flight.take() {
-            self.complete(parts);
-        }
+    pub fn batch_written(&mut self, batch: WriteBatch) {
+        let AfterSync { messages, forgotten } = self.log.end_write(batch);
+        self.actions.extend(forgotten.into_iter().map(|shard| NodeAction::LogForgotten(shard).into()));
+        self.complete(messages);
     }
 
     pub fn take_actions(&mut self) -> Vec<EngineAction> {
@@ -467,7 +415,7 @@ impl Engine {
 
     /// Whether so much waits for the node's disk that no more entries are accepted.
     fn is_log_behind(&self) -> bool {
-        self.batch.len() + self.disk.gathered_elsewhere() > self.options.gathered_bytes_max
+        self.log.bytes() + self.disk.gathered_elsewhere() > self.options.gathered_bytes_max
     }
 
     /// How many replicas replay on one thread at startup, if this engine has `own`.
@@ -482,7 +430,7 @@ impl Engine {
 
     fn mark(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.schedule(&mut self.dirty);
+            self.run_queue.push(replica);
         }
     }
 
@@ -512,10 +460,11 @@ impl Engine {
             replica.drive_tier(&mut self.actions, &turn);
         }
         let per_thread = self.per_thread(self.replicas.len() + 1);
+        replica.check_invariants();
         let snapshot = replica.is_snapshot_due(&self.options, per_thread);
         let more = replica.has_unproposed();
         if replica.reads().may_read_ahead(replica.log()) {
-            self.asking.push(shard);
+            self.run_queue.note_read_ahead(shard);
         }
         (self.group_actions, self.buffers) = (group_actions, buffers);
         self.replicas.insert(shard, replica);
@@ -533,9 +482,9 @@ impl Engine {
         if let Some(point) = group_actions.snapshot.take() {
             tracing::info!(%shard, index = %point.index, "snapshot received");
             self.actions.extend(replica.install_snapshot(&point, turn).map(|old| Job::Discard(old).into()));
-            self.batch.reset(shard.0, point.index.0, point.term.0);
+            self.log.batch().reset(shard.0, point.index.0, point.term.0);
             self.catalog_applied(replica);
-            self.new_states.push(shard);
+            self.run_queue.note_new_state(shard);
         }
         if let Some(first) = group_actions.entries.first() {
             replica.overwritten(first.index, first.term);
@@ -546,12 +495,12 @@ impl Engine {
         }
         let has_entries = !group_actions.entries.is_empty();
         for entry in group_actions.entries.drain(..) {
-            self.batch.entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
+            self.log.batch().entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
         }
         if let Some(state) = replica.log_mut().hard_state_to_write(group_actions.hard_state.take(), has_entries) {
-            self.batch.state(shard.0, &state.encode());
+            self.log.batch().state(shard.0, &state.encode());
         }
-        self.parts.extend(group_actions.held.drain(..).map(|held| (shard, held)));
+        self.log.hold(shard, group_actions.held.drain(..));
         for answer in group_actions.reads.drain(..) {
             replica.confirmed(answer.context, answer.index, turn);
         }
@@ -593,17 +542,17 @@ impl Engine {
             let Some(replica) = self.replicas.get_mut(&shard) else { continue };
             replica.group_mut().persisted(held.number);
             if replica.group().has_work(self.options.window_bytes_max) || !replica.is_idle(self.catalog.as_deref()) {
-                replica.schedule(&mut self.dirty);
+                self.run_queue.push(replica);
             }
         }
     }
 
     fn send(&mut self, replica: &mut Replica, mut message: Message) {
         if let Some(point) = snapshot_point(&message) {
-            let Some(node) = self.homes.get(&ReplicaId(message.to)) else { return };
+            let Some(node) = self.peers.homes().get(&ReplicaId(message.to)) else { return };
             return snapshots::send_snapshot(replica, node.clone(), message, point.index);
         }
-        RaftSender { peers: &mut self.peers, homes: &self.homes, level: self.level }.send(replica, &mut message);
+        self.peers.send(self.level, replica, &mut message);
     }
 
     fn leadership_changed(&mut self, replica: &Replica) {

@@ -8,32 +8,12 @@
 //! None of this is persisted. So a cluster whose nodes were all restored from one backup starts normally, and a rolled-back node that
 //! returns after all others have restarted is treated as a slow follower.
 
-use serde::{Deserialize, Serialize};
-
-use super::{Engine, NodeAction};
+use super::Engine;
+use crate::node::actions::NodeAction;
+use crate::node::actions::{Extent, OldCopy};
 use crate::node::replica::Replica;
 use crate::protocol::wire::Wire;
-use crate::topology::{LogIndex, ReplicaId, ShardId, Term};
-
-/// A replica's durable progress, which must never regress.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Extent {
-    /// A term that it has reached.
-    pub term: Term,
-    /// A committed entry that it has.
-    pub index: LogIndex,
-}
-
-/// A replica that has lost data that it acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OldCopy {
-    pub shard: ShardId,
-    pub replica: ReplicaId,
-    /// What it had acknowledged.
-    pub had: Extent,
-    /// What it has now.
-    pub has: Extent,
-}
+use crate::topology::ReplicaId;
 
 /// What a leader knows of its followers.
 pub(super) fn acknowledged(leader: &Replica) -> impl Iterator<Item = (ReplicaId, Extent)> {

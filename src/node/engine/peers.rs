@@ -1,20 +1,26 @@
 //! The engine's view of other nodes: their outgoing queues, connection state, feature levels and lease support.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
 use super::long::LongMessages;
-use super::{Engine, Extent, PEER_BYTES_MAX, Replica};
+use super::{Engine, Replica};
 use crate::consensus::{Message, confirms_leadership, counted_on, decode_message, encode_message, snapshot_point};
+use crate::node::actions::Extent;
+use crate::node::replica::MoveEnvelope;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::{Catalog, Level, NodeName, ReplicaId, ShardId, Term};
 
+/// The most bytes queued for a peer. A peer that lets this much accumulate is effectively unreachable.
+const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Migration and transaction messages are dropped while more than this is queued for a peer, since Raft heartbeats share the link.
+const POSTED_BYTES_MAX: usize = PEER_BYTES_MAX / 16;
 /// Ticks by which the elections of two replicas are staggered after their leader's node has gone down.
 const STAGGER_TICKS: usize = 2;
 /// Ticks until an early election is retried, while the leader's node stays down.
-const HURRY_AGAIN_TICKS: u64 = 6;
+const EARLY_ELECTION_RETRY_TICKS: u64 = 6;
 /// The capacity that an outgoing queue keeps while it is idle.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
@@ -82,23 +88,92 @@ impl PeerOutbox {
     }
 }
 
-/// Borrows what an engine needs to send Raft messages, and leaves its replicas free to be borrowed too.
-pub(super) struct RaftSender<'a> {
-    pub peers: &'a mut BTreeMap<NodeName, PeerOutbox>,
-    pub homes: &'a Homes,
-    pub level: Level,
+/// An engine's links to the nodes of the cluster, including its own.
+pub(super) struct Peers {
+    own: NodeName,
+    homes: Arc<Homes>,
+    outboxes: BTreeMap<NodeName, PeerOutbox>,
+    /// The nodes that are known to be down, each with the tick of the next early election in the groups that it led.
+    down: BTreeMap<NodeName, u64>,
+    /// The connected nodes that have leader leases enabled.
+    lease_keepers: BTreeSet<NodeName>,
+    /// Messages between shards whose leaders are both on this node.
+    local_messages: VecDeque<(Kind, Vec<u8>)>,
 }
 
-impl RaftSender<'_> {
-    /// Queues any message but a snapshot.
-    pub(super) fn send(&mut self, from: &Replica, message: &mut Message) {
-        let Some(outbox) = self.homes.get(&ReplicaId(message.to)).and_then(|node| self.peers.get_mut(node)) else {
-            return;
-        };
+impl Peers {
+    pub fn new(own: NodeName) -> Self {
+        Self {
+            own,
+            homes: Arc::default(),
+            outboxes: BTreeMap::new(),
+            down: BTreeMap::new(),
+            lease_keepers: BTreeSet::new(),
+            local_messages: VecDeque::new(),
+        }
+    }
+
+    /// The name of this node.
+    pub const fn own(&self) -> &NodeName {
+        &self.own
+    }
+
+    pub const fn homes(&self) -> &Arc<Homes> {
+        &self.homes
+    }
+
+    pub fn is_connected(&self, node: &NodeName) -> bool {
+        self.outboxes.get(node).is_some_and(|outbox| outbox.connected)
+    }
+
+    /// Whether a replica is here, or on a connected node that has leader leases enabled.
+    pub fn keeps_leases(&self, id: &ReplicaId) -> bool {
+        self.homes.get(id).is_some_and(|home| *home == self.own || self.lease_keepers.contains(home))
+    }
+
+    /// The queue for the node of a replica.
+    pub fn outbox_of(&mut self, id: ReplicaId) -> Option<&mut PeerOutbox> {
+        self.homes.get(&id).and_then(|node| self.outboxes.get_mut(node))
+    }
+
+    /// Whether no link to this node has been asked for.
+    pub fn is_unknown(&self, node: &NodeName) -> bool {
+        *node != self.own && !self.outboxes.contains_key(node)
+    }
+
+    /// Notes that a link to a node has been asked for.
+    pub fn add(&mut self, node: NodeName) {
+        self.outboxes.insert(node, PeerOutbox::default());
+    }
+
+    /// Queues messages of migrations or transactions.
+    pub fn post(&mut self, kind: Kind, messages: Vec<MoveEnvelope>) {
+        for (to, message) in messages {
+            if self.homes.get(&to) == Some(&self.own) {
+                self.local_messages.push_back((kind, message));
+            } else if let Some(outbox) =
+                self.outbox_of(to).filter(|it| it.connected && it.frame_bytes() <= POSTED_BYTES_MAX)
+            {
+                put_message(&mut outbox.frames, kind, |out| out.extend_from_slice(&message));
+            }
+        }
+    }
+
+    pub fn local_message_count(&self) -> usize {
+        self.local_messages.len()
+    }
+
+    pub fn pop_local_message(&mut self) -> Option<(Kind, Vec<u8>)> {
+        self.local_messages.pop_front()
+    }
+
+    /// Queues any Raft message but a snapshot. `level` is the cluster's feature level.
+    pub fn send(&mut self, level: Level, from: &Replica, message: &mut Message) {
+        let Some(outbox) = self.outbox_of(ReplicaId(message.to)) else { return };
         if !outbox.connected || outbox.frame_bytes() + outbox.long.bytes() > PEER_BYTES_MAX {
             return;
         }
-        if self.level > Level::FIRST {
+        if level > Level::FIRST {
             from.group().annotate(message);
         }
         if outbox.level > Level::FIRST && outbox.long.want(from.shard(), message) {
@@ -111,16 +186,11 @@ impl RaftSender<'_> {
     }
 
     /// Sends a group's heartbeats or its responses to them, if it has no other work. Returns `false` if it needs a turn.
-    pub(super) fn send_heartbeats(&mut self, from: &mut Replica, window_bytes_max: usize) -> bool {
+    pub fn send_heartbeats(&mut self, level: Level, from: &mut Replica, window_bytes_max: usize) -> bool {
         let Some(mut messages) = from.group_mut().take_heartbeats(window_bytes_max) else { return false };
-        messages.iter_mut().for_each(|message| self.send(from, message));
+        messages.iter_mut().for_each(|message| self.send(level, from, message));
         true
     }
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct Hurry {
-    next_tick: u64,
 }
 
 impl Engine {
@@ -134,7 +204,7 @@ impl Engine {
 
     /// Adopts the catalog that another engine of the node has adopted, with its [`Self::homes`].
     pub fn share_catalog(&mut self, catalog: Arc<Catalog>, homes: Arc<Homes>) {
-        (self.catalog, self.homes) = (Some(catalog), homes);
+        (self.catalog, self.peers.homes) = (Some(catalog), homes);
         self.configure_memory();
     }
 
@@ -142,7 +212,7 @@ impl Engine {
     pub fn peer_message(&mut self, mut bytes: Bytes) {
         let Some(shard) = bytes.first_chunk().map(|shard| ShardId(u64::from_le_bytes(*shard))) else { return };
         bytes.advance(size_of::<u64>());
-        self.take_room(bytes.len());
+        self.use_disk_space(bytes.len());
         let (length, is_slow) = (bytes.len(), self.is_log_behind());
         let message = decode_message(bytes);
         let is_full = message.as_ref().is_ok_and(|message| !self.find_room_for(shard, message, length));
@@ -164,9 +234,8 @@ impl Engine {
                 }
                 let is_routine = confirms_leadership(&message);
                 replica.group_mut().step(message);
-                let mut sender = RaftSender { peers: &mut self.peers, homes: &self.homes, level: self.level };
-                if !(is_routine && sender.send_heartbeats(replica, self.options.window_bytes_max)) {
-                    replica.schedule(&mut self.dirty);
+                if !(is_routine && self.peers.send_heartbeats(self.level, replica, self.options.window_bytes_max)) {
+                    self.run_queue.push(replica);
                 }
             }
             (Err(error), _) => tracing::warn!(%shard, "message dropped: {error}"),
@@ -176,73 +245,71 @@ impl Engine {
 
     /// Frees the large buffers that are empty. Otherwise a burst would leave one for the log and one per peer in every engine.
     pub fn free_buffers(&mut self) {
-        self.peers.values_mut().for_each(|outbox| outbox.frames.shrink_to(KEPT_BYTES_MAX));
-        if self.batch.is_empty() {
-            self.batch = crate::storage::WriteBatch::default();
-        }
+        self.peers.outboxes.values_mut().for_each(|outbox| outbox.frames.shrink_to(KEPT_BYTES_MAX));
+        self.log.free_if_empty();
     }
 
     pub const fn homes(&self) -> &Arc<Homes> {
-        &self.homes
+        &self.peers.homes
     }
 
     pub fn peer(&mut self, node: &NodeName) -> Option<&mut PeerOutbox> {
-        self.peers.get_mut(node)
+        self.peers.outboxes.get_mut(node)
     }
 
     pub fn peers_mut(&mut self) -> impl Iterator<Item = (&NodeName, &mut PeerOutbox)> {
-        self.peers.iter_mut()
+        self.peers.outboxes.iter_mut()
     }
 
     /// Called when a connection to a node is established, with the feature level and lease support from its handshake.
     pub fn peer_connected(&mut self, node: &NodeName, level: Level, keeps_leases: bool) {
-        self.lost_peers.remove(node);
-        self.peers.insert(node.clone(), PeerOutbox { connected: true, level, ..PeerOutbox::default() });
+        self.peers.down.remove(node);
+        self.peers.outboxes.insert(node.clone(), PeerOutbox { connected: true, level, ..PeerOutbox::default() });
         if keeps_leases {
-            self.lease_keepers.insert(node.clone());
+            self.peers.lease_keepers.insert(node.clone());
         } else {
-            self.lease_keepers.remove(node);
+            self.peers.lease_keepers.remove(node);
         }
     }
 
     /// Called when the connection to a node breaks. `refused` means that nothing listens there any more, so its leaders are certainly gone
     /// and their followers need not wait for the election timeout.
     pub fn peer_lost(&mut self, node: &NodeName, refused: bool) {
-        self.lease_keepers.remove(node);
-        if self.peers.insert(node.clone(), PeerOutbox::default()).is_some_and(|before| before.connected) {
-            let homes = &self.homes;
+        self.peers.lease_keepers.remove(node);
+        if self.peers.outboxes.insert(node.clone(), PeerOutbox::default()).is_some_and(|before| before.connected) {
+            let homes = &self.peers.homes;
             for replica in self.replicas.values_mut() {
                 let there = replica.group().members().all().find(|id| homes.get(id) == Some(node));
                 if let Some(id) = there {
                     replica.group_mut().report_unreachable(id);
                     // Run the replica, so that requests sent only to that node go to the others.
-                    replica.schedule(&mut self.dirty);
+                    self.run_queue.push(replica);
                 }
             }
         }
-        if refused && !self.lost_peers.contains_key(node) {
-            self.lost_peers.insert(node.clone(), Hurry { next_tick: self.ticks });
-            self.hurry_elections();
+        if refused && !self.peers.down.contains_key(node) {
+            self.peers.down.insert(node.clone(), self.timer.ticks());
+            self.start_early_elections();
         }
     }
 
     /// Starts elections early, staggered by replica, in groups whose leader's node is known to be down.
-    pub(super) fn hurry_elections(&mut self) {
-        let ticks = self.ticks;
-        for (node, hurry) in &mut self.lost_peers {
-            if hurry.next_tick > ticks {
+    pub(super) fn start_early_elections(&mut self) {
+        let ticks = self.timer.ticks();
+        for (node, next_tick) in &mut self.peers.down {
+            if *next_tick > ticks {
                 continue;
             }
-            hurry.next_tick = ticks + HURRY_AGAIN_TICKS;
+            *next_tick = ticks + EARLY_ELECTION_RETRY_TICKS;
             for replica in self.replicas.values_mut() {
                 let leader = replica.group().leader();
-                if leader.is_some_and(|id| self.homes.get(&id) != Some(node)) {
+                if leader.is_some_and(|id| self.peers.homes.get(&id) != Some(node)) {
                     continue;
                 }
                 let (gone, left): (Vec<ReplicaId>, Vec<ReplicaId>) =
-                    replica.group().members().voters.iter().partition(|id| self.homes.get(id) == Some(node));
+                    replica.group().members().voters.iter().partition(|id| self.peers.homes.get(id) == Some(node));
                 if let Some(order) = left.iter().position(|id| *id == replica.id()).filter(|_| !gone.is_empty()) {
-                    replica.group_mut().hurry_election(1 + order * STAGGER_TICKS);
+                    replica.group_mut().shorten_election_timeout(1 + order * STAGGER_TICKS);
                 }
             }
         }

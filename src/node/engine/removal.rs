@@ -1,24 +1,20 @@
 //! Removing a replica from the engine: its pending requests are refused, and its log is dropped with the next batch.
 //!
-//! Invariant: a new replica of the same shard may be added only after [`NodeAction::LogForgotten`], when no write of the old one is still
+//! Invariant: a new replica of the same shard may be added only after `LogForgotten`, when no write of the old one is still
 //! in flight.
 
-use super::{Engine, EngineAction, Job, NodeAction};
+use super::Engine;
 use crate::keyspace::Garbage;
 use crate::net::Moment;
+use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Answers;
 use crate::planted::{self, Bug};
 use crate::topology::{LogTime, ReplicaId, ShardId};
 
-/// The replicas that are being removed.
+/// The replicas whose removal waits for a snapshot to be written or received.
 #[derive(Debug, Default)]
 pub(super) struct Removals {
-    /// Those that wait for a snapshot to be written or received.
     delayed: Vec<(ShardId, ReplicaId)>,
-    /// Those whose logs are dropped in the batch that is accumulating.
-    gathering: Vec<ShardId>,
-    /// Those whose logs are dropped in the batch that is being written.
-    in_flight: Vec<ShardId>,
 }
 
 impl Engine {
@@ -46,8 +42,7 @@ impl Engine {
         replica.group_mut().limit_spool(0);
         self.start_spool_jobs(&mut replica);
         self.actions.push(Job::Free(Garbage::of(replica)).into());
-        self.parts.retain(|(of, _)| *of != shard);
-        self.dirty.retain(|of| *of != shard);
+        self.run_queue.remove(shard);
         self.forget_snapshots(shard);
         self.weigh_memory();
         self.actions.push(EngineAction::StatusChanged);
@@ -60,17 +55,8 @@ impl Engine {
         }
     }
 
-    /// Drops a shard's log. [`NodeAction::LogForgotten`] reports when that is durable.
+    /// Drops a shard's log. [`LogForgotten`](crate::node::actions::NodeAction::LogForgotten) reports when that is durable.
     pub fn forget_log(&mut self, shard: ShardId) {
-        self.batch.forget(shard.0);
-        self.removals.gathering.push(shard);
-    }
-
-    pub(super) fn forgetting_taken(&mut self) {
-        self.removals.in_flight.append(&mut self.removals.gathering);
-    }
-
-    pub(super) fn forgetting_written(&mut self) {
-        self.actions.extend(self.removals.in_flight.drain(..).map(|shard| NodeAction::LogForgotten(shard).into()));
+        self.log.forget(shard);
     }
 }

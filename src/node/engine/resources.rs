@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::EngineOptions;
-use super::disk_space::{DiskSpace, LogLoad, Room};
-use super::memory::Memory;
-use super::script_pace::NodeScriptPace;
+use super::disk_space::{DiskSpace, LogLoad};
 use super::snapshots::SnapshotPermits;
+use crate::node::limits::disk_room::Room;
+use crate::node::limits::memory::Memory;
+use crate::node::limits::script_pace::NodeScriptPace;
 use crate::node::migration::Bucket;
+use crate::node::options::EngineOptions;
 use crate::node::tier::Budget;
 use crate::topology::NodeName;
 

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use super::{Engine, EngineAction, Job, NodeAction};
+use super::Engine;
 use crate::consensus::{Message, SnapshotPoint, snapshot_point};
-use crate::net::{Clock, Moment};
-use crate::node::lock;
+use crate::net::{Clock, Moment, lock};
+use crate::node::actions::{EngineAction, Job, NodeAction};
 use crate::node::machine::Machine;
 use crate::node::replica::Replica;
 use crate::planted::{self, Bug};
@@ -131,7 +131,7 @@ impl Engine {
     /// The time, and the steps of all scripts so far.
     #[inline]
     pub(super) fn apply_begins(&self) -> (Option<Moment>, u64) {
-        (self.snapshots.clock.as_ref().map(Clock::now), self.script_pace.steps())
+        (self.snapshots.clock.as_ref().map(Clock::now), self.shared.script_pace.steps())
     }
 
     /// Records the time since `apply_begins`, and estimates the replay time of what was applied. Scripts are throttled, so they may take
@@ -141,7 +141,7 @@ impl Engine {
         let measured = self.snapshots.clock.as_ref().zip(began).map(|(clock, began)| clock.now().since(began));
         let measured = measured.unwrap_or_default();
         replica.counts_mut().apply_time += measured;
-        replica.snapshots_mut().count_time(measured.max(self.script_pace.time_since(steps)));
+        replica.snapshots_mut().count_time(measured.max(self.shared.script_pace.time_since(steps)));
     }
 
     /// After a replica's turn: starts its snapshot if due, or one that was waiting for an entry boundary.
@@ -160,7 +160,7 @@ impl Engine {
     /// Queues a snapshot of a shard, unless one is already queued or being written.
     pub fn snapshot(&mut self, shard: ShardId) {
         let waits = self.snapshots.is_writing(shard) || self.snapshots.due.contains(&shard);
-        if waits || !self.replicas.contains_key(&shard) || self.snapshots.finds_no_room(shard, self.ticks) {
+        if waits || !self.replicas.contains_key(&shard) || self.snapshots.finds_no_room(shard, self.timer.ticks()) {
             return;
         }
         // Writing the same snapshot again would free no log segment.
@@ -176,11 +176,11 @@ impl Engine {
                 self.snapshots.writing.push(shard);
                 if let Some(point) = replica.log().state_point().filter(|_| planted::is(Bug::CompactedBeforeCheckpoint))
                 {
-                    self.batch.compact(shard.0, point.index.0, point.term.0);
+                    self.log.batch().compact(shard.0, point.index.0, point.term.0);
                 }
-                replica.schedule(&mut self.dirty);
+                self.run_queue.push(replica);
             } else if was_pausing && !replica.log().backlog().is_pausing() {
-                replica.schedule(&mut self.dirty);
+                self.run_queue.push(replica);
             }
             return;
         }
@@ -195,11 +195,11 @@ impl Engine {
         let Some(replica) = self.replicas.get(&shard) else { return };
         let bytes: usize = replica.group().unapplied().map(|entry| entry.data.len()).sum();
         // The request is repeated after the next batch.
-        if self.batch.len() + bytes > LOGGED_AGAIN_BYTES_MAX {
+        if self.log.bytes() + bytes > LOGGED_AGAIN_BYTES_MAX {
             return;
         }
         for entry in replica.group().unapplied() {
-            self.batch.entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
+            self.log.batch().entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
         }
     }
 
@@ -222,7 +222,7 @@ impl Engine {
         if replica.group().is_receiving() || self.snapshots.is_writing(shard) {
             return Err("the replica is writing another snapshot");
         }
-        if self.snapshots.finds_no_room(shard, self.ticks) {
+        if self.snapshots.finds_no_room(shard, self.timer.ticks()) {
             return Err("its disk was recently full");
         }
         let tells_leaders = replica.log().level() >= TRANSFERS_INHERITED_FROM;
@@ -275,7 +275,7 @@ impl Engine {
             replica.counts_mut().snapshots_written += 1;
             replica.snapshots_mut().written(bytes);
             self.snapshots.written.insert(shard, point.index);
-            self.batch.compact(shard.0, point.index.0, point.term.0);
+            self.log.batch().compact(shard.0, point.index.0, point.term.0);
         }
         self.release_permit(shard);
         self.write_next_snapshot();
@@ -298,7 +298,7 @@ impl Engine {
     fn found_no_room(&mut self, shard: ShardId, pause_ticks: u64) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.counts_mut().snapshots_failed += 1;
-            self.snapshots.pauses.insert(shard, self.ticks + pause_ticks);
+            self.snapshots.pauses.insert(shard, self.timer.ticks() + pause_ticks);
         }
     }
 
@@ -323,7 +323,7 @@ impl Engine {
                 return self.snapshots.due.push_front(shard);
             }
             if replica.log_mut().backlog_mut().resume() {
-                replica.schedule(&mut self.dirty);
+                self.run_queue.push(replica);
             }
             let Some((point, state)) = point.filter(|_| is_fit).and_then(|it| Some((it, replica.machine().freeze()?)))
             else {
@@ -334,7 +334,7 @@ impl Engine {
             self.snapshots.pauses.remove(&shard);
             self.snapshots.writing.push(shard);
             if planted::is(Bug::CompactedBeforeSnapshot) {
-                self.batch.compact(shard.0, point.index.0, point.term.0);
+                self.log.batch().compact(shard.0, point.index.0, point.term.0);
             }
             self.actions.push(NodeAction::WriteSnapshot { shard, replica: replica.id(), point, state }.into());
         }
@@ -342,7 +342,7 @@ impl Engine {
         if let Some(replica) = self.snapshots.due.front().and_then(|shard| self.replicas.get_mut(shard))
             && replica.log_mut().backlog_mut().resume()
         {
-            replica.schedule(&mut self.dirty);
+            self.run_queue.push(replica);
         }
     }
 }

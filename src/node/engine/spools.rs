@@ -1,8 +1,10 @@
 //! Size limits for the replicas' spools, and dispatch of their file I/O to the shell.
 
-use super::{DiskSpace, Engine, EngineOptions, NodeAction};
+use super::{DiskSpace, Engine};
 use crate::consensus::{SpoolOutcome, SpoolTask};
 use crate::net::Moment;
+use crate::node::actions::NodeAction;
+use crate::node::options::EngineOptions;
 use crate::node::replica::Replica;
 use crate::node::spool::{SpoolJob, SpoolJobDone};
 use crate::protocol::internal::backup::BackupProgress;
@@ -37,7 +39,7 @@ impl Engine {
     pub fn record_backup_progress(&mut self, progress: &BackupProgress, now: Moment) {
         for replica in self.replicas.values_mut().filter(|replica| replica.shard() != ShardId::CATALOG) {
             replica.record_backup_progress(progress, now);
-            replica.schedule(&mut self.dirty);
+            self.run_queue.push(replica);
         }
     }
 

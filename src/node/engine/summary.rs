@@ -1,7 +1,8 @@
 //! What the supervisor knows of an engine without asking it. A summary is up to 100 ms old, so no order may depend on it alone (C8).
 
-use super::{Engine, EngineAction, Extent};
+use super::Engine;
 use crate::net::Moment;
+use crate::node::actions::{EngineAction, Extent};
 use crate::node::replica::Replica;
 use crate::node::tier::TierStats;
 use crate::protocol::internal::frame::ReplicaStatus;
@@ -42,10 +43,11 @@ pub struct ReplicaSummary {
 
 impl Engine {
     pub fn summary(&self, now: Moment, wall: LogTime) -> Summary {
-        let mut summary = Summary { slots_move: self.slots_move, may_stop: self.stops, ..Summary::default() };
+        let mut summary = Summary { slots_move: self.moves.slots_move(), may_stop: self.stops, ..Summary::default() };
         summary.replicas.reserve(self.replicas.len());
-        let mut is_peer = vec![false; self.homes.nodes().len()];
-        let mut note_peer = |id| self.homes.position(id).into_iter().for_each(|position| is_peer[position] = true);
+        let mut is_peer = vec![false; self.peers.homes().nodes().len()];
+        let mut note_peer =
+            |id| self.peers.homes().position(id).into_iter().for_each(|position| is_peer[position] = true);
         for replica in self.replicas() {
             summary.replicas.push(summarize(replica, now, wall));
             summary.may_stop &= !replica.tier().is_checkpointing();
@@ -61,7 +63,13 @@ impl Engine {
                 group.leader().into_iter().for_each(&mut note_peer);
             }
         }
-        let peers = self.homes.nodes().iter().zip(is_peer).filter(|(node, is_peer)| *is_peer && **node != self.node);
+        let peers = self
+            .peers
+            .homes()
+            .nodes()
+            .iter()
+            .zip(is_peer)
+            .filter(|(node, is_peer)| *is_peer && **node != *self.peers.own());
         summary.heartbeat_peers = peers.map(|(node, _)| node.clone()).collect();
         summary
     }

@@ -38,18 +38,18 @@ impl Engine {
     }
 
     /// Pauses new cross-shard work on a leader. Returns `Some(None)` while work is draining, then its term. `None` if it cannot pause.
-    pub fn stand_still(&mut self, shard: ShardId, pause: (MarkId, &[ShardId]), now: Moment) -> Option<Option<Term>> {
+    pub fn begin_pause(&mut self, shard: ShardId, pause: (MarkId, &[ShardId]), now: Moment) -> Option<Option<Term>> {
         self.is_active = true;
         let (txn, log) = self.replicas.get_mut(&shard)?.txn_mut();
-        let is_still = txn.stand_still(pause, log.keyspace()?, now, self.conditions.round_trip)?;
+        let is_still = txn.begin_pause(pause, log.keyspace()?, now, self.conditions.round_trip)?;
         Some(is_still.then(|| log.group().term()))
     }
 
     /// Ends the pause. Returns the leader's term if the pause was still in effect.
-    pub fn go_on(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Term> {
+    pub fn end_pause(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Term> {
         self.mark(shard);
         let (txn, log) = self.replicas.get_mut(&shard)?.txn_mut();
-        txn.go_on(id, now).then(|| log.group().term())
+        txn.end_pause(id, now).then(|| log.group().term())
     }
 
     /// Drives a replica's transactions, if it leads, and sends their messages.
@@ -62,11 +62,11 @@ impl Engine {
         if !messages.is_empty() {
             // Links are opened on demand, at the first transaction that involves a node's shards.
             for (to, _) in &messages {
-                if let Some(node) = self.homes.get(to).filter(|node| self.is_stranger(node)).cloned() {
+                if let Some(node) = self.peers.homes().get(to).filter(|node| self.peers.is_unknown(node)).cloned() {
                     self.meet(&node);
                 }
             }
-            self.post(Kind::CrossShard, messages);
+            self.peers.post(Kind::CrossShard, messages);
         }
     }
 }

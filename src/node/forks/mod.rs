@@ -13,7 +13,7 @@ mod reads;
 use bytes::Bytes;
 
 pub(super) use queue::ForkQueue;
-pub(super) use reads::{ForkedRead, Line, ParkedRequest, ReadResult, SlowReads, parse_read};
+pub(super) use reads::{BehindSlowRead, ForkedRead, ReadResult, SlowReads, parse_read};
 
 use super::machine::{EntryOutcome, Machine, MachineError};
 use super::txn::TxnFork;

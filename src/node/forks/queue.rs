@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use super::{ForkDone, ForkJob, ForkedWrite, Outcome, SlowReads, Task};
 use crate::keyspace::Garbage;
-use crate::node::engine::{EngineAction, Job};
 use crate::node::txn::TxnFork;
 use crate::topology::ShardId;
 
@@ -43,24 +42,17 @@ impl ForkQueue {
         self.garbage.add(value);
     }
 
-    /// Appends the jobs that may start now.
-    #[inline]
-    pub fn start(&mut self, shard: ShardId, reads: &mut SlowReads, actions: &mut Vec<EngineAction>) {
-        if self.has_work(reads) {
-            self.start_all(shard, reads, actions);
-        }
-    }
-
     /// Whether anything waits to be started or freed.
     #[inline]
     pub fn has_work(&self, reads: &SlowReads) -> bool {
         self.write.is_some() || !self.txns.is_empty() || !self.garbage.is_empty() || reads.has_work()
     }
 
+    /// Passes the jobs that may start now to `run`. Returns what must be freed on another thread.
     #[cold]
-    fn start_all(&mut self, shard: ShardId, reads: &mut SlowReads, actions: &mut Vec<EngineAction>) {
+    pub fn start(&mut self, shard: ShardId, reads: &mut SlowReads, mut run: impl FnMut(ForkJob)) -> Option<Garbage> {
         let owner = self.owner;
-        let mut start = |task| actions.push(Job::Fork(ForkJob { shard, owner, task }).into());
+        let mut start = |task| run(ForkJob { shard, owner, task });
         self.write.take().into_iter().for_each(|write| start(Task::Write(write)));
         while let Some(read) = reads.start(&mut self.garbage) {
             start(Task::Read(read));
@@ -75,9 +67,7 @@ impl ForkQueue {
                 self.garbage.add(fork);
             }
         }
-        if !self.garbage.is_empty() {
-            actions.push(Job::Free(std::mem::take(&mut self.garbage)).into());
-        }
+        (!self.garbage.is_empty()).then(|| std::mem::take(&mut self.garbage))
     }
 
     /// Unwraps a result, unless it belongs to an earlier replica (C10).

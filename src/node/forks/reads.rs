@@ -1,26 +1,22 @@
 //! A replica's slow reads, and the requests that are parked behind them.
 //!
-//! A client with a read on a fork has a *line*. Its later requests wait there until the read is answered, and are refused if the read is
-//! (docs/internals/consistency.md: in order, R1). Otherwise a retry of the read could show a write that was sent after it (C9).
+//! A client with a read on a fork has a [queue](crate::node::parking). Its later requests wait there until the read is answered, and are
+//! refused if the read is. Otherwise a retry of the read could show a write that was sent after it (C9).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::reads::{Stream, WaitingRead, stream_of};
+use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason, renewed_deadline};
+use crate::node::reads::WaitingRead;
 use crate::planted::{self, Bug};
-use crate::protocol::deadlines;
 use crate::protocol::internal::coverage::{self, SlotRuns};
-use crate::protocol::internal::frame::RequestHead;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::LogIndex;
 
 /// The most reads that wait for a thread.
 const WAITING_MAX: usize = 64;
-/// Limits on the number and total size of one client's parked requests.
-const PARKED_MAX: usize = 200_000;
-const PARKED_BYTES_MAX: usize = 256 << 20;
 
 /// Parses the body of a read. If it `covers` all keys, it starts with the slots to cover.
 #[inline]
@@ -79,60 +75,37 @@ impl ForkedRead {
     }
 }
 
-/// A request that waits for cold keys, or for an earlier request of its client.
-pub struct ParkedRequest {
-    pub head: RequestHead,
-    pub body: Vec<u8>,
-    pub ticket: Ticket,
-    pub deadline: Moment,
-    /// The random bits of the turn in which it arrived.
-    pub seed: u64,
-}
-
-impl ParkedRequest {
-    /// The request as it continues.
-    pub fn renewed(self, now: Moment) -> Self {
-        Self { deadline: renewed(self.ticket, self.deadline, now), ..self }
-    }
-}
-
-/// What waits behind one forked read.
-#[derive(Default)]
-pub struct Line {
+/// Why a client's requests are parked: one of its reads is on a fork.
+pub struct BehindSlowRead {
+    ticket: Ticket,
     /// Reads that were accepted before the fork was made, and have become ready since.
     ready: Vec<WaitingRead>,
-    parked: VecDeque<ParkedRequest>,
-    parked_bytes: usize,
 }
 
-impl Line {
+impl Reason for BehindSlowRead {
+    type Attachment = ();
+}
+
+impl BehindSlowRead {
     /// Takes the reads that are ready, oldest first. They precede the parked requests.
     pub fn take_ready(&mut self, now: Moment) -> Vec<WaitingRead> {
-        self.ready.iter_mut().for_each(|read| read.deadline = renewed(read.ticket, read.deadline, now));
+        self.ready.iter_mut().for_each(|read| read.deadline = renewed_deadline(read.ticket, read.deadline, now));
         std::mem::take(&mut self.ready)
     }
-
-    pub fn pop_parked(&mut self, now: Moment) -> Option<ParkedRequest> {
-        let request = self.parked.pop_front()?;
-        self.parked_bytes -= request.body.len();
-        Some(request.renewed(now))
-    }
-
-    fn into_tickets(self) -> impl Iterator<Item = Ticket> {
-        self.ready.into_iter().map(|read| read.ticket).chain(self.parked.into_iter().map(|request| request.ticket))
-    }
 }
 
-/// A deadline does not limit the wait behind the same client's requests. A proxy extends it and retries, which the node's own port cannot.
-fn renewed(ticket: Ticket, deadline: Moment, now: Moment) -> Moment {
-    if ticket.is_of_proxy() { deadline } else { deadline.max(now + deadlines::SHORT) }
+/// The tickets of all that waits behind a forked read, in order.
+fn tickets_behind(queue: &ClientQueue<BehindSlowRead>) -> impl Iterator<Item = Ticket> {
+    queue.reason.ready.iter().map(|read| read.ticket).chain(queue.tickets())
 }
+
+const PRECEDED: &str = "a forked read precedes the request";
 
 /// The forked reads of one replica.
 #[derive(Default)]
 pub struct SlowReads {
     /// Each client's forked read, and what waits behind it.
-    lines: BTreeMap<Stream, (Ticket, Line)>,
+    parked: ParkedRequests<BehindSlowRead>,
     waiting: VecDeque<Box<ForkedRead>>,
     running: usize,
     threads: usize,
@@ -148,12 +121,12 @@ impl SlowReads {
     /// The number of reads that are running or wait for a thread.
     #[inline]
     pub fn len(&self) -> usize {
-        self.lines.len()
+        self.parked.client_count()
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+        self.parked.is_empty()
     }
 
     pub fn is_full(&self) -> bool {
@@ -163,12 +136,12 @@ impl SlowReads {
     /// Whether an earlier read of this request's client is on a fork.
     #[inline]
     pub fn precedes(&self, ticket: &Ticket) -> bool {
-        !self.is_empty() && self.lines.contains_key(&stream_of(ticket)) && !planted::is(Bug::ForkedReadOvertaken)
+        self.parked.has_queue(ticket) && !planted::is(Bug::ForkedReadOvertaken)
     }
 
-    /// Whether the line of this request's client has reads that are ready.
+    /// Whether reads that are ready wait behind the forked read of this request's client.
     pub fn holds_reads(&self, ticket: &Ticket) -> bool {
-        self.lines.get(&stream_of(ticket)).is_some_and(|(_, line)| !line.ready.is_empty())
+        self.parked.get(ClientKey::of(ticket)).is_some_and(|queue| !queue.reason.ready.is_empty())
     }
 
     /// Whether more reads wait than there are free threads.
@@ -180,38 +153,31 @@ impl SlowReads {
     /// Whether a read of this request's client is among those that get no thread in this turn.
     pub fn is_queued(&self, ticket: &Ticket) -> bool {
         let mut queued = self.waiting.iter().skip(self.threads - self.running);
-        queued.any(|read| stream_of(&read.ticket) == stream_of(ticket))
+        queued.any(|read| ClientKey::of(&read.ticket) == ClientKey::of(ticket))
     }
 
     pub fn add(&mut self, read: ForkedRead) {
-        self.lines.insert(stream_of(&read.ticket), (read.ticket, Line::default()));
+        debug_assert!(!self.precedes(&read.ticket), "a client has one forked read at a time");
+        let reason = BehindSlowRead { ticket: read.ticket, ready: Vec::new() };
+        self.parked.insert(ClientKey::of(&read.ticket), ClientQueue::new(reason));
         self.waiting.push_back(Box::new(read));
     }
 
     /// Keeps a read that a forked one [precedes](Self::precedes).
     pub fn hold(&mut self, read: WaitingRead) {
-        self.line_of(&read.ticket).ready.push(read);
+        self.parked.reason_mut(ClientKey::of(&read.ticket)).expect(PRECEDED).ready.push(read);
     }
 
-    /// Keeps a request that a forked read [precedes](Self::precedes). Returns `false` if its line is full.
+    /// Keeps a request that a forked read [precedes](Self::precedes). Returns `false` if its client's queue is full.
     pub fn park(&mut self, request: ParkedRequest) -> bool {
-        let line = self.line_of(&request.ticket);
-        let has_room = line.parked.len() < PARKED_MAX && line.parked_bytes < PARKED_BYTES_MAX;
-        if has_room {
-            line.parked_bytes += request.body.len();
-            line.parked.push_back(request);
-        }
-        has_room
+        self.parked.park(request, (), || unreachable!("{PRECEDED}")).is_some()
     }
 
-    /// Moves the requests that remain in a finished line behind their client's next forked read.
-    pub fn park_again(&mut self, ticket: &Ticket, rest: Line) {
-        let line = self.line_of(ticket);
-        (line.parked, line.parked_bytes) = (rest.parked, rest.parked_bytes);
-    }
-
-    fn line_of(&mut self, ticket: &Ticket) -> &mut Line {
-        &mut self.lines.get_mut(&stream_of(ticket)).expect("a forked read precedes the request").1
+    /// Moves the requests that remain behind an answered read behind their client's next forked read.
+    pub fn park_again(&mut self, ticket: &Ticket, mut rest: ClientQueue<BehindSlowRead>) {
+        let client = ClientKey::of(ticket);
+        std::mem::swap(&mut rest.reason, self.parked.reason_mut(client).expect(PRECEDED));
+        self.parked.insert(client, rest);
     }
 
     #[inline]
@@ -230,27 +196,28 @@ impl SlowReads {
         Some(read)
     }
 
-    /// Ends a read that has run. Returns its line, unless the read has been refused meanwhile.
-    pub fn finish(&mut self, ticket: &Ticket) -> Option<Line> {
+    /// Ends a read that has run. Returns what waits behind it, unless the read has been refused meanwhile.
+    pub fn finish(&mut self, ticket: &Ticket) -> Option<ClientQueue<BehindSlowRead>> {
         self.running -= 1;
-        self.lines.remove(&stream_of(ticket)).map(|(_, line)| line)
+        self.parked.remove(ClientKey::of(ticket))
     }
 
-    /// Removes the matching reads that have no thread yet. Returns each one's ticket, and those of its line.
+    /// Removes the matching reads that have no thread yet. Returns each one's ticket, and those that waited behind it.
     pub fn remove_waiting(&mut self, matches: impl Fn(&ForkedRead) -> bool) -> Vec<(Ticket, Vec<Ticket>)> {
         let (late, waiting): (VecDeque<_>, _) = self.waiting.drain(..).partition(|read| matches(read));
         self.waiting = waiting;
-        let lines = late.iter().filter_map(|read| self.lines.remove(&stream_of(&read.ticket)));
+        let queues = late.iter().filter_map(|read| self.parked.remove(ClientKey::of(&read.ticket)));
         let is_kept = |_: &Ticket| !planted::is(Bug::ParkedOutliveRefusal);
-        let refused = lines.map(|(ticket, line)| (ticket, line.into_tickets().filter(is_kept).collect())).collect();
+        let refused =
+            queues.map(|queue| (queue.reason.ticket, tickets_behind(&queue).filter(is_kept).collect())).collect();
         self.dropped.extend(late);
         refused
     }
 
-    /// Removes all reads with their lines, and returns the tickets in each client's order.
+    /// Removes all reads and what waits behind them, and returns the tickets in each client's order.
     pub fn abandon(&mut self) -> Vec<Ticket> {
         self.dropped.append(&mut self.waiting);
-        let lines = std::mem::take(&mut self.lines).into_values();
-        lines.flat_map(|(ticket, line)| std::iter::once(ticket).chain(line.into_tickets())).collect()
+        let parked = std::mem::take(&mut self.parked);
+        parked.iter().flat_map(|(_, queue)| std::iter::once(queue.reason.ticket).chain(tickets_behind(queue))).collect()
     }
 }

@@ -4,8 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::PIECE_BYTES;
-use crate::net::Moment;
-use crate::node::lock;
+use crate::net::{Moment, lock};
 
 /// The burst size is the rate per second divided by this.
 const BURST_SHARE: u64 = 100;

@@ -32,13 +32,6 @@ const YOUNG_PART_OF_ROUND_TRIP: u32 = 8;
 /// The most outstanding ReadIndex requests. Beyond that, the oldest is dropped and its reads join the next one.
 const REQUESTS_MAX: usize = 64;
 
-/// Identifies one ordered stream of requests: a connection, a client and a generation.
-pub type Stream = (u32, u32, u64, u32);
-
-pub const fn stream_of(ticket: &Ticket) -> Stream {
-    (ticket.connection, ticket.connection_generation, ticket.client, ticket.generation)
-}
-
 /// A read that could not be answered at once.
 #[derive(Debug)]
 pub struct WaitingRead {

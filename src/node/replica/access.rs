@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::blocked::waking;
+use super::pulse::{Pulse, Reigning};
 use super::reading::ORPHANED_AFTER;
 use super::{
     AppliedLog, EvictionTarget, MemoryShare, Migration, ReadPath, Replica, ReplicaCounts, ReplicaSnapshots, migration,
-    waking,
 };
 use crate::consensus::Group;
-use crate::keyspace::{Keyspace, Random};
+use crate::keyspace::Keyspace;
 use crate::net::Moment;
-use crate::node::engine::ShardRoom;
-use crate::node::engine::pulse::{Pulse, Reigning};
+use crate::node::limits::disk_room::ShardRoom;
 use crate::node::machine::Machine;
 use crate::node::txn::TwoPhaseCommit;
 use crate::protocol::internal::backup::BackupProgress;
@@ -23,6 +23,7 @@ use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::reports::catch_up::CatchUpReport;
 use crate::protocol::reports::queues::QueueReport;
 use crate::protocol::resp::request::Span;
+use crate::random::Random;
 use crate::topology::{Catalog, LogIndex, LogTime, ReplicaId, ShardId, ShardRecord, SlotRange};
 
 impl Replica {

@@ -1,5 +1,6 @@
 //! What the parts of a replica work with: the turn's inputs, the request at hand, and the [`Context`] through which they act.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::log::AppliedLog;
@@ -7,7 +8,7 @@ use super::proposals::Proposals;
 use crate::keyspace::Entry;
 use crate::net::Moment;
 use crate::node::answers::{Answers, Ticket};
-use crate::node::engine::HandOvers;
+use crate::node::parking::ParkedRequest;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::Verdict;
 use crate::protocol::resp::request::Span;
@@ -47,6 +48,13 @@ pub struct Incoming<'a> {
     pub body: &'a [u8],
     pub ticket: Ticket,
     pub deadline: Moment,
+}
+
+impl Incoming<'_> {
+    /// A copy that can wait. `seed` is that of the turn.
+    pub fn to_parked(&self, seed: u64) -> ParkedRequest {
+        ParkedRequest { head: *self.head, body: self.body.into(), ticket: self.ticket, deadline: self.deadline, seed }
+    }
 }
 
 /// Lets a part read the log and its state, propose entries, answer requests and count events. It can change neither the Raft group nor the
@@ -146,5 +154,39 @@ pub struct ReplicaCounts {
     /// The result of the last comparison.
     pub last_verdict: Option<Verdict>,
     /// Leadership transfers started by this replica, by reason.
-    pub transfers: HandOvers,
+    pub transfers: TransferCounts,
 }
+
+/// The reason for a leadership transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TransferReason {
+    /// The balancer requested it, to spread leaders evenly.
+    Balance,
+    /// An operator wants leaders to leave the node.
+    Eviction,
+    /// The node's clock is wrong.
+    Clock,
+    /// The node's disk hangs or is nearly full.
+    Disk,
+    /// The node is shutting down.
+    Stop,
+    /// The replica's scripts ran differently than the previous leader's.
+    Divergence,
+}
+
+impl TransferReason {
+    /// Its label in metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Balance => "balance",
+            Self::Eviction => "eviction",
+            Self::Clock => "clock",
+            Self::Disk => "disk",
+            Self::Stop => "stop",
+            Self::Divergence => "divergence",
+        }
+    }
+}
+
+/// The number of leadership transfers since startup, by reason.
+pub type TransferCounts = BTreeMap<TransferReason, u64>;

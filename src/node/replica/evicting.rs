@@ -7,10 +7,11 @@ use std::collections::VecDeque;
 
 use super::proposals::Proposals;
 use super::{AppliedLog, ReplicaCounts};
-use crate::keyspace::{Entry, Random, Victim};
+use crate::keyspace::{Entry, Victim};
 use crate::net::Moment;
-use crate::node::engine::memory::Memory;
+use crate::node::limits::memory::Memory;
 use crate::node::tier::Search;
+use crate::random::Random;
 use crate::topology::{LogIndex, LogTime};
 
 /// Keys per round, in addition to those that offset new keys. Choosing them takes about a millisecond.

@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::{Context, Incoming, Replica, Turn};
 use crate::keyspace::Read;
 use crate::net::Moment;
+use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Ticket;
-use crate::node::engine::EngineAction;
-use crate::node::forks::{ForkDone, ForkedRead, Line, Outcome, ParkedRequest, ReadResult};
+use crate::node::forks::{BehindSlowRead, ForkDone, ForkedRead, Outcome, ReadResult};
+use crate::node::parking::{ClientQueue, ParkedRequest};
 use crate::protocol::deadlines;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::RefusalReason;
@@ -75,13 +76,17 @@ impl Replica {
     /// Appends the forks that may start, and what is to be freed on another thread.
     #[inline]
     pub(in crate::node) fn start_forks(&mut self, actions: &mut Vec<EngineAction>) {
-        self.forks.start(self.log.shard(), self.reads.slow_mut(), actions);
+        if self.forks.has_work(self.reads.slow()) {
+            let run = |job| actions.push(Job::Fork(job).into());
+            let garbage = self.forks.start(self.log.shard(), self.reads.slow_mut(), run);
+            actions.extend(garbage.map(|garbage| Job::Free(garbage).into()));
+        }
     }
 
     pub(in crate::node) fn fork_done(&mut self, done: ForkDone, turn: &mut Turn<'_>) {
         match self.forks.finish(done) {
             Some(Outcome::Read(read)) => {
-                let Some(line) = self.reads.slow_mut().finish(&read.ticket) else { return };
+                let Some(queue) = self.reads.slow_mut().finish(&read.ticket) else { return };
                 (self.counts.reads, self.counts.slow_reads) = (self.counts.reads + 1, self.counts.slow_reads + 1);
                 if let Some(keyspace) = self.log.keyspace() {
                     keyspace.adopt_reads(read.accesses.as_deref().unwrap_or_default());
@@ -93,7 +98,7 @@ impl Replica {
                     self.reads.refuse_unstarted(shares_connection, RefusalReason::Backpressure, context!(self, turn));
                 }
                 self.answer_forked(&read, turn);
-                self.release_line(&read.ticket, line, turn);
+                self.release_queue(&read.ticket, queue, turn);
                 if read.reply.len() > FREED_BYTES_MAX {
                     self.forks.discard(read.reply);
                 }
@@ -150,18 +155,18 @@ impl Replica {
 
     /// Keeps a request until its client's forked read is answered (C9).
     #[cold]
-    pub(super) fn park(&mut self, &Incoming { head, body, ticket, deadline }: &Incoming<'_>, turn: &mut Turn<'_>) {
-        let request = ParkedRequest { head: *head, body: body.into(), ticket, deadline, seed: turn.seed };
-        if !self.reads.slow_mut().park(request) {
-            context!(self, turn).refuse(ticket, RefusalReason::Busy);
+    pub(super) fn park(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) {
+        if !self.reads.slow_mut().park(request.to_parked(turn.seed)) {
+            context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
         }
     }
 
     /// Processes what waited behind the read with this ticket, up to the next slow read.
-    fn release_line(&mut self, answered: &Ticket, mut line: Line, turn: &mut Turn<'_>) {
-        self.reads.resume_ready(line.take_ready(turn.now), &mut self.migration, context!(self, turn));
+    fn release_queue(&mut self, answered: &Ticket, mut queue: ClientQueue<BehindSlowRead>, turn: &mut Turn<'_>) {
+        self.reads.resume_ready(queue.reason.take_ready(turn.now), &mut self.migration, context!(self, turn));
         while !self.reads.slow().precedes(answered) {
-            let Some(ParkedRequest { head, body, ticket, deadline, seed }) = line.pop_parked(turn.now) else { return };
+            let Some((request, ())) = queue.pop() else { return };
+            let ParkedRequest { head, body, ticket, deadline, seed } = request.renewed(turn.now);
             let request = Incoming { head: &head, body: &body, ticket, deadline };
             if let Some(reason) = self.reason_to_refuse_parked(&request, turn) {
                 context!(self, turn).refuse(ticket, reason);
@@ -170,6 +175,6 @@ impl Replica {
                 self.admit(&request, turn);
             }
         }
-        self.reads.slow_mut().park_again(answered, line);
+        self.reads.slow_mut().park_again(answered, queue);
     }
 }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::backlog::Backlog;
+use super::apply::backlog::Backlog;
 use super::divergence::{Divergence, LEADS_MAX};
 use super::timing::ShardClock;
 use super::{Part, ReplicaCounts, Turn};

@@ -27,8 +27,8 @@ macro_rules! context {
 
 mod access;
 mod apply;
-mod backlog;
 mod backups;
+mod blocked;
 mod context;
 mod divergence;
 mod evicting;
@@ -37,13 +37,13 @@ mod leader_time;
 mod log;
 mod migration;
 mod proposals;
+pub(super) mod pulse;
 mod reading;
 mod snapshots;
 mod sweeping;
 mod tier;
 mod timing;
 mod txn;
-mod waking;
 mod writing;
 
 use std::time::Duration;
@@ -51,11 +51,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::answers::Ticket;
-use super::blocked::Blocked;
-use super::engine::memory::Memory;
-use super::engine::pulse::Pulse;
-use super::engine::script_pace::ScriptPace;
-use super::engine::{EngineOptions, Room};
 use super::forks::ForkQueue;
 use super::machine::Machine;
 use super::migration::{Bucket, Waits};
@@ -64,29 +59,35 @@ use super::txn::TwoPhaseCommit;
 use crate::consensus::Group;
 use crate::keyspace::Entry;
 use crate::net::Moment;
+use crate::node::limits::disk_room::Room;
+use crate::node::limits::memory::Memory;
+use crate::node::limits::script_pace::ScriptPace;
+use crate::node::options::EngineOptions;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::migration::MoveMessage;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, ReplicaId, ShardId, Term};
 use apply::Part;
+use apply::backlog::Backlog;
 use apply::stops::Stops;
-use backlog::Backlog;
 use backups::Backups;
+use blocked::Blocked;
+use blocked::waking::Alarms;
 use forks::ForkDelay;
 use proposals::EntryWaiter;
+use pulse::Pulse;
 use sweeping::Sweeping;
-use waking::Alarms;
 use writing::Admission;
 use writing::pending::PendingWrites;
 
 pub(super) use context::{Context, Incoming, TurnBuffers};
-pub use context::{ReplicaCounts, Turn};
+pub use context::{ReplicaCounts, TransferCounts, TransferReason, Turn};
 pub use evicting::{EvictionTarget, MemoryShare};
 pub use log::AppliedLog;
 pub use migration::{Migration, MoveEnvelope};
 pub(super) use proposals::Proposals;
-pub use reading::{MAX_STALENESS, ReadOptions, ReadPath};
+pub use reading::ReadPath;
 pub use snapshots::ReplicaSnapshots;
 pub use sweeping::REMOVALS_MAX;
 
@@ -94,6 +95,7 @@ pub use sweeping::REMOVALS_MAX;
 const UNCOMMITTED_ON_FULL_DISK_MAX: u64 = 256;
 
 /// What the replicas of a node share.
+#[derive(Clone)]
 pub(super) struct Shared {
     pub memory: Memory,
     pub budget: Budget,
@@ -351,6 +353,22 @@ impl Replica {
             && (!self.is_tiered() || tier.is_idle())
             && catalog.is_some_and(|catalog| migration.is_idle(log, catalog))
             && share.accounted_bytes() == log.machine().bytes()
+    }
+
+    /// Asserts what holds at the end of every turn, in debug builds.
+    #[inline]
+    pub(super) fn check_invariants(&self) {
+        if !cfg!(debug_assertions) || self.log.has_failed() {
+            return;
+        }
+        let (group, backlog) = (self.group(), self.log.backlog());
+        assert!(self.applied() <= group.applied().index, "the backlog is part of what Raft has delivered");
+        assert!(group.applied().index <= group.committed(), "only committed entries are applied");
+        assert!(group.committed() <= group.last_index(), "committed entries are in the log");
+        assert!(!backlog.is_on_fork() || !backlog.is_empty(), "a write on a fork stays in the backlog");
+        assert!(!self.log.accepts_proposals() || group.leads(), "only a leader accepts proposals");
+        self.writes.check_invariants(group.last_index());
+        self.txn.check_invariants();
     }
 
     /// Whether there are writes or reads ready for the next `propose`.

@@ -9,7 +9,7 @@ use super::writing::scripts::LoggedSources;
 use crate::keyspace::{Entry, Pack};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::engine::memory::InFlight;
+use crate::node::limits::memory::InFlight;
 use crate::topology::{Level, LogTime};
 
 /// A larger request gets its own log entry, which saves copying it.

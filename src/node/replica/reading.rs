@@ -14,11 +14,13 @@ use super::{AppliedLog, Context, Incoming, Migration};
 use crate::consensus::Group;
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin};
 use crate::net::Moment;
+use crate::node::TICK;
 use crate::node::answers::Ticket;
-use crate::node::engine::TICK;
 use crate::node::forks::{ForkedRead, SlowReads, parse_read};
+use crate::node::options::ReadOptions;
+use crate::node::parking::ClientKey;
 use crate::node::reads::lease::Lease;
-use crate::node::reads::{Ahead, Reads, Stream, WaitingRead, prefetch, stream_of};
+use crate::node::reads::{Ahead, Reads, WaitingRead, prefetch};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
@@ -26,8 +28,6 @@ use crate::protocol::resp::request::Span;
 use crate::protocol::script::{is_read_call, may_have_calls};
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
-/// The default staleness bound for `any` reads (read levels, P3).
-pub const MAX_STALENESS: Duration = Duration::from_secs(5);
 /// A replica counts as orphaned after this long without a leader. An election takes less.
 pub(super) const ORPHANED_AFTER: Duration = Duration::from_secs(2);
 /// The most reads that may wait in one shard. More are refused as `Busy`.
@@ -38,22 +38,6 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(400);
 const PROOFS_MAX: usize = 1024;
 /// The size limit for speculative replies. Further reads wait for the ReadIndex response.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
-
-#[derive(Clone, Copy, Debug)]
-pub struct ReadOptions {
-    /// The staleness bound for `any` reads.
-    pub max_staleness: Duration,
-    /// Whether leaders serve `strong` reads under a lease (`node/reads/lease.rs`), provided that all nodes of the shard enable it.
-    pub lease: bool,
-    /// Whether `any` reads are served regardless of staleness when the shard has no leader.
-    pub orphan_reads: bool,
-}
-
-impl Default for ReadOptions {
-    fn default() -> Self {
-        Self { max_staleness: MAX_STALENESS, lease: false, orphan_reads: false }
-    }
-}
 
 #[derive(Clone, Copy)]
 struct ReadRequest<'a> {
@@ -83,7 +67,7 @@ pub struct ReadPath {
     /// Reads that follow writes, each with the number of not yet proposed log entries before it.
     after_proposals: Vec<(usize, WaitingRead)>,
     /// Clients with a read that waits for a tick entry. Their later reads wait behind it, to keep reads monotonic (in order, R1).
-    deferred: BTreeSet<Stream>,
+    deferred: BTreeSet<ClientKey>,
     /// The send time of the latest ReadIndex request whose index is applied. The state is at least that fresh.
     fresh: Option<Moment>,
     fresh_when_applied: VecDeque<(LogIndex, Moment)>,
@@ -195,7 +179,7 @@ impl ReadPath {
                 ticket,
                 deadline,
             };
-            if self.deferred.contains(&stream_of(&ticket)) {
+            if self.deferred.contains(&ClientKey::of(&ticket)) {
                 return self.defer(asked, cx);
             }
             let clock = cx.clock();
@@ -275,7 +259,7 @@ impl ReadPath {
             Ok(Read::Unsettled) if cx.log.is_leading() && cx.log.group().leads_surely() => {
                 // Log a tick to settle expiries, and run the read after it.
                 cx.propose_tick(clock);
-                self.deferred.insert(stream_of(&ticket));
+                self.deferred.insert(ClientKey::of(&ticket));
                 self.defer(asked, cx);
             }
             Ok(Read::Unsettled) => return refuse_read(ticket, RefusalReason::ExpiryUnsettled, cx),
@@ -367,11 +351,11 @@ impl ReadPath {
     /// Makes a read that waited for a lock hold up its client's later reads. Returns `false` if it would overtake an earlier read of that
     /// client (in order, R1).
     pub(super) fn resume_after_lock(&mut self, ticket: &Ticket) -> bool {
-        let stream = stream_of(ticket);
+        let client = ClientKey::of(ticket);
         let overtakes = self.slow.holds_reads(ticket)
-            || self.waiting.any(|read| !read.after_writes && stream_of(&read.ticket) == stream);
+            || self.waiting.any(|read| !read.after_writes && ClientKey::of(&read.ticket) == client);
         if !overtakes {
-            self.deferred.insert(stream);
+            self.deferred.insert(client);
         }
         !overtakes
     }
@@ -433,7 +417,7 @@ impl ReadPath {
                 ticket: read.ticket,
                 deadline: read.deadline,
             };
-            if !read.after_writes && self.deferred.contains(&stream_of(&read.ticket)) {
+            if !read.after_writes && self.deferred.contains(&ClientKey::of(&read.ticket)) {
                 self.defer(asked, cx);
                 continue;
             }
@@ -450,8 +434,8 @@ impl ReadPath {
     /// Refuses the other waiting reads of clients that had a read refused. Otherwise the retried read would see a newer state than the
     /// reads after it, which breaks monotonic reads (in order, R1).
     fn refuse_behind(&mut self, refused: &[Ticket], cx: &mut Context<'_, '_>) {
-        let streams: BTreeSet<Stream> = refused.iter().map(stream_of).collect();
-        self.refuse_where(|read| streams.contains(&stream_of(&read.ticket)), RefusalReason::Superseded, cx);
+        let clients: BTreeSet<ClientKey> = refused.iter().map(ClientKey::of).collect();
+        self.refuse_where(|read| clients.contains(&ClientKey::of(&read.ticket)), RefusalReason::Superseded, cx);
     }
 
     /// Refuses the waiting reads that match, and returns their tickets.

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use crate::node::engine::EngineOptions;
 use crate::node::machine::{Machine, Marked};
+use crate::node::options::EngineOptions;
 use crate::topology::LogIndex;
 
 /// The replay time budget for all replicas that replay on one thread.

@@ -6,11 +6,14 @@ use std::time::Duration;
 use super::{Context, Incoming, REMOVALS_MAX, Replica, Tick, Turn};
 use crate::keyspace::{Address, Entry, Keyspace, Needs, TIERED_FROM, unpack};
 use crate::net::Moment;
+use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Ticket;
-use crate::node::engine::{EngineAction, EngineOptions, Room, ShardRoom, memory};
-use crate::node::forks::{ParkedRequest, parse_read};
-use crate::node::reads::Stream;
-use crate::node::tier::{Line, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};
+use crate::node::forks::parse_read;
+use crate::node::limits::disk_room::{Room, ShardRoom};
+use crate::node::limits::memory;
+use crate::node::options::EngineOptions;
+use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest};
+use crate::node::tier::{ColdKeys, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::errors::{self, SizeLimit};
@@ -56,16 +59,15 @@ impl Replica {
     /// Whether a request can continue now. If not, it has been parked or answered.
     #[inline(never)]
     pub(super) fn passes_tier(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) -> bool {
-        let &Incoming { head, body, ticket, deadline } = request;
-        if !self.tier.parking.has_line(&ticket) && !self.waits_for_fork(head, body, turn.spans) {
+        let &Incoming { head, body, ticket, .. } = request;
+        if !self.tier.parking.has_queue(&ticket) && !self.waits_for_fork(head, body, turn.spans) {
             let needs = self.needs_of(head, body, turn.spans);
             if needs.missing.is_empty() || self.exceeds_working_set(&needs) {
                 self.tier.parking.count(true);
                 return self.fits(request, &needs, turn);
             }
         }
-        if !self.tier.parking.park(ParkedRequest { head: *head, body: body.into(), ticket, deadline, seed: turn.seed })
-        {
+        if !self.tier.parking.park(request.to_parked(turn.seed)) {
             context!(self, turn).refuse(ticket, RefusalReason::Busy);
         }
         false
@@ -148,39 +150,39 @@ impl Replica {
     /// Lets the parked requests continue whose keys have arrived, and starts the fetches of those behind them.
     pub(super) fn release_parked(&mut self, turn: &mut Turn<'_>) {
         while !self.log.backlog().is_on_fork()
-            && let Some((stream, mut line, waits)) = self.tier.parking.take_ready()
+            && let Some((client, mut queue)) = self.tier.parking.take_ready()
         {
-            while !waits && self.release_first(stream, &mut line, turn) {}
-            while let Some((request, pins)) = line.next_to_prefetch() {
+            while !queue.is_awaiting_fetches() && self.release_first(client, &mut queue, turn) {}
+            while let Some((request, pins)) = queue.next_to_prefetch() {
                 let needs = self.needs_of(&request.head, &request.body, turn.spans);
                 if !needs.missing.is_empty() && !self.exceeds_working_set(&needs) {
                     *pins = self.fetch(needs, Waiter::Nobody);
                 }
             }
-            self.tier.parking.put_back(stream, line);
+            self.tier.parking.put_back(client, queue);
         }
     }
 
-    /// Returns `false` if the line is empty, or its first request has to wait.
-    fn release_first(&mut self, stream: Stream, line: &mut Line, turn: &mut Turn<'_>) -> bool {
-        let Some((request, pins)) = line.first() else { return false };
+    /// Returns `false` if the queue is empty, or its first request has to wait.
+    fn release_first(&mut self, client: ClientKey, queue: &mut ClientQueue<ColdKeys>, turn: &mut Turn<'_>) -> bool {
+        let Some((request, pins)) = queue.first_to_fetch() else { return false };
         let is_superseded = turn.answers.is_refused(request.ticket);
         let needs =
             if is_superseded { Needs::default() } else { self.needs_of(&request.head, &request.body, turn.spans) };
         let has_failed = self.tier.has_failed(&needs);
         if !needs.missing.is_empty() && !has_failed && !self.exceeds_working_set(&needs) {
             let count = needs.missing.len();
-            let earlier = std::mem::replace(pins, self.fetch(needs, Waiter::Client(stream)));
+            let earlier = std::mem::replace(pins, self.fetch(needs, Waiter::Client(client)));
             if let Some(keyspace) = self.log.keyspace_mut() {
                 earlier.into_iter().for_each(|address| keyspace.unpin(address));
                 if planted::is(Bug::ParkedUnpinned) {
                     pins.drain(..).for_each(|address| keyspace.unpin(address));
                 }
             }
-            line.await_fetches(count);
+            queue.await_fetches(count);
             return false;
         }
-        let Some((request, pins)) = line.pop() else { return false };
+        let Some((request, pins)) = queue.pop_fetched() else { return false };
         self.tier.parking.count(pins.is_empty());
         let ParkedRequest { head, body, ticket, deadline, seed } = request.renewed(turn.now);
         if head.kind.is_write() {
@@ -219,16 +221,16 @@ impl Replica {
         self.tier.fetch(keyspace, needs, waiter)
     }
 
-    /// Refuses the lines whose first request matches.
+    /// Refuses the queues whose first request matches.
     pub(super) fn refuse_parked(
         &mut self,
         matches: impl Fn(&ParkedRequest) -> bool,
         reason: RefusalReason,
         turn: &mut Turn<'_>,
     ) {
-        for mut line in self.tier.parking.remove(matches) {
+        for mut queue in self.tier.parking.remove(matches) {
             let mut reason = reason;
-            while let Some((request, pins)) = line.pop() {
+            while let Some((request, pins)) = queue.pop() {
                 context!(self, turn).refuse(request.ticket, std::mem::replace(&mut reason, RefusalReason::Superseded));
                 self.tier.pins().keep_until_applied(LogIndex(0), pins);
             }
@@ -346,7 +348,7 @@ impl Replica {
     /// Handles the result of a job.
     pub(in crate::node) fn tier_done(&mut self, done: TierDone, now: Moment) -> Option<TierEvent> {
         let event = self.tier.finish(done);
-        self.settle_tier(now);
+        self.apply_tier_results(now);
         self.follow_damage(now);
         for (position, pieces) in self.tier.take_exported() {
             self.migration.take_pieces(&position, pieces);
@@ -354,8 +356,8 @@ impl Replica {
         event
     }
 
-    fn settle_tier(&mut self, now: Moment) {
-        self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.settle(keyspace, now));
+    fn apply_tier_results(&mut self, now: Moment) {
+        self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.apply_results(keyspace, now));
     }
 
     pub(super) fn follow_damage(&mut self, now: Moment) {
@@ -379,13 +381,14 @@ impl Replica {
             self.log.keyspace().into_iter().for_each(|keyspace| self.tier.read_export(keyspace, position.clone()));
         }
         self.tend_cache(turn);
-        self.tier.start(actions);
+        actions.extend(self.tier.take_jobs().map(|job| Job::Tier(Box::new(job)).into()));
+        actions.extend(self.tier.take_garbage().map(|garbage| Job::Free(garbage).into()));
     }
 
     /// Does the work that had to wait for a write's fork, before the next write gets one.
     pub(super) fn catch_up_tier(&mut self, turn: &mut Turn<'_>) {
         if self.is_tiered() {
-            self.settle_tier(turn.now);
+            self.apply_tier_results(turn.now);
             self.release_parked(turn);
             self.tend_cache(turn);
         }
@@ -395,19 +398,19 @@ impl Replica {
         let (clock, applied, now) = (self.log.clock_at(turn.now, turn.wall), self.applied(), turn.now);
         let answered = self.reads.answered_until(READ_PIN_MAX, now);
         self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.pins().release(keyspace, applied, answered));
-        self.weigh(now);
+        self.report_load(now);
         self.log.keyspace_mut().into_iter().for_each(|keyspace| self.tier.work(keyspace, clock, now));
     }
 
-    fn weigh(&mut self, now: Moment) {
+    fn report_load(&mut self, now: Moment) {
         let (log_bytes, is_fit) = (self.snapshots.since_last().bytes, self.is_fit());
-        self.log.keyspace().into_iter().for_each(|keyspace| self.tier.weigh(keyspace, log_bytes, is_fit, now));
+        self.log.keyspace().into_iter().for_each(|keyspace| self.tier.report_load(keyspace, log_bytes, is_fit, now));
     }
 
     /// Runs the timers, on a node that has a disk setting or in a tiered shard.
     pub(super) fn tick_tier(&mut self, tick: &Tick<'_>, turn: &mut Turn<'_>) {
         let now = turn.now;
-        self.weigh(now);
+        self.report_load(now);
         if !tick.checks {
             return;
         }

@@ -8,8 +8,9 @@ use super::{Context, Incoming, Replica, Turn, migration, timing};
 use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::engine::Room;
-use crate::node::txn::{HeldRequest, Listeners, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest};
+use crate::node::limits::disk_room::Room;
+use crate::node::parking::ParkedRequest;
+use crate::node::txn::{Listeners, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest};
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
@@ -30,11 +31,11 @@ impl Replica {
     /// Whether a read or write can proceed now. If not, it has been queued behind a lock, or refused.
     #[inline(never)]
     pub(super) fn passes_locks(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) -> bool {
-        let &Incoming { head, body, ticket, deadline } = request;
+        let &Incoming { head, body, ticket, .. } = request;
         let (Some(keyspace), Some(slots)) = (self.log.keyspace(), slots_of(head, body, turn.spans)) else {
             return true;
         };
-        let held = |slots| HeldRequest { head: *head, body: body.into(), ticket, deadline, slots };
+        let held = || request.to_parked(turn.seed);
         let admitted = self.txn.admit(keyspace, (ticket, !head.kind.is_write()), slots, held);
         self.perform_txn_actions(None, turn);
         admitted.inspect_err(|reason| context!(self, turn).refuse(ticket, *reason)).unwrap_or(false)
@@ -169,7 +170,7 @@ impl Replica {
     }
 
     /// Processes a request that waited for a lock. A read gets a position in the log, before the next lock.
-    fn resume(&mut self, HeldRequest { mut head, body, ticket, deadline, .. }: HeldRequest, turn: &mut Turn<'_>) {
+    fn resume(&mut self, ParkedRequest { mut head, body, ticket, deadline, .. }: ParkedRequest, turn: &mut Turn<'_>) {
         if turn.answers.is_refused(ticket) {
             return context!(self, turn).refuse(ticket, RefusalReason::Superseded);
         }

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::peers::Peers;
-use crate::node::engine::{DiskSpace, Room};
+use crate::node::engine::DiskSpace;
+use crate::node::limits::disk_room::Room;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::{Level, NodeName};
 

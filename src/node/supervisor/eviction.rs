@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::engine::memory::Memory;
 use crate::node::engine::{EvictionSample, divide_excess};
+use crate::node::limits::memory::Memory;
 use crate::node::workers::{Engines, Note};
 
 #[derive(Debug, Default)]

@@ -10,6 +10,7 @@ mod disks;
 mod eviction;
 mod load;
 mod peers;
+mod usage;
 mod views;
 
 use std::collections::VecDeque;
@@ -19,14 +20,17 @@ pub use self::clocks::Clocks;
 pub use self::disks::Disks;
 pub use self::load::{CpuReading, Load, ShardLoad};
 pub use self::views::{EngineView, Views};
-use super::engine::memory::Memory;
-use super::engine::{Conditions, Engine, EngineOptions, Job, NodeAction, Resources, Room};
+use super::engine::{Conditions, Engine, Resources};
 use super::replica::Replica;
 use super::workers::{ConnectionId, Engines, Event, LinkState, NOTE_BYTES, Note, Scope, Worker};
-use crate::keyspace::Random;
 use crate::net::Moment;
+use crate::node::actions::{Job, NodeAction};
+use crate::node::limits::disk_room::Room;
+use crate::node::limits::memory::Memory;
+use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
+use crate::random::Random;
 use crate::topology::{Catalog, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
 
 /// Ticks between two checks of the free disk space.
@@ -211,9 +215,9 @@ impl Supervisor {
     }
 
     /// Raises the feature level for logging and sending. It must be durable, and links to older peers must be closed (C2).
-    pub fn take_on(&mut self, level: Level) {
-        self.catalog_engine_mut().take_on(level);
-        self.post_to_data_engines(move |it| it.engine.take_on(level));
+    pub fn adopt_level(&mut self, level: Level) {
+        self.catalog_engine_mut().adopt_level(level);
+        self.post_to_data_engines(move |it| it.engine.adopt_level(level));
     }
 
     fn catalog_engine_mut(&mut self) -> &mut Engine {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::node::engine::{Extent, Homes};
+use crate::node::actions::Extent;
+use crate::node::engine::Homes;
 use crate::node::workers::{LinkState, Outlet};
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::{Catalog, Level, NodeName, ReplicaId};

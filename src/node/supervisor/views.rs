@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::node::engine::{ReplicaSummary, Summary, TICK};
+use crate::node::TICK;
+use crate::node::engine::{ReplicaSummary, Summary};
 use crate::node::workers::{EngineReport, Engines};
 use crate::protocol::internal::frame::ReplicaStatus;
 use crate::topology::{ReplicaId, ShardId};

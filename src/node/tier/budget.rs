@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use super::HotValues;
 use crate::keyspace::{ColdReads, Keyspace};
-use crate::net::Moment;
-use crate::node::engine::TICK;
-use crate::node::engine::memory::Memory;
-use crate::node::lock;
+use crate::net::{Moment, lock};
+use crate::node::TICK;
+use crate::node::limits::memory::Memory;
 
-/// The default of [`EngineOptions::slack_bytes`](crate::node::engine::EngineOptions::slack_bytes).
+/// The default of [`EngineOptions::slack_bytes`](crate::node::options::EngineOptions::slack_bytes).
 pub const SLACK_BYTES: u64 = 64 << 20;
 /// These bound the replay after a crash.
 const DIRTY_ADDRESSES_MAX: u64 = 500_000;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Parking, Verdict};
 use crate::keyspace::{Address, Depth, Fetch, Fetched, Keyspace, Need};
 use crate::net::Moment;
-use crate::node::reads::Stream;
+use crate::node::parking::ClientKey;
 use crate::planted::{self, Bug};
 
 /// The most jobs of one replica at a time, which is half of the node's threads for them.
@@ -25,7 +25,7 @@ pub enum Waiter {
     /// It is fetched ahead of its use.
     Nobody,
     /// The first parked request of this client.
-    Client(Stream),
+    Client(ClientKey),
     Apply,
 }
 
@@ -137,7 +137,7 @@ impl Fetches {
             self.running_bytes -= wanted.bytes;
             for waiter in wanted.waiters {
                 match waiter {
-                    Waiter::Client(stream) => parking.fetched(stream),
+                    Waiter::Client(client) => parking.fetched(client),
                     Waiter::Apply => {
                         self.awaited_by_apply -= 1;
                         self.is_apply_paused |= has_failed;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use super::{HotValues, ReplicaFiles, ReplicaStore};
 use crate::consensus::SnapshotPoint;
-use crate::keyspace::{Checkpoint, Commit, DueKeys, Fetch, Fetched, Keyspace, Random, Victim, View};
+use crate::keyspace::{Checkpoint, Commit, DueKeys, Fetch, Fetched, Keyspace, Victim, View};
 use crate::net::Moment;
 use crate::node::migration::{ExportPieces, ExportPosition};
+use crate::random::Random;
 use crate::storage::StorageError;
 use crate::storage::snapshot::Replaced;
 use crate::storage::store::Usage;

@@ -23,12 +23,12 @@ mod upkeep;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::engine::{EngineAction, Job};
 use super::migration::{ExportPieces, ExportPosition, PIECE_BYTES};
 use crate::consensus::SnapshotPoint;
-use crate::keyspace::{Address, CacheUsage, Commit, DueKeys, Fetched, Garbage, Keyspace, Needs, Random, Victim, View};
+use crate::keyspace::{Address, CacheUsage, Commit, DueKeys, Fetched, Garbage, Keyspace, Needs, Victim, View};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
+use crate::random::Random;
 use crate::storage::StorageError;
 use crate::storage::store::Usage;
 use crate::topology::{LogIndex, LogTime, ReplicaId, ShardId};
@@ -42,7 +42,7 @@ use upkeep::Upkeep;
 pub use budget::{Budget, SLACK_BYTES, Verdict};
 pub use fetches::{FetchCounts, Waiter};
 pub use jobs::{Pool, TierDone, TierJob};
-pub(super) use parking::{Line, Parking};
+pub(super) use parking::{ColdKeys, Parking};
 pub use search::Search;
 pub use store::{ReplicaFiles, ReplicaStore};
 
@@ -216,7 +216,7 @@ impl Tier {
     }
 
     /// Updates the node's totals. `log_bytes` is what a restart would replay. A replica that cannot take a checkpoint is not `fit`.
-    pub(super) fn weigh(&mut self, keyspace: &Keyspace, log_bytes: u64, is_fit: bool, now: Moment) {
+    pub(super) fn report_load(&mut self, keyspace: &Keyspace, log_bytes: u64, is_fit: bool, now: Moment) {
         self.stored_bytes = self.stored_bytes.max(keyspace.cache_usage().disk_only_bytes);
         self.share.update(Load::of(keyspace, &mut self.hot_values, log_bytes, is_fit), now);
     }
@@ -237,6 +237,7 @@ impl Tier {
     /// Freezes the state at `point`, and queues the job that writes its changes. Returns whether it did.
     pub(super) fn begin_checkpoint(&mut self, keyspace: &mut Keyspace, point: SnapshotPoint) -> bool {
         let Some(files) = self.files.clone() else { return false };
+        debug_assert!(!self.is_checkpointing, "one checkpoint is written at a time");
         let Some(checkpoint) = keyspace.begin_checkpoint() else { return false };
         (self.is_checkpointing, self.stored_bytes) = (true, keyspace.usage().bytes + keyspace.aside_bytes());
         let store = ReplicaStore::of(keyspace).cloned();
@@ -294,7 +295,7 @@ impl Tier {
         }
     }
 
-    /// Takes the result of a job. [`Self::settle`] must follow.
+    /// Takes the result of a job. [`Self::apply_results`] must follow.
     pub(super) fn finish(&mut self, done: TierDone) -> Option<TierEvent> {
         if done.owner != self.owner {
             self.garbage.add(done);
@@ -310,16 +311,16 @@ impl Tier {
                         self.tasks.push(Task::Remove(replaced));
                         TierEvent::Checkpointed(point, self.upkeep.usage().bytes)
                     }
-                    Err(error) => self.judge(error, "a checkpoint").unwrap_or(TierEvent::NotCheckpointed),
+                    Err(error) => self.classify_failure(error, "a checkpoint").unwrap_or(TierEvent::NotCheckpointed),
                 });
             }
             Outcome::Compacted(result, usage) => {
                 self.upkeep.compacted(matches!(result, Ok(true)), usage);
                 // Compaction also reads, so its I/O errors may be damage.
-                return self.judge(result.err().filter(|error| !error.is_damage())?, "compaction");
+                return self.classify_failure(result.err().filter(|error| !error.is_damage())?, "compaction");
             }
             Outcome::Scrubbed => self.upkeep.scrubbed(),
-            Outcome::Removed(result) => return self.judge(result.err()?, "the removal of a snapshot"),
+            Outcome::Removed(result) => return self.classify_failure(result.err()?, "the removal of a snapshot"),
             Outcome::Due(mut due) => {
                 self.expired.found(std::mem::take(&mut due.addresses));
                 self.pending.push(Pending::Due(due));
@@ -331,7 +332,7 @@ impl Tier {
     }
 
     /// Damage is repaired by a transfer, and a shortage may pass. Any other failed write ends the node.
-    fn judge(&self, error: StorageError, work: &str) -> Option<TierEvent> {
+    fn classify_failure(&self, error: StorageError, work: &str) -> Option<TierEvent> {
         if error.is_shortage() {
             tracing::error!(shard = %self.replica.0, "{work} has failed, and will be retried: {error}");
         }
@@ -340,13 +341,14 @@ impl Tier {
     }
 
     /// Applies the results of jobs to the keyspace.
-    pub(super) fn settle(&mut self, keyspace: &mut Keyspace, now: Moment) {
+    pub(super) fn apply_results(&mut self, keyspace: &mut Keyspace, now: Moment) {
         for pending in self.pending.drain(..) {
             match pending {
                 Pending::Fetched(fetched, took) => {
                     self.fetches.install(keyspace, (fetched, took), &mut self.parking, now)
                 }
                 Pending::Checkpoint(Some((hot_values, commit, view))) => {
+                    debug_assert!(self.is_checkpointing, "the result is that of this keyspace's checkpoint");
                     self.hot_values = hot_values;
                     keyspace.finish_checkpoint(&commit, view);
                     self.garbage.add(commit);
@@ -390,12 +392,14 @@ impl Tier {
         keyspace.take_garbage().into_iter().for_each(|garbage| self.garbage.add(garbage));
     }
 
-    /// Hands over the queued jobs.
-    pub(super) fn start(&mut self, actions: &mut Vec<EngineAction>) {
+    /// Takes the queued jobs.
+    pub(super) fn take_jobs(&mut self) -> impl Iterator<Item = TierJob> {
         let (replica, owner) = (self.replica, self.owner);
-        actions.extend(self.tasks.drain(..).map(|task| Job::Tier(Box::new(TierJob { replica, owner, task })).into()));
-        if !self.garbage.is_empty() {
-            actions.push(Job::Free(std::mem::take(&mut self.garbage)).into());
-        }
+        self.tasks.drain(..).map(move |task| TierJob { replica, owner, task })
+    }
+
+    /// Takes what must be freed on another thread.
+    pub(super) fn take_garbage(&mut self) -> Option<Garbage> {
+        (!self.garbage.is_empty()).then(|| std::mem::take(&mut self.garbage))
     }
 }

@@ -1,64 +1,68 @@
 //! The requests that wait for cold keys, before anything else has looked at them.
 //!
-//! A client with such a request has a *line*, which its later requests to the shard join (D8). They leave it in order.
+//! The client's later requests to the shard join their [queue](crate::node::parking) (D8), and their keys are fetched meanwhile.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::keyspace::Address;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::forks::ParkedRequest;
-use crate::node::reads::{Stream, stream_of};
+use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason};
 use crate::planted::{self, Bug};
 use crate::protocol::errors::SizeLimit;
 
-/// This many requests of a line have their keys fetched at the same time.
+/// This many requests of a client have their keys fetched at the same time.
 const WINDOW: usize = 64;
-/// Limits on the number and the total size of a line's requests.
-const LINE_MAX: usize = 200_000;
-const LINE_BYTES_MAX: usize = 256 << 20;
 
-/// One client's parked requests, each with the addresses that it has pinned.
+/// Why a client's requests are parked: the first one needs keys from disk.
 #[derive(Default)]
-pub struct Line {
-    requests: VecDeque<(ParkedRequest, Vec<Address>)>,
-    bytes: usize,
+pub struct ColdKeys {
     /// How many of the requests have had their fetches started.
     prefetched: usize,
     /// The fetches that the first request waits for.
     awaited: usize,
 }
 
-impl Line {
-    pub fn first(&mut self) -> Option<&mut (ParkedRequest, Vec<Address>)> {
-        self.prefetched = self.prefetched.max(1);
-        self.requests.front_mut()
+impl Reason for ColdKeys {
+    /// The addresses that the request has pinned.
+    type Attachment = Vec<Address>;
+}
+
+impl ClientQueue<ColdKeys> {
+    /// The first request, whose fetches the caller starts.
+    pub fn first_to_fetch(&mut self) -> Option<(&ParkedRequest, &mut Vec<Address>)> {
+        self.reason.prefetched = self.reason.prefetched.max(1);
+        self.get_mut(0)
     }
 
     /// The next request whose fetches may start.
-    pub fn next_to_prefetch(&mut self) -> Option<&mut (ParkedRequest, Vec<Address>)> {
-        let next = self.requests.get_mut(self.prefetched).filter(|_| self.prefetched < WINDOW)?;
-        self.prefetched += 1;
-        Some(next)
+    pub fn next_to_prefetch(&mut self) -> Option<(&ParkedRequest, &mut Vec<Address>)> {
+        let position = Some(self.reason.prefetched).filter(|position| *position < self.len().min(WINDOW))?;
+        self.reason.prefetched += 1;
+        self.get_mut(position)
     }
 
     pub const fn await_fetches(&mut self, count: usize) {
-        self.awaited = count;
+        self.reason.awaited = count;
     }
 
-    pub fn pop(&mut self) -> Option<(ParkedRequest, Vec<Address>)> {
-        let (request, pins) = self.requests.pop_front()?;
-        (self.bytes, self.prefetched) = (self.bytes - request.body.len(), self.prefetched.saturating_sub(1));
-        Some((request, pins))
+    pub const fn is_awaiting_fetches(&self) -> bool {
+        self.reason.awaited > 0
+    }
+
+    /// Removes the first request, whose keys have arrived.
+    pub fn pop_fetched(&mut self) -> Option<(ParkedRequest, Vec<Address>)> {
+        self.reason.prefetched = self.reason.prefetched.saturating_sub(1);
+        self.pop()
     }
 }
 
-/// The lines of one replica.
+/// One replica's requests that wait for cold keys.
 #[derive(Default)]
 pub struct Parking {
-    lines: BTreeMap<Stream, Line>,
-    /// The lines that have something to do.
-    ready: VecDeque<Stream>,
+    parked: ParkedRequests<ColdKeys>,
+    /// The clients whose queues have something to do.
+    ready: VecDeque<ClientKey>,
     /// Admitted writes that must be rejected for the size of their values, with their deadlines.
     oversized: Vec<(Ticket, SizeLimit, Moment)>,
     hits: u64,
@@ -67,55 +71,41 @@ pub struct Parking {
 
 impl Parking {
     #[inline]
-    pub fn has_line(&self, ticket: &Ticket) -> bool {
-        !self.is_empty() && self.lines.contains_key(&stream_of(ticket)) && !planted::is(Bug::ParkedRequestOvertaken)
+    pub fn has_queue(&self, ticket: &Ticket) -> bool {
+        self.parked.has_queue(ticket) && !planted::is(Bug::ParkedRequestOvertaken)
     }
 
-    /// Returns `false` if the client's line is full.
+    /// Returns `false` if the client's queue is full.
     pub fn park(&mut self, request: ParkedRequest) -> bool {
-        let stream = stream_of(&request.ticket);
-        let line = self.lines.entry(stream).or_default();
-        if line.requests.len() >= LINE_MAX || line.bytes >= LINE_BYTES_MAX {
-            return false;
+        let client = ClientKey::of(&request.ticket);
+        let Some(position) = self.parked.park(request, Vec::new(), ColdKeys::default) else { return false };
+        if position < WINDOW && self.ready.back() != Some(&client) {
+            self.ready.push_back(client);
         }
-        if line.requests.len() < WINDOW && self.ready.back() != Some(&stream) {
-            self.ready.push_back(stream);
-        }
-        line.bytes += request.body.len();
-        line.requests.push_back((request, Vec::new()));
         true
     }
 
     /// Called when a fetch that a client's first request waits for has ended.
-    pub fn fetched(&mut self, stream: Stream) {
-        let Some(line) = self.lines.get_mut(&stream) else { return };
-        line.awaited = line.awaited.saturating_sub(1);
-        self.ready.extend((line.awaited == 0).then_some(stream));
+    pub fn fetched(&mut self, client: ClientKey) {
+        let Some(wait) = self.parked.reason_mut(client) else { return };
+        wait.awaited = wait.awaited.saturating_sub(1);
+        self.ready.extend((wait.awaited == 0).then_some(client));
     }
 
-    /// Takes out a line that has something to do, and tells whether its first request still waits. [Put it back](Self::put_back).
-    pub fn take_ready(&mut self) -> Option<(Stream, Line, bool)> {
-        let (stream, line) =
-            std::iter::from_fn(|| self.ready.pop_front()).find_map(|it| self.lines.remove_entry(&it))?;
-        let waits = line.awaited > 0;
-        Some((stream, line, waits))
+    /// Takes out a queue that has something to do. [Put it back](Self::put_back).
+    pub fn take_ready(&mut self) -> Option<(ClientKey, ClientQueue<ColdKeys>)> {
+        std::iter::from_fn(|| self.ready.pop_front()).find_map(|client| Some((client, self.parked.remove(client)?)))
     }
 
-    pub fn put_back(&mut self, stream: Stream, mut line: Line) {
-        // One of its requests may have released others, which were parked meanwhile.
-        if let Some(mut later) = self.lines.remove(&stream) {
-            line.requests.append(&mut later.requests);
-            line.bytes += later.bytes;
-        }
-        if !line.requests.is_empty() {
-            self.lines.insert(stream, line);
+    pub fn put_back(&mut self, client: ClientKey, queue: ClientQueue<ColdKeys>) {
+        if !queue.is_empty() {
+            self.parked.insert(client, queue);
         }
     }
 
-    /// Removes the lines whose first request matches.
-    pub fn remove(&mut self, matches: impl Fn(&ParkedRequest) -> bool) -> Vec<Line> {
-        let lines = self.lines.extract_if(.., |_, line| line.requests.front().is_some_and(|(first, _)| matches(first)));
-        lines.map(|(_, line)| line).collect()
+    /// Removes the queues whose first request matches.
+    pub fn remove(&mut self, matches: impl Fn(&ParkedRequest) -> bool) -> Vec<ClientQueue<ColdKeys>> {
+        self.parked.remove_where(|queue| queue.first().is_some_and(|(first, _)| matches(first)))
     }
 
     pub fn note_oversized(&mut self, ticket: Ticket, limit: SizeLimit, deadline: Moment) {
@@ -143,10 +133,10 @@ impl Parking {
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+        self.parked.is_empty()
     }
 
-    pub fn len(&self) -> usize {
-        self.lines.values().map(|line| line.requests.len()).sum()
+    pub const fn len(&self) -> usize {
+        self.parked.request_count()
     }
 }

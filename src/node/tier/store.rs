@@ -9,10 +9,10 @@ use bytes::Bytes;
 
 use crate::consensus::SnapshotPoint;
 use crate::keyspace::{Checkpoint, Commit, Generations, Keyspace, ReadError, StoredEntry, View};
-use crate::node::lock;
+use crate::net::lock;
 use crate::storage::StorageError;
 use crate::storage::snapshot::Replaced;
-use crate::storage::store::{self, Live, Store, Usage, part_bytes};
+use crate::storage::store::{self, DiskStore, Live, Usage, part_bytes};
 use crate::topology::{ReplicaId, ShardId};
 
 /// The part of the data directory that checkpoints need. All methods block.
@@ -35,7 +35,7 @@ pub struct ReplicaStore {
     /// Tells it from the shard's other stores.
     number: u64,
     path: PathBuf,
-    store: Arc<dyn Store>,
+    store: Arc<dyn DiskStore>,
     /// What the last durable root needs (D10).
     live: Mutex<Live>,
     damage: OnceLock<String>,
@@ -47,7 +47,7 @@ struct StoreView {
 }
 
 impl ReplicaStore {
-    pub fn new(number: u64, path: PathBuf, store: Arc<dyn Store>) -> Arc<Self> {
+    pub fn new(number: u64, path: PathBuf, store: Arc<dyn DiskStore>) -> Arc<Self> {
         let live = Live { bytes: u64::MAX / 4, is_retired: Arc::new(|_| false), is_space_scarce: false };
         Arc::new(Self { number, path, store, live: Mutex::new(live), damage: OnceLock::new() })
     }

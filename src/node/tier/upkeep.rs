@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::jobs::Task;
 use super::{ReplicaFiles, ReplicaStore};
-use crate::keyspace::{Keyspace, Random};
+use crate::keyspace::Keyspace;
 use crate::net::Moment;
+use crate::random::Random;
 use crate::storage::store::Usage;
 use crate::topology::SLOT_COUNT;
 

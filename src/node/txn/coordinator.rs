@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::answers::Ticket;
 use super::attempt::{Approach, AttemptFate, TxnAttempt, TxnRequest};
 use super::participant::Participant;
-use super::queue::{Group, Surroundings, TxnQueue};
+use super::queue::{ClusterState, Group, TxnQueue};
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, TxnCounts, time_for};
 use crate::keyspace::{Applied, ForkedRun};
 use crate::net::Moment;
@@ -150,13 +150,13 @@ impl Coordinator {
             if is_full || self.queue.is_full() || self.attempts.len() + self.paused.len() >= ATTEMPTS_MAX {
                 actions.refuse(request.ticket, RefusalReason::Busy);
             } else if context.level >= GROUPS_FROM {
-                shed.extend(self.with_queue(context, |queue, around| queue.admit(request, around)));
+                shed.extend(self.with_queue(context, |queue, cluster| queue.admit(request, cluster)));
             } else {
                 let group = Group { members: vec![request], ..Group::default() };
                 self.begin(group, Approach::AT_ONCE, context, own, actions);
             }
         }
-        while let Some(group) = self.with_queue(context, |queue, around| queue.next_group(around, &mut shed)) {
+        while let Some(group) = self.with_queue(context, |queue, cluster| queue.next_group(cluster, &mut shed)) {
             let approach = group.members[0].approach;
             self.begin(group, approach, context, own, actions);
         }
@@ -178,10 +178,10 @@ impl Coordinator {
     fn with_queue<R>(
         &mut self,
         context: &TxnContext<'_>,
-        work: impl FnOnce(&mut TxnQueue, &Surroundings<'_>) -> R,
+        work: impl FnOnce(&mut TxnQueue, &ClusterState<'_>) -> R,
     ) -> R {
         let owner = &|slot| owner_of(slot, &self.moved, context);
-        work(&mut self.queue, &Surroundings { owner, silent: &self.silent, now: context.now })
+        work(&mut self.queue, &ClusterState { owner, silent: &self.silent, now: context.now })
     }
 
     fn begin(
@@ -237,7 +237,7 @@ impl Coordinator {
             here.filter_map(|(.., lock)| lock).for_each(|lock| _ = own.end(lock));
             let group = attempt.group.id;
             for request in std::mem::take(&mut attempt.deferred) {
-                self.with_queue(context, |queue, around| queue.defer(group, request, around));
+                self.with_queue(context, |queue, cluster| queue.defer(group, request, cluster));
             }
         }
     }
@@ -275,7 +275,7 @@ impl Coordinator {
         // They return before the group ends, so that they stay in its lane, which now has a margin.
         for member in group.members {
             let request = TxnRequest { approach: attempt.approach, is_alone: member.is_alone || is_slow, ..member };
-            self.with_queue(context, |queue, around| queue.defer(group.id, request, around));
+            self.with_queue(context, |queue, cluster| queue.defer(group.id, request, cluster));
         }
         self.queue.end(group.id);
     }
@@ -314,7 +314,7 @@ impl Coordinator {
 
     fn put_back(&mut self, requests: Vec<TxnRequest>, approach: Approach, context: &TxnContext<'_>) {
         for request in requests {
-            self.with_queue(context, |queue, around| queue.put_back(TxnRequest { approach, ..request }, around));
+            self.with_queue(context, |queue, cluster| queue.put_back(TxnRequest { approach, ..request }, cluster));
         }
     }
 
@@ -583,7 +583,7 @@ impl Coordinator {
         self.queue.forget_idle_lanes();
         self.with_queue(context, TxnQueue::shorten_delayed_batches);
         while let Some(request) = self.queue.pop_expired(context.now) {
-            let is_silent = self.with_queue(context, |_, around| around.needs_silent_shard(&request));
+            let is_silent = self.with_queue(context, |_, cluster| cluster.needs_silent_shard(&request));
             actions.refuse(request.ticket, if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked });
         }
         let due = self.unfinished.iter().filter(|(_, at)| **at <= context.now);

@@ -26,8 +26,8 @@ mod fork;
 mod held;
 mod listeners;
 mod participant;
+mod pause;
 mod queue;
-mod standstill;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -37,16 +37,16 @@ use std::time::Duration;
 
 pub use attempt::TxnRequest;
 pub use fork::TxnFork;
-pub use held::HeldRequest;
 pub use listeners::Listeners;
 
 use self::coordinator::Coordinator;
 use self::fork::ForkedStep;
 use self::participant::Participant;
-use self::standstill::LeaderStandstill;
+use self::pause::LeaderPause;
 use super::answers::Ticket;
 use crate::keyspace::{Garbage, Keyspace, Step};
 use crate::net::Moment;
+use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{RefusalReason, ReplicaStatus};
 use crate::protocol::internal::txn::{LockName, TxnBody, TxnMessage, TxnStep};
@@ -155,7 +155,7 @@ pub enum TxnAction {
     /// Redirect this request: the slot that stores its outcome is not served here.
     Elsewhere(Ticket, Slot, Moment),
     /// Process these requests of one client, which were waiting for a lock.
-    Resume(Vec<HeldRequest>),
+    Resume(Vec<ParkedRequest>),
     /// Run this on another thread, then call [`TwoPhaseCommit::fork_done`].
     Fork(TxnFork),
     /// Free this on another thread.
@@ -238,7 +238,7 @@ pub struct TwoPhaseCommit {
     /// Whether the next batch of proposals contains a transaction step.
     has_unproposed: bool,
     /// The most recent transaction pause.
-    standstill: Option<LeaderStandstill>,
+    pause: Option<LeaderPause>,
     pub actions: TxnActions,
     /// Outgoing messages, each with its recipient.
     outgoing: Vec<(ReplicaId, Vec<u8>)>,
@@ -317,7 +317,7 @@ impl TwoPhaseCommit {
         std::mem::take(&mut self.participant).waiting.held.refuse_all(&mut self.actions);
         self.phase = until.map_or(Phase::Following, |until| Phase::Settling { until });
         self.effects.clear();
-        self.standstill = None;
+        self.pause = None;
         (self.guards, self.has_unproposed) = (until.is_some() && may_have_locks, false);
     }
 
@@ -368,6 +368,11 @@ impl TwoPhaseCommit {
         self.coordinator.arrive(request);
     }
 
+    /// Asserts what holds between two calls.
+    pub fn check_invariants(&self) {
+        self.participant.check_invariants();
+    }
+
     /// Whether a request for these slots can proceed now. If not, `held` builds the request that is queued behind the lock.
     ///
     /// # Errors
@@ -377,7 +382,7 @@ impl TwoPhaseCommit {
         keyspace: &Keyspace,
         (ticket, is_read): (Ticket, bool),
         slots: Vec<Slot>,
-        held: impl FnOnce(Vec<Slot>) -> HeldRequest,
+        held: impl FnOnce() -> ParkedRequest,
     ) -> Result<bool, RefusalReason> {
         if self.phase != Phase::Leading {
             return Err(RefusalReason::Busy);
@@ -455,7 +460,7 @@ impl TwoPhaseCommit {
     }
 
     fn begin_arrivals(&mut self, context: &TxnContext<'_>) {
-        self.end_standstill_by(context.now);
+        self.end_pause_by(context.now);
         if !self.stands_still() {
             self.coordinator.begin_arrivals(context, &mut self.participant, &mut self.actions);
         }
@@ -466,7 +471,7 @@ impl TwoPhaseCommit {
             match effect {
                 Effect::Locked(lock) => self.participant.locked(lock, context, &mut self.actions),
                 Effect::Decided(attempt) => {
-                    self.end_standstill_at_commit();
+                    self.end_pause_at_commit();
                     self.coordinator.decided(attempt, context, &mut self.actions);
                 }
                 Effect::Finished(lock) => self.participant.finished(lock, &mut self.actions),

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use super::super::answers::Ticket;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
-use super::held::HeldRequest;
-use super::waiting::{Claim, Claimant, LockWish, WaitingRoom};
+use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
+use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::txn::batch::BATCHES_FROM;
@@ -109,6 +109,18 @@ impl Participant {
         !self.closed.is_empty() || self.waiting.len() > 0
     }
 
+    pub fn check_invariants(&self) {
+        assert_eq!(self.locks.len(), self.by_name.len(), "every lock has a name of its own");
+        if let Some((number, lock)) = self.locks.last_key_value() {
+            assert!(*number <= self.last_lock, "lock numbers are never reused");
+            assert!(lock.slots.iter().all(|slot| self.closed.contains_key(slot)), "a lock closes its slots");
+        }
+        assert!(
+            self.closed.is_empty() || !self.locks.is_empty() || !self.freezes.is_empty(),
+            "only locks and freezes close slots"
+        );
+    }
+
     /// Whether a `Freeze` is in the log and not applied, or waits for locks.
     pub fn is_freezing(&self) -> bool {
         let waits = |place| matches!(self.waiting.at(place).by, Claimant::Move(_));
@@ -140,10 +152,10 @@ impl Participant {
         keyspace: &Keyspace,
         (ticket, is_read): (Ticket, bool),
         slots: Vec<Slot>,
-        held: impl FnOnce(Vec<Slot>) -> HeldRequest,
+        held: impl FnOnce() -> ParkedRequest,
         actions: &mut TxnActions,
     ) -> Result<bool, RefusalReason> {
-        let mut is_behind = self.waiting.held.has_line(ticket, actions);
+        let mut is_behind = self.waiting.held.has_queue(ticket, actions);
         if planted::is(Bug::HeldLineOvertaken) {
             is_behind = false;
         }
@@ -152,11 +164,10 @@ impl Participant {
         if !is_behind && !slots.iter().any(is_closed) {
             return Ok(true);
         }
-        if self.waiting.is_full() {
+        if self.waiting.is_full() || !self.waiting.held.hold(held(), slots) {
             return Err(RefusalReason::Busy);
         }
         self.has_news |= !is_behind;
-        self.waiting.held.hold(held(slots));
         Ok(false)
     }
 
@@ -209,7 +220,7 @@ impl Participant {
             }
             TxnBody::Lock { name, slots, patience_ms, operations } => {
                 let patience = Duration::from_millis(patience_ms.into());
-                self.take_wish(name, (message.replica, patience), (slots, operations), context, actions);
+                self.handle_lock_request(name, (message.replica, patience), (slots, operations), context, actions);
             }
             TxnBody::Try { name, lock, from, operations } if self.by_name.get(&name) == Some(&lock) => {
                 self.try_operations(lock, asker, (from, operations), context, actions);
@@ -224,7 +235,7 @@ impl Participant {
         }
     }
 
-    fn take_wish(
+    fn handle_lock_request(
         &mut self,
         name: LockName,
         (asker, patience): (ReplicaId, Duration),
@@ -240,17 +251,17 @@ impl Participant {
             claim.until = until;
             return actions.send(name.coordinator, to, TxnBody::Waiting { name });
         }
-        let (wish, slots) =
-            (LockWish { name, asker, patience, operations: operations.into() }, Vec::from_iter(slots.iter()));
+        let (request, slots) =
+            (LockRequest { name, asker, patience, operations: operations.into() }, Vec::from_iter(slots.iter()));
         if self.is_free(&slots) {
-            self.grant(wish, slots, context, actions);
+            self.grant(request, slots, context, actions);
         } else if patience.is_zero() || self.waiting.is_full() {
             actions.send(name.coordinator, to, TxnBody::Refused { name, moved: None });
         } else {
             if self.age_of(&slots, context.now) < Some(PATIENCE) {
                 self.waiting.claimed.extend(&slots);
             }
-            self.waiting.add(Claim { by: Claimant::Attempt(wish), slots, until });
+            self.waiting.add(Claim { by: Claimant::Attempt(request), slots, until });
         }
     }
 
@@ -279,8 +290,8 @@ impl Participant {
         }
     }
 
-    fn grant(&mut self, wish: LockWish, slots: Vec<Slot>, context: &TxnContext<'_>, actions: &mut TxnActions) {
-        let (name, asker, keyspace) = (wish.name, Addressee::Replica(wish.asker), context.keyspace);
+    fn grant(&mut self, request: LockRequest, slots: Vec<Slot>, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let (name, asker, keyspace) = (request.name, Addressee::Replica(request.asker), context.keyspace);
         let foreign = slots.iter().find(|slot| keyspace.owns(**slot).is_none());
         if foreign.is_none() && context.is_disk_full {
             return actions.send(name.coordinator, asker, TxnBody::DiskFull { name });
@@ -291,7 +302,7 @@ impl Participant {
         }
         self.last_lock += 1;
         actions.log(TxnStep::Lock { lock: self.last_lock, name, slots: SlotList::new(&slots, &mut Vec::new()) }, None);
-        let (due, first, ask_at) = (context.lock_due(), Some(wish.operations), context.now + PATIENCE);
+        let (due, first, ask_at) = (context.lock_due(), Some(request.operations), context.now + PATIENCE);
         self.add(
             self.last_lock,
             HeldLock { name, slots, due, ask_at, report_at: context.now, asker, first, tried: None },
@@ -484,16 +495,16 @@ impl Participant {
             let age = self.age_of(&claim.slots, now);
             let is_claimed = |slot: &Slot| claimed.contains(slot) || self.waiting.held.claims(*slot);
             let is_next = age.is_none() && !claim.slots.iter().any(is_claimed);
-            let is_impatient = matches!(&claim.by, Claimant::Attempt(wish) if age >= Some(wish.patience));
+            let is_impatient = matches!(&claim.by, Claimant::Attempt(request) if age >= Some(request.patience));
             if now < claim.until && !is_next && !is_impatient {
                 claimed.extend(claim.slots.iter().copied().filter(|_| age < Some(PATIENCE)));
                 continue;
             }
             match self.waiting.take(place) {
-                Claim { by: Claimant::Attempt(wish), slots, until } if is_next && now < until => {
-                    self.grant(wish, slots, context, actions);
+                Claim { by: Claimant::Attempt(request), slots, until } if is_next && now < until => {
+                    self.grant(request, slots, context, actions);
                 }
-                Claim { by: Claimant::Attempt(LockWish { name, asker, .. }), .. } => {
+                Claim { by: Claimant::Attempt(LockRequest { name, asker, .. }), .. } => {
                     actions.send(name.coordinator, Addressee::Replica(asker), TxnBody::Refused { name, moved: None });
                 }
                 Claim { by: Claimant::Move(step), slots, .. } if is_next => {

@@ -44,14 +44,14 @@ struct LaneKey {
 }
 
 /// What the coordinator knows about the cluster.
-pub struct Surroundings<'a> {
+pub struct ClusterState<'a> {
     pub owner: &'a dyn Fn(Slot) -> ShardId,
     /// The shards that do not answer.
     pub silent: &'a BTreeSet<ShardId>,
     pub now: Moment,
 }
 
-impl Surroundings<'_> {
+impl ClusterState<'_> {
     fn shards_of(&self, request: &TxnRequest) -> ShardSet {
         let mut shards = Vec::with_capacity(4);
         for shard in request.start.slots.iter().map(|slot| (self.owner)(*slot)) {
@@ -211,12 +211,12 @@ impl TxnQueue {
     }
 
     /// Queues a new request. Returns it instead if its lane is too slow for its deadline.
-    pub fn admit(&mut self, mut request: TxnRequest, around: &Surroundings<'_>) -> Option<TxnRequest> {
-        if request.is_batch() && self.is_obstructed(&request, around) {
+    pub fn admit(&mut self, mut request: TxnRequest, cluster: &ClusterState<'_>) -> Option<TxnRequest> {
+        if request.is_batch() && self.is_obstructed(&request, cluster) {
             request.shorten();
         }
-        let key = self.lane_for(&request, around);
-        if self.is_late(&request, key, self.waiting_in(key), around.now) {
+        let key = self.lane_for(&request, cluster);
+        if self.is_late(&request, key, self.waiting_in(key), cluster.now) {
             return Some(request);
         }
         self.insert(key, request);
@@ -224,11 +224,11 @@ impl TxnQueue {
     }
 
     /// Whether a request needs a silent shard or a stuck slot, or would be shed.
-    fn is_obstructed(&self, request: &TxnRequest, around: &Surroundings<'_>) -> bool {
-        let key = self.lane_for(request, around);
-        around.needs_silent_shard(request)
+    fn is_obstructed(&self, request: &TxnRequest, cluster: &ClusterState<'_>) -> bool {
+        let key = self.lane_for(request, cluster);
+        cluster.needs_silent_shard(request)
             || self.holders.get(&key).is_some_and(|holder| holder.is_stuck)
-            || self.is_late(request, key, self.waiting_in(key), around.now)
+            || self.is_late(request, key, self.waiting_in(key), cluster.now)
     }
 
     fn waiting_in(&self, key: LaneKey) -> usize {
@@ -242,9 +242,11 @@ impl TxnQueue {
     }
 
     /// Whether a request, even a retry, has so little time left that it would probably abort its group.
-    fn is_within_margin(&self, request: &TxnRequest, key: LaneKey, around: &Surroundings<'_>) -> bool {
+    fn is_within_margin(&self, request: &TxnRequest, key: LaneKey, cluster: &ClusterState<'_>) -> bool {
         let margin = self.paces.get(&key).map(|pace| pace.margin).unwrap_or_default();
-        around.now < request.deadline && around.now + margin > request.deadline && !around.needs_silent_shard(request)
+        cluster.now < request.deadline
+            && cluster.now + margin > request.deadline
+            && !cluster.needs_silent_shard(request)
     }
 
     /// Notes that a running group has timed out, unless a stuck lock explains it. Fresh requests always stay outside the margin.
@@ -267,14 +269,14 @@ impl TxnQueue {
     }
 
     /// Queues a request that its group has left for a later one.
-    pub fn defer(&mut self, group: u64, request: TxnRequest, around: &Surroundings<'_>) {
+    pub fn defer(&mut self, group: u64, request: TxnRequest, cluster: &ClusterState<'_>) {
         let lane = self.running.get_mut(&group).map(|running| {
             running.is_limited = true;
             running.lane
         });
         let needs = |lane: &LaneKey| lane.slot.is_some_and(|slot| request.start.slots.contains(&slot));
         let own = lane.filter(|lane| needs(lane) && self.holders.contains_key(lane));
-        self.insert(own.unwrap_or_else(|| self.lane_for(&request, around)), request);
+        self.insert(own.unwrap_or_else(|| self.lane_for(&request, cluster)), request);
     }
 
     /// Drops the measurements of slots that are no longer contended.
@@ -283,13 +285,13 @@ impl TxnQueue {
     }
 
     /// Queues the member of a dissolved group, ahead of later arrivals.
-    pub fn put_back(&mut self, request: TxnRequest, around: &Surroundings<'_>) {
-        self.insert(self.lane_for(&request, around), request);
+    pub fn put_back(&mut self, request: TxnRequest, cluster: &ClusterState<'_>) {
+        self.insert(self.lane_for(&request, cluster), request);
     }
 
     /// Of several contended slots, a stuck one delays the request longest, and the one with the longest lane is likely the hot key.
-    fn lane_for(&self, request: &TxnRequest, around: &Surroundings<'_>) -> LaneKey {
-        let shards = around.shards_of(request);
+    fn lane_for(&self, request: &TxnRequest, cluster: &ClusterState<'_>) -> LaneKey {
+        let shards = cluster.shards_of(request);
         let contended = checked_slots(request).filter_map(|slot| {
             let key = LaneKey { shards, slot: Some(slot) };
             let waiting = self.waiting_in(key);
@@ -331,24 +333,24 @@ impl TxnQueue {
     }
 
     /// Shortens the batches that have waited for long, which may take them out of a lane that does not move.
-    pub fn shorten_delayed_batches(&mut self, around: &Surroundings<'_>) {
-        let delayed = self.batches.range(..=(around.now, u64::MAX)).map(|((_, number), key)| (*key, *number));
+    pub fn shorten_delayed_batches(&mut self, cluster: &ClusterState<'_>) {
+        let delayed = self.batches.range(..=(cluster.now, u64::MAX)).map(|((_, number), key)| (*key, *number));
         for (key, number) in Vec::from_iter(delayed) {
             if let Some(mut request) = self.remove(key, number) {
                 request.shorten();
-                self.put_back(TxnRequest { approach: Approach::AT_ONCE, ..request }, around);
+                self.put_back(TxnRequest { approach: Approach::AT_ONCE, ..request }, cluster);
             }
         }
     }
 
     /// Forms the next group that may start, which runs until [`Self::end`]. Requests with too little time left go to `shed`.
-    pub fn next_group(&mut self, around: &Surroundings<'_>, shed: &mut Vec<TxnRequest>) -> Option<Group> {
+    pub fn next_group(&mut self, cluster: &ClusterState<'_>, shed: &mut Vec<TxnRequest>) -> Option<Group> {
         while let Some(key) = self.ready.pop_first() {
-            if key.slot.is_none() && self.has_enough_uncontended(key, around) {
+            if key.slot.is_none() && self.has_enough_uncontended(key, cluster) {
                 continue;
             }
             let mut forming = Forming::default();
-            self.fill(&mut forming, key, around, shed);
+            self.fill(&mut forming, key, cluster, shed);
             if key.slot.is_none() && self.lanes.contains_key(&key) {
                 self.ready.insert(key);
             }
@@ -359,29 +361,29 @@ impl TxnQueue {
             for slot in key.slot.map(|_| forming.slots()).unwrap_or_default() {
                 let other = LaneKey { slot: Some(slot), ..key };
                 if self.ready.contains(&other) {
-                    self.fill(&mut forming, other, around, shed);
+                    self.fill(&mut forming, other, cluster, shed);
                 }
             }
-            return Some(self.start(forming, key, around.now));
+            return Some(self.start(forming, key, cluster.now));
         }
         None
     }
 
     /// One group is enough to find out when a silent shard is back.
-    fn has_enough_uncontended(&self, key: LaneKey, around: &Surroundings<'_>) -> bool {
+    fn has_enough_uncontended(&self, key: LaneKey, cluster: &ClusterState<'_>) -> bool {
         let first = self.lanes.get(&key).and_then(|lane| lane.values().next());
-        let most = if first.is_some_and(|it| around.needs_silent_shard(it)) { 1 } else { UNCONTENDED_MAX };
+        let most = if first.is_some_and(|it| cluster.needs_silent_shard(it)) { 1 } else { UNCONTENDED_MAX };
         self.uncontended.get(&key.shards).is_some_and(|running| *running >= most)
     }
 
-    fn fill(&mut self, forming: &mut Forming, key: LaneKey, around: &Surroundings<'_>, shed: &mut Vec<TxnRequest>) {
+    fn fill(&mut self, forming: &mut Forming, key: LaneKey, cluster: &ClusterState<'_>, shed: &mut Vec<TxnRequest>) {
         while let Some(lane) = self.lanes.get(&key)
             && let Some(request) = lane.values().next()
         {
-            let to = self.lane_for(request, around);
+            let to = self.lane_for(request, cluster);
             let is_stuck = self.holders.get(&to).is_some_and(|holder| holder.is_stuck);
             let is_misplaced = to != key && (to.shards != key.shards || key.slot.is_none() || is_stuck);
-            let is_late = self.is_late(request, key, 0, around.now) || self.is_within_margin(request, key, around);
+            let is_late = self.is_late(request, key, 0, cluster.now) || self.is_within_margin(request, key, cluster);
             // Without a conflict, a slow member would delay requests that do not have to wait for it.
             let is_alone = request.is_alone
                 || key.slot.is_none() && !request.is_light

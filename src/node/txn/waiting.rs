@@ -18,7 +18,7 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// An attempt's lock request.
 #[derive(Debug)]
-pub struct LockWish {
+pub struct LockRequest {
     pub name: LockName,
     pub asker: ReplicaId,
     /// The request is refused instead of waiting for a lock that is overdue by this much.
@@ -30,7 +30,7 @@ pub struct LockWish {
 /// A waiter that needs exclusive access to slots.
 #[derive(Debug)]
 pub enum Claimant {
-    Attempt(LockWish),
+    Attempt(LockRequest),
     Move(Step<'static>),
 }
 
@@ -69,8 +69,8 @@ impl WaitingRoom {
 
     pub fn add(&mut self, claim: Claim) {
         self.last_place += 1;
-        if let Claimant::Attempt(wish) = &claim.by {
-            self.places.insert(wish.name, self.last_place);
+        if let Claimant::Attempt(request) = &claim.by {
+            self.places.insert(request.name, self.last_place);
         }
         self.claims.insert(self.last_place, claim);
     }
@@ -100,8 +100,8 @@ impl WaitingRoom {
 
     pub fn take(&mut self, place: u64) -> Claim {
         let claim = self.claims.remove(&place).expect("it is one of the places");
-        if let Claimant::Attempt(wish) = &claim.by {
-            self.places.remove(&wish.name);
+        if let Claimant::Attempt(request) = &claim.by {
+            self.places.remove(&request.name);
         }
         claim
     }

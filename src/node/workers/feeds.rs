@@ -10,8 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use super::{ConnectionId, Outlet};
 use crate::keyspace::Recording;
-use crate::net::Moment;
-use crate::node::lock;
+use crate::net::{Moment, lock};
 use crate::node::pubsub::{Hub, LogProgress, Outlets};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{FromHub, ToHub};

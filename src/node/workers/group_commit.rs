@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use super::inbox::Event;
 use super::{Engines, Mailbox};
-use crate::node::lock;
+use crate::net::lock;
 use crate::planted::{self, Bug};
 use crate::storage::WriteBatch;
 
@@ -40,6 +40,10 @@ struct Waiting {
 impl LogQueue {
     pub(super) fn submit(&self, engine: usize, submission: Submission, is_marked: bool) {
         self.waiting.put(|waiting| {
+            debug_assert!(
+                waiting.batches.iter().all(|(other, _)| *other != engine),
+                "an engine has one batch at a time"
+            );
             waiting.batches.push_back((engine, submission));
             waiting.is_marked |= is_marked;
         });
@@ -93,6 +97,7 @@ impl GroupCommit {
     /// Merges the waiting batches, without splitting one. Call [`Self::written`] before the next call.
     pub fn next_batch(&mut self) -> Option<Submission> {
         self.receive();
+        debug_assert!(self.others.is_empty(), "the previous batch has been written");
         let (first, mut merged) = self.waiting.pop_front()?;
         self.first = first;
         while self.waiting.front().is_some_and(|(_, next)| merged.batch.append(&next.batch))

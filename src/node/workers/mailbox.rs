@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::task::{Context, Poll, Waker};
 
-use crate::node::lock;
+use crate::net::lock;
 
 /// Holds what any number of senders have left for one receiver. The lock is held only to move buffers.
 #[derive(Debug, Default)]

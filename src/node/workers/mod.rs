@@ -9,7 +9,6 @@
 
 mod admission;
 mod batches;
-pub(super) mod counter;
 mod engines;
 mod feeds;
 mod group_commit;
@@ -36,8 +35,9 @@ pub use self::outlet::{ConnectionId, Dialect, Outlet};
 pub use self::replies::Replies;
 pub(super) use self::router::NOTE_BYTES;
 pub use self::router::{Routed, Router};
-use super::engine::{Engine, EngineAction, Job, Summary};
+use super::engine::{Engine, Summary};
 use crate::net::{Clock, Moment};
+use crate::node::actions::{EngineAction, Job};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
 use crate::topology::{LogTime, NodeName};

@@ -4,23 +4,21 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::answer::{failure_text, original_request};
-use super::blocked::sender_of_abandoned;
 use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
-use super::straying::Turn;
 use super::{RaftShards, Request, delay, pacing};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
-use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::frontend::stats::metrics::Outcome;
-use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
-use crate::keyspace::Random;
+use crate::frontend::{ClientId, Frontend};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::{ReadLevel, Refusal, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::Named;
+use crate::random::Random;
 use crate::topology::{Epoch, LogTime};
 
 /// Nodes enforce deadlines themselves. The proxy times a request out only after this grace period plus a round trip.
@@ -37,138 +35,11 @@ impl Frontend<RaftShards> {
     pub(super) fn dispatch(&mut self, client_id: ClientId, at: usize) {
         let client = &self.clients[client_id];
         if client.backend.settled_at == self.backend.routing.changes() && !client.backend.queues[at].has_misplaced {
-            return self.hand_over(client_id, at);
+            return self.send_queued(client_id, at);
         }
         if let Some(at) = self.sort_out(client_id, at) {
-            self.hand_over(client_id, at);
+            self.send_queued(client_id, at);
         }
-    }
-
-    fn hand_over(&mut self, client_id: ClientId, at: usize) {
-        let mut client = &mut self.clients[client_id];
-        let mut queue = &mut client.backend.queues[at];
-        while let Some(key) = queue.waiting().filter(|_| !queue.closed) {
-            if client.backend.held > 0 && !self.requests[key].backend.holds {
-                return;
-            }
-            if client.order.is_aborted() && !self.requests[key].backend.kind.is_blocking() {
-                return;
-            }
-            if client.window.is_overfull() {
-                if self.waits_for_window(client_id, at, key) {
-                    return;
-                }
-                client = &mut self.clients[client_id];
-                queue = &mut client.backend.queues[at];
-            }
-            let mut request = &self.requests[key];
-            if !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided {
-                if client.backend.intake != Intake::Idle {
-                    client.backend.intake = Intake::ReadWaits;
-                    return;
-                }
-                let is_ordered = client.is_ordered(&self.requests);
-                queue = &mut client.backend.queues[at];
-                let logged = queue.decide_logging(&mut self.requests, client.window.depth(), is_ordered);
-                self.env.stats().logged_reads.add(logged);
-                request = &self.requests[key];
-            }
-            let level = level_of(&self.backend.routing, queue, request);
-            let target = if queue.not_before > self.env.now() {
-                None
-            } else {
-                target(&self.backend.routing, queue, request, level, &mut self.backend.rng)
-            };
-            let has_room = |n: &NodeIndex| {
-                self.backend.links[*n].outbox.waiting_bytes() < self.env.settings().limits.link_bytes_max
-            };
-            let Some(node) = target.filter(has_room) else {
-                // A backoff is attributed to the refusal that caused it.
-                if queue.not_before <= self.env.now() {
-                    let waited_for = if target.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader };
-                    queue.note_delay(waited_for, request.born, self.env.now());
-                }
-                if target.is_some_and(|node| self.backend.links[node].flow.is_sending(self.env.now())) {
-                    queue.pace.note_congestion(request.born, self.env.now());
-                }
-                // The last reply in flight resumes the queue. But the reply to a blocking request may itself wait for this cancel.
-                if (queue.handed == 0 || request.backend.kind.is_blocking()) && !queue.listed {
-                    queue.listed = true;
-                    self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
-                }
-                return;
-            };
-            if queue.handed > 0 && node != queue.node {
-                return;
-            }
-            if request.write && queue.has_reads_behind_writes() {
-                let is_ordered = client.is_ordered(&self.requests);
-                queue = &mut client.backend.queues[at];
-                if queue.delays_writes(self.backend.links[node].level)
-                    || queue.has_conflicting_read(&self.requests, is_ordered)
-                {
-                    return;
-                }
-            }
-            if request.write
-                && (queue.delays_writes(self.backend.links[node].level)
-                    || queue.pace.slow_start.holds(queue.handed, || {
-                        request.backend.read.logging == Logging::Yes || request.has_unbounded_reply()
-                    }))
-            {
-                return;
-            }
-            let after = match queue.turn_of(&self.requests, key, self.backend.offered) {
-                Turn::Free => None,
-                Turn::After(sequence) => Some(sequence),
-                Turn::Later => return,
-            };
-            if after.is_some() {
-                self.requests[key].backend.is_guarded = true;
-            }
-            queue.hand(&mut self.requests, key, node, level);
-            let id = self.requests.id(key);
-            let request = &mut self.requests[key];
-            request.backend.handed_at = self.backend.routing.changes();
-            if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
-                request.attach_source_early(self.backend.offered);
-            }
-            self.backpressure.remove(&mut client.backlog, request.cost_bytes);
-            let log_time = self.backend.routing.shard(queue.shard).log_time;
-            let named = request.name(self.env.settings().session, &mut self.backend.write_ids, log_time, after);
-            let sender = if client_id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
-            let head = head(id, sender, request, named, queue, &self.backend.routing, self.env.now());
-            request.backend.refused = None;
-            let link = self.backend.links.for_output(node);
-            link.put_request(&head, &request.bytes, request.large.as_ref());
-            request.backend.position = link.outbox.position();
-            self.backend.routing.node_mut(node).in_flight += u32::from(!request.is_idle());
-        }
-    }
-
-    /// Backpressure: whether the queue's next request must wait for its client's replies to drain. Its deadline is paused meanwhile.
-    #[cold]
-    fn waits_for_window(&mut self, client_id: ClientId, at: usize, key: RequestKey) -> bool {
-        let request = &self.requests[key];
-        // Earlier requests may be waiting for one of these.
-        let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
-        let client = &self.clients[client_id];
-        if is_exempt
-            || self.backpressure.has_output_room(client, self.env.now())
-                && (matches!(request.answer, Answer::Batch(_))
-                    || pacing::is_in_window(client, request.shard, &self.requests))
-        {
-            return false;
-        }
-        let client = &mut self.clients[client_id];
-        let queue = &mut client.backend.queues[at];
-        if queue.handed == 0 {
-            queue.pace.progress = self.env.now();
-            if !std::mem::replace(&mut queue.listed, true) {
-                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
-            }
-        }
-        true
     }
 
     /// Tells the node that has this `Listen` request to drop all of that client's `Listen` requests. The response is ignored.
@@ -587,7 +458,7 @@ impl Frontend<RaftShards> {
 }
 
 /// Chooses the node for a queue's next request, if one is available.
-fn target(
+pub(super) fn target(
     routing: &RoutingTable,
     queue: &RequestQueue,
     request: &Request,
@@ -617,7 +488,7 @@ fn target(
 
 /// The read level that a read needs. The minimum read index does not cover a slot that moved to the shard later: the client may have
 /// seen the slot on another shard, in an ownership change that this shard's lagging replicas have not applied.
-fn level_of(routing: &RoutingTable, queue: &RequestQueue, request: &Request) -> ReadLevel {
+pub(super) fn level_of(routing: &RoutingTable, queue: &RequestQueue, request: &Request) -> ReadLevel {
     let came_since = |slot| routing.changed_at(slot) > queue.confirmed_at;
     let is_sure = queue.confirmed_at >= routing.shard(queue.shard).gained_at
         || !request.backend.many && !request.slot.is_none_or(came_since);
@@ -630,7 +501,7 @@ fn level_of(routing: &RoutingTable, queue: &RequestQueue, request: &Request) -> 
 
 /// Out of line, it would copy the write ID several times.
 #[inline(always)]
-fn head(
+pub(super) fn head(
     id: u64,
     client: u64,
     request: &Request,

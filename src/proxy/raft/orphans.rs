@@ -10,13 +10,13 @@ use super::request::PendingKind;
 use super::{Clients, Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::frontend::routing::request::{RequestKey, State};
-use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::internal::frame::{Kind, put_numbered};
 use crate::protocol::internal::orphan::OrphanRequest;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
+use crate::random::Random;
 
 /// The retry intervals after an empty reply, and after no reply.
 const RETRY_AFTER_REPLY: Duration = Duration::from_millis(50);

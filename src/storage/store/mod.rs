@@ -1,7 +1,7 @@
 //! An ordered map of byte keys and values that may be larger than memory. It changes only by whole commits, and is read through
 //! immutable views. [`lsm`] keeps it in files, and [`model`] in memory. `docs/internals/store.md` has the design.
 //!
-//! A store has no log and no threads. Its owner batches changes into commits, and calls [`Store::maintain`] in the background.
+//! A store has no log and no threads. Its owner batches changes into commits, and calls [`DiskStore::maintain`] in the background.
 
 pub mod lsm;
 pub mod model;
@@ -33,9 +33,9 @@ pub type KeyFilter = dyn Fn(&[u8]) -> bool + Send + Sync;
 /// Makes and removes stores, each of which has a directory. All methods but the last block.
 pub trait StoreFactory: Send + Sync {
     /// Durably creates an empty store.
-    fn create(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError>;
+    fn create(&self, path: &Path) -> Result<Arc<dyn DiskStore>, StorageError>;
 
-    fn open(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError>;
+    fn open(&self, path: &Path) -> Result<Arc<dyn DiskStore>, StorageError>;
 
     /// Succeeds if there is no such store.
     fn remove(&self, path: &Path) -> Result<(), StorageError>;
@@ -48,7 +48,7 @@ pub trait StoreFactory: Send + Sync {
 }
 
 /// One commit, one step of maintenance and any number of reads may run concurrently.
-pub trait Store: Send + Sync {
+pub trait DiskStore: Send + Sync {
     /// Applies changes atomically and durably. Blocks. Their keys must be strictly ascending, and an error among them cancels the commit.
     ///
     /// A commit that fails changes no view, and may be retried. If it failed too late to be undone, all further writes fail too, and the

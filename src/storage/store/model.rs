@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::{Bounds, Change, Entries, KeyFilter, Live, Store, Usage, View};
+use super::{Bounds, Change, DiskStore, Entries, KeyFilter, Live, Usage, View};
 use crate::storage::error::StorageError;
 
-/// A [`Store`] that never fails. Every commit counts as durable, so keep the store across a simulated crash.
+/// A [`DiskStore`] that never fails. Every commit counts as durable, so keep the store across a simulated crash.
 #[derive(Debug, Default)]
 pub struct ModelStore(Mutex<Arc<ModelView>>);
 
@@ -22,7 +22,7 @@ impl ModelStore {
     }
 }
 
-impl Store for ModelStore {
+impl DiskStore for ModelStore {
     fn commit(&self, changes: &mut dyn Iterator<Item = Result<Change, StorageError>>) -> Result<(), StorageError> {
         let changes: Vec<Change> = changes.collect::<Result<_, _>>()?;
         assert!(changes.is_sorted_by(|one, next| one.0 < next.0), "the keys of a commit must be strictly ascending");

@@ -15,8 +15,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::lsm::{LsmStore, RUNS_MAX, StoreOptions, Stores};
 use super::model::ModelStore;
-use super::{BLOB_BYTES_MIN, Change, Live, Store, View, part_bytes};
-use crate::keyspace::Random;
+use super::{BLOB_BYTES_MIN, Change, DiskStore, Live, View, part_bytes};
+use crate::random::Random;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 
@@ -41,11 +41,11 @@ fn value(random: &mut Random, len: usize) -> Option<Bytes> {
     Some((0..len).map(|_| random.next() as u8).collect())
 }
 
-fn commit(store: &dyn Store, changes: impl IntoIterator<Item = Change>) -> Result<(), StorageError> {
+fn commit(store: &dyn DiskStore, changes: impl IntoIterator<Item = Change>) -> Result<(), StorageError> {
     store.commit(&mut changes.into_iter().map(Ok))
 }
 
-fn settle(store: &dyn Store, live: &Live) -> Result<(), StorageError> {
+fn settle(store: &dyn DiskStore, live: &Live) -> Result<(), StorageError> {
     for _ in 0..1000 {
         if !store.maintain(live)? {
             return Ok(());
@@ -135,12 +135,12 @@ impl History {
         settle(&self.model, &self.live()).unwrap();
     }
 
-    fn commit_to(&mut self, store: &dyn Store) -> Result<(), StorageError> {
+    fn commit_to(&mut self, store: &dyn DiskStore) -> Result<(), StorageError> {
         commit(store, self.next()).map(|()| self.advance())
     }
 
     /// Advances to the last commit that the store has.
-    fn follow(&mut self, store: &dyn Store) {
+    fn follow(&mut self, store: &dyn DiskStore) {
         let stored = store.view().get(ROOT).unwrap().map_or(0, |mut root| root.get_u64());
         assert!(stored >= self.commits, "commit {} is lost", self.commits);
         (self.commits..stored).for_each(|_| self.advance());
@@ -150,7 +150,7 @@ impl History {
         live(self.model.view().usage().bytes, (self.commits / GENERATION_COMMITS).saturating_sub(1))
     }
 
-    fn compare(&self, store: &dyn Store, random: &mut Random) -> Result<(), StorageError> {
+    fn compare(&self, store: &dyn DiskStore, random: &mut Random) -> Result<(), StorageError> {
         compare(&*store.view(), &*self.model.view(), &self.live(), random)
     }
 }
@@ -477,7 +477,7 @@ fn the_blobs_of_half_empty_files_are_moved() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(1));
     let (store, model) = (stores().create(dir.path()).unwrap(), ModelStore::default());
     let written = Vec::from_iter((0..POSITIONS).map(|position| (key(0, position), value(random, BLOB_BYTES_MIN))));
-    for store in [&store as &dyn Store, &model] {
+    for store in [&store as &dyn DiskStore, &model] {
         commit(store, written.clone()).unwrap();
         commit(store, (0..POSITIONS).step_by(2).map(|position| (key(0, position), None))).unwrap();
     }

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use pontoon::keyspace::Random;
 use pontoon::protocol::script::Sha;
+use pontoon::random::Random;
 use redis::cmd;
 
 use crate::support::{Cluster, PATIENCE, Stop, config_text, connect, free_ports, until};

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use pontoon::keyspace::{Entry, Execution, ExecutionStart, Random};
+use pontoon::keyspace::{Entry, Execution, ExecutionStart};
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::internal::identity::{CancelHow, Identity};
 use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};
 use pontoon::protocol::resp::request::{Args, parse_array};
 use pontoon::protocol::wire::Wire;
+use pontoon::random::Random;
 use pontoon::topology::{EvictionPolicy, ShardId, Slot, Term};
 use rand::SeedableRng;
 use rand::rngs::StdRng;

@@ -1,9 +1,10 @@
 //! A keyspace with a store, driven as a node drives it.
 
 use pontoon::keyspace::{
-    Applied, Checkpoint, Entry, Generations, Keyspace, Needs, Random, Read, ReadAt, Recording, ScratchKeyspace,
+    Applied, Checkpoint, Entry, Generations, Keyspace, Needs, Read, ReadAt, Recording, ScratchKeyspace,
 };
 use pontoon::protocol::resp::request::Args;
+use pontoon::random::Random;
 use pontoon::topology::{Level, LogTime};
 
 use super::disk::{Disk, without_blocking};

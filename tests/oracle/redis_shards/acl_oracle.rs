@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use pontoon::keyspace::Random;
 use pontoon::protocol::access::check_names;
 use pontoon::protocol::command::{Category, CommandSpec, Flag, all_with_foreign};
+use pontoon::random::Random;
 use pontoon::topology::ShardsFile;
 
 use super::fixture::{Proxy, file};

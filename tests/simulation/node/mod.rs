@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use pontoon::consensus::SnapshotPoint;
 use pontoon::net::Moment;
-use pontoon::node::engine::TICK;
+use pontoon::node::TICK;
 use pontoon::node::forks::{ForkDone, ForkJob};
 use pontoon::node::machine::FrozenMachine;
 use pontoon::node::spool::SpoolJob;

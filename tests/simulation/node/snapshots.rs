@@ -1,10 +1,10 @@
-//! Snapshot I/O, as `node::server::snapshot_transfer` does it: writing to the local disk, sending to another node, and receiving from one.
+//! Snapshot I/O, as `node::shell::runtime::snapshot_transfer` does it: writing to the local disk, sending to another node, and receiving from one.
 
 use std::sync::Arc;
 
 use pontoon::consensus::{Message, SnapshotPoint, snapshot_point};
-use pontoon::node::data_dir::{ReceiveError, Receiver};
 use pontoon::node::machine::FrozenMachine;
+use pontoon::node::shell::data_dir::{ReceiveError, Receiver};
 use pontoon::topology::{NodeName, ReplicaId, ShardId};
 
 use super::{Happening, is_power_cut};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Context;
 
-use pontoon::node::server::proxy_link;
+use pontoon::node::shell::runtime::proxy_link;
 use pontoon::node::workers::{ConnectionId, Dialect, LinkState, Outlet, Router};
 use pontoon::protocol::internal::control::Hello;
 use pontoon::protocol::internal::frame::{Kind, put_message, split_frame};

@@ -1,9 +1,9 @@
-//! Runs a node's tasks as `node::server` does: its main thread, its engines, its log and their jobs.
+//! Runs a node's tasks as `node::shell::server` does: its main thread, its engines, its log and their jobs.
 
-use pontoon::node::data_dir::NodeDataError;
-use pontoon::node::engine::{Job, NodeAction};
+use pontoon::node::actions::{Job, NodeAction};
 use pontoon::node::forks::{ForkDone, ForkJob};
-use pontoon::node::server::proxy_link;
+use pontoon::node::shell::data_dir::NodeDataError;
+use pontoon::node::shell::runtime::proxy_link;
 use pontoon::node::supervisor::Duty;
 use pontoon::node::workers::Engines;
 use pontoon::protocol::internal::frame::{Heartbeat, Kind};
@@ -186,10 +186,10 @@ impl World {
             match duty {
                 Duty::Frame(key, Kind::Heartbeat, payload) => {
                     let heartbeat = Heartbeat::decode(&payload).expect("a heartbeat");
-                    proxy_link::take_heartbeat(supervisor, connections, key, heartbeat, now);
+                    proxy_link::handle_heartbeat(supervisor, connections, key, heartbeat, now);
                 }
                 Duty::Frame(key, Kind::Proxy, payload) => {
-                    proxy_link::take_report(connections, key, &payload).expect("a proxy's report");
+                    proxy_link::handle_report(connections, key, &payload).expect("a proxy's report");
                 }
                 // Nodes learn from the catalog itself, and no queue here continues without a majority.
                 Duty::Frame(_, Kind::Catalog | Kind::Orphan, _) => {}

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use pontoon::backup::recovery::{Decision, Salvage, Salvaged, check_moves};
 use pontoon::keyspace::Keyspace;
-use pontoon::node::data_dir::BirthWriter;
 use pontoon::node::migration::failpoints;
 use pontoon::node::replica::Replica;
+use pontoon::node::shell::data_dir::BirthWriter;
 use pontoon::protocol::internal::txn::{TxnBody, TxnMessage};
 use pontoon::protocol::wire::Wire;
 use pontoon::topology::catalog::recovery::RecoveryRun;

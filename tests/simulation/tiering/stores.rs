@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use pontoon::storage::store::model::ModelStore;
-use pontoon::storage::store::{Bounds, Change, Entries, KeyFilter, Live, Store, StoreFactory, Usage, View};
+use pontoon::storage::store::{Bounds, Change, DiskStore, Entries, KeyFilter, Live, StoreFactory, Usage, View};
 use pontoon::storage::{Disk, StorageError};
 
 use crate::random::Random;
@@ -126,7 +126,7 @@ impl Stores {
         self.disk().replace(path, format!("{version:0FILE_BYTES$}").as_bytes()).map(|()| version)
     }
 
-    fn load(&self, path: &Path, version: u64) -> Arc<dyn Store> {
+    fn load(&self, path: &Path, version: u64) -> Arc<dyn DiskStore> {
         let opening = Opening { stores: self.clone(), path: path.into(), is_damaged: Arc::default() };
         let mut state = self.state();
         state.damage.insert(path.into(), Arc::clone(&opening.is_damaged));
@@ -137,12 +137,12 @@ impl Stores {
 }
 
 impl StoreFactory for Stores {
-    fn create(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError> {
+    fn create(&self, path: &Path) -> Result<Arc<dyn DiskStore>, StorageError> {
         self.disk().create_dir(path.parent().expect("it is in the data directory"))?;
         Ok(self.load(path, self.write(path, ModelStore::default().view())?))
     }
 
-    fn open(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError> {
+    fn open(&self, path: &Path) -> Result<Arc<dyn DiskStore>, StorageError> {
         let missing = || StorageError::Missing { path: path.into(), evidence: "a snapshot names it".to_owned() };
         let text = self.disk().open(path)?.ok_or_else(missing)?.read_all()?;
         self.disk().sync_dir(path.parent().expect("it is in the data directory"))?;
@@ -195,7 +195,7 @@ impl SimulatedStore {
     }
 }
 
-impl Store for SimulatedStore {
+impl DiskStore for SimulatedStore {
     fn commit(&self, changes: &mut dyn Iterator<Item = Result<Change, StorageError>>) -> Result<(), StorageError> {
         let Opening { stores, path, .. } = &self.opening;
         self.opening.block("write a store")?;

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use reqwest::Url;
 
 use super::settings::Environment;
@@ -46,12 +47,8 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
     let ip = host.parse::<IpAddr>().ok();
     let address = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok();
     if let Some((network, bits)) = entry.split_once('/') {
-        let (differing, width) = match (address(network), ip) {
-            (Some(IpAddr::V4(a)), Some(IpAddr::V4(b))) => ((a.to_bits() ^ b.to_bits()).leading_zeros(), 32),
-            (Some(IpAddr::V6(a)), Some(IpAddr::V6(b))) => ((a.to_bits() ^ b.to_bits()).leading_zeros(), 128),
-            _ => return false,
-        };
-        return bits.parse().is_ok_and(|bits: u32| bits <= width && bits <= differing);
+        let network = address(network).zip(bits.parse().ok()).and_then(|(start, bits)| IpNet::new(start, bits).ok());
+        return network.zip(ip).is_some_and(|(network, ip)| network.contains(&ip));
     }
     let name = match entry.rsplit_once(':').filter(|_| address(entry).is_none()) {
         Some((name, only)) if only.parse() == Ok(port) => name,

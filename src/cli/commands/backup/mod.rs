@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::args::BackupArgs;
 use crate::backup::times::span_lines;
-use crate::backup::{self, Archive, BackupOptions, Manifest, Store};
+use crate::backup::{self, Archive, BackupOptions, BackupStore, Manifest};
 use crate::cli::process::signals;
 use crate::cluster_view::config_file;
 use crate::cluster_view::security::KeyFiles;
@@ -30,7 +30,7 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
 }
 
 async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
-    let store = Store::open(&args.url, args.store.cloud_credentials)?;
+    let store = BackupStore::open(&args.url, args.store.cloud_credentials)?;
     let archive = Archive::new(store, args.key.read()?);
     if args.check {
         return check(&archive, args);

@@ -8,16 +8,17 @@ use serde::Serialize;
 
 use super::args::{LiveFlags, RestoreArgs};
 use super::{restore, workspace};
-use crate::backup::{Archive, Manifest, Store, times};
+use crate::backup::{Archive, BackupStore, Manifest};
 use crate::cli::commands::import::{EXIT_LEFT_OUT, watch};
 use crate::cli::process::logging::Log;
 use crate::import::account::LeftOutGroup;
 use crate::import::args::{ImportArgs, ProxyAddress};
 use crate::import::job::ImportJob;
-use crate::import::lock;
 use crate::import::put_back::{self, PutBackCounts};
 use crate::keyspace::Keyspace;
+use crate::net::lock;
 use crate::protocol::prose::count_of;
+use crate::protocol::prose::date;
 use crate::topology::Epoch;
 
 /// What `--json` prints.
@@ -32,14 +33,14 @@ struct PutBackOutcome {
 
 pub async fn run(args: &RestoreArgs, proxy: &ProxyAddress, log: &Log) -> Result<ExitCode> {
     let LiveFlags { pattern, db, replace, dry_run, bytes_per_second, login, .. } = args.live.clone();
-    let archive = Archive::new(Store::open(&args.url, args.store.cloud_credentials)?, args.key.read()?);
+    let archive = Archive::new(BackupStore::open(&args.url, args.store.cloud_credentials)?, args.key.read()?);
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
     let merging = ImportArgs::merging(proxy.clone(), login, args.work.clone());
     let job = Arc::new(ImportJob::new(ImportArgs { pattern, db, replace, bytes_per_second, ..merging }, false)?);
     let mut workspace = workspace(&args.work)?;
     log.say(&format!("replaying {}", args.url));
     let restored = restore::replay((&archive, &args.url), &manifest, args.at, &mut workspace)?;
-    log.say(&format!("reading the keys of {}", times::date(restored.at_ms)));
+    log.say(&format!("reading the keys of {}", date(restored.at_ms)));
     let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
     let state = Keyspace::of_slots(manifest.seed, slots, job.clock.wall()).freeze();
     let counts = watch(&job, move |job| put_back::run(job, &state, manifest.spread, dry_run)).await?;

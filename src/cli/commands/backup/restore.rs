@@ -11,13 +11,14 @@ use serde::Serialize;
 use super::args::RestoreArgs;
 use super::{put_back, settings, workspace};
 use crate::admin_client::operator::{Operator, Target};
-use crate::backup::{self, Archive, BackupError, Manifest, RestoredCluster, Store, times};
+use crate::backup::{self, Archive, BackupError, BackupStore, Manifest, RestoredCluster, times};
 use crate::cli::commands::init;
 use crate::cli::print;
 use crate::cli::process::logging::Log;
 use crate::cluster_view::config_file;
 use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED};
 use crate::net::{Clock, Entropy};
+use crate::protocol::prose::date;
 use crate::protocol::prose::size;
 use crate::status::gather::{Gathered, gather};
 use crate::topology::{Catalog, ClusterId, Database, Level, LogTime, ShardId, ShardsConfig, Spread};
@@ -49,7 +50,7 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
 
 async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let config = config_file::load_cluster_edit(&args.files.config)?;
-    let store = Store::open(&args.url, args.store.cloud_credentials)?;
+    let store = BackupStore::open(&args.url, args.store.cloud_credentials)?;
     let archive = Archive::new(store, args.key.read()?);
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
     let operator = &args.files.operator("restore")?;
@@ -77,7 +78,7 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     init::create(operator, &config, &catalog).await?;
     await_loaded(operator, &config, (catalog.cluster, true), bytes, log).await?;
     let (cluster, shards) = (catalog.cluster, config.shard_count());
-    let (at, bytes) = (times::date(at_ms), size(bytes));
+    let (at, bytes) = (date(at_ms), size(bytes));
     let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
     args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)
 }

@@ -22,7 +22,7 @@ use crate::cluster_view::config_file;
 use crate::net::Entropy;
 use crate::net::scheduling::Cpus;
 use crate::net::tls::Keyring;
-use crate::node::engine::EngineOptions;
+use crate::node::options::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
 use crate::proxy::{self, ProxyOptions};
 use crate::status::cluster_files::ClusterFiles;

@@ -123,7 +123,7 @@ fn a_deposed_leader_confirms_no_read_of_a_member_that_is_no_majority_with_it() {
         let mut spread = Spread::led(&members, &vec![0; count]);
         spread.isolated = vec![1, reader];
         if members.voters_outgoing.is_empty() {
-            (2..=count as u64).filter(|it| *it != reader).for_each(|it| spread.of(it).hurry_election(2));
+            (2..=count as u64).filter(|it| *it != reader).for_each(|it| spread.of(it).shorten_election_timeout(2));
             spread.ticks_until(|spread| spread.has_new_leader());
         }
         assert!(spread.of(1).leads_surely(), "it has not noticed");
@@ -140,7 +140,7 @@ fn a_follower_that_has_voted_in_a_later_term_drops_the_answer_of_its_former_lead
     spread.of(2).read_index(7, false);
     let request = spread.of(2).raw.raft.msgs.pop().unwrap();
     spread.isolated = vec![1];
-    [2, 3].into_iter().for_each(|it| spread.of(it).hurry_election(7 - 2 * it as usize));
+    [2, 3].into_iter().for_each(|it| spread.of(it).shorten_election_timeout(7 - 2 * it as usize));
     spread.ticks_until(|spread| spread.of(3).leads_surely());
     spread.of(1).step(request);
     let answer = spread.of(1).raw.raft.msgs.pop().unwrap();
@@ -165,7 +165,7 @@ fn one_election_replaces_a_leader_that_hangs_or_is_gone_however_long_the_round_t
             for (order, group) in spread.groups[1..].iter_mut().enumerate() {
                 let is_due = lag.is_some_and(|lag| (spread.now - began) % 6 == lag * order.min(1));
                 if is_due && group.leader().is_none_or(|it| it == id(1)) {
-                    group.hurry_election(1 + 2 * order);
+                    group.shorten_election_timeout(1 + 2 * order);
                 }
             }
             spread.has_new_leader()

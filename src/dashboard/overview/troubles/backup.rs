@@ -1,8 +1,8 @@
 //! Problems of continuous backups: one has stopped, lags, fails, or cannot be restored.
 
 use super::Trouble;
-use crate::backup::times::date;
 use crate::dashboard::overview::ClusterFacts;
+use crate::protocol::prose::date;
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
 use crate::protocol::reports::vitals::TroubleKind;
 

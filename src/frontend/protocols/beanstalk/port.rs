@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::frontend::locked;
 use crate::frontend::stats::server_stats::ServerStats;
+use crate::net::lock;
 use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
 use crate::protocol::beanstalk::{DEFAULT_TUBE, JobVerb};
 
@@ -113,7 +113,7 @@ impl BeanstalkPort {
     }
 
     fn tubes(&self) -> MutexGuard<'_, BTreeMap<String, Arc<OpenTube>>> {
-        locked(&self.tubes)
+        lock(&self.tubes)
     }
 
     pub(super) fn open(&self, name: &str, role: TubeRole) -> Arc<OpenTube> {

@@ -1,10 +1,11 @@
 //! What is proven for common scripts, and that no generated script accesses more than is proven for it.
 
 use super::KeyScope::{self, Anywhere, Database, Declared, Extended};
-use crate::keyspace::{Entry, Keyspace, Random, SourceKind};
+use crate::keyspace::{Entry, Keyspace, SourceKind};
 use crate::protocol::internal::txn::NEEDS_LOCKS;
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::protocol::script::{CallHead, Sha};
+use crate::random::Random;
 use crate::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 #[test]

@@ -14,7 +14,7 @@ use std::sync::Mutex;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::frontend::locked;
+use crate::net::lock;
 use crate::protocol::reports::measures::{HotKey, KEY_CHARS_MAX, key_text};
 use crate::topology::{Database, Slot};
 
@@ -75,7 +75,7 @@ impl KeySamples {
     /// Counts the keys of a sample, each with whether it is written.
     pub fn count<'a>(&self, database: Database, keys: impl Iterator<Item = (&'a [u8], bool)>) {
         // Other threads hold the lock only to swap the table.
-        let mut places = locked(&self.0);
+        let mut places = lock(&self.0);
         places.resize_with(SETS * WAYS, Place::default);
         for (key, is_written) in keys {
             let hash = xxh3_64_with_seed(key, database.byte().into());
@@ -105,7 +105,7 @@ impl HotKeys {
         self.spans_ms[0] = span_ms;
         self.followed.values_mut().for_each(Followed::begin_second);
         for samples in workers {
-            std::mem::swap(&mut *locked(&samples.0), &mut self.spare);
+            std::mem::swap(&mut *lock(&samples.0), &mut self.spare);
             for place in self.spare.iter_mut().filter(|place| place.count > 0) {
                 take(&mut self.followed, place);
             }

@@ -5,9 +5,9 @@
 use super::hot_keys::SAMPLE_ONE_IN;
 use crate::frontend::Session;
 use crate::frontend::stats::metrics::WorkerStats;
-use crate::keyspace::Random;
 use crate::protocol::command::{CommandSpec, KeyFlag, Route};
 use crate::protocol::resp::request::Args;
+use crate::random::Random;
 use crate::topology::Database;
 
 /// The most keys counted per sample, so that one request cannot stall its worker.

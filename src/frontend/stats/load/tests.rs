@@ -7,10 +7,10 @@ use crate::frontend::limits::WorkerLimits;
 use crate::frontend::scripted::{Scripted, parts};
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::{ClientId, Frontend, ServerStats, Session};
-use crate::keyspace::Random;
 use crate::net::Clock;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::reports::measures::{BUCKETS_US, HotKey};
+use crate::random::Random;
 use crate::topology::{Database, LogTime, ShardsFile};
 
 /// One worker, and its meter.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::frontend::locked;
+use crate::net::lock;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::{NodeName, ShardName};
 
@@ -190,7 +190,7 @@ impl WorkerStats {
 
     /// A user's counters, which are created on first use.
     pub fn user(&self, name: &str) -> Arc<UserStats> {
-        let known = locked(&self.users).iter().find(|it| it.name == name).cloned();
+        let known = lock(&self.users).iter().find(|it| it.name == name).cloned();
         known.unwrap_or_else(|| add(&self.users, UserStats { name: name.to_owned(), requests: Counter::default() }))
     }
 
@@ -213,10 +213,10 @@ impl WorkerStats {
 
 fn add<T>(list: &Mutex<Vec<Arc<T>>>, item: T) -> Arc<T> {
     let item = Arc::new(item);
-    locked(list).push(item.clone());
+    lock(list).push(item.clone());
     item
 }
 
 fn read<T>(list: &Mutex<Vec<Arc<T>>>) -> Vec<Arc<T>> {
-    locked(list).clone()
+    lock(list).clone()
 }

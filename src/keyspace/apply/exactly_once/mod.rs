@@ -14,7 +14,6 @@ use super::entry::rejected;
 use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
 use crate::keyspace::Apply;
 use crate::keyspace::error::EntryError;
-use crate::keyspace::random::Random;
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::errors;
@@ -23,6 +22,7 @@ use crate::protocol::internal::split::{self, SplitPart};
 use crate::protocol::internal::txn::{SKIPPED, had_no_effect};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
+use crate::random::Random;
 use crate::topology::{LogTime, Selection, Slot, WriteId};
 
 impl ReplyCache {

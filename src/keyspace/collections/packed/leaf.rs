@@ -326,7 +326,7 @@ fn prefix_of<const PREFIX: usize>(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(number)
 }
 
-/// Numbers up to 2 * [`INLINE_BYTES_MAX`], low seven bits first.
+/// Numbers up to 2 * [`INLINE_BYTES_MAX`], low seven bits first. They take two bytes at most, so the search of a leaf needs no loop.
 fn write_varint(out: &mut Vec<u8>, number: usize) {
     if number < 0x80 {
         out.push(number as u8);

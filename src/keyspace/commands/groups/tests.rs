@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::super::tasks::tests::{T, block, keyspace, served, step, words};
 use super::*;
 use crate::keyspace::tests::{apply, read};
-use crate::keyspace::{Keyspace, QueueStep, Random};
+use crate::keyspace::{Keyspace, QueueStep};
+use crate::random::Random;
 use crate::topology::Database;
 
 fn say(keyspace: &mut Keyspace, time: u64, line: &str) -> Vec<String> {

@@ -6,8 +6,8 @@ use super::super::arguments::sample_count;
 use super::hash_of;
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated};
 use crate::keyspace::commands::meter;
-use crate::keyspace::random::Random;
 use crate::keyspace::value::{Field, Hash};
+use crate::random::Random;
 
 pub const COMMANDS: Commands = &[("hrandfield", Read(hrandfield))];
 

@@ -1,9 +1,9 @@
 //! Sketches that clients have damaged or made by hand. Those that commands make are compared with Redis's in `tests/oracle`.
 
 use crate::keyspace::Keyspace;
-use crate::keyspace::random::Random;
 use crate::keyspace::tests::{apply, read, whole};
 use crate::keyspace::value::{Text, Value};
+use crate::random::Random;
 use crate::topology::{Database, Level};
 
 fn keyspace() -> Keyspace {

@@ -4,10 +4,11 @@ use crate::keyspace::rdb::{decode, dump, unseal};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::tests::{apply, read, whole};
 use crate::keyspace::value::{Collection, LastDelivery, Stream, StreamHead, StreamId, StreamPlace, Value};
-use crate::keyspace::{Applied, CachedAnswer, Entry, Keyspace, Loader, Random, WaiterLink};
+use crate::keyspace::{Applied, CachedAnswer, Entry, Keyspace, Loader, WaiterLink};
 use crate::protocol::command::ASK_AGAIN;
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::resp::request::write_array;
+use crate::random::Random;
 use crate::topology::{Level, LogTime, Selection, SessionId, Slot, WriteId};
 
 /// A stream of so many entries, of which some are deleted, and with rows of all kinds.

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::keyspace::tests::{apply, read, whole};
 use crate::keyspace::value::{Collection, StreamPlace, ValueBuilder};
-use crate::keyspace::{Applied, CachedAnswer, Entry, Keyspace, Loader, Random, WaiterLink};
+use crate::keyspace::{Applied, CachedAnswer, Entry, Keyspace, Loader, WaiterLink};
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::resp::request::write_array;
 use crate::protocol::wire::Wire;
+use crate::random::Random;
 use crate::topology::{Database, Level, LogTime, Selection, SessionId, WriteId};
 
 pub const T: u64 = 1_000_000;

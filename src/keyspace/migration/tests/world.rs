@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::super::super::random::Random;
 use super::super::super::snapshot::Loader;
 use super::*;
 use crate::keyspace::{DETACHING_FROM, Served, WaiterLink};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::identity::CancelHow;
+use crate::random::Random;
 use crate::topology::{Level, LogIndex, Selection, Spread};
 
 /// Few slots, so that moves meet.

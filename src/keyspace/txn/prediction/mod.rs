@@ -31,10 +31,10 @@ use self::mirror::Mirror;
 use super::part::AttemptPart;
 use super::parts::Asked;
 use crate::keyspace::Keyspace;
-use crate::keyspace::random::Random;
 use crate::protocol::internal::txn::{Operation, OperationAnswer};
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::wire::Wire;
+use crate::random::Random;
 
 /// The blind guesses that any run may make, and those that each new answer earns in addition to one per byte.
 const BASE_CREDIT: usize = 128;

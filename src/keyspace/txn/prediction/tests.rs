@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::super::tests::{Executed, execute, lock};
 use super::super::{Execution, ExecutionStart, ScratchKeyspace};
-use crate::keyspace::random::Random;
 use crate::keyspace::tests::{apply, read, tick, whole};
 use crate::keyspace::{Entry, Keyspace};
 use crate::protocol::internal::transaction;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::protocol::script::{CallHead, Sha, Shortage};
+use crate::random::Random;
 use crate::topology::{Database, Level, LogTime, Selection, ShardId, Slot};
 
 const NOW: u64 = 1000;

@@ -5,8 +5,8 @@ use super::super::{
     StreamHead, StreamId, StreamPlace, Task, TaskId, Text, ValueBuilder,
 };
 use super::*;
-use crate::keyspace::random::Random;
 use crate::keyspace::store::record::ExpireAt;
+use crate::random::Random;
 
 fn stream(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();

@@ -1,5 +1,7 @@
 //! A compact encoding for numbers and strings that are mostly zero or empty: a varint presence bitmap, followed by the present values.
 
+use crate::protocol::wire::{put_varint, take_varint};
+
 /// Appends the encoded numbers and strings to `out`.
 pub fn put<const NUMBERS: usize, const STRINGS: usize>(
     out: &mut Vec<u8>,
@@ -25,18 +27,4 @@ pub fn take<const NUMBERS: usize, const STRINGS: usize>(
         (*string, bytes) = bytes.split_at_checked(usize::try_from(length).ok()?)?;
     }
     bytes.is_empty().then_some((numbers, strings))
-}
-
-fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let length = bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1;
-    let digits = bytes.split_off(..length)?;
-    Some(digits.iter().rev().fold(0, |number, digit| number << 7 | u64::from(digit & 0x7f)))
 }

@@ -211,8 +211,8 @@ fn offset_in(entries: &[u8], entry: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::super::random::Random;
     use super::*;
+    use crate::random::Random;
 
     #[test]
     fn it_is_a_sorted_list_however_spots_come_and_go() {

@@ -401,7 +401,7 @@ fn r14_nor_before_its_decisions_are_carried_out() {
 #[test]
 fn a_slot_whose_last_piece_is_sent_again_keeps_its_time_though_log_time_was_raised() {
     let mut nodes = Nodes::led();
-    nodes.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+    nodes.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
     nodes.ticks(40);
     let keys = nodes.fill(1);
     let (key, slots) = (keys[0].0.clone(), slots_of(&keys));

@@ -1,5 +1,6 @@
 //! The apply loop: it applies committed entries and snapshots to the log's state machine, and passes their outcomes to the other parts.
 
+pub(super) mod backlog;
 pub(super) mod stops;
 
 use super::{Context, Replica, Turn};

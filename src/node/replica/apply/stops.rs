@@ -1,9 +1,9 @@
 //! Calls that need a replica's state exactly at the end of a log entry, such as sending a snapshot or taking a backup.
 //!
-//! Under a steady stream of slow writes the [backlog](crate::node::replica::backlog) is never empty, and the state is mostly in the middle of a pack. So
+//! Under a steady stream of slow writes the [backlog](crate::node::replica::apply::backlog) is never empty, and the state is mostly in the middle of a pack. So
 //! such a call does not wait for a quiet moment: apply stops for it.
 
-use crate::node::engine::EngineAction;
+use crate::node::actions::EngineAction;
 use crate::node::replica::Replica;
 use crate::topology::LogIndex;
 

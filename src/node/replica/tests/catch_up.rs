@@ -19,7 +19,7 @@ impl Story {
     /// The third replica has missed 54 MB.
     fn new(prepare: impl FnOnce(&mut Self)) -> Self {
         let mut trio = Trio::new(second(), true);
-        trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+        trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
         trio.ticks(60);
         (0..2).for_each(|other| trio.separate(AWAY, other));
         let mut story = Self { trio, disk: SimulatedDisk::new(1), snapshots: 0, reads: 0 };

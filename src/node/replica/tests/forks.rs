@@ -1,7 +1,7 @@
 //! Slow commands on forks: whom they delay, and the rules C9 and C10.
 
 use super::*;
-use crate::node::engine::{EngineAction, Job};
+use crate::node::actions::{EngineAction, Job};
 
 const SLOW_READ: &[&str] = &["LRANGE", "l", "0", "-1"];
 const SLOW_WRITE: &[&str] = &["LREM", "l", "0", "x"];
@@ -10,7 +10,7 @@ pub(super) fn with_threshold(slow_steps: u64) -> Trio {
     let mut trio = Trio::new(second(), true);
     trio.slow_steps = slow_steps;
     trio.engines = (0..3).map(|node| trio.engine(node, HardState::default(), Vec::new())).collect();
-    trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+    trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
     trio.ticks(60);
     trio
 }

@@ -21,14 +21,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ReadOptions, Replica, Turn};
+use super::{Replica, Turn};
 use crate::consensus::{Group, GroupOptions, HardState, LogEntry, Restored, SnapshotPoint};
 use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS};
 use crate::net::Moment;
+use crate::node::TICK;
+use crate::node::actions::{EngineAction, NodeAction};
 use crate::node::answers::{Answers, Ticket};
 use crate::node::engine::long::join_piece;
-use crate::node::engine::{Engine, EngineAction, EngineOptions, NodeAction, Resources, TICK};
+use crate::node::engine::{Engine, Resources};
 use crate::node::machine::Machine;
+use crate::node::options::{EngineOptions, ReadOptions};
 use crate::protocol::internal::frame::{Assembler, Kind, ReadLevel, RefusalReason, RequestHead, split_frame};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, WriteKind};

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::forks::with_threshold;
 use super::*;
 use crate::keyspace::SLOW_STEPS;
-use crate::node::engine::Job;
+use crate::node::actions::Job;
 use crate::node::tier::{Pool, ReplicaFiles, ReplicaStore, TierStats};
 use crate::storage::snapshot::Replaced;
 use crate::storage::store::model::ModelStore;

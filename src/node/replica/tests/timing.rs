@@ -38,7 +38,7 @@ impl Trio {
 #[test]
 fn r8_leaders_whose_clocks_are_apart_do_not_drive_log_time_forward() {
     let mut trio = Trio::led(second(), true);
-    trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+    trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
     trio.off_ms = [0, 4_000, 0];
     trio.ticks(40);
     let (since_ms, before) = (trio.now_ms, trio.told_time(0));
@@ -53,7 +53,7 @@ fn r8_leaders_whose_clocks_are_apart_do_not_drive_log_time_forward() {
 fn r8_who_leads_next_goes_on_with_log_time_though_all_clocks_were_set() {
     for set_ms in [-300_000, 300_000] {
         let mut trio = Trio::led(second(), true);
-        trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+        trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
         trio.ticks(40);
         let (since_ms, before) = (trio.now_ms, trio.told_time(0));
         trio.off_ms = [set_ms; 3];
@@ -74,11 +74,11 @@ fn r8_who_leads_next_goes_on_with_log_time_though_all_clocks_were_set() {
 #[test]
 fn r8_a_transfer_to_a_starting_replica_keeps_log_time_though_all_clocks_were_set() {
     let mut trio = Trio::led(second(), true);
-    trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+    trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
     trio.ticks(40);
     let (since_ms, before) = (trio.now_ms, trio.told_time(0));
     trio.restart(1);
-    trio.engines[1].take_on(Level::NEWEST);
+    trio.engines[1].adopt_level(Level::NEWEST);
     trio.exchange();
     assert!(trio.replica(1).reads().is_starting());
     trio.off_ms = [300_000; 3];
@@ -91,11 +91,11 @@ fn r8_a_transfer_to_a_starting_replica_keeps_log_time_though_all_clocks_were_set
 fn r8_a_starting_replica_takes_log_time_from_its_voters() {
     for (set_ms, is_transfer) in [(10_000, true), (10_000, false), (300_000, false), (-300_000, false)] {
         let mut trio = Trio::led(second(), true);
-        trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+        trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
         trio.ticks(40);
         let (since_ms, before) = (trio.now_ms, trio.told_time(0));
         trio.restart(1);
-        trio.engines[1].take_on(Level::NEWEST);
+        trio.engines[1].adopt_level(Level::NEWEST);
         trio.exchange();
         assert!(trio.replica(1).reads().is_starting());
         trio.off_ms = [set_ms; 3];
@@ -123,7 +123,7 @@ fn r8_an_import_that_is_applied_late_loses_no_time() {
                 keyspace.own(Slot::of_key(b"k"), Epoch(1));
             }
             *engine.replica_mut(SHARD).unwrap().log_mut().machine_mut() = Machine::Data(keyspace.into());
-            engine.take_on(Level::NEWEST);
+            engine.adopt_level(Level::NEWEST);
         }
         trio.ticks(100);
         (1..3).for_each(|other| trio.separate(0, other));
@@ -148,7 +148,7 @@ fn the_catalog_has_no_time_to_be_logged() {
     let catalog = Arc::clone(&trio.catalog);
     for (node, engine) in trio.engines.iter_mut().enumerate() {
         engine.add_replica(members::of_catalog(&catalog, node));
-        engine.take_on(Level::NEWEST);
+        engine.adopt_level(Level::NEWEST);
     }
     trio.ticks(100);
     let replicas = || trio.engines.iter().map(|engine| engine.replica(ShardId::CATALOG).unwrap());
@@ -161,7 +161,7 @@ fn r9_a_shard_that_never_had_a_slot_tells_no_time_that_writes_would_be_dated_by(
     let mut trio = Trio::new(second(), true);
     for engine in &mut trio.engines {
         *engine.replica_mut(SHARD).unwrap().log_mut().machine_mut() = Machine::Data(Keyspace::new(1).into());
-        engine.take_on(Level::NEWEST);
+        engine.adopt_level(Level::NEWEST);
     }
     trio.ticks(60);
     assert_eq!((trio.leaders(), trio.told_time(0)), (vec![0], LogTime(0)));

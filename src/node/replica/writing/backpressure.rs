@@ -43,7 +43,7 @@ pub struct ShardSizes {
 
 /// A follower that is catching up.
 #[derive(Debug)]
-struct Pursuer {
+struct LaggingFollower {
     replica: ReplicaId,
     position: LogIndex,
     progressed_at: Moment,
@@ -56,7 +56,7 @@ struct Pursuer {
 /// A leader's backpressure.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    pursuers: Vec<Pursuer>,
+    lagging: Vec<LaggingFollower>,
     updated_at: Moment,
     is_slowing: bool,
     /// Until when the proposals are held, and how many of their deadlines that accounts for.
@@ -83,25 +83,25 @@ impl Throttle {
         now: Moment,
     ) {
         let elapsed = now.since(std::mem::replace(&mut self.updated_at, now));
-        let mut before = std::mem::take(&mut self.pursuers);
+        let mut before = std::mem::take(&mut self.lagging);
         for lag in lags {
             let known = before.iter().position(|it| it.replica == lag.replica).map(|place| before.swap_remove(place));
-            let pursues = match lag.stage {
+            let is_lagging = match lag.stage {
                 LagStage::NeedsSnapshot => false,
                 LagStage::Snapshot | LagStage::Spool => true,
                 LagStage::Window => lag.is_learner || known.is_some(),
                 // It may fall behind again before it is promoted.
                 LagStage::CaughtUp => lag.is_learner,
             };
-            if pursues {
-                let mut pursuer = known.unwrap_or_else(|| Pursuer::new(&lag, now));
-                let after = pursuer.position;
-                pursuer.observe(&lag, sizes, now);
-                pursuer.earn(&lag, || log_bytes(after, lag.position), sizes, elapsed);
-                self.pursuers.push(pursuer);
+            if is_lagging {
+                let mut follower = known.unwrap_or_else(|| LaggingFollower::new(&lag, now));
+                let after = follower.position;
+                follower.observe(&lag, sizes, now);
+                follower.earn(&lag, || log_bytes(after, lag.position), sizes, elapsed);
+                self.lagging.push(follower);
             }
         }
-        self.is_slowing = self.pursuers.iter().any(|pursuer| pursuer.credit.is_some());
+        self.is_slowing = self.lagging.iter().any(|follower| follower.credit.is_some());
         self.hold = self.hold.filter(|_| self.is_slowing);
     }
 
@@ -115,7 +115,7 @@ impl Throttle {
         now: Moment,
     ) -> bool {
         let (until, seen) = self.hold.take().unwrap_or((now + longest, 0));
-        if bytes < HELD_BYTES_MAX && self.pursuers.iter().any(|it| it.credit.is_some_and(|credit| credit < 0)) {
+        if bytes < HELD_BYTES_MAX && self.lagging.iter().any(|it| it.credit.is_some_and(|credit| credit < 0)) {
             let count = deadlines.len();
             let latest = deadlines.skip(seen).map(|deadline| now + deadline.since(now) / 4);
             let until = latest.fold(until.min(now + longest), Moment::min);
@@ -124,7 +124,7 @@ impl Throttle {
                 return true;
             }
         }
-        let credits = self.pursuers.iter_mut().filter_map(|pursuer| pursuer.credit.as_mut());
+        let credits = self.lagging.iter_mut().filter_map(|follower| follower.credit.as_mut());
         credits.for_each(|credit| *credit = credit.saturating_sub_unsigned(bytes));
         false
     }
@@ -135,7 +135,7 @@ impl Throttle {
     }
 }
 
-impl Pursuer {
+impl LaggingFollower {
     const fn new(lag: &FollowerLag, now: Moment) -> Self {
         Self {
             replica: lag.replica,

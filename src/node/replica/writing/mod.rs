@@ -8,13 +8,13 @@ mod backpressure;
 pub mod pending;
 pub mod scripts;
 
+use super::blocked::Blocked;
+use super::blocked::waking::Alarms;
 use super::proposals::EntryWaiter;
-use super::waking::Alarms;
 use super::{AppliedLog, Context, Incoming, Migration, timing};
 use crate::keyspace::{Entry, Keyspace};
-use crate::node::blocked::Blocked;
-use crate::node::engine::memory::{self, Memory};
-use crate::node::engine::{Room, ShardRoom};
+use crate::node::limits::disk_room::{Room, ShardRoom};
+use crate::node::limits::memory::{self, Memory};
 use crate::planted::{self, Bug};
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::RefusalReason;

@@ -8,9 +8,9 @@ use super::backpressure::{HOLD_MAX, ShardSizes, Throttle};
 use crate::consensus::{Group, LagStage, ProposeError, SnapshotPoint};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::blocked::Blocked;
 use crate::node::machine::EntryOutcome;
 use crate::node::migration::Waits;
+use crate::node::replica::blocked::Blocked;
 use crate::node::replica::proposals::{EntryWaiter, Proposals};
 use crate::node::replica::{AppliedLog, Context, Migration, Part};
 use crate::planted::{self, Bug};
@@ -115,12 +115,18 @@ impl PendingWrites {
         &self.throttle
     }
 
+    /// Asserts that the pending writes are in the log, which ends at `last`.
+    pub fn check_invariants(&self, last: LogIndex) {
+        assert!(self.queue.back().is_none_or(|write| write.index <= last), "a truncated write is displaced");
+    }
+
     /// Appends the proposals to the log. If the group rejects them, the caller must discard them for the reason returned.
     pub fn append(&mut self, proposals: &mut Proposals, group: &mut Group, now: Moment) -> Result<(), RefusalReason> {
         let (first, term) = group.propose(proposals.take_entries()).map_err(|error| match error {
             ProposeError::NotLeader => RefusalReason::NotLeader,
             ProposeError::Full => RefusalReason::Busy,
         })?;
+        debug_assert!(self.queue.back().is_none_or(|write| write.index < first), "writes are queued in log order");
         self.queue.extend(proposals.take_waiting().map(|(position, waiting)| {
             let index = LogIndex(first.0 + position.entry as u64);
             WaitingWrite { index, term, part: position.part, since: now, waiting }

@@ -5,7 +5,8 @@ mod eviction;
 mod old_copy;
 mod room;
 
-use crate::node::engine::{EngineOptions, NodeAction};
+use crate::node::actions::NodeAction;
+use crate::node::options::EngineOptions;
 use crate::node::workers::tests::cluster::{A, B, Cluster, named};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::{Level, ShardId};

@@ -1,7 +1,7 @@
 //! Disks that fill up or hang: which node refuses which requests, and what keeps working.
 
 use super::*;
-use crate::node::engine::Room;
+use crate::node::limits::disk_room::Room;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 

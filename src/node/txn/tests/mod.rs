@@ -340,7 +340,7 @@ fn behind_a_request_that_waits_for_a_lock_all_of_its_client_do() {
     let free = b.keyspace.owned().iter().find(|slot| *slot != locked).unwrap();
     let (head, deadline) = (RequestHead::decode(&[0; REQUEST_HEAD_BYTES]).unwrap().0, b.now + Duration::from_secs(60));
     let taken = [(ticket(1, 1), locked), (ticket(1, 2), free), (ticket(2, 3), free)].map(|(ticket, slot)| {
-        let held = |slots| HeldRequest { head, body: Vec::new(), ticket, deadline, slots };
+        let held = || ParkedRequest { head, body: Vec::new(), ticket, deadline, seed: 0 };
         b.txn.admit(&b.keyspace, (ticket, false), vec![slot], held).unwrap()
     });
     assert_eq!(taken, [false, false, true]);
@@ -351,22 +351,22 @@ fn behind_a_request_that_waits_for_a_lock_all_of_its_client_do() {
 #[test]
 fn who_stands_still_ends_what_it_has_begun_and_begins_nothing() {
     let ((mut a, mut b), id) = (pair_deciding(), MarkId(1));
-    assert_eq!(a.txn.stand_still((id, &[]), &a.keyspace, a.now, Duration::ZERO), Some(false));
-    assert_eq!(a.txn.stand_still((MarkId(2), &[]), &a.keyspace, a.now, Duration::ZERO), None, "for one at a time");
+    assert_eq!(a.txn.begin_pause((id, &[]), &a.keyspace, a.now, Duration::ZERO), Some(false));
+    assert_eq!(a.txn.begin_pause((MarkId(2), &[]), &a.keyspace, a.now, Duration::ZERO), None, "for one at a time");
     a.add(10);
     assert_eq!(
-        a.txn.stand_still((id, &[]), &a.keyspace, a.now, Duration::ZERO),
+        a.txn.begin_pause((id, &[]), &a.keyspace, a.now, Duration::ZERO),
         Some(false),
         "the other's work is not done"
     );
     a.tell(&mut b);
     b.commit();
     b.tell(&mut a);
-    assert_eq!(a.txn.stand_still((id, &[]), &a.keyspace, a.now, Duration::ZERO), Some(true));
+    assert_eq!(a.txn.begin_pause((id, &[]), &a.keyspace, a.now, Duration::ZERO), Some(true));
     assert_eq!([a.count(), b.count()], ["1"; 2]);
     // Nobody comes back.
     a.tick(Duration::from_secs(1));
-    assert!(!a.txn.go_on(id, a.now));
+    assert!(!a.txn.end_pause(id, a.now));
     settle(&mut a, &mut b, "11");
 }
 

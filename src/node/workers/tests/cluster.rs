@@ -8,8 +8,11 @@ use super::super::{Dialect, Engines, GroupCommit, LinkState, Outlet, Router, Wor
 use crate::consensus::{Group, GroupOptions, HardState, LogEntry, Restored, SnapshotPoint};
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
-use crate::node::engine::{Engine, EngineOptions, NodeAction, TICK};
+use crate::node::TICK;
+use crate::node::actions::NodeAction;
+use crate::node::engine::Engine;
 use crate::node::machine::Machine;
+use crate::node::options::EngineOptions;
 use crate::node::replica::Replica;
 use crate::node::supervisor::{Duty, Supervisor};
 use crate::protocol::internal::frame::{
@@ -326,8 +329,8 @@ impl Cluster {
         messages(&self.links[&(from, to)].carried)
     }
 
-    pub fn take_on(&mut self, level: Level) {
-        self.nodes.iter_mut().for_each(|node| node.supervisor.take_on(level));
+    pub fn adopt_level(&mut self, level: Level) {
+        self.nodes.iter_mut().for_each(|node| node.supervisor.adopt_level(level));
         self.exchange();
     }
 

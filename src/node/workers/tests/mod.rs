@@ -13,7 +13,7 @@ use std::task::{Context, Waker};
 use self::cluster::{A, B, Cluster, Heard, Proxy, WRITE, named};
 use super::{Dialect, Engines, Outlet};
 use crate::net::Moment;
-use crate::node::engine::EngineOptions;
+use crate::node::options::EngineOptions;
 use crate::protocol::internal::frame::{Kind, RefusalReason};
 use crate::topology::{Level, LogTime, ShardId};
 

@@ -28,7 +28,7 @@ fn heard(cluster: &Cluster, node: usize) -> Vec<Heard> {
 
 fn trio() -> Cluster {
     let mut trio = Cluster::trio();
-    trio.take_on(Level::NEWEST);
+    trio.adopt_level(Level::NEWEST);
     trio.ticks(8);
     trio
 }

@@ -3,10 +3,10 @@
 use super::super::inbox::{Event, Requests};
 use super::super::{Note, Router};
 use super::*;
-use crate::keyspace::Random;
 use crate::protocol::internal::frame::{FrameError, PIECE_BYTES_MAX, REQUEST_HEAD_BYTES, put_message};
 use crate::protocol::internal::pubsub::ToHub;
 use crate::protocol::internal::request_kind::{RequestKind, TxnKind};
+use crate::random::Random;
 use crate::topology::assignment::TargetRange;
 use crate::topology::{SessionId, Slot};
 
@@ -46,7 +46,7 @@ fn only_a_proxy_may_send_requests() {
 fn a_transaction_spans_engines_on_one_node_and_on_several() {
     for nodes in [1, 3] {
         let mut cluster = Cluster::new(nodes, 2, EngineOptions::default());
-        cluster.take_on(Level::NEWEST);
+        cluster.adopt_level(Level::NEWEST);
         cluster.ticks(8);
         let (of_a, of_b) = (cluster.key_of(A), cluster.key_of(B));
         let kind = RequestKind::CrossShard(TxnKind { named: named(cluster.wall()), is_transaction: false });

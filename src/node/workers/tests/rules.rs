@@ -7,7 +7,7 @@ use super::super::{Batches, Router};
 use super::cluster::new_replica;
 use super::*;
 use crate::consensus::decode_message;
-use crate::node::engine::NodeAction;
+use crate::node::actions::NodeAction;
 use crate::node::engine::long::join_piece;
 use crate::protocol::internal::pubsub::{NoticeKind, ToHub, TopicKind};
 use crate::topology::{Catalog, ReplicaId, Revision, SessionId};
@@ -36,7 +36,7 @@ fn announce_catalog(cluster: &mut Cluster) -> Revision {
 fn c1_a_request_does_not_overtake_the_catalog_and_the_level_that_its_proxy_was_told_of() {
     let mut cluster = single(1);
     let announced = announce_catalog(&mut cluster);
-    cluster.nodes[0].supervisor.take_on(Level::NEWEST);
+    cluster.nodes[0].supervisor.adopt_level(Level::NEWEST);
     assert_eq!(met_by_request(&mut cluster), (announced, Level::NEWEST));
 }
 
@@ -119,7 +119,7 @@ fn c4_one_sync_serves_all_batches_that_wait() {
 /// A node whose proxy follows the feed of its shard.
 fn followed() -> Cluster {
     let mut cluster = single(1);
-    cluster.take_on(Level::NEWEST);
+    cluster.adopt_level(Level::NEWEST);
     cluster.write(0, &["SET", "k", "old"]);
     cluster.ticks(8);
     for frame in [ToHub::Join { session: SessionId(1), number: 1 }, ToHub::Follow { feed: A, after: None }] {

@@ -14,9 +14,9 @@ use std::time::Duration;
 use super::POLL_SOON;
 use super::backoff::jittered;
 use crate::frontend::Env;
-use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::proxy::redis::link::Use;
+use crate::random::Random;
 
 #[derive(Debug, Default)]
 pub struct AddressProbe {

@@ -9,9 +9,9 @@
 use std::time::Duration;
 
 use crate::frontend::Env;
-use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::proxy::raft::LinkError;
+use crate::random::Random;
 
 #[derive(Debug, Default)]
 pub struct Backoff {

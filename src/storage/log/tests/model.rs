@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::*;
-use crate::keyspace::Random;
+use crate::random::Random;
 use crate::storage::log::recover::{RecoveredEntry, RecoveredGroup};
 
 const CASES: u64 = 2_000;

@@ -10,7 +10,7 @@ use rustix::process::{Resource, getrlimit};
 use super::{StoreOptions, Stores, failed};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
-use crate::storage::store::{Store, StoreFactory};
+use crate::storage::store::{DiskStore, StoreFactory};
 
 /// A smaller cache would not even hold the filters of a few files.
 const CACHE_BYTES_MIN: u64 = 8 << 20;
@@ -37,11 +37,11 @@ impl LsmFactory {
 }
 
 impl StoreFactory for LsmFactory {
-    fn create(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError> {
+    fn create(&self, path: &Path) -> Result<Arc<dyn DiskStore>, StorageError> {
         Ok(Arc::new(self.stores().create(path)?))
     }
 
-    fn open(&self, path: &Path) -> Result<Arc<dyn Store>, StorageError> {
+    fn open(&self, path: &Path) -> Result<Arc<dyn DiskStore>, StorageError> {
         Ok(Arc::new(self.stores().open(path)?))
     }
 

@@ -21,7 +21,7 @@ use lsm_tree::config::PinningPolicy;
 use lsm_tree::file::BLOBS_FOLDER;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, KvSeparationOptions, SeqNo, TreeId};
 
-use super::{BLOB_BYTES_MIN, Change, Live, Store, View};
+use super::{BLOB_BYTES_MIN, Change, DiskStore, Live, View};
 use crate::planted::{self, Bug};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
@@ -80,7 +80,7 @@ struct Directory {
     is_closed: AtomicBool,
 }
 
-/// A [`Store`] in a directory of its own.
+/// A [`DiskStore`] in a directory of its own.
 ///
 /// Files are opened and deleted by path. Do not rename the directory, or put another in its place, until the store and all its views have
 /// been dropped.
@@ -262,7 +262,7 @@ impl LsmStore {
     }
 }
 
-impl Store for LsmStore {
+impl DiskStore for LsmStore {
     fn commit(&self, changes: &mut dyn Iterator<Item = Result<Change, StorageError>>) -> Result<(), StorageError> {
         self.write(|| self.ingest(changes))
     }

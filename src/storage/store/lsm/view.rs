@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::blooms::BloomFilter;
 use super::{Directory, failed};
+use crate::protocol::wire::take_varint;
 use crate::storage::error::StorageError;
 use crate::storage::store::{Bounds, Entries, KeyFilter, Usage, View};
 
@@ -217,8 +218,6 @@ impl Drop for LsmView {
 }
 
 /// Decodes a pointer to a blob, whose fields the library keeps private: offset, file and length, in LEB128.
-fn varints(bytes: &[u8]) -> [u64; 3] {
-    let mut numbers = bytes.split_inclusive(|byte| byte & 0x80 == 0);
-    [(); 3]
-        .map(|()| numbers.next().unwrap_or_default().iter().rfold(0, |high, byte| high << 7 | u64::from(byte & 0x7f)))
+fn varints(mut bytes: &[u8]) -> [u64; 3] {
+    [(); 3].map(|()| take_varint(&mut bytes).unwrap_or(0))
 }

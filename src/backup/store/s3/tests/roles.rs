@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::backup::times;
 use crate::net::clock::{Clock, Moment, TimeSource};
+use crate::protocol::prose::date;
 use crate::topology::LogTime;
 
 const HOUR_MS: u64 = 3_600_000;
 
 fn expiry(in_ms: u64) -> String {
-    times::date(Clock::system().wall().get() + in_ms)
+    date(Clock::system().wall().get() + in_ms)
 }
 
 fn json(id: &str, expiry: &str) -> String {

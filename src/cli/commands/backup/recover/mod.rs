@@ -13,7 +13,7 @@ use super::args::RecoverArgs;
 use super::{restore, workspace};
 use crate::admin_client::operator::Operator;
 use crate::backup::recovery::{Recovery, Rescue, Salvage, Salvaged, lost_shards};
-use crate::backup::{Archive, BackupError, Manifest, Store};
+use crate::backup::{Archive, BackupError, BackupStore, Manifest};
 use crate::cli::process::logging::Log;
 use crate::cli::{confirm, print};
 use crate::keyspace::Keyspace;
@@ -89,7 +89,7 @@ impl<'a> Run<'a> {
     }
 
     fn archive(&self, url: &str) -> Result<Archive> {
-        Ok(Archive::new(Store::open(url, self.args.store.cloud_credentials)?, self.args.key.read()?))
+        Ok(Archive::new(BackupStore::open(url, self.args.store.cloud_credentials)?, self.args.key.read()?))
     }
 
     fn open_backup(&self, url: &str) -> Result<(Archive, Manifest)> {

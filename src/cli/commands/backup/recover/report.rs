@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::backup::recovery::{Salvaged, ShardSalvage, Survivors};
-use crate::backup::times::date;
-use crate::protocol::prose::{count_of, named};
+use crate::protocol::prose::{count_of, date, named};
 use crate::topology::{Catalog, NodeName, ShardId, Slot};
 
 /// What `--json` prints.

@@ -1,0 +1,504 @@
+//! Memory accounting against the node's limit ([`OwnLimits::limit_bytes`]), which all its replicas share.
+//!
+//! With `disk`, that setting is the limit here, and [`Budget`](crate::node::tier::Budget) decides what stays in memory.
+//!
+//! An engine sees its own changes at once. It adds them to the node's totals after each turn and each `STEP_BYTES`, so that engines
+//! cannot each admit the last free megabyte (C7).
+//!
+//! Only what the node knows exactly and immediately is counted: the bytes that its keyspaces account for, and the entries that its leaders
+//! have proposed but not applied. The process uses more than that (the log window, buffers, copies held by a snapshot), but that figure is
+//! too noisy to base decisions on.
+//!
+//! A shard's leader checks its own node's memory before proposing. Apply never depends on memory
+//! (docs/internals/consistency.md: pure apply, R6), so followers accept every entry, whatever their nodes' limits.
+//!
+//! A command is accepted while usage is within the limit, however much it adds, so one command may exceed it. To keep many concurrent ones
+//! from doing so, a short command that creates a large value ([`Reach`]) is charged that value's size until it is applied, once per key.
+//! A transaction is accepted if each of its commands would be, in sequence.
+//!
+//! Under an eviction policy, memory is full only when nothing is left to evict. Eviction is driven by applied writes, not by those in
+//! flight, which may only replace data. So a node can briefly exceed its limit, and writers wait if the overshoot gets too large.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
+
+use super::counter::Counter;
+use super::weight::Weight;
+use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
+use crate::net::lock;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{Flag, resolve};
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::request_kind::WriteKind;
+use crate::protocol::internal::split::next_part;
+use crate::protocol::reports::memory::{CgroupShare, MemoryReport, OwnLimits};
+use crate::protocol::resp::request::{Args, Span};
+use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
+
+/// The command name's header starts within this many bytes, after the argument count.
+const NAME_AT_MAX: usize = 16;
+/// How far writes may be ahead of eviction. Those in flight have a limit of their own.
+const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
+/// Under a volatile policy, 1/N of the limit may be in flight however little is evictable. Otherwise pipelines would crawl.
+const IN_FLIGHT_ONE_IN: u64 = 64;
+
+/// The largest change that an engine keeps to itself.
+const STEP_BYTES: u64 = 64 << 10;
+
+/// A node's memory accounting, as one engine sees it. Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct Memory(Arc<OfEngine>);
+
+#[derive(Debug, Default)]
+struct OfEngine {
+    node: Arc<OfNode>,
+    /// Changes that are not in the node's totals yet, in two's complement.
+    data_change: Counter,
+    in_flight_change: Counter,
+    /// Keys that unapplied entries will make large.
+    growing: Mutex<BTreeMap<Box<[u8]>, Growing>>,
+}
+
+#[derive(Debug, Default)]
+struct OfNode {
+    settings: Mutex<Settings>,
+    /// The effective limit and the policy, for reading without the lock.
+    limit_bytes: AtomicU64,
+    resident_limit_bytes: AtomicU64,
+    has_disk: AtomicBool,
+    evicts: AtomicBool,
+    is_volatile: AtomicBool,
+    /// The sum over all engines.
+    weight: Mutex<Weight>,
+    /// What eviction could free, roughly.
+    evictable_bytes: AtomicU64,
+    /// The size of the keyspaces when nothing was evictable. Zero while something is.
+    pinned_bytes: AtomicU64,
+    /// The base for measuring overshoot: the limit, or the lowest usage reached since the limit was lowered, so that writes continue
+    /// meanwhile.
+    baseline_bytes: AtomicU64,
+    evicted_keys: AtomicU64,
+    data_bytes: AtomicU64,
+    in_flight_bytes: AtomicU64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Settings {
+    own_limit_bytes: u64,
+    cgroup: Option<CgroupShare>,
+    cluster: MemoryRecord,
+    /// Where `cluster` is from. Engines adopt a catalog at different times, and a late one must not undo a newer setting.
+    version: (Revision, Level),
+}
+
+impl Settings {
+    fn own_limits(&self) -> OwnLimits {
+        OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup.filter(|_| self.own_limit_bytes == 0) }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Growing {
+    /// The largest size that one of these entries gives the key.
+    bytes: u64,
+    /// The number of such entries.
+    entries: u32,
+}
+
+/// What a write adds beyond its own length. For each command in order: the key, its resulting size, and how much of that is new.
+#[derive(Debug, Default)]
+pub struct Growth(Vec<(Box<[u8]>, u64, u64)>);
+
+impl Memory {
+    /// Starts with no usage. A `limit_bytes` of zero means no limit.
+    pub fn new(limit_bytes: u64) -> Self {
+        let memory = Self::default();
+        memory.limit(limit_bytes);
+        memory
+    }
+
+    /// The same node's memory, for another engine.
+    pub fn for_engine(&self) -> Self {
+        Self(Arc::new(OfEngine { node: Arc::clone(&self.0.node), ..OfEngine::default() }))
+    }
+
+    /// Sets the node's own limit. Zero means no limit.
+    pub fn limit(&self, limit_bytes: u64) {
+        self.change(|settings| std::mem::replace(&mut settings.own_limit_bytes, limit_bytes) != limit_bytes);
+    }
+
+    /// Sets the node's share of its cgroup. Returns whether it changed.
+    pub fn share_cgroup(&self, share: Option<CgroupShare>) -> bool {
+        self.change(|settings| std::mem::replace(&mut settings.cgroup, share) != share)
+    }
+
+    /// Sets the cluster's limit and policy, unless a newer version is set. Returns whether they changed.
+    pub fn configure(&self, record: MemoryRecord, version: (Revision, Level)) -> bool {
+        self.change(|settings| {
+            settings.version = settings.version.max(version);
+            settings.version == version && std::mem::replace(&mut settings.cluster, record).config != record.config
+        })
+    }
+
+    /// `edit` returns whether it changed anything.
+    fn change(&self, edit: impl FnOnce(&mut Settings) -> bool) -> bool {
+        let (node, mut settings) = (&self.0.node, lock(&self.0.node.settings));
+        let changes = edit(&mut settings);
+        if changes {
+            let config = settings.cluster.config;
+            let resident = settings.own_limits().limit_bytes(config.limit_bytes);
+            let limit = if config.disk_bytes > 0 { config.disk_bytes } else { resident };
+            node.resident_limit_bytes.store(resident, Relaxed);
+            node.has_disk.store(config.disk_bytes > 0, Relaxed);
+            node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
+            node.limit_bytes.store(limit, Relaxed);
+            node.evicts.store(config.policy.evicts(), Relaxed);
+            node.is_volatile.store(config.policy.is_volatile(), Relaxed);
+        }
+        changes
+    }
+
+    pub fn own_limits(&self) -> OwnLimits {
+        lock(&self.0.node.settings).own_limits()
+    }
+
+    pub fn policy(&self) -> EvictionPolicy {
+        lock(&self.0.node.settings).cluster.config.policy
+    }
+
+    /// Whether the policy evicts keys.
+    pub fn evicts(&self) -> bool {
+        self.0.node.evicts.load(Relaxed)
+    }
+
+    /// The memory status that the node reports.
+    pub fn report(&self) -> MemoryReport {
+        let settings = *lock(&self.0.node.settings);
+        let MemoryRecord { config, changed, .. } = settings.cluster;
+        let OwnLimits { set_bytes: own_limit_bytes, cgroup } = settings.own_limits();
+        let evicted_keys = self.0.node.evicted_keys.load(Relaxed);
+        MemoryReport {
+            used_bytes: self.used_bytes(),
+            own_limit_bytes,
+            cgroup,
+            config,
+            changed,
+            evicted_keys,
+            store: None,
+        }
+    }
+
+    /// Counts keys evicted by a leader on this node.
+    pub fn count_evicted(&self, keys: u64) {
+        self.0.node.evicted_keys.fetch_add(keys, Relaxed);
+    }
+
+    /// The sum of the engines' weights.
+    pub fn weight(&self) -> Weight {
+        *lock(&self.0.node.weight)
+    }
+
+    /// Replaces an engine's weight, and returns the new sum. Writers do not wait for excess that cannot be freed for now.
+    pub(in crate::node) fn reweigh(&self, before: &Weight, after: &Weight) -> Weight {
+        let (node, mut total) = (&self.0.node, lock(&self.0.node.weight));
+        total.replace(before, after);
+        node.evictable_bytes.store(total.evictable_bytes, Relaxed);
+        node.pinned_bytes.store(if total.evictable_bytes == 0 { total.data_bytes } else { 0 }, Relaxed);
+        let reached = node.baseline_bytes.load(Relaxed).min(self.data_bytes());
+        let stuck_bytes = total.starting_bytes + total.stalled_bytes;
+        node.baseline_bytes.store(reached.max(self.limit_bytes().saturating_add(stuck_bytes)), Relaxed);
+        *total
+    }
+
+    /// Whether a write that adds data must wait for eviction, or for in-flight writes to show what remains evictable.
+    pub fn is_eviction_behind(&self) -> bool {
+        if self.limit_bytes() == 0 || !self.evicts() || self.is_full() {
+            return false;
+        }
+        let node = &self.0.node;
+        let above = |bytes: u64| bytes.saturating_sub(node.baseline_bytes.load(Relaxed));
+        // Keys written without an expiry cannot be evicted later.
+        let risked = node.evictable_bytes.load(Relaxed).max(self.limit_bytes() / IN_FLIGHT_ONE_IN);
+        above(self.data_bytes()) > OVERSHOOT_BYTES_MAX
+            || (node.is_volatile.load(Relaxed) && above(self.used_bytes()) > risked)
+    }
+
+    /// The effective limit on data, or zero if there is none.
+    pub fn limit_bytes(&self) -> u64 {
+        self.0.node.limit_bytes.load(Relaxed)
+    }
+
+    /// The limit on what is in memory, or zero if there is none.
+    pub fn resident_limit_bytes(&self) -> u64 {
+        self.0.node.resident_limit_bytes.load(Relaxed)
+    }
+
+    /// Whether data beyond that is kept on disk.
+    pub fn has_disk(&self) -> bool {
+        self.0.node.has_disk.load(Relaxed)
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.0.node.data_bytes.load(Relaxed).wrapping_add(self.0.data_change.get())
+    }
+
+    /// The usage that counts against the limit: data and in-flight entries.
+    pub fn used_bytes(&self) -> u64 {
+        self.data_bytes() + self.0.node.in_flight_bytes.load(Relaxed).wrapping_add(self.0.in_flight_change.get())
+    }
+
+    /// Whether usage exceeds the limit and eviction cannot help.
+    pub fn is_full(&self) -> bool {
+        self.is_full_for(&Growth::default())
+    }
+
+    /// Whether memory is full, or would be before the last command in `growth` runs.
+    pub fn is_full_for(&self, growth: &Growth) -> bool {
+        let limit = self.limit_bytes();
+        if limit == 0 {
+            return false;
+        }
+        let before_last = growth.0.split_last().map_or(0, |(_, before)| before.iter().map(|(.., new)| new).sum());
+        self.kept_bytes() + before_last > limit
+    }
+
+    /// How much may be added until it is full.
+    pub fn room_bytes(&self) -> u64 {
+        let room =
+            if self.limit_bytes() == 0 { u64::MAX } else { self.limit_bytes().saturating_sub(self.kept_bytes()) };
+        if self.has_disk() { room.min(self.resident_limit_bytes()) } else { room }
+    }
+
+    /// What cannot be evicted.
+    fn kept_bytes(&self) -> u64 {
+        if self.evicts() { self.0.node.pinned_bytes.load(Relaxed) } else { self.used_bytes() }
+    }
+
+    /// Adds a command's growth to `growth`, less what in-flight entries and earlier commands already charge for its key.
+    fn add_reach(&self, reach: Reach<'_>, growth: &mut Growth) {
+        let in_flight = lock(&self.0.growing).get(reach.key).map_or(0, |growing| growing.bytes);
+        let before = growth.0.iter().filter(|(key, ..)| **key == *reach.key).map(|(_, bytes, _)| *bytes).max();
+        let known = reach.present_bytes.max(in_flight).max(before.unwrap_or(0));
+        growth.0.push((reach.key.into(), reach.bytes, reach.bytes.saturating_sub(known)));
+    }
+
+    /// Records that a keyspace's size changed from `before` to `after`.
+    pub fn account(&self, before: u64, after: u64) {
+        self.count(&self.0.data_change, after.wrapping_sub(before));
+    }
+
+    #[inline]
+    fn count(&self, change: &Counter, bytes: u64) {
+        if change.add(bytes).cast_signed() >= STEP_BYTES.cast_signed() && !planted::is(Bug::MemoryCountedLate) {
+            self.publish();
+        }
+    }
+
+    /// Adds this engine's changes to the node's totals.
+    pub(in crate::node) fn publish(&self) {
+        let OfEngine { node, data_change, in_flight_change, .. } = &*self.0;
+        for (change, total) in [(data_change, &node.data_bytes), (in_flight_change, &node.in_flight_bytes)] {
+            if change.get() != 0 {
+                total.fetch_add(change.get(), Relaxed);
+                change.set(0);
+            }
+        }
+    }
+
+    /// Counts an entry and its growth as used until the returned guard is dropped.
+    pub fn carry(&self, bytes: usize, growth: Growth) -> InFlight {
+        let bytes = bytes as u64 + growth.0.iter().map(|(.., new)| new).sum::<u64>();
+        self.count(&self.0.in_flight_change, bytes);
+        let note = |(key, bytes, _): (Box<[u8]>, u64, u64)| {
+            let mut all = lock(&self.0.growing);
+            let growing = all.entry(key.clone()).or_default();
+            (growing.bytes, growing.entries) = (growing.bytes.max(bytes), growing.entries + 1);
+            key
+        };
+        InFlight { memory: self.clone(), bytes, growing: growth.0.into_iter().map(note).collect() }
+    }
+}
+
+/// A guard that counts a proposed but unapplied entry as used memory.
+#[derive(Debug)]
+pub struct InFlight {
+    memory: Memory,
+    bytes: u64,
+    growing: Vec<Box<[u8]>>,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.memory.0.in_flight_change.add(self.bytes.wrapping_neg());
+        for key in &self.growing {
+            let mut all = lock(&self.memory.0.growing);
+            if let Some(growing) = all.get_mut(key) {
+                growing.entries -= 1;
+                if growing.entries == 0 {
+                    all.remove(key);
+                }
+            }
+        }
+    }
+}
+
+/// Estimates from the current state what a write adds beyond its own length. Skipped if there is no limit.
+pub fn growth(
+    memory: &Memory,
+    keyspace: &Keyspace,
+    kind: &WriteKind,
+    selection: Selection,
+    body: &[u8],
+    spans: &mut Vec<Span>,
+) -> Growth {
+    let mut growth = Growth::default();
+    let may_reach_far = match kind {
+        _ if memory.limit_bytes() == 0 => false,
+        WriteKind::Command(_) => may_reach_far(body),
+        WriteKind::Transaction(_) => true,
+        WriteKind::Cover(_) | WriteKind::Split(_) | WriteKind::Block(_) | WriteKind::Cancel { .. } => false,
+    };
+    if may_reach_far {
+        kind.body(body).any_selected(selection, spans, |args, selection| {
+            keyspace.reach(args, selection.database).into_iter().for_each(|reach| memory.add_reach(reach, &mut growth));
+            false
+        });
+    }
+    growth
+}
+
+/// A fast filter, by name length and first letter, for the commands that [`Store::reach`](crate::keyspace::Store::reach) handles.
+fn may_reach_far(request: &[u8]) -> bool {
+    let Some(at) = request.iter().take(NAME_AT_MAX).position(|byte| *byte == b'$') else { return true };
+    let name = match &request[at + 1..] {
+        [length, b'\r', b'\n', first, ..] => (*length, first.to_ascii_uppercase()),
+        [b'1', b'1', b'\r', b'\n', first, ..] => (b'+', first.to_ascii_uppercase()),
+        _ => return false,
+    };
+    matches!(name, (b'4', b'C') | (b'5', b'B') | (b'6', b'S') | (b'8', b'S' | b'B') | (b'+', b'S' | b'Z'))
+}
+
+/// Whether a write adds data, and so is rejected while memory is full. `spans` is a scratch buffer.
+pub fn request_adds(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
+    let adds = |args: Args<'_>| resolve(args).is_ok_and(|spec| spec.flags.has(Flag::DenyOom));
+    match kind.body(body) {
+        // All parts are the same command, so the first one decides.
+        RequestBody::Split(mut rest) => {
+            next_part(&mut rest, spans).is_some_and(|part| adds(Args::new(part.request, spans)))
+        }
+        body => body.any_command(spans, adds),
+    }
+}
+
+/// Encodes the parts of a `Reject` entry for a write with a write ID, each with the slot that caches its reply. `slot` is the slot of the
+/// write's first key.
+pub fn rejected_parts(
+    kind: &WriteKind,
+    slot: Option<Slot>,
+    selection: Selection,
+    body: &[u8],
+    spans: &mut Vec<Span>,
+) -> Vec<u8> {
+    let mut parts = Vec::new();
+    if let RequestBody::Split(mut rest) = kind.body(body) {
+        while let Some(part) = next_part(&mut rest, spans) {
+            let slot = record_slot(Args::new(part.request, spans), selection);
+            slot.into_iter().for_each(|slot| put_rejected(&mut parts, part.ordinal, slot));
+        }
+    } else {
+        slot.into_iter().for_each(|slot| put_rejected(&mut parts, 0, slot));
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::internal::transaction;
+
+    #[test]
+    fn data_and_what_is_on_its_way_to_become_data_count_until_they_are_gone() {
+        let memory = Memory::new(100);
+        memory.account(0, 60);
+        assert!(!memory.is_full());
+        let (one, other) = (memory.carry(30, Growth::default()), memory.carry(11, Growth::default()));
+        assert_eq!((memory.used_bytes(), memory.is_full()), (101, true));
+        drop(one);
+        memory.account(60, 89);
+        assert_eq!((memory.used_bytes(), memory.is_full()), (100, false), "the limit itself may be used");
+        drop(other);
+        memory.account(89, 0);
+        assert_eq!(memory.used_bytes(), 0);
+    }
+
+    #[test]
+    fn writers_wait_when_they_outrun_eviction_but_not_for_a_lowered_limit_or_a_stalled_shard() {
+        let (memory, far) = (Memory::new(0), 10 * OVERSHOOT_BYTES_MAX);
+        let mut record = MemoryRecord::default();
+        (record.config.limit_bytes, record.config.policy) = (100, EvictionPolicy::AllkeysLru);
+        memory.account(0, far);
+        memory.configure(record, (Revision(1), Level::NEWEST));
+        for (held, stuck, waits) in
+            [(far, 0, false), (2 * far, 0, true), (50, 0, false), (far, 0, true), (far, far, false)]
+        {
+            memory.account(memory.used_bytes(), held);
+            let weight = Weight { data_bytes: held, evictable_bytes: held, stalled_bytes: stuck, ..Weight::default() };
+            memory.reweigh(&memory.weight(), &weight);
+            assert_eq!((memory.is_eviction_behind(), memory.is_full()), (waits, false), "{held} {stuck}");
+        }
+    }
+
+    #[test]
+    fn c7_engines_cannot_each_admit_the_last_free_megabyte() {
+        let node = Memory::new(1 << 20);
+        let mut admitted = Vec::new();
+        for engine in (0..16).map(|_| node.for_engine()) {
+            while !engine.is_full() {
+                admitted.push(engine.carry(1024, Growth::default()));
+            }
+        }
+        assert!(admitted.len() as u64 * 1024 <= (1 << 20) + 16 * STEP_BYTES, "{} KiB", admitted.len());
+    }
+
+    #[test]
+    fn an_engine_with_an_older_catalog_does_not_undo_a_setting() {
+        let (memory, mut newer) = (Memory::new(0), MemoryRecord::default());
+        newer.config.limit_bytes = 100;
+        assert!(memory.configure(newer, (Revision(2), Level::NEWEST)));
+        assert!(!memory.for_engine().configure(MemoryRecord::default(), (Revision(1), Level::NEWEST)));
+        assert_eq!(memory.limit_bytes(), 100);
+    }
+
+    #[test]
+    fn without_a_limit_it_is_never_full() {
+        let memory = Memory::new(0);
+        memory.account(0, u64::MAX / 2);
+        assert!(!memory.is_full());
+        memory.limit(1);
+        assert!(memory.is_full());
+    }
+
+    #[test]
+    fn commands_that_may_add_are_known_by_their_flag() {
+        let mut spans = Vec::new();
+        for (request, expected) in [
+            (&b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n"[..], true),
+            (b"*3\r\n$6\r\nappend\r\n$1\r\nk\r\n$1\r\nv\r\n", true),
+            (b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n", false),
+            (b"*3\r\n$6\r\nEXPIRE\r\n$1\r\nk\r\n$1\r\n1\r\n", false),
+            (b"*1\r\n$8\r\nFLUSHALL\r\n", false),
+            (b"*1\r\n$7\r\nUNKNOWN\r\n", false),
+            (b"*1\r\n$3\r\nSE", false),
+        ] {
+            let adds = request_adds(&WriteKind::Command(None), request, &mut spans);
+            assert_eq!(adds, expected, "{}", request.escape_ascii());
+            let queued = [b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", request].concat();
+            let mut body = Vec::new();
+            transaction::put(&mut body, std::iter::empty(), &queued);
+            let adds = request_adds(&WriteKind::Transaction(None), &body, &mut spans);
+            assert_eq!(adds, expected, "{}", queued.escape_ascii());
+        }
+    }
+}

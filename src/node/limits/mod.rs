@@ -1,0 +1,7 @@
+//! What a node's replicas compete for: memory, CPU time for scripts, and disk space. Engines keep the accounts, and replicas consult them.
+
+pub mod counter;
+pub mod disk_room;
+pub mod memory;
+pub mod script_pace;
+pub mod weight;

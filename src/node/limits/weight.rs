@@ -1,0 +1,59 @@
+//! The totals by which a node divides its excess memory into eviction targets.
+
+use crate::keyspace::{SAMPLES_MIN, SAMPLES_PER_VICTIM};
+
+/// The most keys sampled per shard to split an excess.
+const SAMPLES_PER_SHARD_MAX: u64 = 128;
+
+/// The data of one engine, or of all, as eviction sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Weight {
+    pub data_bytes: u64,
+    pub evictable_bytes: u64,
+    pub target_bytes: u64,
+    /// The data of replicas that are still catching up. It may have been deleted long ago, so other shards must not evict for it.
+    pub starting_bytes: u64,
+    /// The targets of stalled shards. They keep them, or an election would cost the other shards their keys.
+    pub stalled_bytes: u64,
+    /// The number of replicas that can take a higher target, and their evictable keys.
+    pub evictors: u64,
+    pub evictor_keys: u64,
+    pub evictor_bytes: u64,
+}
+
+impl Weight {
+    pub const fn replace(&mut self, before: &Self, after: &Self) {
+        self.data_bytes = self.data_bytes - before.data_bytes + after.data_bytes;
+        self.evictable_bytes = self.evictable_bytes - before.evictable_bytes + after.evictable_bytes;
+        self.target_bytes = self.target_bytes - before.target_bytes + after.target_bytes;
+        self.starting_bytes = self.starting_bytes - before.starting_bytes + after.starting_bytes;
+        self.stalled_bytes = self.stalled_bytes - before.stalled_bytes + after.stalled_bytes;
+        self.evictors = self.evictors - before.evictors + after.evictors;
+        self.evictor_keys = self.evictor_keys - before.evictor_keys + after.evictor_keys;
+        self.evictor_bytes = self.evictor_bytes - before.evictor_bytes + after.evictor_bytes;
+    }
+
+    /// What all targets together should be. A large excess is evicted in steps: nodes split it slightly differently, and each shard
+    /// evicts the most that any node asks for.
+    pub const fn wanted_bytes(&self, limit_bytes: u64) -> u64 {
+        if limit_bytes == 0 {
+            return 0;
+        }
+        let excess = self.data_bytes.saturating_sub(limit_bytes).saturating_sub(self.starting_bytes);
+        excess - excess.saturating_sub(limit_bytes / 4) / 4
+    }
+
+    /// The part of the excess that is in no target yet, if any replica could take it.
+    pub const fn undivided_bytes(&self, limit_bytes: u64) -> u64 {
+        if self.evictors == 0 { 0 } else { self.wanted_bytes(limit_bytes).saturating_sub(self.target_bytes) }
+    }
+
+    /// The fraction of the evictable keys to sample, and how many of the sampled keys would be victims, in order to free `bytes`.
+    pub fn sampling(&self, bytes: u64) -> (f64, usize) {
+        let victims = bytes.div_ceil((self.evictor_bytes / self.evictor_keys.max(1)).max(1));
+        let samples_max = (SAMPLES_PER_SHARD_MAX * self.evictors).max(SAMPLES_MIN);
+        let samples = (victims * SAMPLES_PER_VICTIM).clamp(SAMPLES_MIN, samples_max);
+        let part = (samples as f64 / self.evictor_keys.max(1) as f64).min(1.0);
+        (part, (samples / SAMPLES_PER_VICTIM).max((victims as f64 * part) as u64).min(victims) as usize)
+    }
+}

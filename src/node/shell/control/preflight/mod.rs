@@ -1,0 +1,315 @@
+//! Preflight checks: before the catalog's leader proposes a new `shards.toml`, it checks that the nodes which the change needs respond.
+//!
+//! The catalog's state machine decides only by the catalog's content, which does not say whether a node is dead. So the proposer checks
+//! that here. A blocked file is not rejected permanently: its sender retries (`admin_client::reload`), and the file is accepted once
+//! the node is up. Safety does not depend on this, but on the groups' own rules (`consensus::next_step`). The checks only avoid
+//! changes that would stall halfway, or that the data does not allow (`admin_client::feasibility`).
+//!
+//! Every process proposes its file, and all have the same one. So each text is checked once, and all concurrent proposers get that result.
+//! `pontoon plan` runs the same checks as a dry run ([`foresee`]).
+
+mod databases;
+mod needs;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::spawn_local;
+
+use super::{answer, registration};
+use crate::admin_client::feasibility::{Feasibility, Transition, reports_in};
+use crate::admin_client::operator::Target;
+use crate::cluster_view::config_file::check_edit;
+use crate::cluster_view::security::TlsSurvey;
+use crate::net::Moment;
+use crate::node::answers::Ticket;
+use crate::node::shell::runtime::{Node, SharedNode};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport};
+use crate::protocol::internal::frame::RefusalReason;
+use crate::topology::config::{AccessConfig, CATALOG_NAME, CONFIRMATIONS_FROM};
+use crate::topology::placement::FirstMembers;
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, NodeName, ShardName, ShardsConfig, ShardsFile};
+use needs::{Found, FoundNodes, Needs};
+
+/// Maximum number of files checked concurrently. Further proposers are told to retry.
+const CHECKS_MAX: usize = 16;
+/// How long a node may take to answer.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a blocked result is cached. Shorter than any proposer's retry interval.
+const FRESH: Duration = Duration::from_millis(500);
+
+/// The origin of the edits of `pontoon user`. Those of watched files contain a colon.
+const USER_COMMAND: &str = "user";
+
+/// A file that is being checked.
+struct Inquiry {
+    text: String,
+    needs: Needs,
+    askers: Vec<Asker>,
+    is_begun: bool,
+}
+
+/// A requester that waits for the result of a check.
+struct Asker {
+    ticket: Ticket,
+    /// The origin of its file. `None` for a dry run.
+    origin: Option<String>,
+}
+
+/// A blocked file, and the response for its proposers.
+struct Waits {
+    text: String,
+    since: Moment,
+    outcome: CatalogOutcome,
+}
+
+/// The checks in progress, and the last blocked file.
+#[derive(Default)]
+pub struct Preflight {
+    inquiries: Vec<Inquiry>,
+    waits: Option<Waits>,
+}
+
+impl Preflight {
+    /// The cached result, if this file was found to be blocked a moment ago.
+    fn fresh(&self, text: &str, now: Moment) -> Option<CatalogOutcome> {
+        let waits = self.waits.as_ref().filter(|waits| waits.text == text && now.since(waits.since) < FRESH)?;
+        Some(waits.outcome.clone())
+    }
+
+    /// Joins a running check of the same text. Returns the asker if there is none.
+    fn join(&mut self, text: &str, asker: Asker) -> Option<Asker> {
+        match self.inquiries.iter_mut().find(|inquiry| inquiry.text == text) {
+            Some(inquiry) => inquiry.askers.push(asker),
+            None => return Some(asker),
+        }
+        None
+    }
+}
+
+/// Handles a proposed file.
+pub fn handle_proposal(preflight: &mut Preflight, node: &mut Node, ticket: Ticket, text: String, origin: String) {
+    if let Some(outcome) = preflight.fresh(&text, node.now()) {
+        return answer(node, ticket, &ControlReply::Decided(outcome));
+    }
+    if let Some(reason) = unfit(node, &text) {
+        return refuse(node, &[ticket], reason);
+    }
+    if let Some((text, asker)) = inquire(preflight, node, text, Asker { ticket, origin: Some(origin) }) {
+        // The catalog decides on a file that needs no nodes, or that it will reject.
+        propose(node, &[ticket], (text, FirstMembers::new()), asker.origin.unwrap_or_default());
+    }
+}
+
+/// Why a valid file cannot be the next edit, if it cannot. Earlier releases, and processes that start with the file, still propose it.
+fn unfit(node: &Node, text: &str) -> Option<String> {
+    let config = ShardsConfig::parse(text, "shards.toml").ok()?;
+    let accepted = node.supervisor().catalog().map_or(0, |catalog| catalog.version);
+    let file = Some(config).filter(|config| config.version > accepted).map(ShardsFile::from)?;
+    check_edit(&file, "shards.toml").err().map(|error| error.to_string())
+}
+
+/// Handles a dry run, which reports what would block a file.
+pub fn foresee(preflight: &mut Preflight, node: &mut Node, ticket: Ticket, text: &str) {
+    let Some(replica) = node.supervisor().catalog_replica() else {
+        let member = registration::first_member(node);
+        return super::refuse(node, ticket, RefusalReason::NoReplica, member);
+    };
+    if !replica.group().leads_surely() {
+        let leader = replica.group().leader();
+        return super::refuse(node, ticket, RefusalReason::NotLeader, leader);
+    }
+    if inquire(preflight, node, text.to_owned(), Asker { ticket, origin: None }).is_some() {
+        answer(node, ticket, &ControlReply::Foreseen(Vec::new()));
+    }
+}
+
+/// Queues a check of a file, or joins a running one. Returns the text and the asker if no node needs to be probed.
+fn inquire(preflight: &mut Preflight, node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker)> {
+    let asker = preflight.join(&text, asker)?;
+    let Some(needs) = needs(node, &text, &BTreeSet::new()).filter(|needs| !needs.is_empty()) else {
+        return Some((text, asker));
+    };
+    if preflight.inquiries.len() >= CHECKS_MAX {
+        super::refuse(node, asker.ticket, RefusalReason::Busy, None);
+        return None;
+    }
+    preflight.inquiries.push(Inquiry { text, needs, askers: vec![asker], is_begun: false });
+    node.wake();
+    None
+}
+
+/// What the file needs. `None` if this node does not lead the catalog, or if the catalog would reject the file.
+/// New automatic shards avoid the `silent` nodes.
+fn needs(node: &Node, text: &str, silent: &BTreeSet<NodeName>) -> Option<Needs> {
+    let config = ShardsConfig::parse(text, "shards.toml").ok()?;
+    let leads = node.supervisor().catalog_replica().is_some_and(|replica| replica.group().leads_surely());
+    let catalog = node.supervisor().catalog().filter(|_| leads)?;
+    let first_members = catalog.first_members(&config, silent);
+    let after = catalog.after_placing(&config, &first_members)?;
+    let mut needs = Needs::of(catalog, &after);
+    if !first_members.is_empty() {
+        needs.asked.extend(config.nodes.iter().map(|node| (node.name.clone(), node.addr.to_string())));
+    }
+    needs.first_members = first_members;
+    needs.checks_data = Transition { file: &config, before: catalog, after: &after }.needs_check();
+    if config.catalog_nodes.is_none() {
+        needs.let_catalog_grow(catalog, &after);
+    }
+    Some(needs)
+}
+
+/// Starts the queued checks.
+pub fn start_checks(preflight: &Rc<RefCell<Preflight>>, node: &Node, shared: &SharedNode) {
+    for inquiry in &mut preflight.borrow_mut().inquiries {
+        if std::mem::replace(&mut inquiry.is_begun, true) {
+            continue;
+        }
+        // Probe each address separately, because a node whose address changes must respond at the right one.
+        let asked = inquiry.needs.asked.iter();
+        let targets: Vec<Target> = asked.map(|(name, addr)| Target::at(name.clone(), addr.clone())).collect();
+        let (text, hidden, access) = (inquiry.text.clone(), inquiry.needs.hidden.clone(), inquiry.needs.access);
+        let checks_data = inquiry.needs.checks_data;
+        let counted = if hidden.is_empty() && !checks_data { Vec::new() } else { node.targets() };
+        let (operator, shared, preflight) = (node.operator(), Rc::clone(shared), Rc::clone(preflight));
+        spawn_local(async move {
+            let (answers, reports, shut_out) = tokio::join!(
+                operator.ask_all_within(&targets, &ControlRequest::Identify, RESPONSE_TIMEOUT),
+                operator.ask_all_within(&counted, &ControlRequest::Status, RESPONSE_TIMEOUT),
+                access_hindrances(&shared, &text, access),
+            );
+            let reports = reports_in(reports);
+            let replicas: Vec<_> = reports.iter().flat_map(|report| report.replicas.clone()).collect();
+            let feasibility = if checks_data { feasibility(&shared, &text, reports).await } else { None };
+            let (node, preflight) = (&mut *shared.borrow_mut(), &mut *preflight.borrow_mut());
+            let catalog = node.supervisor().catalog().map(AsRef::as_ref);
+            let found = targets.into_iter().zip(answers);
+            let found = found.map(|(target, answer)| ((target.node, target.addr), Found::of(catalog, answer)));
+            let answers: FoundNodes = found.collect();
+            if let Some(at) = preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
+                let mut inquiry = preflight.inquiries.swap_remove(at);
+                if !inquiry.needs.first_members.is_empty() {
+                    let silent = inquiry.needs.silent(&answers).into_keys().collect();
+                    inquiry.needs = needs(node, &text, &silent).unwrap_or(inquiry.needs);
+                }
+                let mut hindrances = inquiry.needs.hindrances(&answers);
+                hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
+                hindrances.extend(shut_out);
+                decide(preflight, node, inquiry, &hindrances, feasibility.unwrap_or_default());
+            }
+            node.wake();
+        });
+    }
+}
+
+/// Whether the cluster's data allows the edit. `None` if the catalog would reject it by now.
+async fn feasibility(shared: &SharedNode, text: &str, mut reports: Vec<NodeReport>) -> Option<Feasibility> {
+    let file = ShardsConfig::parse(text, "shards.toml").ok()?;
+    let before = shared.borrow().supervisor().catalog().cloned()?;
+    let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
+    let transition = Transition { file: &file, before: &before, after: &before.after(&file)? };
+    transition.complete(&operator, &mut reports).await;
+    let usage = transition.usage(&operator, &targets, &reports).await;
+    Some(transition.judge(&reports, &usage))
+}
+
+/// The file's nodes, and their proxies, that a stricter `[access]` would lock out.
+async fn access_hindrances(
+    shared: &SharedNode,
+    text: &str,
+    access: Option<(AccessConfig, AccessConfig)>,
+) -> Vec<Hindrance> {
+    let Some((now, wanted)) = access else { return Vec::new() };
+    let targets = Target::of_config(&ShardsConfig::parse(text, "shards.toml").expect("its needs were read from it"));
+    let (operator, own) = (shared.borrow().operator(), shared.borrow().name().clone());
+    let answers = operator.ask_all_within(&targets, &ControlRequest::Status, RESPONSE_TIMEOUT).await;
+    let reports = targets.iter().zip(&answers).map(|(target, answer)| match answer {
+        Ok(ControlReply::Status(report)) => (&target.node, Ok(&**report)),
+        Ok(_) => (&target.node, Err("a response to a different request")),
+        Err(error) => (&target.node, Err(error.reason())),
+    });
+    let hindrance = |reason| Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(own.clone()), reason };
+    TlsSurvey::of(now, reports).hindrances(wanted).into_iter().map(hindrance).collect()
+}
+
+/// Answers all askers. A dry run gets only `hindrances`, because its sender checks the feasibility itself.
+fn decide(
+    preflight: &mut Preflight,
+    node: &mut Node,
+    inquiry: Inquiry,
+    hindrances: &[Hindrance],
+    feasibility: Feasibility,
+) {
+    let (proposing, asking): (Vec<_>, Vec<_>) = inquiry.askers.into_iter().partition(|a| a.origin.is_some());
+    for asker in asking {
+        answer(node, asker.ticket, &ControlReply::Foreseen(hindrances.to_vec()));
+    }
+    let Some(origin) = proposing.first().and_then(|asker| asker.origin.clone()) else { return };
+    let tickets: Vec<Ticket> = proposing.iter().map(|asker| asker.ticket).collect();
+    if let Some(reason) = feasibility.refusal {
+        return refuse(node, &tickets, reason);
+    }
+    let Some(hindrance) = hindrances.first().or(feasibility.hindrances.first()) else {
+        return propose(node, &tickets, (inquiry.text, inquiry.needs.first_members), origin);
+    };
+    let (reason, version) = (hindrance.to_string(), node.supervisor().catalog().map_or(0, |catalog| catalog.version));
+    let outcome = CatalogOutcome::Unready { version, reason: reason.clone() };
+    for asker in proposing {
+        answer(node, asker.ticket, &ControlReply::Decided(outcome.clone()));
+    }
+    let (text, since) = (inquiry.text, node.now());
+    let before = preflight.waits.replace(Waits { text, since, outcome: outcome.clone() });
+    if before.is_none_or(|before| before.outcome != outcome) {
+        tracing::warn!("a change to shards.toml is on hold: {reason}");
+    }
+}
+
+/// Proposes a file to the catalog's log, on behalf of all its proposers.
+fn propose(node: &mut Node, tickets: &[Ticket], (text, first_members): (String, FirstMembers), origin: String) {
+    if let Some(reason) = unconfirmed_opening(node, &text).filter(|_| origin != USER_COMMAND) {
+        return refuse(node, tickets, reason);
+    }
+    let level = node.supervisor().catalog().map_or(Level::FIRST, |catalog| catalog.level);
+    registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level, first_members }]);
+}
+
+/// The check that apply cannot make while older releases may run. Their `pontoon user` writes no confirmation, so that command is exempt.
+fn unconfirmed_opening(node: &Node, text: &str) -> Option<String> {
+    let leads = node.supervisor().catalog_replica().is_some_and(|replica| replica.group().leads_surely());
+    let catalog = node.supervisor().catalog().filter(|catalog| leads && catalog.level < CONFIRMATIONS_FROM)?;
+    catalog.unconfirmed_opening(&ShardsConfig::parse(text, "shards.toml").ok()?)
+}
+
+fn refuse(node: &mut Node, tickets: &[Ticket], reason: String) {
+    let version = node.supervisor().catalog().map_or(0, |catalog| catalog.version);
+    let reply = ControlReply::Decided(CatalogOutcome::Refused { version, reason });
+    tickets.iter().for_each(|ticket| answer(node, *ticket, &reply));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hundred_who_propose_the_same_are_told_what_one_inquiry_found() {
+        let asker = |number: u64| {
+            let (connection, generation, shard) = (number as u32, 0, crate::topology::ShardId::CATALOG);
+            let ticket = Ticket { connection, connection_generation: 0, id: number, client: 0, generation, shard };
+            Asker { ticket, origin: Some("f".to_owned()) }
+        };
+        let mut preflight = Preflight::default();
+        let first = preflight.join("a", asker(0)).expect("nobody has asked yet");
+        let text = "a".to_owned();
+        preflight.inquiries.push(Inquiry { text, needs: Needs::default(), askers: vec![first], is_begun: true });
+        assert!((1..100).all(|number| preflight.join("a", asker(number)).is_none()));
+        assert!(preflight.join("b", asker(100)).is_some(), "another file is another matter");
+        assert_eq!(preflight.inquiries.iter().map(|inquiry| inquiry.askers.len()).collect::<Vec<_>>(), [100]);
+        // Who comes a moment later is told the same.
+        let (outcome, since) = (CatalogOutcome::Unready { version: 1, reason: "gone".to_owned() }, Moment::default());
+        preflight.waits = Some(Waits { text: "a".to_owned(), since, outcome: outcome.clone() });
+        assert_eq!(preflight.fresh("a", since + FRESH / 2), Some(outcome));
+        assert_eq!((preflight.fresh("a", since + FRESH), preflight.fresh("b", since)), (None, None));
+    }
+}

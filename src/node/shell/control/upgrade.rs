@@ -1,0 +1,77 @@
+//! Finalizes an upgrade: irreversibly raises the cluster's feature level once every process supports the new one.
+//!
+//! The catalog does not record that, so its leader first polls all nodes, and through them the connected proxies. If any process is
+//! silent or too old, it is reported and nothing is proposed, because it could no longer take part.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::spawn_local;
+
+use super::registration;
+use crate::admin_client::operator::{OperatorError, Target};
+use crate::cluster_view::upgrade::hindrances;
+use crate::node::answers::Ticket;
+use crate::node::shell::runtime::{Node, SharedNode};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
+use crate::protocol::internal::frame::RefusalReason;
+use crate::topology::{CatalogCommand, CatalogOutcome, Level};
+
+/// How long a node may take to answer.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An operator's request to finalize an upgrade. Only one is handled at a time.
+#[derive(Default)]
+pub struct Upgrade {
+    is_checking: Rc<Cell<bool>>,
+}
+
+impl Upgrade {
+    /// Handles a request to raise the feature level.
+    pub fn handle(&self, node: &mut Node, shared: &SharedNode, ticket: Ticket, level: Level) {
+        let (reason, leader) = match node.supervisor().catalog_replica() {
+            None => (RefusalReason::NoReplica, registration::first_member(node)),
+            Some(replica) if !replica.group().leads_surely() => (RefusalReason::NotLeader, replica.group().leader()),
+            Some(_) if self.is_checking.get() => (RefusalReason::Busy, None),
+            Some(_) => return self.check(node, shared, ticket, level),
+        };
+        super::refuse(node, ticket, reason, leader);
+    }
+
+    fn check(&self, node: &Node, shared: &SharedNode, ticket: Ticket, level: Level) {
+        let Some(catalog) = node.supervisor().catalog().cloned() else { return };
+        self.is_checking.set(true);
+        let (operator, nodes) = (node.operator(), Target::of_catalog(&catalog, &node.file()));
+        let (shared, is_checking) = (Rc::clone(shared), Rc::clone(&self.is_checking));
+        spawn_local(async move {
+            let answers = operator.ask_all_within(&nodes, &ControlRequest::Status, RESPONSE_TIMEOUT).await;
+            let told: Vec<_> = answers.into_iter().map(report).collect();
+            let told =
+                nodes.iter().map(|target| &target.node).zip(told.iter().map(|told| told.as_ref().map_err(|e| &**e)));
+            let found = hindrances(level, told);
+            is_checking.set(false);
+            let node = &mut *shared.borrow_mut();
+            decide(node, ticket, (level, catalog.version), &found);
+            node.wake();
+        });
+    }
+}
+
+fn report(answer: Result<ControlReply, OperatorError>) -> Result<NodeReport, String> {
+    match answer {
+        Ok(ControlReply::Status(report)) => Ok(*report),
+        Ok(_) => Err("it answers another question".to_owned()),
+        Err(error) => Err(error.reason().to_owned()),
+    }
+}
+
+/// `version` is that of the file whose nodes were polled. The catalog refuses the command if another was accepted in the meantime.
+fn decide(node: &mut Node, ticket: Ticket, (level, version): (Level, u64), found: &[String]) {
+    if found.is_empty() {
+        return registration::propose(node, ticket, &CatalogCommand::Raise { level, version });
+    }
+    let version = node.supervisor().catalog().map_or(0, |catalog| catalog.version);
+    let reply = ControlReply::Decided(CatalogOutcome::Unready { version, reason: found.join("; ") });
+    super::answer(node, ticket, &reply);
+}

@@ -1,0 +1,69 @@
+//! Plain RESP on a node's port, for inspecting one node and for clients that want no proxy. Redirects are returned to the client,
+//! nothing is retried, and each request addresses one shard.
+//!
+//! The client-facing code is [`Frontend`], as in a proxy. `backend` connects it to this node's replicas, without I/O. `send_queue` keeps
+//! each client's requests in order, `waits` handles blocking stream reads, and `sockets` does the I/O. None of this is allocated
+//! until the first such client connects.
+
+mod backend;
+mod send_queue;
+mod sockets;
+#[cfg(test)]
+mod tests;
+mod waits;
+
+use std::sync::Arc;
+
+pub use backend::{Clients, NodeFacts};
+pub use sockets::OwnPort;
+
+use crate::cluster_view::health::HealthTimes;
+use crate::frontend::OrderLimit;
+use crate::frontend::access::AccessControl;
+use crate::frontend::limits::WorkerLimits;
+use crate::frontend::stats::metrics::WorkerStats;
+use crate::frontend::stats::process::Process;
+use crate::frontend::{Frontend, ServerState, ServerStats, Settings, Shared};
+use crate::net::Clock;
+use crate::protocol::outage::OutageErrors;
+use crate::protocol::resp::request::Limits;
+use crate::topology::SessionId;
+
+/// Unanswered requests above which a client is no longer read.
+const PIPELINE_DEPTH_MAX: u32 = 16_384;
+/// Unread reply bytes above which a client is no longer read.
+const OUTPUT_BYTES_MAX: usize = 64 << 20;
+
+fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock, session: SessionId) -> Clients {
+    let stats = Arc::new(WorkerStats::default());
+    let constant = ServerStats {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        process: "node".to_owned(),
+        process_id: std::process::id(),
+        ..ServerStats::default()
+    };
+    let mut process = Process::new(vec![Arc::clone(&stats)], constant, clock.clone());
+    process.access = access;
+    let process = Arc::new(process);
+    let limits = WorkerLimits {
+        pipeline_depth_max: PIPELINE_DEPTH_MAX,
+        output_bytes_max: OUTPUT_BYTES_MAX,
+        output_bytes_hard_max: OUTPUT_BYTES_MAX,
+        ..WorkerLimits::default()
+    };
+    let settings = Settings {
+        limits,
+        request_limits: Limits::default(),
+        order: OrderLimit::OFF,
+        outage_errors: OutageErrors::default(),
+        health: HealthTimes::default(),
+        zone: None,
+        name: String::new(),
+        workers: 1,
+        seed: 0,
+        session,
+    };
+    let mut clients = Frontend::new(settings, Shared { stats, process, server_state }, clock.now());
+    clients.tick(clock.now(), clock.wall());
+    clients
+}

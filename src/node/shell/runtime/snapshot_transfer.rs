@@ -1,0 +1,454 @@
+//! Snapshot I/O: writing to the local disk, sending to another node, and receiving from one.
+//!
+//! A snapshot uses its own connection: first `u64 shard | Raft message`, then the pieces, then an empty piece and
+//! `u64 count of pieces | u32 CRC-32 of all`. The receiver responds once all of it is on disk. Only then does its group see the Raft
+//! message, so an acknowledged snapshot is durable. The sender reads from memory, or from a store that checks all that it returns, and
+//! adds a checksum. So corruption on its disk or in transit does not spread.
+
+use std::cell::Cell;
+use std::io;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::task::{spawn_blocking, spawn_local};
+use tokio::time::{sleep, timeout};
+
+use super::background::{self, Pace};
+use super::dial::{self, Reached};
+use super::{Node, SharedNode, handshake};
+use crate::admin_client::operator::Target;
+use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
+use crate::net::tls::Stream;
+use crate::node::machine::{FrozenMachine, Machine};
+use crate::node::shell::data_dir::{ReceiveError, SnapshotDir};
+use crate::protocol::internal::control::PeerRole;
+use crate::protocol::internal::frame::{Kind, put_message, split_frame};
+use crate::storage::StorageError;
+use crate::storage::snapshot::Replaced;
+use crate::topology::{NodeName, ReplicaId, ShardId};
+
+/// After so long without a piece, a replica no longer puts its snapshot before the needs of a new leader.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
+/// How long the other end may be silent.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The delay before retrying a failed transfer. A receiver with a full disk keeps refusing for a while, and writes cost more while a
+/// snapshot is being read from memory.
+const SEND_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Pieces buffered between the snapshot's thread and the socket.
+const PIECES_AHEAD: usize = 4;
+
+/// Writes a snapshot to this node's disk.
+pub fn write(
+    node: &Node,
+    shared: &SharedNode,
+    (shard, id): (ShardId, ReplicaId),
+    point: SnapshotPoint,
+    state: FrozenMachine,
+) {
+    let (snapshots, mut pace) = (node.data.snapshots(), Pace::new(node.clock.clone()));
+    let shared = Rc::clone(shared);
+    spawn_local(async move {
+        let write = move || {
+            let pieces = state.pieces().inspect(|piece| pace.wait_for(piece.len()));
+            let (bytes, replaced) = snapshots.write(shard, id, &point, pieces)?;
+            Ok::<_, StorageError>((point, bytes, replaced))
+        };
+        let done = background::spawn("snapshot", write).await;
+        let node = &mut *shared.borrow_mut();
+        match done {
+            Ok(Ok((point, bytes, replaced))) => {
+                node.engines().post(shard, move |it| it.engine.snapshot_written(shard, &point, bytes));
+                spawn_local(remove(Rc::clone(&shared), shard, replaced));
+            }
+            // The log continues in its preallocated space. When that is used up too, the node stops.
+            Ok(Err(error)) if error.is_out_of_space() => {
+                tracing::error!(%shard, "a snapshot cannot be written until disk space is freed: {error}");
+                node.engines().post(shard, move |it| it.engine.snapshot_failed(shard));
+            }
+            Ok(Err(error)) => node.fail(format!("{error}{}", error.advice())),
+            Err(error) => node.fail(format!("the thread that writes a snapshot exited: {error}")),
+        }
+    });
+}
+
+/// Sends a snapshot to a replica on another node.
+pub fn send(
+    node: &Node,
+    shared: &SharedNode,
+    shard: ShardId,
+    to: ReplicaId,
+    name: &NodeName,
+    message: Message,
+    state: FrozenMachine,
+) {
+    let target = node.target(name);
+    let (shared, name) = (Rc::clone(shared), name.clone());
+    spawn_local(async move {
+        let sent = match target {
+            Some(target) => stream_out(&shared, &target, shard, &message, state).await,
+            None => Err(io::Error::other("its address is not known")),
+        };
+        match &sent {
+            Ok(()) => tracing::info!(%shard, replica = %to, node = %name, "snapshot sent"),
+            Err(error) => {
+                tracing::warn!(%shard, replica = %to, node = %name, "snapshot not sent: {error}");
+                sleep(SEND_AGAIN_AFTER).await;
+            }
+        }
+        let (from, arrived) = (ReplicaId(message.from), sent.is_ok());
+        shared.borrow().engines().post(shard, move |it| it.engine.snapshot_sent((shard, from), to, arrived));
+    });
+}
+
+/// The count and checksum of a snapshot's pieces.
+#[derive(Default)]
+struct PieceSum {
+    count: u64,
+    hasher: crc32fast::Hasher,
+}
+
+impl PieceSum {
+    fn add(&mut self, piece: &[u8]) {
+        self.count += 1;
+        self.hasher.update(piece);
+    }
+
+    fn encode(self) -> [u8; 12] {
+        let mut bytes = [0; 12];
+        bytes[..8].copy_from_slice(&self.count.to_le_bytes());
+        bytes[8..].copy_from_slice(&self.hasher.finalize().to_le_bytes());
+        bytes
+    }
+}
+
+async fn stream_out(
+    shared: &SharedNode,
+    target: &Target,
+    shard: ShardId,
+    message: &Message,
+    state: FrozenMachine,
+) -> io::Result<()> {
+    let Reached { stream, rest: mut unread, .. } = dial::connect(shared, target, PeerRole::Node).await?;
+    let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
+    // The thread ends after the last piece, or when the connection breaks and the channel closes.
+    drop(background::spawn("state", move || state.pieces().all(|piece| sender.blocking_send(piece).is_ok())));
+    let mut out = Vec::new();
+    put_message(&mut out, Kind::Snapshot, |out| {
+        out.extend_from_slice(&shard.0.to_le_bytes());
+        encode_message(message, out);
+    });
+    let send_all = async {
+        let mut sum = PieceSum::default();
+        while let Some(piece) = pieces.recv().await {
+            sum.add(&piece);
+            put_message(&mut out, Kind::Snapshot, |out| out.extend_from_slice(&piece));
+            timeout(SILENCE_MAX, handshake::write_all(&stream, &out)).await??;
+            out.clear();
+        }
+        put_message(&mut out, Kind::Snapshot, |_| ());
+        put_message(&mut out, Kind::Snapshot, |out| out.extend_from_slice(&sum.encode()));
+        timeout(SILENCE_MAX, handshake::write_all(&stream, &out)).await?
+    };
+    let (kind, payload) = tokio::select! {
+        // An early response is a rejection, so stop sending.
+        early = next_frame(&stream, &mut unread) => early?,
+        sent = send_all => {
+            sent?;
+            timeout(SILENCE_MAX, next_frame(&stream, &mut unread)).await??
+        }
+    };
+    match kind {
+        Kind::ControlReply => Ok(()),
+        _ => Err(io::Error::other(String::from_utf8_lossy(&payload).into_owned())),
+    }
+}
+
+/// The progress of the snapshots that this node is receiving.
+#[derive(Default)]
+pub struct Arrivals(Vec<(ShardId, Weak<Cell<u64>>)>);
+
+impl Arrivals {
+    /// The counter of a transfer's bytes. The transfer is listed until it is dropped.
+    fn begin(&mut self, shard: ShardId) -> Rc<Cell<u64>> {
+        let bytes = Rc::default();
+        self.0.retain(|(_, bytes)| bytes.strong_count() > 0);
+        self.0.push((shard, Rc::downgrade(&bytes)));
+        bytes
+    }
+
+    pub fn received_bytes(&self) -> Vec<(ShardId, u64)> {
+        self.0.iter().filter_map(|(shard, bytes)| Some((*shard, bytes.upgrade()?.get()))).collect()
+    }
+}
+
+/// Receives a snapshot from another node. `header` is the first piece, and `unread` holds the bytes after it.
+pub async fn receive(shared: &SharedNode, stream: &Stream, header: &[u8], unread: Vec<u8>) {
+    let mut out = Vec::new();
+    let received = stream_in(shared, stream, header, unread).await;
+    match &received {
+        Ok(_) => put_message(&mut out, Kind::ControlReply, |out| out.extend_from_slice(&0_u64.to_le_bytes())),
+        Err(error) => {
+            tracing::warn!("snapshot not received: {error}");
+            put_message(&mut out, Kind::Goodbye, |out| out.extend_from_slice(error.to_string().as_bytes()));
+        }
+    }
+    let _ = timeout(SILENCE_MAX, handshake::write_all(stream, &out)).await;
+    let _ = timeout(SILENCE_MAX, handshake::closed(stream)).await;
+    // Respond first, because the removal may take long.
+    if let Ok((shard, replaced)) = received {
+        remove(Rc::clone(shared), shard, replaced).await;
+    }
+}
+
+/// Removes the snapshots that a new one has replaced, in the background.
+async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
+    match background::spawn("removal", || replaced.remove()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) if error.is_out_of_space() => {
+            tracing::warn!(%shard, "an obsolete snapshot stays on disk until the next one is written: {error}");
+        }
+        Ok(Err(error)) => shared.borrow_mut().fail(format!("{error}{}", error.advice())),
+        Err(error) => shared.borrow_mut().fail(format!("the thread that removes a snapshot exited: {error}")),
+    }
+}
+
+/// Returns the shard, and its snapshots that are now obsolete.
+async fn stream_in(
+    shared: &SharedNode,
+    stream: &Stream,
+    header: &[u8],
+    mut unread: Vec<u8>,
+) -> io::Result<(ShardId, Replaced)> {
+    let malformed = || io::Error::other("malformed snapshot header");
+    let (shard, message) = header.split_first_chunk::<8>().ok_or_else(malformed)?;
+    let shard = ShardId(u64::from_le_bytes(*shard));
+    let message = decode_message(Bytes::copy_from_slice(message)).map_err(io::Error::other)?;
+    let point = snapshot_point(&message).ok_or_else(malformed)?;
+    let (id, snapshots, at) = (ReplicaId(message.to), shared.borrow().data.snapshots(), point.clone());
+    let begun = shared.borrow().call(shard, move |it| it.engine.begin_receiving((shard, id), &at));
+    begun.await.unwrap_or(Err("the node is stopping")).map_err(io::Error::other)?;
+    let arrived = shared.borrow_mut().arrivals.begin(shard);
+    let keeping = keep_stream(stream, (&mut unread, &arrived), snapshots, shard, id, point);
+    let received = watch_progress(keeping, &arrived, |is_idle| {
+        shared.borrow().engines().post(shard, move |it| it.engine.set_sender_idle(shard, is_idle));
+    });
+    let received = received.await;
+    let node = &mut *shared.borrow_mut();
+    let replaced = match received {
+        Ok((state, bytes, replaced)) => {
+            node.engines().post(shard, move |it| it.engine.snapshot_received(shard, message, state, bytes));
+            replaced
+        }
+        // The replica continues with its current state, and the node with its other shards.
+        Err(NotKept::Disk(error)) if error.is_shortage() => {
+            tracing::error!(%shard, "a received snapshot cannot be stored until disk space is freed: {error}");
+            node.engines().post(shard, move |it| it.engine.no_room_to_receive(shard));
+            return Err(io::Error::other("its disk is full"));
+        }
+        Err(NotKept::Disk(error)) => {
+            node.fail(format!("{error}{}", error.advice()));
+            return Err(io::Error::other("its disk failed"));
+        }
+        Err(NotKept::Stream(error)) => {
+            node.engines().post(shard, move |it| it.engine.stop_receiving(shard));
+            return Err(error);
+        }
+    };
+    Ok((shard, replaced))
+}
+
+/// Awaits a transfer, and calls `set_idle` when nothing has arrived for a while, and when pieces arrive again.
+async fn watch_progress<T>(transfer: impl Future<Output = T>, arrived: &Cell<u64>, set_idle: impl Fn(bool)) -> T {
+    let mut transfer = std::pin::pin!(transfer);
+    let mut was_idle = false;
+    loop {
+        let before = arrived.get();
+        if let Ok(result) = timeout(IDLE_AFTER, &mut transfer).await {
+            return result;
+        }
+        let is_idle = arrived.get() == before;
+        if std::mem::replace(&mut was_idle, is_idle) != is_idle {
+            set_idle(is_idle);
+        }
+    }
+}
+
+/// Why an admitted snapshot was not stored.
+#[derive(Debug, thiserror::Error)]
+enum NotKept {
+    /// It was incomplete or malformed.
+    #[error("{0}")]
+    Stream(#[from] io::Error),
+    /// This node could not write it.
+    #[error("{0}")]
+    Disk(#[from] StorageError),
+}
+
+impl From<ReceiveError> for NotKept {
+    fn from(error: ReceiveError) -> Self {
+        match error {
+            ReceiveError::Malformed(error) => io::Error::other(error).into(),
+            ReceiveError::Storage(error) => error.into(),
+        }
+    }
+}
+
+async fn keep_stream(
+    stream: &Stream,
+    (unread, arrived): (&mut Vec<u8>, &Cell<u64>),
+    snapshots: SnapshotDir,
+    shard: ShardId,
+    id: ReplicaId,
+    point: SnapshotPoint,
+) -> Result<(Machine, u64, Replaced), NotKept> {
+    let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
+    let keep = spawn_blocking(move || keep_pieces(&snapshots, shard, id, &point, receiver));
+    let fed = feed(stream, unread, sender, arrived).await;
+    // Whatever the result, the thread must release its file before another snapshot is admitted.
+    let kept = keep.await.map_err(io::Error::other)?;
+    match (fed, kept) {
+        (_, Err(NotKept::Disk(error))) => Err(error.into()),
+        (Err(error), _) => Err(error.into()),
+        (Ok(()), kept) => kept,
+    }
+}
+
+async fn feed(
+    stream: &Stream,
+    unread: &mut Vec<u8>,
+    pieces: mpsc::Sender<Vec<u8>>,
+    arrived: &Cell<u64>,
+) -> io::Result<()> {
+    loop {
+        let (kind, piece) = timeout(SILENCE_MAX, next_frame(stream, unread)).await??;
+        if kind != Kind::Snapshot {
+            return Err(io::Error::other("an unexpected frame arrived between the pieces of a snapshot"));
+        }
+        let last = piece.is_empty();
+        arrived.set(arrived.get() + piece.len() as u64);
+        if pieces.send(piece).await.is_err() {
+            return Ok(());
+        }
+        if last {
+            let (_, sum) = timeout(SILENCE_MAX, next_frame(stream, unread)).await??;
+            // The writer verifies the checksum, unless it has already failed.
+            let _ = pieces.send(sum).await;
+            return Ok(());
+        }
+    }
+}
+
+/// Stores the pieces, on its own thread. The snapshot takes effect only if the checksum matches.
+fn keep_pieces(
+    snapshots: &SnapshotDir,
+    shard: ShardId,
+    id: ReplicaId,
+    point: &SnapshotPoint,
+    mut pieces: mpsc::Receiver<Vec<u8>>,
+) -> Result<(Machine, u64, Replaced), NotKept> {
+    let (mut receiver, mut sum) = (snapshots.receiver(shard, id, point)?, PieceSum::default());
+    loop {
+        let piece = pieces.blocking_recv().ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
+        if piece.is_empty() {
+            break;
+        }
+        sum.add(&piece);
+        receiver.push(&piece)?;
+    }
+    let expected = pieces.blocking_recv().ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
+    if expected != sum.encode() {
+        return Err(io::Error::other("it was damaged in transit: its checksum does not match").into());
+    }
+    Ok(receiver.finish()?)
+}
+
+/// The next frame of a connection that has a task of its own.
+pub async fn next_frame(stream: &Stream, unread: &mut Vec<u8>) -> io::Result<(Kind, Vec<u8>)> {
+    loop {
+        if let Some(frame) = split_frame(unread).map_err(io::Error::other)? {
+            let found = (frame.kind, frame.payload.to_vec());
+            let consumed = frame.consumed;
+            unread.drain(..consumed);
+            return Ok(found);
+        }
+        stream.readable().await?;
+        match stream.try_read_buf(unread) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Err(e) if e.kind() != io::ErrorKind::WouldBlock => return Err(e),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::net::Entropy;
+    use crate::node::shell::data_dir::NodeData;
+    use crate::storage::SimulatedDisk;
+    use crate::topology::{Catalog, ClusterId, LogIndex, ShardsConfig, Term};
+
+    const ID: ReplicaId = ReplicaId(9);
+
+    fn data(disk: &SimulatedDisk) -> NodeData {
+        NodeData::open(&disk.disk(), Path::new("/data"), &NodeName::new("n1"), &Entropy::seeded(1)).unwrap().0
+    }
+
+    /// Keeps these pieces, the last of which is the sum of the others.
+    fn keep(data: &NodeData, pieces: Vec<Vec<u8>>) -> Result<u64, NotKept> {
+        let (sender, receiver) = mpsc::channel(pieces.len().max(1));
+        pieces.into_iter().for_each(|piece| sender.try_send(piece).unwrap());
+        drop(sender);
+        let point = SnapshotPoint { index: LogIndex(9), term: Term(6), ..SnapshotPoint::default() };
+        keep_pieces(&data.snapshots(), ShardId::CATALOG, ID, &point, receiver).map(|(_, bytes, _)| bytes)
+    }
+
+    fn catalog_in_pieces() -> Vec<Vec<u8>> {
+        let file = "version = 1\n[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+        let config = ShardsConfig::parse(file, "test").unwrap();
+        let catalog = Catalog::found(ClusterId(7), 1, &config, &std::collections::BTreeMap::new());
+        let mut pieces: Vec<_> = Machine::Catalog(Arc::new(catalog)).freeze().unwrap().pieces().collect();
+        let mut sum = PieceSum::default();
+        pieces.iter().for_each(|piece| sum.add(piece));
+        pieces.extend([Vec::new(), sum.encode().to_vec()]);
+        pieces
+    }
+
+    fn snapshots_on(disk: &SimulatedDisk) -> Vec<String> {
+        disk.disk().list_dir(Path::new("/data/snapshots")).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_state_that_was_damaged_or_cut_on_its_way_leaves_nothing() {
+        let disk = SimulatedDisk::new(1);
+        let data = data(&disk);
+        let whole = catalog_in_pieces();
+        // A digit of the seed: a good catalog all the same, and another one.
+        let mut damaged = whole.clone();
+        let place = String::from_utf8_lossy(&damaged[0]).find("\"seed\":1").unwrap() + 7;
+        damaged[0][place] ^= 2;
+        let error = keep(&data, damaged).unwrap_err().to_string();
+        assert!(error.contains("damaged in transit"), "{error}");
+        for count in 0..whole.len() {
+            assert!(matches!(keep(&data, whole[..count].to_vec()), Err(NotKept::Stream(_))), "{count}");
+        }
+        assert_eq!(snapshots_on(&disk), [""; 0]);
+        keep(&data, whole).unwrap();
+        assert_eq!(snapshots_on(&disk).len(), 1);
+    }
+
+    #[test]
+    fn a_disk_that_cannot_keep_a_state_is_told_from_a_bad_stream() {
+        let disk = SimulatedDisk::new(1);
+        let data = data(&disk);
+        disk.fail_sync(1);
+        let Err(NotKept::Disk(error)) = keep(&data, catalog_in_pieces()) else { panic!("the sync failed") };
+        assert!(error.to_string().contains(".snapshot.tmp: cannot sync at byte 0"), "{error}");
+        assert_eq!(snapshots_on(&disk), [""; 0]);
+    }
+}

@@ -1,0 +1,123 @@
+//! Derives a memory limit from the cgroup's, for a node that has none of its own. Replicas fill up together, so without a limit the kernel
+//! would kill all nodes of a shard at about the same time.
+//!
+//! All nodes in a cgroup get equal shares of it, whether they run in one process or in several. The cgroup is polled, because its limit
+//! can change and nodes can start later.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::net::cgroup::Cgroups;
+use crate::node::limits::memory::Memory;
+use crate::node::shell::runtime::SharedNode;
+use crate::protocol::prose::size;
+use crate::protocol::reports::memory::CgroupShare;
+
+/// The start of the name of a node's main thread.
+pub const THREAD_PREFIX: &str = "node-";
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A log window takes at most this fraction of the node's share, because every shard has one.
+const WINDOW_ONE_IN: u64 = 256;
+const WINDOW_BYTES_MIN: usize = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub struct CgroupLimit {
+    cgroups: Cgroups,
+    nodes_in_process: usize,
+    /// The most nodes seen in each cgroup. A node that is restarting needs its share back, so the others must not grow into it.
+    nodes_seen: BTreeMap<PathBuf, usize>,
+}
+
+impl CgroupLimit {
+    pub fn new(nodes_in_process: usize) -> Self {
+        Self { cgroups: Cgroups::system(), nodes_in_process, nodes_seen: BTreeMap::new() }
+    }
+
+    /// The smallest share that any enclosing cgroup leaves to a node.
+    fn measure(&mut self) -> Option<CgroupShare> {
+        let shares = self.cgroups.limited().into_iter().map(|group| {
+            let running = self.cgroups.count_threads(&group, THREAD_PREFIX);
+            let nodes = self.nodes_seen.entry(group.dir).or_insert(self.nodes_in_process);
+            *nodes = running.max(*nodes);
+            CgroupShare { cgroup_bytes: group.limit_bytes, nodes: *nodes as u64 }
+        });
+        shares.min_by_key(|share| share.bytes())
+    }
+
+    /// Reduces the default size of a shard's log window to what fits into the node's share.
+    pub fn window_bytes(&mut self, default_bytes: usize) -> usize {
+        let fitting = self.measure().and_then(|share| usize::try_from(share.bytes() / WINDOW_ONE_IN).ok());
+        fitting.map_or(default_bytes, |bytes| bytes.max(WINDOW_BYTES_MIN).min(default_bytes))
+    }
+
+    /// Applies the limit now, and returns the task that keeps it up to date.
+    pub(super) fn follow(mut self, shared: &SharedNode) -> impl Future<Output = ()> + use<> {
+        let memory = shared.borrow().supervisor().memory().clone();
+        apply(&memory, self.measure());
+        async move {
+            loop {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let Ok((share, this)) = tokio::task::spawn_blocking(move || (self.measure(), self)).await else {
+                    return;
+                };
+                self = this;
+                apply(&memory, share);
+            }
+        }
+    }
+}
+
+fn apply(memory: &Memory, share: Option<CgroupShare>) {
+    if !memory.share_cgroup(share) {
+        return;
+    }
+    match share {
+        Some(share) => {
+            tracing::info!(
+                "the default memory limit is {}, {share}; `--max-memory` overrides it",
+                size(share.limit_bytes())
+            );
+        }
+        None => tracing::info!("the cgroup's memory limit was removed, and with it the limit derived from it"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_share_the_tightest_cgroup_and_keep_the_share_of_one_that_restarts() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |files: &[(&str, &str)]| Cgroups::fake(root.path(), files);
+        let cgroups = write(&[
+            ("proc/self/cgroup", "0::/slice/one\n"),
+            ("proc/self/comm", "pontoon\n"),
+            ("v2/slice/memory.max", "3000\n"),
+            ("v2/slice/one/memory.max", "2000\n"),
+            ("v2/slice/one/cgroup.procs", "1\n"),
+            ("proc/1/comm", "pontoon\n"),
+            ("proc/1/task/1/comm", "pontoon\n"),
+            ("proc/1/task/2/comm", "node-n1\n"),
+            ("proc/1/task/7/comm", "node-n1\n"),
+        ]);
+        let share = |cgroup_bytes, nodes| Some(CgroupShare { cgroup_bytes, nodes });
+        let mut limit = CgroupLimit { cgroups, ..CgroupLimit::new(1) };
+        assert_eq!(CgroupLimit { nodes_in_process: 4, ..limit.clone() }.measure(), share(2000, 4));
+        assert_eq!(limit.measure(), share(2000, 1));
+        write(&[
+            ("v2/slice/two/cgroup.procs", "3\n6\n"),
+            ("proc/3/comm", "pontoon\n"),
+            ("proc/3/task/4/comm", "node-n2\n"),
+            ("proc/3/task/5/comm", "node-n3\n"),
+            ("proc/6/comm", "node-exporter\n"),
+            ("proc/6/task/6/comm", "node-exporter\n"),
+        ]);
+        assert_eq!(limit.measure(), share(3000, 3));
+        write(&[("v2/slice/two/cgroup.procs", ""), ("v2/slice/memory.max", "4500\n")]);
+        assert_eq!(limit.measure(), share(4500, 3));
+        write(&[("v2/slice/memory.max", "max\n"), ("v2/slice/one/memory.max", "max\n")]);
+        assert_eq!((limit.measure(), limit.window_bytes(7)), (None, 7));
+    }
+}

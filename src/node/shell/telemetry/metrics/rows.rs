@@ -1,0 +1,357 @@
+//! A node's scalar metrics. To add one, add a row here and the code that counts it.
+
+use super::{AutopilotStats, BalanceStats};
+use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
+use crate::net::Moment;
+use crate::node::engine::ReplicaSummary;
+use crate::node::limits::disk_room::Room;
+use crate::node::replica::Replica;
+use crate::node::shell::telemetry::cpu::ReplicaLoad;
+use crate::node::supervisor::Supervisor;
+use crate::node::tier::TierStats;
+use crate::protocol::internal::control::LockReport;
+use crate::protocol::internal::frame::{ReplicaStatus, Role};
+use crate::protocol::reports::backups::{BackupState, BackupSummary};
+use crate::protocol::reports::verification::Verdict;
+use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
+
+/// A responsive voter counts as caught up within this many entries, because a distant one never has the newest.
+const LAG_MAX: u64 = 1_000;
+
+/// A node metric: its name, its help text, and the function that reads its value.
+pub type NodeRow = (&'static str, &'static str, fn(&OfNode<'_>) -> u64);
+/// A per-replica metric.
+pub type ReplicaRow = (&'static str, &'static str, fn(&OfReplica<'_>) -> u64);
+
+/// A per-replica metric that the supervisor knows, even while the engine is stalled.
+pub type LoadRow = (&'static str, &'static str, fn(&ReplicaLoad) -> u64);
+
+/// A metric of the autopilot.
+pub type AutopilotRow = (&'static str, &'static str, fn(&AutopilotStats) -> u64);
+
+/// A leader balancing metric. The argument is `None` if another node is the balancer.
+pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> u64);
+
+/// The inputs of the node metrics.
+pub struct OfNode<'a> {
+    pub supervisor: &'a Supervisor,
+    pub backups: &'a [BackupSummary],
+    pub connections: usize,
+    /// Whether the node's file differs from the accepted one.
+    pub config_refused: bool,
+    /// Whether other machines get in without a password, or without the secret.
+    pub is_exposed: bool,
+}
+
+/// The inputs of a replica's metrics.
+pub struct OfReplica<'a> {
+    pub replica: &'a Replica,
+    pub status: ReplicaStatus,
+    pub usage: Usage,
+    remembered: ReplyCacheUsage,
+    scripts: ScriptCounts,
+    tier: TierStats,
+    locks: Vec<LockReport>,
+    catalog: Option<&'a Catalog>,
+    /// The catalog's record of its shard.
+    pub record: Option<&'a ShardRecord>,
+    backup_until_ms: Option<u64>,
+    now: Moment,
+}
+
+impl<'a> OfReplica<'a> {
+    pub fn new(replica: &'a Replica, catalog: Option<&'a Catalog>, backup_until_ms: Option<u64>, now: Moment) -> Self {
+        let remembered = replica.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
+        let (status, usage) = (replica.status(now, LogTime(0)), replica.machine().usage());
+        let scripts = replica.keyspace().map(Keyspace::script_counts).unwrap_or_default();
+        let locks = replica.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
+        let record = catalog.and_then(|catalog| catalog.shard(replica.shard()));
+        let tier = replica.tier_stats().unwrap_or_default();
+        Self { replica, status, usage, remembered, scripts, tier, locks, catalog, record, backup_until_ms, now }
+    }
+
+    /// The group's voters on a leader. Empty on a follower, whose view may be stale.
+    fn voters(&self) -> &[ReplicaId] {
+        if self.status.role == Role::Leader { &self.replica.group().members().voters } else { &[] }
+    }
+
+    /// raft-rs periodically resets its activity flags, so this also counts the voters that the pulse remembers as caught up.
+    fn voters_in_step(&self) -> u64 {
+        let followers = self.replica.group().matched();
+        let near =
+            followers.iter().filter(|(_, has, is_heard)| *is_heard && has.0 + LAG_MAX >= self.status.committed.0);
+        let in_step: Vec<_> = near.map(|(id, ..)| *id).chain(self.replica.pulse().in_step()).collect();
+        self.voters().iter().filter(|id| **id == self.replica.id() || in_step.contains(id)).count() as u64
+    }
+
+    /// Whether it joined an existing shard, and has not received a snapshot yet.
+    fn awaits_state(&self) -> bool {
+        let joined = |record: &ShardRecord| {
+            let is_this = |other: &ReplicaRecord| other.id == self.replica.id();
+            record.all_replicas().any(is_this) && !record.birth.iter().any(is_this)
+        };
+        self.status.applied == LogIndex(0) && self.record.is_some_and(joined)
+    }
+}
+
+#[rustfmt::skip]
+pub const NODE_GAUGES: &[NodeRow] = &[
+    ("catalog_revision", "Revision of the catalog", |of| of.supervisor.revision().0),
+    ("cluster_nodes", "Nodes in the cluster", |of| of.supervisor.catalog().map_or(0, |it| it.nodes.len() as u64)),
+    ("cluster_level", "Feature level that the cluster uses", |of| of.supervisor.level().0.into()),
+    ("recovering", "Whether a recovery in place has begun and not finished",
+        |of| of.supervisor.catalog().map_or(0, |it| it.recovery.is_some().into())),
+    ("recovered_shards", "Shards that have replaced a lost one",
+        |of| of.supervisor.catalog().map_or(0, |it| it.shards.iter().filter_map(|shard| shard.seeded).count() as u64)),
+    ("release_level", "Feature level that this release supports", |_| Level::NEWEST.0.into()),
+    ("exposed", "Whether remote hosts can connect without a password or without the secret",
+        |of| u64::from(of.is_exposed)),
+    ("connections", "Open connections from proxies, nodes and clients", |of| of.connections as u64),
+    ("threads", "Threads that run the node's engines", |of| of.supervisor.options().threads as u64),
+    ("longest_turn_microseconds", "Longest turn of any engine in the last minute",
+        |of| of.supervisor.load().longest_turn().as_micros() as u64),
+    ("memory_used_bytes", "Bytes that count against the memory limit: data and in-flight log entries, or with disk the resident data",
+        |of| of.supervisor.memory_used_bytes()),
+    ("memory_limit_bytes", "Memory limit; 0 means no limit", |of| of.supervisor.memory().resident_limit_bytes()),
+    ("data_used_bytes", "Bytes of data and in-flight log entries, in memory or on disk", |of| of.supervisor.memory().used_bytes()),
+    ("data_limit_bytes", "The setting disk, which limits the data; 0 if all data is in memory",
+        |of| of.supervisor.store_totals().map_or(0, |it| it.data_limit_bytes)),
+    ("memory_is_full", "Whether the data exceeds the memory limit, or disk if that is set, and the node cannot evict",
+        |of| u64::from(of.supervisor.memory().is_full())),
+    ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.supervisor.memory().policy().evicts())),
+    ("disk_hangs", "Whether a log sync has been running for over a second", |of| u64::from(of.supervisor.disks().hangs())),
+    ("disk_wanted_bytes", "Free disk space that the node needs to accept all writes",
+        |of| of.supervisor.disks().wanted_bytes()),
+    ("disk_is_full", "Whether disk space is so low that the node refuses writes that add data",
+        |of| u64::from(of.supervisor.disks().room() < Room::Enough)),
+    ("clock_off_milliseconds", "Offset of the node's clock from the median of the clocks that it knows",
+        |of| of.supervisor.clocks().off_ms().unsigned_abs()),
+    ("clock_is_far_off", "Whether the clock offset is so large that the node leads no shard",
+        |of| u64::from(of.supervisor.clocks().is_far())),
+    ("peer_round_trip_microseconds", "Round-trip time to the most distant linked node",
+        |of| of.supervisor.clocks().farthest().estimate().as_micros() as u64),
+    ("config_refused", "Whether the watched configuration file differs from the accepted one",
+        |of| u64::from(of.config_refused)),
+    ("backups_continuous", "Continuous backups that the cluster expects to be running",
+        |of| of.backups.iter().filter(|it| it.health.state != BackupState::OneOff).count() as u64),
+    ("backups_failing", "Continuous backups that have stopped, lag, fail or cannot be restored",
+        |of| of.backups.iter().filter(|it| it.health.state.is_problem()).count() as u64),
+    ("moves_rate_bytes",
+        "Rate limit for slot moves from this node, in bytes per second; lowered while nodes or clients are waiting",
+        |of| of.supervisor.resources().moves.rate()),
+];
+
+#[rustfmt::skip]
+pub const BALANCE_GAUGES: &[BalanceRow] = &[
+    ("balance_conducts", "Whether this node runs leader balancing; only one node does",
+        |stats| u64::from(stats.is_some())),
+    ("balance_imbalance", "Leaders in excess of their hosts' shares", |stats| stats.map_or(0, |it| it.imbalance)),
+    ("balance_transfers_wanted", "Leadership transfers needed to remove the imbalance",
+        |stats| stats.map_or(0, |it| it.wanted)),
+    ("balance_transfers_done", "Successful leadership transfers since this node started balancing",
+        |stats| stats.map_or(0, |it| it.done)),
+    ("balance_transfers_failed", "Failed leadership transfers since this node started balancing",
+        |stats| stats.map_or(0, |it| it.failed)),
+];
+
+/// All are zero on the other nodes.
+#[rustfmt::skip]
+pub const AUTOPILOT_GAUGES: &[AutopilotRow] = &[
+    ("autopilot_plans", "Whether this node plans automatic placement; only one node does", |_| 1),
+    ("autopilot_decisions", "Automatic decisions since the cluster was created", |of| of.decided),
+    ("autopilot_moves_running", "Replicas that are being added or removed", |of| of.round.running.len() as u64),
+    ("autopilot_moves_queued", "Moves that start once their nodes and shards are free", |of| of.round.queued as u64),
+    ("autopilot_moves_waiting", "Moves that cannot start for another reason",
+        |of| of.round.waiting.iter().map(|it| it.shards.len() as u64).sum()),
+    ("autopilot_repairs_blocked", "Shards whose repair needs an operator, or a node that returns",
+        |of| of.round.blocked_repairs().map(|it| it.shards.len() as u64).sum()),
+    ("autopilot_paused_seconds", "Age of the oldest pause", |of| of.paused_ms / 1000),
+];
+
+#[rustfmt::skip]
+pub const LOAD_GAUGES: &[LoadRow] = &[
+    ("cpu_limited", "Whether the replica has needed more CPU time for a minute than it can get, while CPUs were idle",
+        |of| u64::from(of.is_limited)),
+    ("stalled_milliseconds", "Time for which the replica's engine has not responded", |of| of.stalled_for.as_millis() as u64),
+];
+
+pub const LOAD_COUNTERS: &[LoadRow] =
+    &[("busy_microseconds", "The replica's share of its engine's time", |of| of.load.busy.as_micros() as u64)];
+
+#[rustfmt::skip]
+pub const REPLICA_GAUGES: &[ReplicaRow] = &[
+    ("term", "Raft term", |of| of.status.term.0),
+    ("committed_index", "Highest log index known to be committed", |of| of.status.committed.0),
+    ("applied_index", "Highest applied log index", |of| of.status.applied.0),
+    ("apply_lag", "Committed entries not yet applied",
+        |of| of.status.committed.0.saturating_sub(of.status.applied.0)),
+    ("votes", "Whether the replica is a voter; 0 while it is being rebuilt",
+        |of| u64::from(of.replica.group().votes())),
+    ("voters", "Voters of the shard; 0 unless the replica leads", |of| of.voters().len() as u64),
+    ("voters_in_step", "Voters that are responsive and caught up", |of| of.voters_in_step()),
+    ("replicas_wanted", "Replicas that the shard should have", |of| of.record.map_or(0, |it| it.replicas.len() as u64)),
+    ("replicas", "Wanted replicas, plus those yet to leave",
+        |of| of.record.map_or(0, |it| it.all_replicas().count() as u64)),
+    ("awaits_state", "Whether the replica has joined but has no data yet", |of| u64::from(of.awaits_state())),
+    ("stopped", "Whether the replica stopped at an unsupported log entry, or its scripts diverged from the leader's",
+        |of| u64::from(of.replica.failure().is_some() || of.replica.log().has_diverged() && !of.replica.log().is_damaged())),
+    ("leaderless_milliseconds", "Time without a known leader; 0 if the replica knows one",
+        |of| of.replica.reads().leaderless_since().map_or(0, |since| (of.now.since(since).as_millis() as u64).max(1))),
+    ("keys", "Keys", |of| of.usage.keys),
+    ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
+    ("biggest_key_bytes", "Size of the biggest key, including its value; 0 if no key reaches 1 MiB",
+        |of| of.replica.keyspace().map_or(0, Keyspace::biggest_key_bytes)),
+    ("cold_keys", "Keys that are only on disk", |of| of.tier.cache.cold_keys),
+    ("dirty_bytes", "Bytes of changed keys that stay in memory until a checkpoint has written them",
+        |of| of.tier.cache.dirty_bytes + of.tier.cache.writing_bytes),
+    ("requests_parked", "Requests waiting for keys that are on disk", |of| of.tier.parked as u64),
+    ("store_file_bytes", "Size of the store's files, including garbage", |of| of.tier.store.bytes),
+    ("store_runs", "Sorted runs in the store", |of| of.tier.store.runs as u64),
+    ("store_filter_bytes", "Size of the store's filters", |of| of.tier.store.filter_bytes),
+    ("store_cache_bytes", "Size of the block cache, which all stores of the node share", |of| of.tier.store.cache_bytes),
+    ("store_is_behind", "Whether writes wait for checkpoints or compaction", |of| u64::from(of.tier.is_behind)),
+    ("store_is_damaged", "Whether the store is damaged and has not been replaced yet",
+        |of| u64::from(of.replica.log().is_damaged())),
+    ("log_window_bytes", "Bytes of log entries in memory", |of| of.replica.group().window_bytes() as u64),
+    ("spool_bytes", "Bytes of older entries that are kept on disk for replicas or backups that are behind",
+        |of| of.replica.group().spool_usage().bytes),
+    ("spool_limit_bytes", "Current size limit of the spool", |of| of.replica.group().spool_usage().limit_bytes),
+    ("writers_slowed", "Whether this leader is throttling writers so that a replica can catch up",
+        |of| u64::from(of.replica.is_throttled())),
+    ("replay_milliseconds", "Apply time of the entries since the last snapshot, which a restart would repeat",
+        |of| of.replica.snapshots().since_last().time.as_millis() as u64),
+    ("backup_until_seconds",
+        "Latest Unix time that a backup can restore; 0 if there is none",
+        |of| of.backup_until_ms.unwrap_or(0) / 1000),
+    ("writes_waiting", "Writes waiting for their log entries", |of| of.replica.waiting().0 as u64),
+    ("reads_waiting", "Reads waiting for entries to be applied", |of| of.replica.waiting().1 as u64),
+    ("last_verification",
+        "Result of the last replica comparison: 0 none yet, 1 identical, 2 different, 3 incomplete",
+        |of| of.replica.counts().last_verdict.map_or(0, verdict_number)),
+    ("clients_blocked", "Clients blocked on a key",
+        |of| of.replica.keyspace().map_or(0, Keyspace::attached_count)),
+    ("clients_detached", "Blocked clients that keep their place but get nothing, because no live proxy holds their request",
+        |of| of.replica.keyspace().map_or(0, Keyspace::detached_count)),
+    ("clients_held", "Requests of blocked clients that this leader holds", |of| of.replica.blocked() as u64),
+    ("clients_listening", "Keys of this shard that clients wait for together with keys of other shards",
+        |of| of.replica.txn().listeners.count() as u64),
+    ("locked_slots", "Slots locked by cross-shard transactions",
+        |of| of.locks.iter().map(|it| it.slots.len() as u64).sum()),
+    ("oldest_lock_milliseconds", "The age of the oldest lock", |of| of.locks.iter().map(|it| it.oldest_ms).max().unwrap_or(0)),
+    ("lock_waiters", "Requests and transactions waiting for a lock", |of| of.replica.txn().waiting() as u64),
+    ("open_decisions", "Committed cross-shard transactions that other shards have yet to confirm",
+        |of| of.replica.keyspace().map_or(0, |it| it.ledger().decisions().len() as u64)),
+    ("moves_copying", "Batches of slots being copied to other shards", |of| of.replica.move_phases()[0]),
+    ("moves_frozen", "Batches of slots frozen while their owner changes", |of| of.replica.move_phases()[1]),
+    ("moves_coming", "Batches of slots arriving from other shards", |of| of.replica.move_phases()[2]),
+    ("requests_held", "Requests waiting for frozen slots", |of| of.replica.move_phases()[3]),
+    ("move_slots_left", "Slots that are to move from here", |of| of.replica.slots_left(of.catalog)),
+    ("sessions_remembered", "Proxy workers and blocked clients whose writes are tracked for deduplication",
+        |of| of.remembered.sessions),
+    ("replies_remembered", "Replies cached for writes that may be retried", |of| of.remembered.replies),
+    ("replies_remembered_bytes", "Size of the deduplication sessions and cached replies", |of| of.remembered.bytes),
+    ("leads", "Whether the replica leads its shard", |of| u64::from(of.status.role == Role::Leader)),
+    ("readable", "Whether the replica can serve reads", |of| u64::from(of.status.readable)),
+    ("orphan", "Whether the replica has no leader but still serves reads at read level any",
+        |of| u64::from(of.status.orphan)),
+];
+
+#[rustfmt::skip]
+pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
+    ("reads", "Reads answered", |of| of.replica.counts().reads),
+    ("writes", "Writes answered", |of| of.replica.counts().writes),
+    ("slow_reads", "Reads that ran on a fork", |of| of.replica.counts().slow_reads),
+    ("slow_writes", "Log entries that were applied on a fork", |of| of.replica.counts().slow_writes),
+    ("writes_repeated", "Answered writes that were retries of an executed write", |of| of.replica.counts().repeated),
+    ("refusals", "Requests refused", |of| of.replica.counts().refusals),
+    ("lease_reads", "Strong reads served under a lease", |of| of.replica.counts().lease_reads),
+    ("orphan_reads", "Reads at read level any served without a leader, from data of unknown age",
+        |of| of.replica.counts().orphan_reads),
+    ("orphan_tasks", "Tasks that were handed out without a leader", |of| of.replica.counts().orphan_tasks),
+    ("orphan_results", "Results merged by this leader for tasks handed out without a leader",
+        |of| of.replica.counts().orphan_results),
+    ("writes_out_of_memory", "Writes answered with an error because the node's memory was full",
+        |of| of.replica.counts().out_of_memory),
+    ("evicted_keys", "Keys evicted while this replica led", |of| of.replica.counts().evicted),
+    ("eviction_waits", "Writes that were sent back to wait because eviction was behind",
+        |of| of.replica.counts().eviction_waits),
+    ("writes_disk_full", "Writes refused because the disks of the shard were nearly full",
+        |of| of.replica.counts().disk_full),
+    ("moved_slots", "Slots moved to other shards while this replica led",
+        |of| of.replica.migration().moved().slots),
+    ("moved_keys", "Keys in the slots moved to other shards", |of| of.replica.migration().moved().keys),
+    ("moved_bytes", "Bytes sent for slot moves, including changes made during the move",
+        |of| of.replica.migration().moved().bytes),
+    ("coordinated_requests", "Cross-shard requests that this replica decided as coordinator",
+        |of| of.replica.txn().counts().decided),
+    ("coordinated_microseconds", "Total duration of the cross-shard requests coordinated here",
+        |of| of.replica.txn().counts().took.as_micros() as u64),
+    ("coordinated_grouped", "Cross-shard requests coordinated here that shared their decision with others",
+        |of| of.replica.txn().counts().grouped),
+    ("coordinated_shed", "Cross-shard requests refused early because they could not have met their deadline",
+        |of| of.replica.txn().counts().shed),
+    ("coordinated_restarts", "Restarts of cross-shard requests coordinated here",
+        |of| of.replica.txn().counts().restarts),
+    ("script_runs", "Script and function calls run on this replica, including reads", |of| of.scripts.runs),
+    ("script_steps", "Interpreter steps taken by scripts and functions", |of| of.scripts.steps),
+    ("script_stops_over_budget", "Script calls stopped at the step or memory limit", |of| of.scripts.over_budget),
+    ("script_stops_foreign_keys", "Script calls stopped for accessing keys of other shards",
+        |of| of.scripts.foreign_keys),
+    ("script_divergences", "Times that scripts ran differently than on the leader", |of| of.replica.counts().divergences),
+    ("store_hits", "Requests that found all their keys in memory, in a shard that keeps data on disk", |of| of.tier.hits),
+    ("store_misses", "Requests that waited for keys on disk", |of| of.tier.misses),
+    ("store_fetches", "Reads of keys from the store", |of| of.tier.fetches.fetches),
+    ("store_fetch_microseconds", "Total duration of the reads from the store", |of| of.tier.fetches.time.as_micros() as u64),
+    ("store_fetch_failures", "Reads from the store that failed", |of| of.tier.fetches.failures),
+    ("store_damages", "Times that the store was found to be damaged", |of| of.replica.counts().damages),
+    ("store_scrubbed_slots", "Slots whose stored keys were checked in the background", |of| of.tier.scrubbed_slots),
+    ("snapshots_written", "Snapshots written to disk", |of| of.replica.counts().snapshots_written),
+    ("snapshots_failed", "Snapshots that failed for lack of disk space", |of| of.replica.counts().snapshots_failed),
+    ("snapshots_sent", "Snapshots that other replicas received from this one", |of| of.replica.counts().snapshots_sent),
+    ("spool_read_bytes", "Bytes read from the spool for followers", |of| of.replica.group().spool_usage().read_bytes),
+    ("spool_dropped_bytes", "Bytes dropped from the spool while still needed, at its limit or after a failure",
+        |of| of.replica.group().spool_usage().dropped_bytes),
+    ("spool_failures", "Times that the spool was dropped because its disk was full, slow or damaged",
+        |of| of.replica.group().spool_usage().failures),
+    ("writes_slowed", "Writes that were held back so that a replica could catch up", |of| of.replica.counts().writes_slowed),
+    ("verifications", "Comparisons with the other replicas", |of| of.replica.counts().verifications),
+];
+
+/// The value of a replica's gauge while its engine does not answer, if its last summary has one.
+pub fn of_summary(gauge: &str, summary: &ReplicaSummary) -> Option<u64> {
+    Some(match gauge {
+        "term" => summary.status.term.0,
+        "committed_index" => summary.status.committed.0,
+        "applied_index" => summary.status.applied.0,
+        "keys" => summary.keys,
+        "data_bytes" => summary.bytes,
+        "leads" => u64::from(summary.status.role == Role::Leader),
+        "readable" | "orphan" => 0,
+        _ => return None,
+    })
+}
+
+const fn verdict_number(verdict: Verdict) -> u64 {
+    match verdict {
+        Verdict::Identical => 1,
+        Verdict::Different => 2,
+        Verdict::Incomplete => 3,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_metric_is_in_the_documentation() {
+        let of_node = NODE_GAUGES.iter().map(|row| row.0).chain(BALANCE_GAUGES.iter().map(|row| row.0));
+        let of_node = of_node.chain(AUTOPILOT_GAUGES.iter().map(|row| row.0));
+        let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).chain(LOAD_GAUGES.iter().map(|row| row.0));
+        let counters = REPLICA_COUNTERS.iter().map(|row| row.0).chain(LOAD_COUNTERS.iter().map(|row| row.0));
+        let all = gauges.map(str::to_owned).chain(counters.map(|name| format!("{name}_total")));
+        let text = include_str!("../../../../../docs/reference/metrics.md");
+        let missing: Vec<_> = all.filter(|name| !text.contains(&format!("`pontoon_node_{name}`"))).collect();
+        assert!(missing.is_empty(), "{missing:?}");
+    }
+}
