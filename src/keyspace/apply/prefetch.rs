@@ -37,13 +37,15 @@ impl Store {
         places.iter().for_each(|(slot, ..)| prefetch(&self.slots()[slot.index()]));
         places.iter().filter_map(|(slot, ..)| self.slot(*slot)).for_each(prefetch_shared);
         let mut searches = Vec::with_capacity(places.len());
-        for (slot, database, position) in places {
+        for &(slot, database, position) in &places {
             searches.extend(self.slot(slot).and_then(|data| data.table(database)).map(|it| (it.records(), position)));
         }
         let nearest = ChunkMap::search_together(searches.into_iter(), |record| record.position);
         Record::prefetch_all(
             nearest.filter(|(record, position)| record.position == *position).map(|(record, _)| record),
         );
+        // A CPU drops prefetches while too many are outstanding, and the search has read only a part of each slot.
+        places.iter().filter_map(|(slot, ..)| self.slot(*slot)).for_each(prefetch_shared);
     }
 }
 

@@ -199,7 +199,7 @@ fn foreign_on_arrival(
 ) -> Option<Slot> {
     let log = cx.log;
     let keyspace = log.keyspace()?;
-    let is_foreign = |slot: &Slot| keyspace.owns(*slot).is_none();
+    let is_foreign = |slot: &Slot| !keyspace.owned().contains(*slot);
     if is_foreign(&first) {
         return Some(first);
     }
