@@ -18,7 +18,7 @@ pub mod cluster_view;
 pub mod consensus;
 mod dashboard;
 pub mod frontend;
-mod import;
+pub mod import;
 pub mod keyspace;
 pub mod lua;
 pub mod net;

@@ -79,7 +79,8 @@ fn expand(name: &str, body: &[u8]) -> Result<Vec<u8>, BackupError> {
     content.ok_or_else(|| BackupError::damaged(name, "it cannot be decompressed"))
 }
 
-fn with_trailer(name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
+/// Appends the checksum.
+pub fn with_trailer(name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
     let trailer = trailer(name, &bytes);
     bytes.extend_from_slice(trailer.as_bytes());
     bytes

@@ -18,7 +18,7 @@ mod births;
 pub mod check;
 mod copier;
 mod dependencies;
-mod framing;
+pub mod framing;
 mod key;
 mod link;
 mod losses;
@@ -28,7 +28,7 @@ mod recorder;
 pub mod recovery;
 mod replay;
 mod restore_points;
-mod segment;
+pub mod segment;
 mod store;
 mod tail;
 #[cfg(test)]

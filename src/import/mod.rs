@@ -22,7 +22,7 @@ pub mod compare;
 mod connection;
 mod copy;
 mod evictions;
-mod files;
+pub mod files;
 mod gobeansdb;
 pub mod job;
 mod key_list;

@@ -76,7 +76,7 @@ pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
 pub use stored::{
     BlockingError, Change, Checkpoint, Commit, Depth, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
-    ReadError, StoredEntry, TIERED_FROM, View,
+    ReadError, StoredEntry, TIERED_FROM, View, read_keys, read_root,
 };
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, ForkedPrepare, ForkedRun, LockLedger, Prepared,

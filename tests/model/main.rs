@@ -6,6 +6,7 @@ mod catalog;
 mod catalog_edits;
 mod checkers;
 mod cold;
+mod fuzz;
 mod known_bad;
 mod known_bad_random;
 mod memcached_parser;

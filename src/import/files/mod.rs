@@ -4,9 +4,9 @@
 //! commands: those are [executed locally](AofReplay) on the keys that they name. All other keys of an RDB are streamed, not held in memory.
 //! The replayed keys go to a [`Workspace`] when they exceed its memory.
 
-mod aof;
+pub mod aof;
 mod compressed;
-mod manifest;
+pub mod manifest;
 pub mod stored;
 pub mod text;
 

@@ -31,6 +31,7 @@ pub use blocking::BlockingError;
 pub use cache::{Fetch, Fetched, Tiering};
 pub use checkpoint::{Change, Checkpoint, Commit, Generations, Opened};
 pub use expiry::DueKeys;
+pub use layout::{read_keys, read_root};
 pub use needs::{Need, Needs};
 pub use reader::Reader;
 pub use working_set::WorkingSet;

@@ -1,0 +1,138 @@
+//! Runs the fuzz targets on seeded mutations of valid input. `tests/long-runs fuzz` runs them under libFuzzer.
+
+mod targets;
+
+use pontoon::backup::{framing, segment};
+use pontoon::keyspace::{Entry, Keyspace, read_keys};
+use pontoon::protocol::resp::request::request_of;
+use pontoon::protocol::wire::Wire;
+use pontoon::random::Random;
+use pontoon::topology::{Epoch, Level, LogIndex, LogTime, Selection, ShardId, Slot};
+
+const ROUNDS: u64 = 2000;
+
+fn mutate(bytes: &mut Vec<u8>, donor: &[u8], random: &mut Random) {
+    let at = random.below(bytes.len() + 1);
+    let end = bytes.len().min(at + 1 + random.below(4));
+    match random.below(6) {
+        0 => bytes.insert(at, random.next() as u8),
+        1 => drop(bytes.drain(at..end)),
+        2 => bytes[at..end].fill([0, 0x7f, 0x80, 0xff][random.below(4)]),
+        3 => bytes.truncate(at),
+        4 => drop(bytes.splice(at..at, *b"4294967295")),
+        _ => drop(bytes.splice(at..end, donor.iter().skip(random.below(donor.len() + 1)).take(8).copied())),
+    }
+}
+
+fn fuzz(target: fn(&[u8]), examples: &[impl AsRef<[u8]>]) {
+    for seed in 0..ROUNDS {
+        let mut random = Random::new(seed);
+        let [example, donor] = [(); 2].map(|()| examples[random.below(examples.len())].as_ref());
+        let mut bytes = example.to_vec();
+        (0..seed % 4).for_each(|_| mutate(&mut bytes, donor, &mut random));
+        assert!(std::panic::catch_unwind(|| target(&bytes)).is_ok(), "seed {seed}: {}", bytes.escape_ascii());
+    }
+}
+
+fn request(line: &str) -> Vec<u8> {
+    request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes)))
+}
+
+fn write(request: &[u8]) -> Entry<'_> {
+    Entry::Write {
+        time: LogTime(1),
+        seed: 0,
+        resp3: false,
+        identity: None,
+        seen: u64::MAX,
+        selection: Selection::DEFAULT,
+        request,
+    }
+}
+
+/// A tiered shard with a value of each type.
+fn filled_keyspace() -> Keyspace {
+    let mut keyspace = Keyspace::new(1);
+    keyspace.rise(Level::NEWEST);
+    keyspace.own(Slot::of_key(b"t"), Epoch(1));
+    keyspace.apply(&Entry::Tier { time: LogTime(1), working_set_bytes: 1 << 20 }, &mut Vec::new()).unwrap();
+    let lines = "SET {t}s text PX 9000;RPUSH {t}l a 1;HSET {t}h f v g 2;HPEXPIRE {t}h 9000 FIELDS 1 f;SADD {t}e a 1;ZADD {t}z 1.5 a;\
+        XADD {t}x IDMP p m * f v;XGROUP CREATE {t}x g 0;XREADGROUP GROUP g c CLAIM 1 STREAMS {t}x >;TASK.PUT {t}q data ID job";
+    for line in lines.split(';') {
+        let mut reply = Vec::new();
+        keyspace.apply(&write(&request(line)), &mut reply).unwrap();
+        assert!(!reply.is_empty() && !reply.starts_with(b"-"), "{line}");
+    }
+    keyspace
+}
+
+#[test]
+fn append_only_files() {
+    let commands = ["SELECT 1", "MULTI", "SET k v", "XADD s 1-1 f v", "EXEC", "EVAL return 1 k"].map(request).concat();
+    let manifest = b"file a.1.base.rdb seq 1 type b\nfile \"a b.1.incr.aof\" seq 1 type i\n".to_vec();
+    fuzz(targets::aof, &[[b"#TS:1700000000\r\n", &commands[..]].concat(), commands, manifest]);
+}
+
+#[test]
+fn memcached_requests() {
+    let examples = [
+        "set k 1 60 2\r\nab\r\nget k l\r\nincr k 1 noreply\r\n",
+        "ms eCB5 1 b T9 F3\r\nx\r\nmg k v t f\r\nmd k I\r\nmn\r\n",
+    ];
+    fuzz(targets::memcached, &examples);
+}
+
+#[test]
+fn beanstalkd_requests() {
+    fuzz(
+        targets::beanstalkd,
+        &["use a\r\nput 1 0 60 2\r\nab\r\nreserve-with-timeout 1\r\nrelease 1 2 3\r\nstats-tube a\r\n"],
+    );
+}
+
+#[test]
+fn scripts() {
+    let examples = [
+        "local t = {1, 2, x = ...} for k, v in pairs(t) do t[k] = v .. '1' end return table.concat(t, ',')",
+        "local function f(n) if n < 2 then return n end return f(n - 1) + f(n - 2) end return ('%5d'):format(f(9)):gsub('%s+', '')",
+    ];
+    fuzz(targets::lua, &examples);
+}
+
+#[test]
+fn json_and_msgpack() {
+    fuzz(
+        targets::cjson,
+        &[
+            &br#"{"a": [1, -2.5e3, null, true], "\ud83d\ude00": {"b": "\n"}}"#[..],
+            b"\x82\xa1a\x92\x01\xcb12345678\xa1b\xc0",
+        ],
+    );
+}
+
+#[test]
+fn schedules() {
+    fuzz(targets::cron, &["*/15 2,3 1-31 mar-oct sun", "30 2 29 2 *", "@daily"]);
+}
+
+#[test]
+fn backup_objects() {
+    let mut entry = Vec::new();
+    write(&request("SET k v")).encode(Level::NEWEST, &mut entry);
+    let run =
+        segment::EntryRun { shard: ShardId(1), after: LogIndex(7), entries: &entry.as_slice().encoded() }.encoded();
+    let segment = segment::encode(&segment::SegmentHead { written_ms: 1, sealed: None }, &run);
+    let mut framed = framing::seal("object", &segment.repeat(4), None);
+    framed.truncate(framed.len() - framing::with_trailer("object", Vec::new()).len());
+    let mut examples = vec![segment, framed];
+    examples.extend(filled_keyspace().freeze().pieces(1 << 20));
+    fuzz(targets::backup, &examples);
+}
+
+#[test]
+fn stored_records() {
+    let commit = filled_keyspace().begin_checkpoint().unwrap().prepare(Vec::new());
+    let values = Vec::from_iter(commit.changes(1 << 20).filter_map(|change| change.unwrap().1));
+    assert!(values.iter().filter(|value| read_keys(&[0; 16], value).is_ok_and(|keys| !keys.is_empty())).count() >= 7);
+    fuzz(targets::stored, &values);
+}

@@ -1,0 +1,146 @@
+//! What the fuzzer does with its bytes, for the parsers that have no larger target in `.fuzz/`. Nothing may panic.
+
+use pontoon::backup::{Manifest, framing, segment};
+use pontoon::import::files::{aof, manifest};
+use pontoon::keyspace::{AofReplay, Entry, Loader, read_keys, read_root, unpack};
+use pontoon::lua::{Lua, LuaHost, LuaLimits, LuaResult, LuaValue, compile};
+use pontoon::protocol::beanstalk::BeanstalkParser;
+use pontoon::protocol::command::resolve;
+use pontoon::protocol::cron::Cron;
+use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions};
+use pontoon::protocol::resp::request::{Args, parse_array};
+use pontoon::protocol::wire::Wire;
+
+const DATA_BYTES_MAX: usize = 1000;
+const LUA_LIMITS: LuaLimits = LuaLimits { steps: 100_000, memory_bytes: 1 << 20 };
+
+/// An append-only file and its manifest. A torn end lies within the file, and the file without it is complete.
+pub fn aof(bytes: &[u8]) {
+    drop(manifest::parse(bytes));
+    let count = |bytes: &[u8]| {
+        let mut commands = 0;
+        let torn = aof::read_commands(bytes, 0, |_, args| {
+            AofReplay::names_in(args, |name| assert!(name.len() <= bytes.len()));
+            commands += 1;
+            Ok(())
+        });
+        torn.map(|torn| (commands, torn))
+    };
+    if let Ok((commands, Some(torn))) = count(bytes) {
+        assert_eq!(torn.at + torn.bytes, bytes.len() as u64);
+        assert_eq!(count(&bytes[..torn.at as usize]).unwrap(), (commands, None));
+    }
+}
+
+/// A memcached client's input. It gives the same commands when it arrives byte by byte.
+pub fn memcached(bytes: &[u8]) {
+    let permissions = Permissions { lacks_login: false, may_flush: true, data_bytes_max: DATA_BYTES_MAX };
+    let commands = |piece_bytes: usize| {
+        let (mut parser, mut found) = (MemcachedParser::default(), Vec::new());
+        let (mut start, mut end) = (0, 0);
+        while end < bytes.len() {
+            end = bytes.len().min(end + piece_bytes);
+            while start < end {
+                let (mut command, mut spans) = (Vec::new(), Vec::new());
+                let Ok(request) = parser.parse(&bytes[start..end], permissions, &mut command, &mut spans) else {
+                    break;
+                };
+                match request.demand {
+                    Demand::Quit | Demand::Fatal(_) | Demand::Binary => return found,
+                    Demand::Command => {
+                        parse_array(&command, &mut Vec::new()).expect("the command is canonical");
+                        resolve(Args::new(&command, &spans)).expect("the command exists");
+                        found.push(command);
+                    }
+                    _ => {}
+                }
+                start += parser.advance(request, end - start);
+            }
+        }
+        found
+    };
+    // A line that is too long is cut off only if it arrives in pieces.
+    let (whole, in_pieces) = (commands(bytes.len()), commands(1));
+    assert!(whole.starts_with(&in_pieces) && (whole == in_pieces || bytes.len() > DATA_BYTES_MAX));
+}
+
+/// A beanstalkd client's input. It gives the same requests when it arrives byte by byte.
+pub fn beanstalkd(bytes: &[u8]) {
+    let requests = |piece_bytes: usize| {
+        let (mut parser, mut found) = (BeanstalkParser::default(), Vec::new());
+        let (mut start, mut end) = (0, 0);
+        while end < bytes.len() {
+            end = bytes.len().min(end + piece_bytes);
+            while start < end
+                && let Ok(input) = parser.parse(&bytes[start..end], DATA_BYTES_MAX)
+            {
+                found.extend(input.demand);
+                parser = input.next;
+                start += input.bytes;
+            }
+        }
+        found
+    };
+    assert_eq!(requests(bytes.len()), requests(1));
+}
+
+struct NoHost;
+
+impl LuaHost for NoHost {
+    fn call(&mut self, _: &mut Lua, _: u16) -> LuaResult<Option<LuaValue>> {
+        Ok(None)
+    }
+}
+
+/// Runs a program with one argument. Returns whether it succeeded, and the steps left. `None` if it does not compile.
+fn run_lua(source: &[u8], argument: &[u8]) -> Option<(bool, impl Eq + std::fmt::Debug)> {
+    let (code, mut lua) = (compile(source, "=fuzz").ok()?, Lua::new());
+    lua.seal();
+    lua.begin(LUA_LIMITS, 0);
+    let (function, argument) = (lua.load(&code).ok()?, lua.string(argument).ok()?);
+    Some((lua.run(&mut NoHost, function, &[argument]).is_ok(), lua.steps_left()))
+}
+
+/// A script. Two runs agree to the step.
+pub fn lua(bytes: &[u8]) {
+    assert_eq!(run_lua(bytes, b"argument"), run_lua(bytes, b"argument"));
+}
+
+/// The input of `cjson.decode` and `cmsgpack.unpack`, whose results are encoded again.
+pub fn cjson(bytes: &[u8]) {
+    const SOURCE: &[u8] = b"local text = ...
+        pcall(function() return cjson.encode(cjson.decode(text)) end)
+        pcall(function() return cmsgpack.pack(cmsgpack.unpack(text)) end)";
+    assert_eq!(run_lua(SOURCE, bytes), run_lua(SOURCE, bytes));
+}
+
+/// A schedule. Its next time is a whole minute in the future.
+pub fn cron(bytes: &[u8]) {
+    let Ok(cron) = Cron::parse(bytes) else { return };
+    let zone = pontoon::net::time_zones::time_zone(b"Europe/Berlin").expect("the zones are built in");
+    // The hours before the clocks go forward and back.
+    for now_ms in [1_774_742_400_000, 1_792_886_400_000] {
+        assert!(cron.next_after(now_ms, &zone).is_none_or(|next_ms| next_ms > now_ms && next_ms % 60_000 == 0));
+    }
+}
+
+/// An object of a backup: its framing, with and without a valid checksum, and the content of each kind of object.
+pub fn backup(bytes: &[u8]) {
+    const NAME: &str = "object";
+    drop(framing::unseal(NAME, bytes.to_vec(), None));
+    drop(framing::unseal(NAME, framing::with_trailer(NAME, bytes.to_vec()), None));
+    assert_eq!(framing::unseal(NAME, framing::seal(NAME, bytes, None), None).unwrap(), bytes);
+    if let Ok(manifest) = serde_json::from_slice::<Manifest>(bytes) {
+        manifest.times();
+    }
+    for run in segment::decode(bytes).into_iter().flat_map(|(_, runs)| runs) {
+        <&[u8]>::all_in(run.entries).flat_map(unpack).flatten().for_each(|entry| drop(Entry::decode(entry)));
+    }
+    drop(Loader::new().push(bytes));
+}
+
+/// A value in a replica's store.
+pub fn stored(bytes: &[u8]) {
+    drop(read_keys(&[0; 16], bytes));
+    let _ = read_root(Some(bytes));
+}
