@@ -22,6 +22,7 @@ mod object_store;
 mod power;
 mod problems;
 mod releases;
+mod soak;
 mod tls;
 mod tls_client;
 mod tls_memcached;
