@@ -153,10 +153,12 @@ pub struct ClusterQuery<'a> {
     pub known: Option<&'a Catalog>,
     /// The number of events to request from each node, or `None` if no [`Insight`] is wanted.
     pub events: Option<usize>,
+    /// The number of samples to request with them.
+    pub samples: usize,
 }
 
 pub async fn gather(operator: &Operator, config: &ShardsConfig) -> Gathered {
-    ClusterQuery { operator, known: None, events: None }.gather(config).await.0
+    ClusterQuery { operator, known: None, events: None, samples: 0 }.gather(config).await.0
 }
 
 impl ClusterQuery<'_> {
@@ -197,7 +199,9 @@ impl ClusterQuery<'_> {
             let report = asked.map(|(mut connection, report, its_catalog)| {
                 catalog = newest(catalog.take(), its_catalog);
                 if let Some(events) = self.events {
-                    let insight = async move { timeout(NODE_TIMEOUT, ask_insight(&mut connection, events)).await };
+                    let samples = self.samples;
+                    let insight =
+                        async move { timeout(NODE_TIMEOUT, ask_insight(&mut connection, events, samples)).await };
                     let node = target.node.clone();
                     tasks.spawn(async move { Some((node, insight.await.ok()??)) });
                 }
@@ -239,10 +243,10 @@ async fn ask_node(
     Ok((connection, *report, catalog.map(|catalog| *catalog)))
 }
 
-async fn ask_insight(connection: &mut OperatorConnection, events: usize) -> Option<Insight> {
+async fn ask_insight(connection: &mut OperatorConnection, events: usize, samples: usize) -> Option<Insight> {
     let clock = Clock::system();
     let before_ms = clock.wall().get();
-    let Ok(ControlReply::Vitals(vitals)) = connection.ask(&ControlRequest::Vitals { events }).await else {
+    let Ok(ControlReply::Vitals(vitals)) = connection.ask(&ControlRequest::Vitals { events, samples }).await else {
         return None;
     };
     let took_ms = clock.wall().get().saturating_sub(before_ms);

@@ -210,6 +210,13 @@ fn while_slots_move(browser: &Browser, page: &Page, cluster: &Cluster) {
     browser.await_in("#shards", &[" to c", " from a"]);
     browser.await_in("#events", &["version 2 is accepted: shard c added"]);
     assert!(browser.value("document.querySelectorAll('#map .moves').length").as_u64() > Some(0));
+    browser.await_in("#placement", &["n1", "n3", "a", "c"]);
+    until("lines and the mark of the edit", || {
+        let drawn =
+            "['.line', '.edit path'].map(it => document.querySelector('#graph-memory ' + it)?.getTotalLength() > 0)";
+        Some(browser.value(drawn)).filter(|drawn| *drawn == json!([true, true])).ok_or_else(String::new)
+    });
+    browser.await_in("#graphs", &["Requests a second", "Errors a second", "p99", "Free disk space", "CPU", "n2"]);
     browser.picture("moves");
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::protocol::reports::vitals::EventReport;
+use crate::protocol::reports::vitals::{EventMark, EventReport};
 use crate::status::gather::Insights;
 use crate::topology::NodeName;
 
@@ -18,6 +18,9 @@ pub struct ClusterEvent {
     /// The node that saw it first.
     pub node: NodeName,
     pub says: String,
+    /// How graphs mark it, if they do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mark: Option<EventMark>,
 }
 
 /// Merges the nodes' events, newest first.
@@ -46,7 +49,7 @@ pub fn merged(insights: &Insights) -> Vec<ClusterEvent> {
         // Attribute an unconfirmed report about another node: to a partitioned node, all others appear to be down.
         let is_doubtful = event.is_of_others && nodes.len() == 1 && insights.len() > 1;
         let says = if is_doubtful { format!("{}, as {} sees it", event.says, nodes[0]) } else { event.says.clone() };
-        ClusterEvent { at_ms, node: nodes[0].clone(), says }
+        ClusterEvent { at_ms, node: nodes[0].clone(), says, mark: event.mark }
     };
     all.into_iter().rev().map(event).collect()
 }

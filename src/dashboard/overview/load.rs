@@ -154,6 +154,11 @@ impl Serialize for Rates {
 }
 
 impl Rates {
+    /// The rates of the requests in one interval.
+    pub fn of(tally: &Tally, span_ms: u64) -> Self {
+        Sum::default().add(tally, 1000.0 / span_ms.max(1) as f64).rates()
+    }
+
     /// Requests per second, or `None` if that is unknown.
     pub fn requests(&self) -> Option<u64> {
         known(self.requests_per_second, self.is_partial)

@@ -10,11 +10,13 @@ mod findings;
 mod health;
 pub mod load;
 mod onsets;
+mod placement;
 pub mod poller;
 mod redis;
 pub mod slots;
 pub mod tables;
 pub mod text;
+pub mod timeline;
 mod tolerance;
 pub mod troubles;
 
@@ -37,6 +39,7 @@ use figures::{age, grouped, grouped_if_known, latency};
 use health::ShardHealth;
 use load::{ClusterLoad, Rates};
 use onsets::Onsets;
+use placement::PlacementLine;
 use slots::SlotMap;
 use troubles::Trouble;
 
@@ -69,6 +72,9 @@ pub struct Overview {
     /// The nodes and proxies, least healthy first.
     #[serde(skip)]
     pub processes: Vec<ProcessLine>,
+    /// The replicas of each node, by zone.
+    #[serde(skip)]
+    pub placement: Vec<PlacementLine>,
     /// Whether some shard has no replica that reported, so that lists of keys are incomplete.
     #[serde(skip)]
     pub lacks_shards: bool,
@@ -217,6 +223,7 @@ impl Overview {
             }),
             shards: shard_lines(&facts),
             processes: process_lines(&facts),
+            placement: placement::lines(&facts),
             lacks_shards: facts.insights.is_empty()
                 || status.shards.iter().any(|shard| match &shard.leader {
                     Some(leader) => !facts.insights.contains_key(leader),

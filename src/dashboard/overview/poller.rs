@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use super::events::{self, ClusterEvent};
 use super::onsets::Onsets;
+use super::timeline::Timeline;
 use super::troubles::Trouble;
 use super::{ClusterFacts, Overview};
 use crate::admin_client::operator::Operator;
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::net::{Clock, Moment};
-use crate::protocol::reports::vitals::{EVENTS_MAX, TroubleKind};
+use crate::protocol::reports::vitals::{EVENTS_MAX, SAMPLE_MS, SAMPLES_MAX, TroubleKind};
 use crate::status::cluster_files::ClusterFiles;
-use crate::status::gather::{ClusterQuery, Gathered};
+use crate::status::gather::{ClusterQuery, Gathered, Insights};
 use crate::status::redis::{self, RedisStatus};
 use crate::status::report::StatusReport;
 use crate::storage::small_file::{FileRead, read_small};
@@ -26,6 +27,8 @@ const FRESH: Duration = Duration::from_millis(900);
 const SHARDS_FEW: usize = 100;
 /// The number of events requested from each node per poll.
 const EVENTS_NEWEST: usize = 20;
+/// A node ends a sampling interval within this time after it is due.
+const SAMPLE_DELAY_MS: u64 = 1000;
 
 /// Polls the cluster, and caches the latest snapshot.
 pub struct ClusterPoller {
@@ -38,6 +41,9 @@ pub struct ClusterPoller {
     refused: Option<String>,
     operator: Operator,
     onsets: Onsets,
+    timeline: Arc<Timeline>,
+    /// The number of the sampling interval in which the timeline was last completed.
+    timeline_interval: u64,
     last: Option<(Moment, Arc<ClusterSnapshot>)>,
 }
 
@@ -63,7 +69,18 @@ impl ClusterPoller {
         let reads = [read_small(&files.config), read_small(&files.secret_path()?)];
         let (file, refused) = AcceptedFile::beside(&files.config).load(&files.config)?;
         let (operator, clock) = (files.operator(name)?, Clock::system());
-        Ok(Self { files, clock, reads, file, refused, operator, onsets: Onsets::default(), last: None })
+        Ok(Self {
+            files,
+            clock,
+            reads,
+            file,
+            refused,
+            operator,
+            onsets: Onsets::default(),
+            timeline: Arc::default(),
+            timeline_interval: 0,
+            last: None,
+        })
     }
 
     /// Returns the cached snapshot if it is fresh, and otherwise polls the cluster.
@@ -88,12 +105,33 @@ impl ClusterPoller {
         events::merged(&self.inquiry(EVENTS_MAX).gather(config).await.1)
     }
 
+    /// The last hour. Asks the nodes that answered the last poll for what is missing, once per sampling interval.
+    pub async fn timeline(&mut self) -> Arc<Timeline> {
+        let now_ms = self.clock.wall().get();
+        let interval = now_ms.saturating_sub(SAMPLE_DELAY_MS) / SAMPLE_MS;
+        if interval != self.timeline_interval
+            && let ShardsFile::Cluster(config) = &self.file
+            && let Some(SeenCluster::Nodes(gathered, _)) = self.last.as_ref().map(|(_, last)| &last.cluster)
+        {
+            let missing = gathered.reports().map(|report| self.timeline.samples_missing(&report.node, now_ms)).max();
+            let samples = missing.map_or(0, |missing| SAMPLES_MAX.min(missing + 1));
+            let insights = if samples == 0 {
+                Insights::new()
+            } else {
+                ClusterQuery { samples, ..self.inquiry(EVENTS_MAX) }.gather(config).await.1
+            };
+            Arc::make_mut(&mut self.timeline).merge(&insights, now_ms);
+            self.timeline_interval = interval;
+        }
+        Arc::clone(&self.timeline)
+    }
+
     fn inquiry(&self, events: usize) -> ClusterQuery<'_> {
         let known = self.last.as_ref().and_then(|(_, last)| match &last.cluster {
             SeenCluster::Nodes(gathered, _) => gathered.catalog.as_ref(),
             SeenCluster::Redis(_) => None,
         });
-        ClusterQuery { operator: &self.operator, known, events: Some(events) }
+        ClusterQuery { operator: &self.operator, known, events: Some(events), samples: 0 }
     }
 
     async fn ask(&mut self) -> ClusterSnapshot {

@@ -127,6 +127,7 @@ impl Overview {
             processes,
             load: None,
             lacks_shards: groups.iter().any(is_silent),
+            placement: Vec::new(),
             remarks: status.logins.notice().into_iter().chain([PROMISE.to_owned()]).collect(),
             status: raw(&StatusWithTroubles { status, troubles: &troubles }),
             troubles,

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use super::events::ClusterEvent;
 use super::figures::{age, grouped, grouped_if_known, latency, share, time};
 use super::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
+use super::placement::PlacementLine;
 use super::{Overview, ProcessLine, Severity, ShardLine};
 use crate::protocol::prose::{count_of, size};
 
@@ -77,6 +78,7 @@ impl Overview {
         let has_disk = self.processes.iter().any(|line| line.store.is_some());
         let mut tables = vec![shards(&self.shards, find, has_disk), processes(&self.processes, find)];
         tables.extend(has_disk.then(|| stores(&self.processes, find)));
+        tables.extend((!self.placement.is_empty()).then(|| placement(&self.placement, find)));
         if let Some(load) = &self.load {
             tables.extend([hot_keys(load), big_keys(load, self.lacks_shards), commands(load)]);
             tables.extend((!load.users.is_empty()).then(|| users(load)));
@@ -196,6 +198,30 @@ fn shards(lines: &[ShardLine], find: &str, has_disk: bool) -> TextTable {
         "#slow commands",
     ];
     TextTable::new(("shards", "Shards"), columns, found.iter().take(SHARDS_SHOWN).map(row)).of_all(found.len(), find)
+}
+
+/// Lists the nodes that `find` names, those in the zone of that name, and those with a replica of that shard.
+fn placement(lines: &[PlacementLine], find: &str) -> TextTable {
+    let has_shard =
+        |line: &PlacementLine| line.leads.iter().chain(&line.follows).any(|name| name.split(' ').next() == Some(find));
+    let mut found =
+        Vec::from_iter(lines.iter().filter(|line| line.node.contains(find) || line.zone == find || has_shard(line)));
+    if found.len() > SHARDS_SHOWN {
+        found.sort_by_key(|line| Reverse(line.severity));
+    }
+    let listed = |names: &[String]| match names.split_at_checked(SHARDS_SHOWN) {
+        Some((shown, rest @ [_, ..])) => format!("{} and {} more", shown.join(", "), rest.len()),
+        _ => names.join(", "),
+    };
+    let row = |line: &&PlacementLine| {
+        (
+            line.severity,
+            [line.node.clone(), line.zone.clone(), line.host.clone(), listed(&line.leads), listed(&line.follows)],
+        )
+    };
+    let rows = found.iter().take(SHARDS_SHOWN).map(row);
+    TextTable::new(("placement", "Replicas"), ["node", "zone", "host", "leads", "follows"], rows)
+        .of_all(found.len(), find)
 }
 
 fn processes(lines: &[ProcessLine], find: &str) -> TextTable {

@@ -76,7 +76,8 @@ fn the_first_lines_answer_the_five_questions() {
     let insights = insights(&["n1"], |_, insight| {
         let (gone, leaderless) = (TroubleKind::ProcessGone, TroubleKind::ShardWithoutLeader);
         insight.vitals.conditions = vec![condition(gone, "n2", 46_000), condition(leaderless, "a", 41_000)];
-        insight.vitals.events = vec![EventReport { ago_ms: 46_000, says: "n2 gone".to_owned(), is_of_others: true }];
+        insight.vitals.events =
+            vec![EventReport { ago_ms: 46_000, says: "n2 gone".to_owned(), is_of_others: true, mark: None }];
         let key = HotKey {
             key: "k\x1b[2J".to_owned(),
             database: 0,
@@ -183,8 +184,12 @@ fn proxies_are_summed_by_their_newest_reports_and_a_wave_of_failures_stays_a_whi
 fn what_several_nodes_saw_is_one_event_and_what_happened_twice_is_two() {
     let seen = insights(&["n1", "n2"], |node, insight| {
         let late_ms = if node == "n1" { 0 } else { 200 };
-        let event =
-            |ago_ms: u64| EventReport { ago_ms: ago_ms - late_ms, says: "n3 gone".to_owned(), is_of_others: true };
+        let event = |ago_ms: u64| EventReport {
+            ago_ms: ago_ms - late_ms,
+            says: "n3 gone".to_owned(),
+            is_of_others: true,
+            mark: None,
+        };
         insight.vitals.events = vec![event(1000), event(3000)];
     });
     let events: Vec<_> = events::merged(&seen).into_iter().map(|it| (NOW_MS - it.at_ms, it.node.to_string())).collect();
@@ -301,7 +306,7 @@ fn a_node_that_is_cut_off_is_named_and_what_it_alone_misses_dates_nothing() {
             insight.vitals.conditions =
                 [(gone, "n1"), (gone, "n2"), (leaderless, "a")].map(|it| condition(it.0, it.1, 60_000)).into();
             insight.vitals.events =
-                vec![EventReport { ago_ms: 60_000, says: "n2 gone".to_owned(), is_of_others: true }];
+                vec![EventReport { ago_ms: 60_000, says: "n2 gone".to_owned(), is_of_others: true, mark: None }];
         }
     };
     let mut gathered = cluster(1, &["n1", "n2", "n3"]);

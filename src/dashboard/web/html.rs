@@ -4,13 +4,14 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use super::map;
 use super::preview::{self, EditPreview, ProposedEdit};
 use super::runbooks::ManualPage;
+use super::{graphs, map};
 use crate::dashboard::overview::figures::{age, time};
 use crate::dashboard::overview::poller::SeenCluster;
 use crate::dashboard::overview::tables::{SHARDS_SHOWN, TextTable, more_troubles};
 use crate::dashboard::overview::text::{EVENTS_FIRST, TROUBLES_SHOWN};
+use crate::dashboard::overview::timeline::Timeline;
 use crate::dashboard::overview::troubles::Trouble;
 use crate::dashboard::overview::{Finding, Overview, Severity};
 use crate::protocol::prose::count_of;
@@ -57,7 +58,7 @@ fn frame(title: &str, top: &str, head: &Markup, main: &Markup) -> Markup {
 }
 
 /// The live overview. `is_still` disables refreshing, so that text can be read and copied.
-pub fn now(overview: &Overview, find: &str, is_still: bool) -> Markup {
+pub fn now(overview: &Overview, timeline: &Timeline, find: &str, is_still: bool) -> Markup {
     let address = format!("./?{}", form_urlencoded::Serializer::new(String::new()).append_pair("find", find).finish());
     let head = html! {
         @if !is_still { noscript { meta http-equiv="refresh" content={ (RELOAD_SECONDS) "; url=" (address) }; } }
@@ -74,6 +75,7 @@ pub fn now(overview: &Overview, find: &str, is_still: bool) -> Markup {
                 }
             }
             (answers(overview))
+            @if overview.load.is_some() { (graphs::section(timeline, overview.at_ms)) }
             form action="./" role="search" {
                 input type="search" name="find" value=(find) placeholder="A shard or a node" aria-label="Find a shard or a node";
                 button { "Find" }
@@ -144,8 +146,8 @@ fn with_code(text: &str) -> Markup {
 }
 
 fn table(table: &TextTable) -> Markup {
-    let is_wide =
-        table.columns.len() > NARROW_COLUMNS_MAX || ["shards", "processes", "slow", "events"].contains(&table.id);
+    let is_wide = table.columns.len() > NARROW_COLUMNS_MAX
+        || ["shards", "processes", "placement", "slow", "events"].contains(&table.id);
     html! {
         section.wide[is_wide] id=(table.id) {
             h2 { (table.title) }

@@ -11,7 +11,7 @@ use crate::topology::{SLOT_COUNT, ShardName};
 /// The map's resolution, which is enough for any screen.
 const CELLS: usize = 1024;
 /// The number of shard colours in `page.css`.
-const COLOURS: usize = 8;
+pub const COLOURS: usize = 8;
 /// With more shards than this, the legend lists none.
 const NAMED_MAX: usize = 24;
 /// The number of cells that each letter of a label needs, on a wide screen and on a phone.

@@ -4,6 +4,7 @@
 //! Invariants: every request needs the access key; the dashboard is read-only; it loads nothing from other origins.
 
 pub mod gate;
+mod graphs;
 mod html;
 mod map;
 mod preview;

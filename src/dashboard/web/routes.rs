@@ -18,6 +18,7 @@ use super::{html, runbooks};
 use crate::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
 use crate::dashboard::overview::tables;
 use crate::dashboard::overview::text::{TextSheet, WIDTH_DEFAULT};
+use crate::dashboard::overview::timeline::Timeline;
 use crate::net::Clock;
 use crate::net::http::{HttpAnswer, TEXT, answer};
 use crate::topology::config::{FILE_BYTES_MAX, text_of};
@@ -82,12 +83,19 @@ impl Site {
         self.poller.lock().await.look().await
     }
 
+    /// The present, and the last hour.
+    async fn look_back(&self) -> (Arc<ClusterSnapshot>, Arc<Timeline>) {
+        let mut poller = self.poller.lock().await;
+        (poller.look().await, poller.timeline().await)
+    }
+
     async fn get(&self, path: &str, query: &[u8], is_browser: bool) -> HttpAnswer {
         let find = field(query, "find").unwrap_or_default();
         let sheet = TextSheet::new(WIDTH_DEFAULT);
         match path {
             "/" if is_browser => {
-                page(html::now(&self.look().await.overview, find.trim(), field(query, "still").is_some()))
+                let (snapshot, timeline) = self.look_back().await;
+                page(html::now(&snapshot.overview, &timeline, find.trim(), field(query, "still").is_some()))
             }
             "/" => answer(StatusCode::OK, TEXT, sheet.overview(&self.look().await.overview, find.trim()).text()),
             "/history" => {
@@ -103,6 +111,7 @@ impl Site {
                 self.edit(field(query, "command").filter(|it| !it.trim().is_empty()).map(ProposedEdit::Command)).await
             }
             "/api/cluster" => data(StatusCode::OK, &self.look().await.overview),
+            "/api/graphs" => data(StatusCode::OK, &*self.look_back().await.1),
             "/api/keys" => {
                 let snapshot = self.look().await;
                 let load = snapshot.overview.load.as_ref();

@@ -117,6 +117,9 @@ pub enum ControlRequest {
     Vitals {
         /// The maximum number of events.
         events: usize,
+        /// The maximum number of samples.
+        #[serde(default)]
+        samples: usize,
     },
     /// Lists the node's leaders and their possible successors. Answered with [`ControlReply::Leaders`].
     Leaders,

@@ -4,10 +4,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::measures::Tally;
 use crate::topology::NodeName;
 
 /// The number of events that a node keeps.
 pub const EVENTS_MAX: usize = 1000;
+/// The interval between two [samples](SampleReport), and how many a node keeps: an hour's worth.
+pub const SAMPLE_MS: u64 = 10_000;
+pub const SAMPLES_MAX: usize = 360;
 /// Clock skew above this is reported as a problem.
 pub const CLOCK_OFF_MS: u64 = 1000;
 
@@ -134,6 +138,40 @@ pub struct VitalsReport {
     pub is_memory_full: bool,
     /// Whether other machines can reach its port.
     pub is_exposed: bool,
+    /// The newest first. Releases before 0.4.0 keep none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub samples: Vec<SampleReport>,
+}
+
+/// What a node measured in one interval.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SampleReport {
+    /// When the interval ended.
+    pub ago_ms: u64,
+    pub span_ms: u64,
+    /// The requests of all proxies that report to this node.
+    pub load: Tally,
+    /// What counts against the memory limit.
+    pub memory_bytes: u64,
+    pub disk_free_bytes: Option<u64>,
+    /// The CPU time of the node's process, in percent of one CPU.
+    pub cpu_percent: u64,
+}
+
+/// The kinds of event that graphs mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EventMark {
+    /// A shard has a new leader.
+    Election,
+    /// An edit of `shards.toml` was accepted.
+    Edit,
+    /// The planner has decided to move a replica.
+    Autopilot,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +182,8 @@ pub struct EventReport {
     /// Whether it reports losing contact with another node or a leader, which may be this node's own fault.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_others: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<EventMark>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use crate::support::dashboard::{Page, beside_client, exchange};
-use crate::support::{Cluster, Process, await_text, config_text, free_ports, pontoon};
+use crate::support::{Cluster, Process, await_text, config_text, free_ports, pontoon, until};
 
 #[test]
 fn nothing_is_answered_without_the_key_and_it_becomes_a_cookie() {
@@ -112,5 +112,37 @@ fn the_load_has_names_and_an_edit_is_tried_without_a_hash_shown_or_a_change_made
         assert!(!page.ask("GET", path, "").1.contains(&HASH[..8]), "{path}");
     }
     assert_eq!((&cluster.status()["version"], page.ask("GET", "/api/file", "").1), (&json!(2), file));
+    cluster.end();
+}
+
+#[test]
+fn a_dashboard_that_starts_after_an_election_has_its_graphs() {
+    let mut cluster = Cluster::start(3, &[&[1, 2, 3]], &[]);
+    let mut sets = redis::pipe();
+    (0..100).for_each(|number| _ = sets.set(number, "v"));
+    sets.exec(&mut cluster.connect()).unwrap();
+    let killed = cluster.leader("a");
+    cluster.nodes.remove(&killed).unwrap().kill();
+    sets.exec(&mut cluster.connect()).unwrap();
+    let leader = cluster.leader("a");
+
+    let page = Page::of(&cluster);
+    let graphs = until("the samples of that time", || {
+        let graphs = page.json("/api/graphs");
+        let has_requests =
+            |rates: &serde_json::Value| rates["requests_per_second"].as_u64() > Some(0) && rates["p99_us"].is_u64();
+        if graphs["load"].as_object().unwrap().values().any(has_requests) {
+            Ok(graphs)
+        } else {
+            Err(graphs.to_string())
+        }
+    });
+    let last = graphs["nodes"][&leader].as_object().unwrap().values().next_back().unwrap();
+    assert!(last["memory_bytes"].as_u64() > Some(0) && last["disk_free_bytes"].as_u64() > Some(0), "{last}");
+    let is_election = |event: &serde_json::Value| event["mark"] == "election" && event["node"] == *leader;
+    assert!(graphs["marks"].as_array().unwrap().iter().any(is_election), "{graphs}");
+    let text = page.ask("GET", "/?find=a", "").1;
+    assert!(text.contains("leads") && text.contains("follows"), "{text}");
+    cluster.start_node(&killed);
     cluster.end();
 }

@@ -26,7 +26,8 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
         }
     };
     let operator = args.files.operator("status")?;
-    let (gathered, insights) = ClusterQuery { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
+    let (gathered, insights) =
+        ClusterQuery { operator: &operator, known: None, events: Some(0), samples: 0 }.gather(&config).await;
     let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
     let facts = ClusterFacts::of(&gathered, &insights, &report, now_ms);
     let (troubles, mut notes) = (facts.troubles(), report.tls.lines(now_ms / 1000));

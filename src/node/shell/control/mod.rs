@@ -196,7 +196,9 @@ impl ControlPlane {
             ControlRequest::Leaders => {
                 from.reply_later(shared, async |shared| ControlReply::Leaders(status::leaders(shared).await));
             }
-            ControlRequest::Vitals { events } => from.reply(&ControlReply::Vitals(self.telemetry.vitals(node, events))),
+            ControlRequest::Vitals { events, samples } => {
+                from.reply(&ControlReply::Vitals(self.telemetry.vitals(node, events, samples)))
+            }
             ControlRequest::GiveLeadership { shard, to, term, reason } => from.reply_in(node, shard, move |it| {
                 let given = it.engine.give_leadership(shard, to, term, &reason);
                 given.map_or_else(ControlReply::Error, |()| ControlReply::Done)

@@ -1,4 +1,4 @@
-//! Stores task results for queues that have no majority: in memory, and as one document each in `orphans/` of the data directory.
+//! Stores task results for queues that have no majority: in memory, and as one document each in the folder `orphans` of the data directory.
 //!
 //! They are separate from the replicas' files, which are deleted when the cluster removes a replica.
 

@@ -151,6 +151,7 @@ impl Server {
             Kind::Control => self.control.handle_request(node, key, payload),
             Kind::Orphan => self.control.handle_orphan_request(node, key, payload),
             Kind::Proxy => node.handle_frame(key, kind, payload).map(|()| self.telemetry.note_proxy(node, key)),
+            Kind::Load => node.handle_frame(key, kind, payload).map(|()| self.telemetry.note_load(payload)),
             _ => node.handle_frame(key, kind, payload),
         }
     }

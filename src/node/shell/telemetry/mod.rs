@@ -18,6 +18,7 @@ use super::own_port::OwnPort;
 use super::runtime::{Node, SharedNode};
 use crate::net::Moment;
 use crate::node::workers::ConnectionId;
+use crate::protocol::internal::frame::split_numbered;
 use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::vitals::VitalsReport;
 use metrics::NodeMetrics;
@@ -59,11 +60,18 @@ impl Telemetry {
         self.vitals.borrow_mut().proxies.hear(report);
     }
 
-    /// The health report for an operator, with at most `events` events.
-    pub fn vitals(&self, node: &mut Node, events: usize) -> VitalsReport {
+    /// Called with the payload of a proxy's load report.
+    pub fn note_load(&self, payload: &[u8]) {
+        if let Ok((_, json)) = split_numbered(payload) {
+            self.vitals.borrow_mut().samples.add_load(json);
+        }
+    }
+
+    /// The health report for an operator, with at most `events` events and `samples` samples.
+    pub fn vitals(&self, node: &mut Node, events: usize, samples: usize) -> VitalsReport {
         let (vitals, now) = (&mut *self.vitals.borrow_mut(), node.now());
         vitals::sample(vitals, node, &self.metrics, now);
-        vitals::report(vitals, node, events, now)
+        vitals::report(vitals, node, events, samples, now)
     }
 
     /// The state of the node's stores. `None` without `disk`.

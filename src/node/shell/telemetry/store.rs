@@ -42,6 +42,7 @@ impl RecentStores {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::reports::store::ReadCounts;
 
     /// Follows a node that has these counts in each second, and is behind or not.
     fn follow(recent: &mut RecentStores, seconds: u64, each: ReadCounts, is_behind: bool) -> StoreReport {

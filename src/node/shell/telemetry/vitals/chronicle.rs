@@ -7,7 +7,7 @@ use super::millis;
 use crate::net::Moment;
 use crate::protocol::prose::named;
 use crate::protocol::reports::autopilot::decision_text;
-use crate::protocol::reports::vitals::{ConditionReport, EVENTS_MAX, EventReport, TroubleKind};
+use crate::protocol::reports::vitals::{ConditionReport, EVENTS_MAX, EventMark, EventReport, TroubleKind};
 use crate::topology::Catalog;
 
 /// A shorter problem is not an event, because reconnects and elections are normal.
@@ -32,11 +32,16 @@ pub struct Chronicle {
 
 impl Chronicle {
     pub fn note(&mut self, at: Moment, says: String) {
-        self.keep(at, says, false);
+        self.keep(at, EventReport { ago_ms: 0, says, is_of_others: false, mark: None });
     }
 
-    fn keep(&mut self, at: Moment, says: String, is_of_others: bool) {
-        self.newest_first.push_front((at, EventReport { ago_ms: 0, says, is_of_others }));
+    /// Records an event that graphs mark.
+    pub fn mark(&mut self, at: Moment, mark: EventMark, says: String) {
+        self.keep(at, EventReport { ago_ms: 0, says, is_of_others: false, mark: Some(mark) });
+    }
+
+    fn keep(&mut self, at: Moment, event: EventReport) {
+        self.newest_first.push_front((at, event));
         self.newest_first.truncate(EVENTS_MAX);
     }
 
@@ -68,14 +73,14 @@ impl Chronicle {
     fn tell(&mut self, at: Moment, kind: TroubleKind, words: Option<&str>, about: &[String]) {
         if let Some((words, about)) = words.zip(named(about)) {
             let is_of_others = matches!(kind, TroubleKind::ProcessGone | TroubleKind::ShardWithoutLeader);
-            self.keep(at, words.replace("{}", &about), is_of_others);
+            self.keep(at, EventReport { ago_ms: 0, says: words.replace("{}", &about), is_of_others, mark: None });
         }
     }
 
     /// Records events for the differences between two revisions of the catalog.
     pub fn compare(&mut self, old: &Catalog, new: &Catalog, now: Moment) {
         if new.version > old.version {
-            self.note(now, format!("version {} is accepted{}", new.version, edits(old, new)));
+            self.mark(now, EventMark::Edit, format!("version {} is accepted{}", new.version, edits(old, new)));
         }
         if new.level > old.level {
             self.note(now, format!("the upgrade to level {} is finished", new.level));
@@ -83,7 +88,7 @@ impl Chronicle {
         let decided = new.autopilot.decided.saturating_sub(old.autopilot.decided) as usize;
         if let Some(last) = new.autopilot.log.back().filter(|_| decided > 0) {
             let more = if decided > 1 { format!(" (and {} more)", decided - 1) } else { String::new() };
-            self.note(now, format!("autopilot: {}{more}", decision_text(last)));
+            self.mark(now, EventMark::Autopilot, format!("autopilot: {}{more}", decision_text(last)));
         }
         match (slots_move(old), slots_move(new)) {
             (false, true) => self.note(now, "slots begin to move".to_owned()),

@@ -5,6 +5,7 @@
 
 mod chronicle;
 mod proxies;
+mod samples;
 mod syncs;
 mod trend;
 
@@ -15,16 +16,17 @@ use std::time::Duration;
 use super::cpu::{self, CpuMeter};
 use super::metrics::NodeMetrics;
 use super::store::RecentStores;
-use crate::net::Moment;
+use crate::net::{Moment, usage};
 use crate::node::limits::disk_room::Room;
 use crate::node::shell::runtime::Node;
 use crate::node::supervisor::Supervisor;
 use crate::protocol::prose::named;
 use crate::protocol::reports::store::StoreReport;
-use crate::protocol::reports::vitals::{CLOCK_OFF_MS, TroubleKind, VitalsReport};
+use crate::protocol::reports::vitals::{CLOCK_OFF_MS, EventMark, TroubleKind, VitalsReport};
 use crate::topology::{Catalog, NodeName, Release, ShardId};
 use chronicle::{Chronicle, NodeCondition};
 use proxies::KnownProxies;
+use samples::{Readings, Samples};
 use syncs::RecentSyncs;
 use trend::Trend;
 
@@ -42,6 +44,7 @@ pub struct Vitals {
     pub started: Moment,
     pub proxies: KnownProxies,
     pub stores: RecentStores,
+    pub samples: Samples,
     is_exposed: bool,
     is_restarted: bool,
     looked: Moment,
@@ -66,6 +69,7 @@ impl Vitals {
             started: now,
             proxies,
             stores: RecentStores::default(),
+            samples: Samples::default(),
             is_exposed,
             is_restarted,
             looked: now,
@@ -97,7 +101,7 @@ impl Vitals {
         }
         let new = led.iter().filter(|shard| self.led.binary_search(shard).is_err());
         if let Some(shards) = named(new.map(|shard| shard_name(supervisor, *shard))) {
-            self.chronicle.note(now, format!("{name} leads {shards}"));
+            self.chronicle.mark(now, EventMark::Election, format!("{name} leads {shards}"));
         }
         self.led = led;
     }
@@ -122,6 +126,14 @@ pub fn sample(vitals: &mut Vitals, node: &mut Node, metrics: &NodeMetrics, now: 
     vitals.follow_catalog(supervisor, now);
     vitals.follow_leaders(name, supervisor, now);
     vitals.follow_room(supervisor, now);
+    vitals.samples.advance(node.wall().get(), now, || {
+        let (user_seconds, system_seconds) = usage::processor_seconds();
+        Readings {
+            memory_bytes: supervisor.memory_used_bytes(),
+            disk_free_bytes: supervisor.disks().free_bytes(),
+            cpu_time: Duration::from_secs_f64(user_seconds + system_seconds),
+        }
+    });
     if let Some(totals) = supervisor.store_totals() {
         vitals.stores.follow(totals, now);
     }
@@ -132,8 +144,8 @@ pub fn sample(vitals: &mut Vitals, node: &mut Node, metrics: &NodeMetrics, now: 
     vitals.chronicle.follow(present, now);
 }
 
-/// The report for an operator, with at most `events` events.
-pub fn report(vitals: &Vitals, node: &Node, events: usize, now: Moment) -> VitalsReport {
+/// The report for an operator, with at most `events` events and `samples` samples.
+pub fn report(vitals: &Vitals, node: &Node, events: usize, samples: usize, now: Moment) -> VitalsReport {
     let heard = peers_heard(node).filter(|(_, last)| last.is_some_and(|last| now.since(last) < PEER_SPEAKS));
     VitalsReport {
         date_ms: node.wall().get(),
@@ -146,6 +158,7 @@ pub fn report(vitals: &Vitals, node: &Node, events: usize, now: Moment) -> Vital
         memory_full_in_ms: vitals.memory.used_up_in().map(millis),
         is_memory_full: node.supervisor().memory().is_full(),
         is_exposed: vitals.is_exposed,
+        samples: vitals.samples.report(samples, now),
     }
 }
 
