@@ -225,7 +225,7 @@ fn resp3_and_the_connection_commands() {
     assert!(matches!(ask::<Value>(&mut connection, &["HELLO", "3"]).unwrap(), Value::Map(_)));
     let error = ask::<Value>(&mut connection, &["NOSUCHCOMMAND", "x"]).unwrap_err();
     assert!(error.to_string().contains("unknown command"), "{error}");
-    assert!(ask::<String>(&mut connection, &["INFO"]).unwrap().contains("redis_version:7."));
+    assert!(ask::<String>(&mut connection, &["INFO"]).unwrap().contains("redis_version:8.8.0"));
     assert!(ask::<i64>(&mut connection, &["COMMAND", "COUNT"]).unwrap() > 50);
     let keys: Vec<String> = ask(&mut connection, &["COMMAND", "GETKEYS", "MSET", "a", "1", "b", "2"]).unwrap();
     assert_eq!(keys, ["a", "b"]);

@@ -139,13 +139,16 @@ fn a_cluster_without_disk_converts_while_it_serves() {
     cluster.end();
 }
 
-/// Changes a byte among the records of the largest table, a different one in each attempt.
-fn flip_byte(store: &Path, attempt: u64) -> std::io::Result<()> {
-    let (bytes, path) = files_below(&store.join("tables")).into_iter().max().ok_or(std::io::ErrorKind::NotFound)?;
-    let (file, mut byte) = (fs::File::options().read(true).write(true).open(path)?, [0]);
-    let at = (bytes / 4 + attempt * 4099) % bytes.max(1);
-    file.read_exact_at(&mut byte, at)?;
-    file.write_all_at(&[byte[0] ^ 0x10], at)
+/// Changes a byte in each block of the first half of every table, where the records are. Each attempt changes different bytes.
+fn flip_bytes(store: &Path, attempt: u64) -> std::io::Result<()> {
+    for (bytes, path) in files_below(&store.join("tables")) {
+        let (file, mut byte) = (fs::File::options().read(true).write(true).open(path)?, [0]);
+        for at in (100 + attempt..bytes / 2).step_by(4096) {
+            file.read_exact_at(&mut byte, at)?;
+            file.write_all_at(&[byte[0] ^ 0x10], at)?;
+        }
+    }
+    Ok(())
 }
 
 #[test]
@@ -163,10 +166,10 @@ fn a_follower_with_a_damaged_table_is_rebuilt() {
         cmd("CLIENT").arg("READS").arg("any").exec(&mut client).unwrap();
         sample::check(&mut client, KEYS).map_err(|error| error.to_string())
     };
-    // A flip goes unnoticed if its block is cached, or if compaction has just replaced its table.
+    // One flip is not enough: its block may hold only keys that are in memory, and the first read caches all other blocks.
     let mut attempts = 0..;
     until("the damage is noticed", || {
-        let flipped = flip_byte(&damaged, attempts.next().unwrap());
+        let flipped = flip_bytes(&damaged, attempts.next().unwrap());
         let read = read_at_victim();
         let is_noticed = cluster.log(victim).contains("stored data is damaged");
         if is_noticed { Ok(()) } else { Err(format!("flip: {flipped:?}, read: {read:?}")) }
