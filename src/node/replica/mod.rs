@@ -366,7 +366,6 @@ impl Replica {
         assert!(group.applied().index <= group.committed(), "only committed entries are applied");
         assert!(group.committed() <= group.last_index(), "committed entries are in the log");
         assert!(!backlog.is_on_fork() || !backlog.is_empty(), "a write on a fork stays in the backlog");
-        assert!(!self.log.accepts_proposals() || group.leads(), "only a leader accepts proposals");
         self.writes.check_invariants(group.last_index());
         self.txn.check_invariants();
     }

@@ -4,50 +4,56 @@
 
 use super::blocked::sender_of_abandoned;
 use super::dispatch::{head, level_of, target};
+use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::straying::Turn;
-use super::{RaftShards, pacing};
+use super::{RaftShards, Requests, pacing};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::stats::load::slow::WaitedFor;
-use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
+use crate::frontend::{ClientId, ClientRef, Env, Frontend, NOBODY};
 use crate::protocol::internal::frame::ReadLevel;
 
-/// The first unsent request of a queue.
-#[derive(Clone, Copy)]
-struct Next {
-    client: ClientId,
-    /// The position of the queue among its client's.
-    at: usize,
-    key: RequestKey,
+/// One queue, with the parts of the worker that sending changes.
+struct Sender<'a> {
+    queue: &'a mut RequestQueue,
+    client: ClientRef,
+    requests: &'a mut Requests,
+    shards: &'a mut RaftShards,
+    env: &'a Env,
 }
 
 impl Frontend<RaftShards> {
-    pub(super) fn send_queued(&mut self, client: ClientId, at: usize) {
+    pub(super) fn send_queued(&mut self, id: ClientId, at: usize) {
+        let mut client = &mut self.clients[id];
         loop {
-            let queue = &self.clients[client].backend.queues[at];
+            let queue = &client.backend.queues[at];
             let Some(key) = queue.waiting().filter(|_| !queue.closed) else { return };
-            let next = Next { client, at, key };
-            if self.is_held_by_client(next) || !self.decide_read_logging(next) {
-                return;
+            let request = &self.requests[key];
+            let needs_decision =
+                !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided;
+            let follows_reads = request.write && queue.has_reads_behind_writes();
+            if client.backend.held > 0 || client.order.is_aborted() || client.window.is_overfull() || needs_decision {
+                if self.is_held_by_client(id, at, key) || needs_decision && !self.decide_read_logging(id, at) {
+                    return;
+                }
+                client = &mut self.clients[id];
             }
-            let Some((node, level)) = self.choose_node(next) else { return };
-            if self.requests[key].write && self.is_write_paced(next, node) {
-                return;
-            }
-            let after = match self.clients[client].backend.queues[at].turn_of(&self.requests, key, self.backend.offered)
-            {
-                Turn::Free => None,
-                Turn::After(sequence) => Some(sequence),
-                Turn::Later => return,
+            let is_ordered = follows_reads.then(|| client.is_ordered(&self.requests));
+            let mut sender = Sender {
+                queue: &mut client.backend.queues[at],
+                client: ClientRef { id, serial: client.serial },
+                requests: &mut self.requests,
+                shards: &mut self.backend,
+                env: &self.env,
             };
-            self.encode(next, node, level, after);
+            let Some(cost_bytes) = sender.try_send(key, is_ordered) else { return };
+            self.backpressure.remove(&mut client.backlog, cost_bytes);
         }
     }
 
     /// Whether the request waits for its client's other queues, or for its client to read.
-    #[inline(always)]
-    fn is_held_by_client(&mut self, Next { client: id, at, key }: Next) -> bool {
+    fn is_held_by_client(&mut self, id: ClientId, at: usize, key: RequestKey) -> bool {
         let client = &self.clients[id];
         client.backend.held > 0 && !self.requests[key].backend.holds
             || client.order.is_aborted() && !self.requests[key].backend.kind.is_blocking()
@@ -55,15 +61,8 @@ impl Frontend<RaftShards> {
     }
 
     /// Decides whether a read behind writes goes into the log. Returns `false` if that depends on requests that are still being parsed.
-    #[inline(always)]
-    fn decide_read_logging(&mut self, Next { client, at, key }: Next) -> bool {
-        let (client, request) = (&mut self.clients[client], &self.requests[key]);
-        if request.write
-            || !client.backend.queues[at].follows_writes()
-            || request.backend.read.logging != Logging::Undecided
-        {
-            return true;
-        }
+    fn decide_read_logging(&mut self, id: ClientId, at: usize) -> bool {
+        let client = &mut self.clients[id];
         if client.backend.intake != Intake::Idle {
             client.backend.intake = Intake::ReadWaits;
             return false;
@@ -72,92 +71,6 @@ impl Frontend<RaftShards> {
         let logged = client.backend.queues[at].decide_logging(&mut self.requests, client.window.depth(), is_ordered);
         self.env.stats().logged_reads.add(logged);
         true
-    }
-
-    /// The node that can take the request now, and the read level to ask it for.
-    #[inline(always)]
-    fn choose_node(&mut self, next: Next) -> Option<(NodeIndex, ReadLevel)> {
-        let (queue, request) = (&self.clients[next.client].backend.queues[next.at], &self.requests[next.key]);
-        let level = level_of(&self.backend.routing, queue, request);
-        let target = if queue.not_before > self.env.now() {
-            None
-        } else {
-            target(&self.backend.routing, queue, request, level, &mut self.backend.rng)
-        };
-        let has_room = |node: &NodeIndex| {
-            self.backend.links[*node].outbox.waiting_bytes() < self.env.settings().limits.link_bytes_max
-        };
-        let Some(node) = target.filter(has_room) else {
-            self.wait_for_node(next, target);
-            return None;
-        };
-        // All requests in flight are at one node, which keeps their order.
-        (queue.handed == 0 || node == queue.node).then_some((node, level))
-    }
-
-    /// Notes why the queue waits, and makes sure that it is retried. `full` is the node to send to, if there is one but its link is full.
-    #[cold]
-    fn wait_for_node(&mut self, Next { client: id, at, key }: Next, full: Option<NodeIndex>) {
-        let (client, request, now) = (&mut self.clients[id], &self.requests[key], self.env.now());
-        let queue = &mut client.backend.queues[at];
-        // A backoff is attributed to the refusal that caused it.
-        if queue.not_before <= now {
-            queue.note_delay(if full.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader }, request.born, now);
-        }
-        if full.is_some_and(|node| self.backend.links[node].flow.is_sending(now)) {
-            queue.pace.note_congestion(request.born, now);
-        }
-        // The last reply in flight resumes the queue. But the reply to a blocking request may itself wait for this cancel.
-        if (queue.handed == 0 || request.backend.kind.is_blocking()) && !queue.listed {
-            queue.listed = true;
-            self.backend.listed.push((ClientRef { id, serial: client.serial }, queue.shard));
-        }
-    }
-
-    /// Whether a write waits for replies: to earlier reads that it could overtake, or during slow start.
-    #[inline(always)]
-    fn is_write_paced(&mut self, Next { client, at, key }: Next, node: NodeIndex) -> bool {
-        let client = &mut self.clients[client];
-        let follows_reads = client.backend.queues[at].has_reads_behind_writes();
-        let is_ordered = follows_reads && client.is_ordered(&self.requests);
-        let (queue, request) = (&mut client.backend.queues[at], &self.requests[key]);
-        let may_have_large_reply = || request.backend.read.logging == Logging::Yes || request.has_unbounded_reply();
-        queue.delays_writes(self.backend.links[node].level)
-            || follows_reads && queue.has_conflicting_read(&self.requests, is_ordered)
-            || queue.pace.slow_start.holds(queue.handed, may_have_large_reply)
-    }
-
-    /// Gives a write its ID, and appends the request to the node's output. `after` is the write that it must not overtake.
-    #[inline(always)]
-    fn encode(
-        &mut self,
-        Next { client: client_id, at, key }: Next,
-        node: NodeIndex,
-        level: ReadLevel,
-        after: Option<u64>,
-    ) {
-        let client = &mut self.clients[client_id];
-        let queue = &mut client.backend.queues[at];
-        if after.is_some() {
-            self.requests[key].backend.is_guarded = true;
-        }
-        queue.hand(&mut self.requests, key, node, level);
-        let id = self.requests.id(key);
-        let request = &mut self.requests[key];
-        request.backend.handed_at = self.backend.routing.changes();
-        if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
-            request.attach_source_early(self.backend.offered);
-        }
-        self.backpressure.remove(&mut client.backlog, request.cost_bytes);
-        let log_time = self.backend.routing.shard(queue.shard).log_time;
-        let named = request.name(self.env.settings().session, &mut self.backend.write_ids, log_time, after);
-        let sender = if client_id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
-        let head = head(id, sender, request, named, queue, &self.backend.routing, self.env.now());
-        request.backend.refused = None;
-        let link = self.backend.links.for_output(node);
-        link.put_request(&head, &request.bytes, request.large.as_ref());
-        request.backend.position = link.outbox.position();
-        self.backend.routing.node_mut(node).in_flight += u32::from(!request.is_idle());
     }
 
     /// Backpressure: whether the queue's next request must wait for its client's replies to drain. Its deadline is paused meanwhile.
@@ -183,5 +96,98 @@ impl Frontend<RaftShards> {
             }
         }
         true
+    }
+}
+
+impl Sender<'_> {
+    /// Sends a request unless it has to wait, and returns what it counted for in its client's backlog. For a write that follows reads in
+    /// flight, `is_ordered` says whether its client's pipeline is ordered.
+    #[inline(always)]
+    fn try_send(&mut self, key: RequestKey, is_ordered: Option<bool>) -> Option<usize> {
+        let request = &self.requests[key];
+        let level = level_of(&self.shards.routing, self.queue, request);
+        let is_backing_off = self.queue.not_before > self.env.now();
+        let target = if is_backing_off {
+            None
+        } else {
+            target(&self.shards.routing, self.queue, request, level, &mut self.shards.rng)
+        };
+        let Some(node) = target.filter(|node| self.has_room(*node)) else {
+            self.wait_for_node(key, target);
+            return None;
+        };
+        // All requests in flight are at one node, which keeps their order.
+        if self.queue.handed > 0 && node != self.queue.node
+            || request.write && self.is_write_paced(key, node, is_ordered)
+        {
+            return None;
+        }
+        let after = match self.queue.turn_of(self.requests, key, self.shards.offered) {
+            Turn::Free => None,
+            Turn::After(sequence) => Some(sequence),
+            Turn::Later => return None,
+        };
+        if after.is_some() {
+            self.requests[key].backend.is_guarded = true;
+        }
+        Some(self.encode(key, node, level, after))
+    }
+
+    #[inline(always)]
+    fn has_room(&self, node: NodeIndex) -> bool {
+        self.shards.links[node].outbox.waiting_bytes() < self.env.settings().limits.link_bytes_max
+    }
+
+    /// Notes why the queue waits, and makes sure that it is retried. `full` is the node to send to, if there is one but its link is full.
+    #[inline(always)]
+    fn wait_for_node(&mut self, key: RequestKey, full: Option<NodeIndex>) {
+        let (queue, request, now) = (&mut *self.queue, &self.requests[key], self.env.now());
+        // A backoff is attributed to the refusal that caused it.
+        if queue.not_before <= now {
+            queue.note_delay(if full.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader }, request.born, now);
+        }
+        if full.is_some_and(|node| self.shards.links[node].flow.is_sending(now)) {
+            queue.pace.note_congestion(request.born, now);
+        }
+        // The last reply in flight resumes the queue. But the reply to a blocking request may itself wait for this cancel.
+        if (queue.handed == 0 || request.backend.kind.is_blocking()) && !queue.listed {
+            queue.listed = true;
+            self.shards.listed.push((self.client, queue.shard));
+        }
+    }
+
+    /// Whether a write waits for replies: to earlier reads that it could overtake, or during slow start.
+    #[inline(always)]
+    fn is_write_paced(&mut self, key: RequestKey, node: NodeIndex, is_ordered: Option<bool>) -> bool {
+        let (queue, requests) = (&mut *self.queue, &*self.requests);
+        let may_have_large_reply =
+            || requests[key].backend.read.logging == Logging::Yes || requests[key].has_unbounded_reply();
+        queue.delays_writes(self.shards.links[node].level)
+            || is_ordered.is_some_and(|is_ordered| queue.has_conflicting_read(requests, is_ordered))
+            || queue.pace.slow_start.holds(queue.handed, may_have_large_reply)
+    }
+
+    /// Gives a write its ID, and appends the request to the node's output. `after` is the write that it must not overtake.
+    #[inline(always)]
+    fn encode(&mut self, key: RequestKey, node: NodeIndex, level: ReadLevel, after: Option<u64>) -> usize {
+        let (queue, client) = (&mut *self.queue, self.client);
+        queue.hand(self.requests, key, node, level);
+        let id = self.requests.id(key);
+        let request = &mut self.requests[key];
+        request.backend.handed_at = self.shards.routing.changes();
+        if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
+            request.attach_source_early(self.shards.offered);
+        }
+        let cost_bytes = request.cost_bytes;
+        let log_time = self.shards.routing.shard(queue.shard).log_time;
+        let named = request.name(self.env.settings().session, &mut self.shards.write_ids, log_time, after);
+        let sender = if client.id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
+        let head = head(id, sender, request, named, queue, &self.shards.routing, self.env.now());
+        request.backend.refused = None;
+        let link = self.shards.links.for_output(node);
+        link.put_request(&head, &request.bytes, request.large.as_ref());
+        request.backend.position = link.outbox.position();
+        self.shards.routing.node_mut(node).in_flight += u32::from(!request.is_idle());
+        cost_bytes
     }
 }
