@@ -54,13 +54,15 @@ fn costs(deployment: &Deployment, op: Op, depth: usize) -> Costs {
 
 pub fn overhead(table: &mut Table) {
     let deployments = [1, 2, 8].map(filled);
-    for (depth, cpu_target) in [(32, Target { goal: 1.3, floor: 2.0 }), (1, Target { goal: 1.6, floor: 3.0 })] {
+    let pipelined = [Target { goal: 1.3, floor: 2.0 }; 2];
+    let unpipelined = [Target { goal: 1.15, floor: 1.4 }, Target { goal: 1.6, floor: 3.0 }];
+    for (depth, [for_two, for_eight]) in [(32, pipelined), (1, unpipelined)] {
         for (op, name) in OPS {
             let load = format!("per {name} at pipeline {depth}");
             for round in 0..table.rounds() {
                 let [one, two, eight] = alternate(round, &deployments, |deployment| costs(deployment, op, depth));
-                table.add(&format!("2 threads: CPU us {load}, to 1 thread"), cpu_target, [two.cpu_us, one.cpu_us]);
-                table.add(&format!("8 threads: CPU us {load}, to 1 thread"), cpu_target, [eight.cpu_us, one.cpu_us]);
+                table.add(&format!("2 threads: CPU us {load}, to 1 thread"), for_two, [two.cpu_us, one.cpu_us]);
+                table.add(&format!("8 threads: CPU us {load}, to 1 thread"), for_eight, [eight.cpu_us, one.cpu_us]);
                 let row = format!("8 threads: socket writes {load}, to 1 thread");
                 table.add(&row, Target { goal: 1.5, floor: 3.5 }, [eight.socket_writes, one.socket_writes]);
                 if op == Op::Set {
