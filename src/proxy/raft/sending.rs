@@ -32,13 +32,14 @@ impl Frontend<RaftShards> {
             let request = &self.requests[key];
             let needs_decision =
                 !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided;
-            let follows_reads = request.write && queue.has_reads_behind_writes();
             if client.backend.held > 0 || client.order.is_aborted() || client.window.is_overfull() || needs_decision {
                 if self.is_held_by_client(id, at, key) || needs_decision && !self.decide_read_logging(id, at) {
                     return;
                 }
                 client = &mut self.clients[id];
             }
+            // Only now, because a logged read has become a write.
+            let follows_reads = self.requests[key].write && client.backend.queues[at].has_reads_behind_writes();
             let is_ordered = follows_reads.then(|| client.is_ordered(&self.requests));
             let mut sender = Sender {
                 queue: &mut client.backend.queues[at],
