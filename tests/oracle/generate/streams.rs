@@ -120,7 +120,11 @@ impl Generator {
         command.push("STREAMS".into());
         let count = self.pick(&[1, 1, 2, 3]);
         command.extend((0..count).map(|_| self.own_key()));
-        command.extend((0..count).map(|_| if self.flip() { newest.into() } else { self.id() }));
+        // XREAD's `+` is newer than this server. `redis_8.rs` compares it.
+        let is_known = |id: &Vec<u8>| newest != "$" || id != b"+";
+        command.extend(
+            (0..count).map(|_| self.flip().then(|| self.id()).filter(is_known).unwrap_or_else(|| newest.into())),
+        );
         command
     }
 
