@@ -13,7 +13,7 @@ use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::dial;
 use crate::net::tls::{Keyring, LinkKey, Stream};
@@ -38,6 +38,9 @@ const READ_BYTES: usize = 16 * 1024;
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The most redirects to follow when looking for the catalog's leader.
 const REDIRECTS_MAX: usize = 4;
+/// How long a command waits for the catalog to elect a leader, and how often it asks meanwhile.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const ELECTION_POLL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorError {
@@ -337,6 +340,20 @@ impl Operator {
     }
 }
 
+/// Repeats a request to the catalog's leader while there is none, so that a command given just after a node's death still works.
+pub async fn awaiting_election<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, OperatorError>
+where
+    F: Future<Output = Result<T, OperatorError>>,
+{
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(OperatorError::NoLeader(_)) if Instant::now() < deadline => sleep(ELECTION_POLL).await,
+            result => return result,
+        }
+    }
+}
+
 /// One connection to a node, past the handshake.
 #[derive(Debug)]
 pub struct OperatorConnection {
@@ -586,6 +603,16 @@ mod tests {
         assert_eq!(operator().propose(&targets, "version = 2", "f").await, Ok(accepted));
         let error = operator().propose(&[dead, follower], "version = 2", "f").await.unwrap_err();
         assert_eq!(error.to_string(), "no leader of the catalog was found: node `n2` knows of no leader");
+    }
+
+    #[tokio::test]
+    async fn a_command_waits_for_an_election_but_not_for_ever() {
+        let no_leader = || OperatorError::NoLeader("none".to_owned());
+        let mut results = [Err(no_leader()), Err(no_leader()), Ok(7)].into_iter();
+        assert_eq!(awaiting_election(|| std::future::ready(results.next().unwrap())).await, Ok(7));
+        let began = Instant::now();
+        assert_eq!(awaiting_election(|| async { Err::<(), _>(no_leader()) }).await, Err(no_leader()));
+        assert!(began.elapsed() >= ELECTION_TIMEOUT);
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::plan::SlotUsages;
-use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target, awaiting_election};
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::{Clock, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
@@ -66,7 +66,8 @@ impl Gathered {
 
     /// Has the catalog's leader commit a request. If the catalog rejects it, the error starts with `rejected`.
     pub async fn commit(&self, operator: &Operator, request: &ControlRequest, rejected: &str) -> anyhow::Result<()> {
-        match operator.ask_leader(&self.targets(), request).await? {
+        let targets = self.targets();
+        match awaiting_election(|| operator.ask_leader(&targets, request)).await? {
             ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
             ControlReply::Decided(CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. }) => {
                 bail!("{rejected}: {reason}")

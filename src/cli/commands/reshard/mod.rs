@@ -13,7 +13,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use serde::Serialize;
 
 use super::status::watch;
-use crate::admin_client::operator::{Operator, OperatorError};
+use crate::admin_client::operator::{Operator, OperatorError, awaiting_election};
 use crate::admin_client::reload::{FileStanding, standing};
 use crate::cli::process::logging::Log;
 use crate::cli::{print, print_json};
@@ -217,10 +217,12 @@ async fn propose(
     if gathered.catalog.is_none() {
         return Ok(None);
     }
-    let outcome = operator.propose(&gathered.targets(), text, origin).await.map_err(|error| match error {
-        OperatorError::NoLeader(_) => anyhow!("{error}{LATER}"),
-        error => error.into(),
-    })?;
+    let targets = gathered.targets();
+    let outcome =
+        awaiting_election(|| operator.propose(&targets, text, origin)).await.map_err(|error| match error {
+            OperatorError::NoLeader(_) => anyhow!("{error}{LATER}"),
+            error => error.into(),
+        })?;
     match &outcome {
         CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => Ok(Some(outcome)),
         CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => bail!("refused: {reason}"),
