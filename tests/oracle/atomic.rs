@@ -55,7 +55,11 @@ fn is_among(command: &Command, names: &[&str]) -> bool {
 }
 
 /// Whether both sides accept it in a batch. Redis holds on to queued values, which OBJECT and MEMORY show.
-fn can_be_batched(command: &Command) -> bool {
+fn can_be_batched(command: &Command, is_7_0: bool) -> bool {
+    // Redis 7.0 has no WITHSCORE, so it rejects a third argument when the command is queued.
+    if is_7_0 && is_among(command, &["ZRANK", "ZREVRANK"]) && command.len() > 3 {
+        return false;
+    }
     let (mut request, mut spans) = (Vec::new(), Vec::new());
     write_array(&mut request, command.iter().map(Vec::as_slice));
     parse_array(&request, &mut spans).expect("a request of our own making");
@@ -105,7 +109,7 @@ impl Sides {
             let mut generator = Generator::new(mix, seed, wall_ms());
             for number in 0..setting("PONTOON_COMMANDS").unwrap_or(commands).div_ceil(BATCH_COMMANDS) {
                 let mut batch = generator.batch(BATCH_COMMANDS);
-                batch.retain(|command| can_be_batched(command) && is_wanted(command));
+                batch.retain(|command| can_be_batched(command, self.comparison.is_7_0) && is_wanted(command));
                 // Whatever keys the mix uses, most batches then span all shards.
                 if !generator.one_in(4) {
                     batch.insert(0, command("EXISTS 0 1 2 3 4 5 6 7 8 9 10 11"));
