@@ -263,7 +263,7 @@ fn whatever_happens_to_moves_no_key_is_lost_doubled_or_changed() {
         let mut world =
             if is_apart { world::World::with_clocks_apart(seed, shards) } else { world::World::new(seed, shards) };
         let run = std::panic::AssertUnwindSafe(|| {
-            (0..1200).for_each(|_| world.step());
+            (0..1350).for_each(|_| world.step());
             world.settle();
             (world.finished, world.undone)
         });
