@@ -14,8 +14,10 @@ use crate::planted::{self, Bug};
 
 /// The most jobs of one replica at a time, which is half of the node's threads for them.
 const JOBS_MAX: usize = 16;
-/// The most fetches in one job. With fewer waiting, each gets a thread of its own.
+/// The most fetches in one job. With fewer waiting, each gets a thread of its own, unless fetches are quick.
 const BATCH_MAX: usize = 8;
+/// A quicker fetch was served by the page cache, and took less time than handing it to a thread.
+const QUICK: Duration = Duration::from_micros(80);
 /// Nothing is fetched ahead of its use while this many fetches wait.
 const CROWDED: usize = 4096;
 
@@ -54,6 +56,8 @@ pub struct Fetches {
     queue: VecDeque<Address>,
     for_apply: VecDeque<Address>,
     jobs: usize,
+    /// Whether the fetches of the last job were quick.
+    are_quick: bool,
     running_bytes: u64,
     awaited_by_apply: usize,
     is_apply_paused: bool,
@@ -87,7 +91,8 @@ impl Fetches {
         if self.wanted.is_empty() || self.jobs >= JOBS_MAX || is_short && planted::is(Bug::ApplyWaitsForMemory) {
             return None;
         }
-        let size = (self.queue.len() + self.for_apply.len()).div_ceil(JOBS_MAX).min(BATCH_MAX);
+        let jobs = if self.are_quick { 1 } else { JOBS_MAX };
+        let size = (self.queue.len() + self.for_apply.len()).div_ceil(jobs).min(BATCH_MAX);
         let mut batch = Vec::new();
         while batch.len() < size {
             let has_room = !is_short && self.running_bytes < verdict.fetch_bytes;
@@ -126,6 +131,7 @@ impl Fetches {
         now: Moment,
     ) {
         (self.jobs, self.progressed) = (self.jobs.saturating_sub(1), now);
+        self.are_quick = took < QUICK * batch.len() as u32;
         self.counts.fetches += batch.len() as u64;
         self.counts.time += took;
         for fetched in batch {

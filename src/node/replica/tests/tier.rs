@@ -1,5 +1,6 @@
 //! A replica with data on disk, whose jobs a test holds back: the rules D6, D9 and D11, and tier work between slow writes.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use super::forks::with_threshold;
@@ -46,6 +47,8 @@ struct Story {
     store: Arc<ReplicaStore>,
     /// The node's jobs that have not run.
     jobs: Vec<Job>,
+    /// How long each job seems to take.
+    job_time: Duration,
 }
 
 fn is_fetch(job: &Job) -> bool {
@@ -64,7 +67,7 @@ impl Story {
         trio.engines.iter().for_each(|engine| _ = engine.memory().configure(memory, (Revision(9), Level::NEWEST)));
         trio.stalled_forks.insert(node);
         let store = ReplicaStore::new(1, "/store".into(), Arc::new(ModelStore::default()));
-        let mut story = Self { trio, node, store: Arc::clone(&store), jobs: Vec::new() };
+        let mut story = Self { trio, node, store: Arc::clone(&store), jobs: Vec::new(), job_time: Duration::ZERO };
         story.replica().tier_mut().set_files(Arc::new(Files { disk: SimulatedDisk::new(1).disk(), store }));
         story.trio.ticks(8);
         story.run_all();
@@ -119,7 +122,10 @@ impl Story {
         let Some(at) = self.jobs.iter().position(matches) else { return false };
         match self.jobs.remove(at) {
             Job::Fork(job) => engine.fork_done(job.run(), now, wall, &mut self.trio.told),
-            Job::Tier(job) => engine.tier_done(job.run(|| now), now),
+            Job::Tier(job) => {
+                let clock = Cell::new(now);
+                engine.tier_done(job.run(|| clock.replace(now + self.job_time)), now);
+            }
             Job::Free(_) | Job::Discard(_) => {}
         }
         self.trio.exchange();
@@ -145,6 +151,25 @@ fn d6_a_fetch_is_discarded_if_a_snapshot_has_replaced_its_keyspace() {
     assert_eq!(story.trio.reply(read), None);
     story.run_all();
     assert_eq!(story.trio.reply(read), Some("$3\r\nnew\r\n"));
+}
+
+#[test]
+fn fetches_share_a_job_only_while_they_are_quick() {
+    let (mut story, keys) = (Story::new(LEADER, SLOW_STEPS, "v"), ["k", "l", "m"]);
+    story.write(&[&["SET", "l", "v"], &["SET", "m", "v"]]);
+    story.run_all();
+    story.ask_for_checkpoint();
+    story.run_all();
+    let jobs = [0, 0, 1, 1].map(|ms| {
+        story.job_time = Duration::from_millis(ms);
+        let keyspace = story.replica().log.keyspace_mut().unwrap();
+        keyspace.drop_records(keyspace.cached_addresses());
+        for (client, key) in (3..).zip(keys) {
+            story.trio.ask(LEADER, &["GET", key], |head| head.client = client);
+        }
+        std::iter::repeat_with(|| story.run_one(is_fetch)).take_while(|has_run| *has_run).count()
+    });
+    assert_eq!(jobs[1..], [1, 1, 3]);
 }
 
 #[test]
