@@ -3,7 +3,7 @@
 //! | format | body |
 //! | --- | --- |
 //! | 1 | the content |
-//! | 2 | `P` (plain) or `E` ([encrypted](super::key) from here on), the content's length in 8 bytes, and the content as one LZ4 block |
+//! | 2 | `P` (plain) or `E` (encrypted from here on), the content's length in 8 bytes, and the content as one LZ4 block |
 //!
 //! The checksum also covers the name, and each name contains a random number chosen by its writer. So a misplaced object, or one from
 //! another backup, is detected like a flipped bit. It is computed after encryption, which tells damage from a wrong key.

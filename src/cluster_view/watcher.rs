@@ -10,7 +10,7 @@
 //! | has renamed it into place | | at once |
 //! | has closed it, but may append more | at once | after [`REST`] |
 //! | is unknown | | after [`REST`] |
-//! | may still have it open | after [`OPEN_WAIT`] | after [`OPEN_REST`] |
+//! | may still have it open | after `OPEN_WAIT` | after `OPEN_REST` |
 //!
 //! The receiver may use a draft only if it removes and weakens nothing.
 //!

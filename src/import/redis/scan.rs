@@ -257,7 +257,7 @@ pub fn scan_page(
     Ok((Some(cursor.into_text()?).filter(|cursor| cursor != "0"), names))
 }
 
-/// Splits keys into batches whose values take about [`BATCH_BYTES`] at most. `locate` returns a key's database and name.
+/// Splits keys into batches whose values take about `BATCH_BYTES` at most. `locate` returns a key's database and name.
 pub fn small_batches<'k, K>(
     connection: &mut RespConnection,
     keys: &'k [K],

@@ -11,7 +11,7 @@ use super::{Address, Stamp};
 /// An address may be in any entry of its bucket.
 const BUCKET_ENTRIES: usize = 8;
 
-/// Each entry has a fingerprint of an address in its upper half, and a [`Stamp`]. Clones share the table.
+/// Each entry has a fingerprint of an address in its upper half, and a `Stamp`. Clones share the table.
 #[derive(Clone)]
 pub struct ColdReads(Arc<[[AtomicU64; BUCKET_ENTRIES]]>);
 

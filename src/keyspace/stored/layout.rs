@@ -148,7 +148,7 @@ pub fn root_value(parts: Parts, of_node: &[u8]) -> Vec<u8> {
     [&[FORMAT][..], &parts.encoded(), of_node].concat()
 }
 
-/// The inverse of [`root_value`].
+/// The inverse of `root_value`.
 pub fn read_root(value: Option<&[u8]>) -> Result<(Parts, &[u8]), Fault> {
     let mut fields = Fields(value.ok_or("a missing root")?);
     if fields.array()? != [FORMAT] {

@@ -37,7 +37,7 @@ impl CommandRow {
 }
 
 impl CommandId {
-    /// See [`CommandSpec::returns_values`](super::CommandSpec::returns_values).
+    /// See `CommandSpec::returns_values`.
     #[inline]
     pub fn returns_values(self) -> bool {
         COMMANDS.get(self.number()).is_some_and(|spec| spec.returns_values)

@@ -11,6 +11,7 @@ use crate::topology::{HostPort, NodeConfig, NodeName, ShardConfig, ShardName, Sh
 
 /// The subcommands of `pontoon reshard`.
 #[derive(Clone, Debug, Subcommand)]
+#[allow(rustdoc::broken_intra_doc_links, reason = "the comments are help texts")]
 pub enum ReshardAction {
     /// Add a shard, which takes its share of the slots
     AddShard {
