@@ -13,11 +13,11 @@ use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::dial;
 use crate::net::tls::{Keyring, LinkKey, Stream};
-use crate::net::{Resolver, concurrently, connect};
+use crate::net::{Clock, Resolver, concurrently, connect};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
 use crate::protocol::internal::frame::{
     Assembler, FrameError, Kind, PREAMBLE, put_message, put_numbered, split_frame, split_numbered,
@@ -345,10 +345,11 @@ pub async fn awaiting_election<T, F>(mut attempt: impl FnMut() -> F) -> Result<T
 where
     F: Future<Output = Result<T, OperatorError>>,
 {
-    let deadline = Instant::now() + ELECTION_TIMEOUT;
+    let clock = Clock::system();
+    let deadline = clock.now() + ELECTION_TIMEOUT;
     loop {
         match attempt().await {
-            Err(OperatorError::NoLeader(_)) if Instant::now() < deadline => sleep(ELECTION_POLL).await,
+            Err(OperatorError::NoLeader(_)) if clock.now() < deadline => sleep(ELECTION_POLL).await,
             result => return result,
         }
     }
@@ -610,9 +611,10 @@ mod tests {
         let no_leader = || OperatorError::NoLeader("none".to_owned());
         let mut results = [Err(no_leader()), Err(no_leader()), Ok(7)].into_iter();
         assert_eq!(awaiting_election(|| std::future::ready(results.next().unwrap())).await, Ok(7));
-        let began = Instant::now();
+        let clock = Clock::system();
+        let began = clock.now();
         assert_eq!(awaiting_election(|| async { Err::<(), _>(no_leader()) }).await, Err(no_leader()));
-        assert!(began.elapsed() >= ELECTION_TIMEOUT);
+        assert!(clock.now().since(began) >= ELECTION_TIMEOUT);
     }
 
     #[tokio::test]
