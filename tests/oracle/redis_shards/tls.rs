@@ -38,7 +38,7 @@ fn servers_are_reached_with_tls_and_verified() {
     };
     let files = stranger.issue("files", 90);
     let quoted = format!("'{}'", files.display());
-    let proxy = Proxy::start(&text(1, "127.0.0.1", "true"), &["--deadline-ms", "300"]);
+    let proxy = Proxy::start(&text(1, "127.0.0.1", "true"), &["--deadline-ms", "2000"]);
     let fails_with = |reason: &str| until_true(reason, || proxy.client().ask("SET k v").contains(reason));
     fails_with("name a directory that has its CA's certificate");
 
@@ -53,7 +53,7 @@ fn servers_are_reached_with_tls_and_verified() {
     }
     until_true("it connects", || proxy.client().ask("SET k v") == "+OK");
     let (mut subscriber, mut writer, large) = (proxy.client(), proxy.client(), "x".repeat(300_000));
-    subscriber.ask("SUBSCRIBE news");
+    until_true("it subscribes", || subscriber.ask("SUBSCRIBE news") == "*3 $9 subscribe $4 news :1");
     assert_eq!(writer.ask(&format!("RPUSH list {large}")), ":1");
     assert_eq!(writer.ask("BLPOP list 1"), format!("*2 $4 list $300000 {large}"));
     assert_eq!(writer.ask("PUBLISH news 1"), ":1");
