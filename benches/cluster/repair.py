@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What the automatic repair of a killed node costs: the rate of durable SETs, and the bytes copied.
+"""What the automatic repair of a killed node costs: the rate of durable SETs, and the size of its moves.
 
 Four nodes hold eight shards of three replicas. KEYS (1000000) sets the number of 100-byte values, which 64 clients
 overwrite all the time. PONTOON names the program (target/release/pontoon). It needs redis-benchmark and redis-cli.
@@ -47,10 +47,10 @@ def measure(cluster: LocalCluster) -> None:
     began = sample(cluster)
     cluster.wait_until(lambda: not shards_on(cluster, "n4"))
     ended = sample(cluster)
-    copied_bytes = sum(decision["bytes"] for decision in cluster.ask("autopilot", "log"))
+    planned_bytes = sum(decision["bytes"] for decision in cluster.ask("autopilot", "log"))
     usual, during = rate(before, began), rate(began, ended)
     print(f"the repair of {lost_bytes >> 20} MiB took {ended[0] - began[0]:.1f} s")
-    print(f"bytes copied, to the dead node's: {copied_bytes / lost_bytes:.2f}")
+    print(f"bytes in the planned moves, to the dead node's: {planned_bytes / lost_bytes:.2f}")
     print(f"durable SETs/s during the repair, to just before it: {during:.0f} / {usual:.0f} = {during / usual:.2f}")
 
 
