@@ -24,7 +24,18 @@ fn mutate(bytes: &mut Vec<u8>, donor: &[u8], random: &mut Random) {
     }
 }
 
-fn fuzz(target: fn(&[u8]), examples: &[impl AsRef<[u8]>]) {
+/// With `PONTOON_FUZZ_CORPUS=DIR`, saves the examples as libFuzzer's first inputs. It would take long to find valid ones by itself.
+fn save_corpus(name: &str, examples: &[impl AsRef<[u8]>]) {
+    let Some(corpus) = std::env::var_os("PONTOON_FUZZ_CORPUS") else { return };
+    let dir = std::path::Path::new(&corpus).join(name);
+    std::fs::create_dir_all(&dir).unwrap();
+    for (number, example) in examples.iter().enumerate() {
+        std::fs::write(dir.join(format!("example-{number}")), example).unwrap();
+    }
+}
+
+fn fuzz(name: &str, target: fn(&[u8]), examples: &[impl AsRef<[u8]>]) {
+    save_corpus(name, examples);
     for seed in 0..ROUNDS {
         let mut random = Random::new(seed);
         let [example, donor] = [(); 2].map(|()| examples[random.below(examples.len())].as_ref());
@@ -70,7 +81,7 @@ fn filled_keyspace() -> Keyspace {
 fn append_only_files() {
     let commands = ["SELECT 1", "MULTI", "SET k v", "XADD s 1-1 f v", "EXEC", "EVAL return 1 k"].map(request).concat();
     let manifest = b"file a.1.base.rdb seq 1 type b\nfile \"a b.1.incr.aof\" seq 1 type i\n".to_vec();
-    fuzz(targets::aof, &[[b"#TS:1700000000\r\n", &commands[..]].concat(), commands, manifest]);
+    fuzz("aof", targets::aof, &[[b"#TS:1700000000\r\n", &commands[..]].concat(), commands, manifest]);
 }
 
 #[test]
@@ -79,12 +90,13 @@ fn memcached_requests() {
         "set k 1 60 2\r\nab\r\nget k l\r\nincr k 1 noreply\r\n",
         "ms eCB5 1 b T9 F3\r\nx\r\nmg k v t f\r\nmd k I\r\nmn\r\n",
     ];
-    fuzz(targets::memcached, &examples);
+    fuzz("memcached", targets::memcached, &examples);
 }
 
 #[test]
 fn beanstalkd_requests() {
     fuzz(
+        "beanstalkd",
         targets::beanstalkd,
         &["use a\r\nput 1 0 60 2\r\nab\r\nreserve-with-timeout 1\r\nrelease 1 2 3\r\nstats-tube a\r\n"],
     );
@@ -96,12 +108,13 @@ fn scripts() {
         "local t = {1, 2, x = ...} for k, v in pairs(t) do t[k] = v .. '1' end return table.concat(t, ',')",
         "local function f(n) if n < 2 then return n end return f(n - 1) + f(n - 2) end return ('%5d'):format(f(9)):gsub('%s+', '')",
     ];
-    fuzz(targets::lua, &examples);
+    fuzz("lua", targets::lua, &examples);
 }
 
 #[test]
 fn json_and_msgpack() {
     fuzz(
+        "cjson",
         targets::cjson,
         &[
             &br#"{"a": [1, -2.5e3, null, true], "\ud83d\ude00": {"b": "\n"}}"#[..],
@@ -112,7 +125,7 @@ fn json_and_msgpack() {
 
 #[test]
 fn schedules() {
-    fuzz(targets::cron, &["*/15 2,3 1-31 mar-oct sun", "30 2 29 2 *", "@daily"]);
+    fuzz("cron", targets::cron, &["*/15 2,3 1-31 mar-oct sun", "30 2 29 2 *", "@daily"]);
 }
 
 #[test]
@@ -126,7 +139,7 @@ fn backup_objects() {
     framed.truncate(framed.len() - framing::with_trailer("object", Vec::new()).len());
     let mut examples = vec![segment, framed];
     examples.extend(filled_keyspace().freeze().pieces(1 << 20));
-    fuzz(targets::backup, &examples);
+    fuzz("backup", targets::backup, &examples);
 }
 
 #[test]
@@ -134,5 +147,5 @@ fn stored_records() {
     let commit = filled_keyspace().begin_checkpoint().unwrap().prepare(Vec::new());
     let values = Vec::from_iter(commit.changes(1 << 20).filter_map(|change| change.unwrap().1));
     assert!(values.iter().filter(|value| read_keys(&[0; 16], value).is_ok_and(|keys| !keys.is_empty())).count() >= 7);
-    fuzz(targets::stored, &values);
+    fuzz("stored", targets::stored, &values);
 }
