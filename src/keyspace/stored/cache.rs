@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::layout::Section;
-use super::reader::{read_stored_keys, read_values};
+use super::layout::{Section, read_keys};
+use super::reader::{read_stored_keys, read_value_with, read_values};
 use super::{Depth, Need, ReadError, View};
 use crate::keyspace::Keyspace;
 use crate::keyspace::eviction::Stamp;
@@ -30,6 +30,8 @@ const PROBATION_ONE_IN: u64 = 8;
 
 /// A fetch of an unknown address stops at the heads if its values are larger, so that the node can plan their memory.
 const UNSIZED_BYTES_MAX: u64 = 128 << 10;
+/// Larger values take too long to decode for an inline fetch.
+const INLINE_BYTES_MAX: u64 = 16 << 10;
 
 /// A replica's local state for keys on disk. It stays with the replica when a fork is adopted.
 #[derive(Debug, Default)]
@@ -173,6 +175,27 @@ impl Keyspace {
         let id = self.table_at(need.address).filter(|table| table.is_stored()).and_then(Table::id);
         let known_bytes = self.records_at(need.address).map(Record::bytes).sum();
         Fetch { need, known_bytes, source: id.zip(self.view().cloned()) }
+    }
+
+    /// Brings an address into memory if that needs no wait for the disk, and returns whether it did. Errors are left for a [`Fetch`] to
+    /// report.
+    pub fn fetch_inline(&mut self, need: Need) -> bool {
+        let Some((id, records)) = self.read_cached(need) else { return false };
+        let Need { address, depth } = need;
+        let install = |table: &mut Table| table.install_fetched(id, address.position, depth, records);
+        self.change_table(address.slot, address.database, install) == Some(Ok(()))
+    }
+
+    fn read_cached(&self, Need { address, depth }: Need) -> Option<(TableId, Vec<Record>)> {
+        let id = self.table_at(address).filter(|table| table.is_stored())?.id()?;
+        let view = self.view()?;
+        let key = id.key(Section::Addresses, address.position);
+        let stored = read_keys(&key, &view.get_cached(&key).ok()?.unwrap_or_default()).ok()?;
+        if depth == Depth::Value && stored.iter().map(|it| it.record.bytes()).sum::<u64>() > INLINE_BYTES_MAX {
+            return None;
+        }
+        let read = |stored| read_value_with(|part_key| view.get_cached(part_key), &key, stored, depth).ok();
+        Some((id, stored.into_iter().map(read).collect::<Option<_>>()?))
     }
 
     /// Ends a fetch and its pin. The records are ignored if their table has been replaced meanwhile (D6).

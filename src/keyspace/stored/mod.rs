@@ -49,6 +49,11 @@ pub trait View: Any + std::fmt::Debug + Send + Sync {
     /// Blocks.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
+    /// Like [`View::get`], but fails with [`ReadError::NotCached`] instead of blocking.
+    fn get_cached(&self, _key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        Err(ReadError::NotCached)
+    }
+
     /// The first `count` entries with keys in `from..to`, in order. Only keys as long as `from` count, so the parts of large values in
     /// between need not be read. Blocks.
     fn range(&self, from: &[u8], to: &[u8], count: usize) -> Result<Vec<StoredEntry>, ReadError>;
@@ -65,6 +70,9 @@ pub enum ReadError {
     /// The view's own error.
     #[error("cannot read stored data: {0}")]
     Store(Arc<str>),
+    /// Only from [`View::get_cached`].
+    #[error("stored data is not cached")]
+    NotCached,
     /// An entry is missing or malformed.
     #[error("damaged stored data: {what} at key {}", key.escape_ascii())]
     Damaged { what: &'static str, key: Vec<u8> },

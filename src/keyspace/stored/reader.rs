@@ -7,6 +7,8 @@ use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+
 use super::layout::{self, Section, StoredKey, damaged};
 use super::{Depth, ReadError, StoredEntry, View};
 use crate::keyspace::store::address::TableId;
@@ -189,14 +191,23 @@ pub(super) fn read_values(
     stored.into_iter().map(|stored| read_value(view, key, stored, depth)).collect()
 }
 
-/// Replaces a head with its value, if `depth` requires that. `key` is that of its address.
 fn read_value(view: &dyn View, key: &[u8], stored: StoredKey, depth: Depth) -> Result<Record, ReadError> {
+    read_value_with(|part_key| view.get(part_key), key, stored, depth)
+}
+
+/// Replaces a head with its value, if `depth` requires that. `key` is that of its address.
+pub(super) fn read_value_with(
+    get: impl Fn(&[u8]) -> Result<Option<Bytes>, ReadError>,
+    key: &[u8],
+    stored: StoredKey,
+    depth: Depth,
+) -> Result<Record, ReadError> {
     let StoredKey { mut record, parts } = stored;
     let Some(parts) = parts.filter(|_| depth == Depth::Value) else { return Ok(record) };
     let head = Head::of(&record.value);
     let mut builder = ValueBuilder::new(head.form, head.size).map_err(damaged(key))?;
     for part_key in parts.keys(key) {
-        let part = view.get(&part_key)?.ok_or_else(|| damaged(&part_key)("a missing part"))?;
+        let part = get(&part_key)?.ok_or_else(|| damaged(&part_key)("a missing part"))?;
         if !builder.push(&part).map_err(damaged(&part_key))?.is_empty() {
             return Err(damaged(&part_key)("more of a value than announced"));
         }

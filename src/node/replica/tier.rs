@@ -66,11 +66,30 @@ impl Replica {
                 self.tier.parking.count(true);
                 return self.fits(request, &needs, turn);
             }
+            if let Some(needs) = self.fetch_inline(request, needs, turn) {
+                self.tier.parking.count(false);
+                return self.fits(request, &needs, turn);
+            }
         }
         if !self.tier.parking.park(request.to_parked(turn.seed)) {
             context!(self, turn).refuse(ticket, RefusalReason::Busy);
         }
         false
+    }
+
+    /// Fetches a request's keys from the page cache. If it then lacks nothing, returns its needs, now with the sizes of its values.
+    fn fetch_inline(&mut self, request: &Incoming<'_>, needs: Needs, turn: &mut Turn<'_>) -> Option<Needs> {
+        let pins = self.tier.fetch_inline(self.log.keyspace_mut()?, needs)?;
+        self.keep_until_run(request.head, pins, turn.now);
+        Some(self.needs_of(request.head, request.body, turn.spans)).filter(|needs| needs.missing.is_empty())
+    }
+
+    fn keep_until_run(&mut self, head: &RequestHead, pins: Vec<Address>, now: Moment) {
+        if head.kind.is_write() {
+            self.tier.pins().keep_for_write(pins);
+        } else {
+            self.tier.pins().keep_for_read(now, pins);
+        }
     }
 
     /// While a write is on a fork, nothing can be fetched, and so the size of a request's values is unknown.
@@ -185,11 +204,7 @@ impl Replica {
         let Some((request, pins)) = queue.pop_fetched() else { return false };
         self.tier.parking.count(pins.is_empty());
         let ParkedRequest { head, body, ticket, deadline, seed } = request.renewed(turn.now);
-        if head.kind.is_write() {
-            self.tier.pins().keep_for_write(pins);
-        } else {
-            self.tier.pins().keep_for_read(turn.now, pins);
-        }
+        self.keep_until_run(&head, pins, turn.now);
         let request = Incoming { head: &head, body: &body, ticket, deadline };
         if let Some(reason) = self.reason_to_refuse_parked(&request, turn) {
             context!(self, turn).refuse(ticket, reason);

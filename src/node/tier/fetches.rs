@@ -18,6 +18,8 @@ const JOBS_MAX: usize = 16;
 const BATCH_MAX: usize = 8;
 /// A quicker fetch was served by the page cache, and took less time than handing it to a thread.
 const QUICK: Duration = Duration::from_micros(80);
+/// After a quick job, the engine runs up to this many fetches itself. That takes one or two milliseconds.
+const INLINE_MAX: usize = 256;
 /// Nothing is fetched ahead of its use while this many fetches wait.
 const CROWDED: usize = 4096;
 
@@ -35,8 +37,10 @@ pub enum Waiter {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FetchCounts {
     pub fetches: u64,
+    /// Those that the engine ran itself.
+    pub inline: u64,
     pub failures: u64,
-    /// The time that their reads took, without the wait for a thread.
+    /// The time that the others took, without the wait for a thread.
     pub time: Duration,
 }
 
@@ -58,6 +62,8 @@ pub struct Fetches {
     jobs: usize,
     /// Whether the fetches of the last job were quick.
     are_quick: bool,
+    /// How many fetches may run inline before the next job ends.
+    inline_left: usize,
     running_bytes: u64,
     awaited_by_apply: usize,
     is_apply_paused: bool,
@@ -69,6 +75,26 @@ pub struct Fetches {
 }
 
 impl Fetches {
+    /// Fetches what the page cache has, which costs less than a job, and removes it from `missing`. After a miss, only jobs fetch until
+    /// one of them is quick.
+    pub fn run_inline(&mut self, keyspace: &mut Keyspace, missing: &mut Vec<Need>, verdict: &Verdict) {
+        if verdict.is_short {
+            return;
+        }
+        while self.inline_left > 0
+            && let Some(&need) = missing.last()
+        {
+            if !keyspace.fetch_inline(need) {
+                self.inline_left = 0;
+                return;
+            }
+            missing.pop();
+            self.inline_left -= 1;
+            self.counts.fetches += 1;
+            self.counts.inline += 1;
+        }
+    }
+
     pub fn want(&mut self, needs: &[Need], waiter: Waiter) {
         for &Need { address, depth } in needs {
             let wanted = self.wanted.entry(address).or_insert_with(|| {
@@ -132,6 +158,7 @@ impl Fetches {
     ) {
         (self.jobs, self.progressed) = (self.jobs.saturating_sub(1), now);
         self.are_quick = took < QUICK * batch.len() as u32;
+        self.inline_left = if self.are_quick { INLINE_MAX } else { 0 };
         self.counts.fetches += batch.len() as u64;
         self.counts.time += took;
         for fetched in batch {

@@ -245,8 +245,18 @@ impl Tier {
         true
     }
 
+    /// Fetches what is missing without a job. If that leaves nothing missing, pins all that is used and returns the pins.
+    pub(super) fn fetch_inline(&mut self, keyspace: &mut Keyspace, mut needs: Needs) -> Option<Vec<Address>> {
+        self.fetches.run_inline(keyspace, &mut needs.missing, self.share.verdict());
+        needs.missing.is_empty().then(|| self.fetch(keyspace, needs, Waiter::Nobody))
+    }
+
     /// Fetches what is missing, and pins all that is used. Returns the pins.
-    pub(super) fn fetch(&mut self, keyspace: &mut Keyspace, needs: Needs, waiter: Waiter) -> Vec<Address> {
+    pub(super) fn fetch(&mut self, keyspace: &mut Keyspace, mut needs: Needs, waiter: Waiter) -> Vec<Address> {
+        // Only the end of a job wakes a waiter.
+        if waiter == Waiter::Nobody {
+            self.fetches.run_inline(keyspace, &mut needs.missing, self.share.verdict());
+        }
         self.fetches.want(&needs.missing, waiter);
         needs.used.iter().for_each(|address| keyspace.pin(*address));
         needs.used

@@ -12,7 +12,7 @@ use crate::keyspace::{Checkpoint, Commit, Generations, Keyspace, ReadError, Stor
 use crate::net::lock;
 use crate::storage::StorageError;
 use crate::storage::snapshot::Replaced;
-use crate::storage::store::{self, DiskStore, Live, Usage, part_bytes};
+use crate::storage::store::{self, DiskStore, Live, NotCached, Usage, part_bytes};
 use crate::topology::{ReplicaId, ShardId};
 
 /// The part of the data directory that checkpoints need. All methods block.
@@ -149,6 +149,10 @@ impl StoreView {
 impl View for StoreView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.view.get(key).map_err(|error| self.failed(&error))
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        self.view.get_cached(key).map_err(|NotCached| ReadError::NotCached)
     }
 
     fn range(&self, from: &[u8], to: &[u8], count: usize) -> Result<Vec<StoredEntry>, ReadError> {

@@ -70,6 +70,9 @@ pub trait View: Send + Sync {
     /// Blocks. A small value shares the memory of its whole block, so copy what is kept.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
+    /// Like [`View::get`], but never blocks.
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, NotCached>;
+
     /// The entries within the bounds whose keys are `wanted`. The blobs of other keys are not read. Blocks.
     fn range<'a>(&'a self, bounds: Bounds<'a>, wanted: &'a KeyFilter) -> Entries<'a>;
 
@@ -79,6 +82,10 @@ pub trait View: Send + Sync {
     /// Never blocks.
     fn usage(&self) -> Usage;
 }
+
+/// Only a blocking read can answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotCached;
 
 /// Which data is still needed.
 ///

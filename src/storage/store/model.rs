@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::{Bounds, Change, DiskStore, Entries, KeyFilter, Live, Usage, View};
+use super::{Bounds, Change, DiskStore, Entries, KeyFilter, Live, NotCached, Usage, View};
 use crate::storage::error::StorageError;
 
 /// A [`DiskStore`] that never fails. Every commit counts as durable, so keep the store across a simulated crash.
@@ -49,6 +49,10 @@ impl DiskStore for ModelStore {
 
 impl View for ModelView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.0.get(key).cloned())
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, NotCached> {
         Ok(self.0.get(key).cloned())
     }
 

@@ -80,6 +80,9 @@ fn compare(view: &dyn View, model: &dyn View, live: &Live, random: &mut Random) 
     for key in &keys {
         let expected = model.get(key)?;
         assert!(expected.is_none() || !view.is_surely_absent(key), "{key:?} is not absent");
+        if let Ok(found) = view.get_cached(key) {
+            assert!(found == expected, "the wrong cached value for {key:?}");
+        }
         result = result.and(view.get(key).map(|found| assert!(found == expected, "the wrong value for {key:?}")));
     }
     let mut bound = || [Included, Excluded][random.below(2)](&keys[random.below(keys.len())][..]);
@@ -385,6 +388,33 @@ fn absence_is_known_from_cached_filters_alone() {
     assert_eq!(known(&store), 0, "neither opening nor asking reads a filter");
     settle(&store, &live(u64::MAX, 0)).unwrap();
     assert!(known(&store) > 970);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_cached_read_uses_the_page_cache_but_opens_no_file() {
+    use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+    // On some file systems, such as tmpfs, every cached read must miss.
+    let probe =
+        preadv2(tempfile::tempfile().unwrap(), &mut [std::io::IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+    let expected = |value| if probe == Err(Errno::OPNOTSUPP) { Err(super::NotCached) } else { Ok(value) };
+    let dir = tempfile::tempdir().unwrap();
+    let options = StoreOptions { cache_bytes: 0, ..StoreOptions::default() };
+    let random = &mut Random::new(1);
+    let sizes = [100, BLOB_BYTES_MIN - 1, BLOB_BYTES_MIN];
+    let written = Vec::from_iter((0..3000).map(|half| (key(0, 2 * half), value(random, sizes[half % 3]))));
+    commit(&Stores::new(options).create(dir.path()).unwrap(), written.clone()).unwrap();
+
+    let store = Stores::new(options).open(dir.path()).unwrap();
+    let view = store.view();
+    let in_blob = &written[2].0;
+    assert_eq!(view.get_cached(in_blob), Err(super::NotCached));
+    view.get(in_blob).unwrap();
+    for (half, (present, value)) in written.into_iter().enumerate().skip(1) {
+        assert_eq!(view.get_cached(&present), expected(value));
+        assert_eq!(view.get_cached(&key(0, 2 * half - 1)), expected(None));
+    }
 }
 
 #[test]

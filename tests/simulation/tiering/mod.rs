@@ -80,6 +80,7 @@ impl World {
         let mut limits = OWN_LIMITS_BYTES[..self.members.len()].to_vec();
         for member in &mut self.members {
             member.memory_bytes = limits.swap_remove(self.random.below(limits.len()));
+            member.stores.choose_page_cache();
         }
         let delay_us = if self.random.per_mille(300) { self.random.within(500_000, run_us * 2 / 3) } else { 0 };
         if delay_us == 0 {

@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use pontoon::storage::store::model::ModelStore;
-use pontoon::storage::store::{Bounds, Change, DiskStore, Entries, KeyFilter, Live, StoreFactory, Usage, View};
+use pontoon::storage::store::{
+    Bounds, Change, DiskStore, Entries, KeyFilter, Live, NotCached, StoreFactory, Usage, View,
+};
 use pontoon::storage::{Disk, StorageError};
 
 use crate::random::Random;
@@ -63,6 +65,8 @@ struct State {
     versions: BTreeMap<u64, Arc<dyn View>>,
     last_version: u64,
     shortage_per_mille: u64,
+    /// The share of reads that the page cache can serve.
+    cached_per_mille: u64,
     /// The damage flag of the latest opening of each store.
     damage: BTreeMap<PathBuf, Arc<AtomicBool>>,
 }
@@ -89,7 +93,21 @@ struct SimulatedView {
 impl Stores {
     pub fn new(disk: Disk, seed: u64) -> Self {
         let (versions, damage, random) = (BTreeMap::new(), BTreeMap::new(), Random::new(seed));
-        Self(Arc::new(Mutex::new(State { disk, random, versions, last_version: 0, shortage_per_mille: 0, damage })))
+        Self(Arc::new(Mutex::new(State {
+            disk,
+            random,
+            versions,
+            last_version: 0,
+            shortage_per_mille: 0,
+            cached_per_mille: 0,
+            damage,
+        })))
+    }
+
+    /// Gives the node a page cache that serves none, half or most of the reads.
+    pub fn choose_page_cache(&self) {
+        let mut state = self.state();
+        state.cached_per_mille = [0, 500, 900][state.random.below(3)];
     }
 
     /// Makes this share of all reads and commits fail, as they do without file descriptors.
@@ -227,6 +245,11 @@ impl DiskStore for SimulatedStore {
 impl View for SimulatedView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.opening.read().and_then(|()| self.content.get(key))
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, NotCached> {
+        let chance = self.opening.stores.state().cached_per_mille;
+        if chance > 0 && self.opening.stores.per_mille(chance) { self.content.get_cached(key) } else { Err(NotCached) }
     }
 
     fn range<'a>(&'a self, bounds: Bounds<'a>, wanted: &'a KeyFilter) -> Entries<'a> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::data::{DataSet, Selection};
-use super::probes::{PAUSE, await_idle, io, io_of_threads, uncached};
+use super::probes::{PAUSE, await_idle, io, uncached};
 use super::servers::{Kvrocks, Pontoon, Subject};
 use super::{Bench, MIB, SMALL};
 use crate::load::speech::Op;
@@ -101,7 +101,9 @@ pub fn read_calls(bench: &mut Bench, pontoon: &Pontoon, keys: &Selection) {
     // This fills the cache with filters and indexes.
     read();
     let used = keys.used();
-    let calls = io_of_threads(&pontoon.node, &["fetch-"], "syscr", || drop(read()));
+    let calls_before = io(&pontoon.node, "syscr");
+    read();
+    let calls = io(&pontoon.node, "syscr") - calls_before;
     let is_small = keys.data.value_bytes == SMALL;
     let target = if is_small { Target { goal: 1.05, floor: 1.5 } } else { Target { goal: 2.0, floor: 2.6 } };
     let row = format!("read calls per cold GET, {}", keys.data);

@@ -155,8 +155,10 @@ fn d6_a_fetch_is_discarded_if_a_snapshot_has_replaced_its_keyspace() {
 
 #[test]
 fn fetches_share_a_job_only_while_they_are_quick() {
-    let (mut story, keys) = (Story::new(LEADER, SLOW_STEPS, "v"), ["k", "l", "m"]);
-    story.write(&[&["SET", "l", "v"], &["SET", "m", "v"]]);
+    // Too large for inline fetches.
+    let value = "v".repeat(20_000);
+    let (mut story, keys) = (Story::new(LEADER, SLOW_STEPS, &value), ["k", "l", "m"]);
+    story.write(&[&["SET", "l", &value], &["SET", "m", &value]]);
     story.run_all();
     story.ask_for_checkpoint();
     story.run_all();
@@ -170,6 +172,40 @@ fn fetches_share_a_job_only_while_they_are_quick() {
         std::iter::repeat_with(|| story.run_one(is_fetch)).take_while(|has_run| *has_run).count()
     });
     assert_eq!(jobs[1..], [1, 1, 3]);
+}
+
+#[test]
+fn a_quick_job_allows_a_limited_number_of_inline_fetches() {
+    let mut story = Story::new(LEADER, SLOW_STEPS, "v");
+    let mut needs_job = |job_ms| {
+        story.job_time = Duration::from_millis(job_ms);
+        story.drop_records();
+        let read = story.trio.read(LEADER, ReadLevel::Session);
+        let has_job = story.run_one(is_fetch);
+        assert_eq!(story.trio.reply(read), Some("$1\r\nv\r\n"));
+        has_job
+    };
+    assert_eq!([1, 1, 0].map(&mut needs_job), [true; 3]);
+    assert_eq!((0..1000).position(|_| needs_job(1)), Some(256));
+    let TierStats { fetches, misses, .. } = story.stats();
+    assert_eq!((misses, fetches.fetches, fetches.inline), (260, 260, 256));
+}
+
+#[test]
+fn a_write_fetches_inline_on_the_leader_and_on_a_follower() {
+    for node in [LEADER, FOLLOWER] {
+        let mut story = Story::new(node, SLOW_STEPS, "1");
+        for needs_job in [true, false] {
+            story.drop_records();
+            story.write(&[&["INCR", "k"]]);
+            assert_eq!(story.run_one(is_fetch), needs_job);
+            story.ask_for_checkpoint();
+            story.run_all();
+        }
+        let read = story.trio.read(node, ReadLevel::Session);
+        story.trio.exchange();
+        assert_eq!(story.trio.reply(read), Some("$1\r\n3\r\n"));
+    }
 }
 
 #[test]

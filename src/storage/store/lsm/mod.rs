@@ -4,6 +4,7 @@
 //! (`view.rs`), so it never has to keep an old version of a key or of the tree. It uses the real file system, not a [`Disk`].
 
 mod blooms;
+mod cached;
 mod compaction;
 mod factory;
 mod files;

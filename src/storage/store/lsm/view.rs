@@ -18,10 +18,10 @@ use lsm_tree::{AbstractTree, AnyTree, BlobFile, InternalValue, Slice, Table, Tre
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::blooms::BloomFilter;
-use super::{Directory, failed};
+use super::{Directory, cached, failed};
 use crate::protocol::wire::take_varint;
 use crate::storage::error::StorageError;
-use crate::storage::store::{Bounds, Entries, KeyFilter, Usage, View};
+use crate::storage::store::{Bounds, Entries, KeyFilter, NotCached, Usage, View};
 
 /// A blob begins with four magic bytes, the XXH3 of its key and value (16 bytes), and fields that no checksum covers and reads do not need.
 const BLOB_HEADER_BYTES: usize = 38;
@@ -154,11 +154,19 @@ impl LsmView {
         };
         // Blobs bypass the cache, from which they would push the indexes.
         let blob = Bytes::from_owner(read().map_err(failed("read the file", path))?);
-        let (checksum, content) = ((&blob[BLOB_CHECKSUM_AT..]).get_u128_le(), blob.slice(BLOB_HEADER_BYTES..));
-        if xxh3_128(&content) != checksum || !content.starts_with(key) {
-            return Err(StorageError::damaged(path, offset, "a blob has the wrong checksum or key"));
+        value_in_blob(&blob, key)
+            .ok_or_else(|| StorageError::damaged(path, offset, "a blob has the wrong checksum or key"))
+    }
+
+    fn cached_value(&self, entry: InternalValue) -> Result<Bytes, NotCached> {
+        if entry.key.value_type != ValueType::Indirection {
+            return Ok(Bytes::from_owner(entry.value));
         }
-        Ok(content.slice(key.len()..))
+        let key = &entry.key.user_key[..];
+        let [offset, id, len] = varints(&entry.value);
+        let file = self.directory.stores.descriptors.access_for_blob_file(&(self.tree, id).into()).ok_or(NotCached)?;
+        let blob = cached::read(&file, offset, BLOB_HEADER_BYTES + key.len() + len as usize)?;
+        value_in_blob(&blob.into(), key).ok_or(NotCached)
     }
 
     #[allow(clippy::disallowed_methods, reason = "the library's files are outside of the simulation")]
@@ -176,6 +184,12 @@ impl LsmView {
 impl View for LsmView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.entry(key)?.map(|entry| self.value(entry)).transpose()
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, NotCached> {
+        let find = |table| cached::find(&self.directory.stores, self.tree, table, key).transpose();
+        let entry = self.candidates(key).find_map(find).transpose()?;
+        entry.filter(|entry| !entry.is_tombstone()).map(|entry| self.cached_value(entry)).transpose()
     }
 
     fn range<'a>(&'a self, bounds: Bounds<'a>, wanted: &'a KeyFilter) -> Entries<'a> {
@@ -215,6 +229,13 @@ impl Drop for LsmView {
             self.files().for_each(|file| self.directory.stores.close(self.tree, file));
         }
     }
+}
+
+/// Returns `None` if the blob has the wrong checksum or key.
+fn value_in_blob(blob: &Bytes, key: &[u8]) -> Option<Bytes> {
+    let checksum = (&blob[BLOB_CHECKSUM_AT..]).get_u128_le();
+    let content = &blob[BLOB_HEADER_BYTES..];
+    (xxh3_128(content) == checksum && content.starts_with(key)).then(|| blob.slice(BLOB_HEADER_BYTES + key.len()..))
 }
 
 /// Decodes a pointer to a blob, whose fields the library keeps private: offset, file and length, in LEB128.

@@ -301,6 +301,8 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
     ("store_hits", "Requests that found all their keys in memory, in a shard that keeps data on disk", |of| of.tier.hits),
     ("store_misses", "Requests that waited for keys on disk", |of| of.tier.misses),
     ("store_fetches", "Reads of keys from the store", |of| of.tier.fetches.fetches),
+    ("store_inline_fetches", "Reads from the store that the page cache served without another thread",
+        |of| of.tier.fetches.inline),
     ("store_fetch_microseconds", "Total duration of the reads from the store", |of| of.tier.fetches.time.as_micros() as u64),
     ("store_fetch_failures", "Reads from the store that failed", |of| of.tier.fetches.failures),
     ("store_damages", "Times that the store was found to be damaged", |of| of.replica.counts().damages),

@@ -1,0 +1,64 @@
+//! Lookups that use only the block cache and the page cache, and so never wait for the disk.
+//!
+//! They treat every failure as a miss, a wrong checksum included. The blocking read that follows reports it.
+
+use std::fs::File;
+
+use lsm_tree::table::block::BlockType;
+use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
+use lsm_tree::{CompressionType, InternalValue, SeqNo, Table, TreeId};
+
+use super::Stores;
+use crate::storage::store::NotCached;
+
+/// A table's newest entry for a key.
+pub fn find(stores: &Stores, tree: TreeId, table: &Table, key: &[u8]) -> Result<Option<InternalValue>, NotCached> {
+    let id = (tree, table.id()).into();
+    let load = |handle: BlockHandle, block_type: BlockType| {
+        if let Some(block) = stores.cache.get_block(id, handle.offset()) {
+            return Ok(block);
+        }
+        // Opening a file may block.
+        let file = stores.descriptors.access_for_table(&id).ok_or(NotCached)?;
+        let bytes = read(&file, *handle.offset(), handle.size() as usize)?;
+        let block = Block::from_reader(&mut &bytes[..], CompressionType::None).map_err(|_| NotCached)?;
+        if block.header.block_type != block_type {
+            return Err(NotCached);
+        }
+        stores.cache.insert_block(id, handle.offset(), block.clone());
+        Ok(block)
+    };
+    let index_levels = if table.regions.index.is_some() { 2 } else { 1 };
+    let mut handle = table.regions.tli;
+    for _ in 0..index_levels {
+        let index = IndexBlock::new(load(handle, BlockType::Index)?);
+        let Some(child) = child_for(&index, key) else { return Ok(None) };
+        handle = child;
+    }
+    Ok(DataBlock::new(load(handle, BlockType::Data)?).point_read(key, SeqNo::MAX))
+}
+
+/// The first block that ends at or after a key.
+fn child_for(index: &IndexBlock, key: &[u8]) -> Option<BlockHandle> {
+    let mut children = index.iter();
+    if !children.seek(key, SeqNo::MAX) {
+        return None;
+    }
+    children.next().map(|child| BlockHandle::new(child.offset, child.size))
+}
+
+/// Reads a range of a file if the page cache has all of it.
+#[cfg(target_os = "linux")]
+pub fn read(file: &File, offset: u64, len: usize) -> Result<Vec<u8>, NotCached> {
+    use rustix::io::{ReadWriteFlags, preadv2};
+
+    let mut bytes = vec![0; len];
+    let read = preadv2(file, &mut [std::io::IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT);
+    if read == Ok(len) { Ok(bytes) } else { Err(NotCached) }
+}
+
+/// Only Linux can read a file without the risk of waiting.
+#[cfg(not(target_os = "linux"))]
+pub fn read(_file: &File, _offset: u64, _len: usize) -> Result<Vec<u8>, NotCached> {
+    Err(NotCached)
+}
