@@ -90,6 +90,10 @@ fn random_requests_get_the_replies_of_beanstalkd() {
     for request in TUBES.map(|tube| format!("watch {tube}")).into_iter().chain(["x".repeat(300)]) {
         compare(&mut pairs[3], &request, 0);
     }
+    // Random requests soon make every connection a worker.
+    for request in ["reserve-job 99", "stats", "reserve-job 1", "stats", "release 1 1 0"] {
+        compare(&mut pairs[3], request, 0);
+    }
     let (mut random, mut newest, mut own, mut seen) = (Random::new(seed), 0, [0; 3], BTreeSet::new());
     for step in 0..steps {
         let who = random.next() as usize % 3;

@@ -78,15 +78,19 @@ impl BeanstalkClient {
 
     pub(super) fn count(&mut self, verb: JobVerb, port: &BeanstalkPort) {
         port.commands[verb as usize].add(1);
-        let (is_counted, tally) = match verb {
-            JobVerb::Put => (&mut self.is_producer, &port.producers),
-            JobVerb::Reserve | JobVerb::ReserveWithTimeout | JobVerb::ReserveJob => {
-                (&mut self.is_worker, &port.workers)
+        match verb {
+            JobVerb::Put if !self.is_producer => {
+                self.is_producer = true;
+                port.producers.add(1);
             }
-            _ => return,
-        };
-        if !std::mem::replace(is_counted, true) {
-            tally.add(1);
+            JobVerb::Reserve | JobVerb::ReserveWithTimeout => self.count_as_worker(port),
+            _ => {}
+        }
+    }
+
+    fn count_as_worker(&mut self, port: &BeanstalkPort) {
+        if !std::mem::replace(&mut self.is_worker, true) {
+            port.workers.add(1);
         }
     }
 
@@ -194,7 +198,11 @@ impl BeanstalkClient {
                 reply::line(out, if margin.is_some_and(|margin| margin <= now) { "DEADLINE_SOON" } else { "TIMED_OUT" })
             }
             _ if is_null(answer) => reply::line(out, NOT_FOUND),
-            Reserve | ReserveWithTimeout | ReserveJob => self.hold(elements(answer).first()?, now, out)?,
+            Reserve | ReserveWithTimeout | ReserveJob => {
+                self.hold(elements(answer).first()?, now, out)?;
+                // As in beanstalkd, `reserve-job` counts only if it succeeds.
+                self.count_as_worker(port);
+            }
             Delete | PauseTube => {
                 port.remember(&TubeReport::read(answer)?);
                 reply::line(out, if verb == Delete { "DELETED" } else { "PAUSED" });
