@@ -160,9 +160,10 @@ impl Host {
         run(self.command("ip").args(args), None);
     }
 
-    /// One megabit a second for what it sends, until [`Self::widen`].
-    pub fn thin(&self) {
-        let shape = ["qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "1mbit", "burst", "4kb", "latency", "400ms"];
+    /// Limits what it sends to this many kilobits a second, until [`Self::widen`].
+    pub fn thin(&self, kilobits: usize) {
+        let rate = format!("{kilobits}kbit");
+        let shape = ["qdisc", "add", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "4kb", "latency", "400ms"];
         run(self.command("tc").args(shape), None);
     }
 

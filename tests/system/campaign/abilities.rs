@@ -84,7 +84,7 @@ fn a_longer_way_takes_longer_and_goes_away() {
 fn a_thin_link_is_thin() {
     network::enter();
     let (a, b) = (Host::new(1), Host::new(2));
-    b.thin();
+    b.thin(1000);
     let listener = a.inside(|| TcpListener::bind((a.address, PORT)).unwrap());
     let mut mouth = b.inside(|| TcpStream::connect((a.address, PORT)).unwrap());
     let (mut ears, _) = listener.accept().unwrap();

@@ -184,7 +184,9 @@ pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdR
             Undo::Delay { _way: Delay::between(&hosts, Duration::from_millis(50)) }
         }
         Fault::ThinLink => {
-            cluster.nodes[leader].host.thin();
+            // Throttled clients still fill a megabit for four followers, so that none of those could catch up.
+            const KILOBITS_PER_PEER: usize = 500;
+            cluster.nodes[leader].host.thin(KILOBITS_PER_PEER * (cluster.nodes.len() - 1));
             Undo::FullLink(leader)
         }
         Fault::ClockJump => {
