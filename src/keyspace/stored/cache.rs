@@ -177,13 +177,15 @@ impl Keyspace {
         Fetch { need, known_bytes, source: id.zip(self.view().cloned()) }
     }
 
-    /// Brings an address into memory if that needs no wait for the disk, and returns whether it did. Errors are left for a [`Fetch`] to
-    /// report.
-    pub fn fetch_inline(&mut self, need: Need) -> bool {
-        let Some((id, records)) = self.read_cached(need) else { return false };
+    /// Brings an address into memory if that needs no wait for the disk, and returns the size of the values that it read. Errors are
+    /// left for a [`Fetch`] to report.
+    pub fn fetch_inline(&mut self, need: Need) -> Option<u64> {
+        let (id, records) = self.read_cached(need)?;
+        let bytes = records.iter().filter(|record| !record.value.is_head()).map(Record::bytes).sum();
         let Need { address, depth } = need;
         let install = |table: &mut Table| table.install_fetched(id, address.position, depth, records);
-        self.change_table(address.slot, address.database, install) == Some(Ok(()))
+        self.change_table(address.slot, address.database, install)?.ok()?;
+        Some(bytes)
     }
 
     fn read_cached(&self, Need { address, depth }: Need) -> Option<(TableId, Vec<Record>)> {

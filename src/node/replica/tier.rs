@@ -293,7 +293,7 @@ impl Replica {
         }
     }
 
-    /// Starts to fetch for an entry that has been appended, so that the reads overlap with its replication.
+    /// Starts to fetch for an entry that has been appended, so that reads from the disk overlap with its replication.
     #[inline(never)]
     pub fn fetch_for_appended(&mut self, index: LogIndex, data: &[u8]) {
         let (leads, is_near) = (self.log.is_leading(), index.0 <= self.applied().0 + APPENDED_AHEAD_MAX);

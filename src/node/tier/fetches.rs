@@ -18,8 +18,11 @@ const JOBS_MAX: usize = 16;
 const BATCH_MAX: usize = 8;
 /// A quicker fetch was served by the page cache, and took less time than handing it to a thread.
 const QUICK: Duration = Duration::from_micros(80);
-/// After a quick job, the engine runs up to this many fetches itself. That takes one or two milliseconds.
-const INLINE_MAX: usize = 256;
+/// After a quick job, the engine itself may read this much, within this time.
+const INLINE_BYTES: u64 = 1 << 20;
+const INLINE_PERIOD: Duration = Duration::from_secs(1);
+/// A fetch reads at least one block of the store.
+const BLOCK_BYTES: u64 = 4 << 10;
 /// Nothing is fetched ahead of its use while this many fetches wait.
 const CROWDED: usize = 4096;
 
@@ -40,7 +43,7 @@ pub struct FetchCounts {
     /// Those that the engine ran itself.
     pub inline: u64,
     pub failures: u64,
-    /// The time that the others took, without the wait for a thread.
+    /// The time that their reads took, without the wait for a thread. An inline fetch counts as long as one of the last job.
     pub time: Duration,
 }
 
@@ -60,10 +63,10 @@ pub struct Fetches {
     queue: VecDeque<Address>,
     for_apply: VecDeque<Address>,
     jobs: usize,
-    /// Whether the fetches of the last job were quick.
-    are_quick: bool,
-    /// How many fetches may run inline before the next job ends.
-    inline_left: usize,
+    /// The mean time of the last job's fetches, if they were quick.
+    quick_time: Option<Duration>,
+    /// How much may be read inline before the next job ends.
+    inline_bytes: u64,
     running_bytes: u64,
     awaited_by_apply: usize,
     is_apply_paused: bool,
@@ -78,18 +81,17 @@ impl Fetches {
     /// Fetches what the page cache has, which costs less than a job, and removes it from `missing`. After a miss, only jobs fetch until
     /// one of them is quick.
     pub fn run_inline(&mut self, keyspace: &mut Keyspace, missing: &mut Vec<Need>, verdict: &Verdict) {
-        if verdict.is_short {
-            return;
-        }
-        while self.inline_left > 0
+        let Some(time) = self.quick_time.filter(|_| !verdict.is_short) else { return };
+        while self.inline_bytes > 0
             && let Some(&need) = missing.last()
         {
-            if !keyspace.fetch_inline(need) {
-                self.inline_left = 0;
+            let Some(bytes) = keyspace.fetch_inline(need) else {
+                self.inline_bytes = 0;
                 return;
-            }
+            };
             missing.pop();
-            self.inline_left -= 1;
+            self.inline_bytes = self.inline_bytes.saturating_sub(bytes.max(BLOCK_BYTES));
+            self.counts.time += time;
             self.counts.fetches += 1;
             self.counts.inline += 1;
         }
@@ -117,7 +119,7 @@ impl Fetches {
         if self.wanted.is_empty() || self.jobs >= JOBS_MAX || is_short && planted::is(Bug::ApplyWaitsForMemory) {
             return None;
         }
-        let jobs = if self.are_quick { 1 } else { JOBS_MAX };
+        let jobs = if self.quick_time.is_some() { 1 } else { JOBS_MAX };
         let size = (self.queue.len() + self.for_apply.len()).div_ceil(jobs).min(BATCH_MAX);
         let mut batch = Vec::new();
         while batch.len() < size {
@@ -157,8 +159,8 @@ impl Fetches {
         now: Moment,
     ) {
         (self.jobs, self.progressed) = (self.jobs.saturating_sub(1), now);
-        self.are_quick = took < QUICK * batch.len() as u32;
-        self.inline_left = if self.are_quick { INLINE_MAX } else { 0 };
+        self.quick_time = took.checked_div(batch.len() as u32).filter(|mean| *mean < QUICK);
+        self.inline_bytes = INLINE_BYTES;
         self.counts.fetches += batch.len() as u64;
         self.counts.time += took;
         for fetched in batch {
@@ -193,8 +195,11 @@ impl Fetches {
         self.failed.contains(&address)
     }
 
-    /// Allows retries.
-    pub fn forget_failures(&mut self) {
+    /// Allows retries, and stops trusting an old measurement of the disk.
+    pub fn tick(&mut self, now: Moment) {
+        if now.since(self.progressed) >= INLINE_PERIOD {
+            self.inline_bytes = 0;
+        }
         self.failed.clear();
         self.is_apply_paused = false;
     }

@@ -299,7 +299,7 @@ impl Tier {
 
     /// Runs the timers. Call it every 100 ms.
     pub(super) fn tick(&mut self, keyspace: &Keyspace, is_space_scarce: bool, now: Moment) {
-        self.fetches.forget_failures();
+        self.fetches.tick(now);
         if keyspace.view().is_some() {
             self.upkeep.tick(keyspace.owned().len(), is_space_scarce, now);
         }

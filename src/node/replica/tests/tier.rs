@@ -192,6 +192,25 @@ fn a_quick_job_allows_a_limited_number_of_inline_fetches() {
 }
 
 #[test]
+fn inline_fetches_are_limited_by_bytes_and_by_time() {
+    let mut story = Story::new(LEADER, SLOW_STEPS, &"v".repeat(15_000));
+    story.job_time = Duration::from_micros(30);
+    let needs_job = |story: &mut Story| {
+        story.drop_records();
+        story.trio.read(LEADER, ReadLevel::Session);
+        story.run_one(is_fetch)
+    };
+    assert!(needs_job(&mut story));
+    let inline = (0..1000).position(|_| needs_job(&mut story)).unwrap();
+    assert!((64..=70).contains(&inline), "{inline}");
+    assert!(!needs_job(&mut story));
+    story.trio.ticks(200);
+    assert!(needs_job(&mut story));
+    let counts = story.stats().fetches;
+    assert_eq!(counts.time / counts.fetches as u32, story.job_time);
+}
+
+#[test]
 fn a_write_fetches_inline_on_the_leader_and_on_a_follower() {
     for node in [LEADER, FOLLOWER] {
         let mut story = Story::new(node, SLOW_STEPS, "1");

@@ -1,4 +1,4 @@
-//! Lookups that use only the block cache and the page cache, and so never wait for the disk.
+//! Lookups that use only the block cache and the page cache. On a miss, the kernel may start a read, but does not wait for its data.
 //!
 //! They treat every failure as a miss, a wrong checksum included. The blocking read that follows reports it.
 

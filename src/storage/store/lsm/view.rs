@@ -26,6 +26,8 @@ use crate::storage::store::{Bounds, Entries, KeyFilter, NotCached, Usage, View};
 /// A blob begins with four magic bytes, the XXH3 of its key and value (16 bytes), and fields that no checksum covers and reads do not need.
 const BLOB_HEADER_BYTES: usize = 38;
 const BLOB_CHECKSUM_AT: usize = 4;
+/// A larger blob takes too long to copy and check for a caller that must not block.
+const CACHED_BLOB_BYTES_MAX: u64 = 32 << 10;
 /// A table lists the blob files that it points into: a count, and an entry for each.
 const LINK_COUNT_BYTES: usize = 4;
 const LINK_BYTES: usize = 32;
@@ -164,6 +166,9 @@ impl LsmView {
         }
         let key = &entry.key.user_key[..];
         let [offset, id, len] = varints(&entry.value);
+        if len > CACHED_BLOB_BYTES_MAX {
+            return Err(NotCached);
+        }
         let file = self.directory.stores.descriptors.access_for_blob_file(&(self.tree, id).into()).ok_or(NotCached)?;
         let blob = cached::read(&file, offset, BLOB_HEADER_BYTES + key.len() + len as usize)?;
         value_in_blob(&blob.into(), key).ok_or(NotCached)
