@@ -26,7 +26,7 @@ use elsewhere as calls;
 use linux as calls;
 use system::System;
 
-pub use calls::{is_mounted, keep_room};
+pub use calls::{is_mounted, keep_room, read_cached};
 
 /// A file system. Its methods return plain operating system errors, and [`Disk`] adds the paths.
 pub trait Volume: Send + Sync {

@@ -35,3 +35,8 @@ pub fn keep_room(_: &File, _: u64) -> io::Result<()> {
 pub fn is_mounted(place: &Path) -> io::Result<bool> {
     Ok(std::fs::metadata(place)?.dev() != std::fs::metadata(parent(place))?.dev())
 }
+
+/// Only Linux can read a file without the risk of waiting.
+pub fn read_cached(_file: &File, _offset: u64, _len: usize) -> Option<Vec<u8>> {
+    None
+}

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, retry_on_intr};
+use rustix::io::{ReadWriteFlags, preadv2};
 
 use super::{BlockBuffer, VolumeFile};
 
@@ -73,5 +74,27 @@ fn fallocate(file: &File, mode: FallocateFlags, from: u64, len: u64) -> io::Resu
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP) => Ok(false),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Reads a range of a file if the page cache has all of it.
+pub fn read_cached(file: &File, offset: u64, len: usize) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; len];
+    let read = preadv2(file, &mut [io::IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT);
+    (read == Ok(len)).then_some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cached_read_returns_its_whole_range_or_nothing() {
+        let file = tempfile::tempfile().unwrap();
+        rustix::io::write(&file, b"abcd").unwrap();
+        let probe = preadv2(&file, &mut [io::IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+        let is_supported = probe != Err(rustix::io::Errno::OPNOTSUPP);
+        assert_eq!(read_cached(&file, 1, 3), is_supported.then(|| b"bcd".to_vec()));
+        assert_eq!(read_cached(&file, 1, 4), None);
     }
 }

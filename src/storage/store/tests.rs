@@ -391,14 +391,12 @@ fn absence_is_known_from_cached_filters_alone() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn a_cached_read_uses_the_page_cache_but_opens_no_file() {
-    use rustix::io::{Errno, ReadWriteFlags, preadv2};
-
     // On some file systems, such as tmpfs, every cached read must miss.
-    let probe =
-        preadv2(tempfile::tempfile().unwrap(), &mut [std::io::IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
-    let expected = |value| if probe == Err(Errno::OPNOTSUPP) { Err(super::NotCached) } else { Ok(value) };
+    let probe = tempfile::tempfile().unwrap();
+    rustix::io::write(&probe, b"x").unwrap();
+    let is_supported = crate::storage::disk::read_cached(&probe, 0, 1).is_some();
+    let expected = |value| if is_supported { Ok(value) } else { Err(super::NotCached) };
     let dir = tempfile::tempdir().unwrap();
     let options = StoreOptions { cache_bytes: 0, ..StoreOptions::default() };
     let random = &mut Random::new(1);

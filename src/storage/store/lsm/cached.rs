@@ -2,13 +2,12 @@
 //!
 //! They treat every failure as a miss, a wrong checksum included. The blocking read that follows reports it.
 
-use std::fs::File;
-
 use lsm_tree::table::block::BlockType;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, InternalValue, SeqNo, Table, TreeId};
 
 use super::Stores;
+use crate::storage::disk::read_cached;
 use crate::storage::store::NotCached;
 
 /// A table's newest entry for a key.
@@ -20,7 +19,7 @@ pub fn find(stores: &Stores, tree: TreeId, table: &Table, key: &[u8]) -> Result<
         }
         // Opening a file may block.
         let file = stores.descriptors.access_for_table(&id).ok_or(NotCached)?;
-        let bytes = read(&file, *handle.offset(), handle.size() as usize)?;
+        let bytes = read_cached(&file, *handle.offset(), handle.size() as usize).ok_or(NotCached)?;
         let block = Block::from_reader(&mut &bytes[..], CompressionType::None).map_err(|_| NotCached)?;
         if block.header.block_type != block_type {
             return Err(NotCached);
@@ -45,20 +44,4 @@ fn child_for(index: &IndexBlock, key: &[u8]) -> Option<BlockHandle> {
         return None;
     }
     children.next().map(|child| BlockHandle::new(child.offset, child.size))
-}
-
-/// Reads a range of a file if the page cache has all of it.
-#[cfg(target_os = "linux")]
-pub fn read(file: &File, offset: u64, len: usize) -> Result<Vec<u8>, NotCached> {
-    use rustix::io::{ReadWriteFlags, preadv2};
-
-    let mut bytes = vec![0; len];
-    let read = preadv2(file, &mut [std::io::IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT);
-    if read == Ok(len) { Ok(bytes) } else { Err(NotCached) }
-}
-
-/// Only Linux can read a file without the risk of waiting.
-#[cfg(not(target_os = "linux"))]
-pub fn read(_file: &File, _offset: u64, _len: usize) -> Result<Vec<u8>, NotCached> {
-    Err(NotCached)
 }

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::blooms::BloomFilter;
 use super::{Directory, cached, failed};
 use crate::protocol::wire::take_varint;
+use crate::storage::disk::read_cached;
 use crate::storage::error::StorageError;
 use crate::storage::store::{Bounds, Entries, KeyFilter, NotCached, Usage, View};
 
@@ -170,7 +171,7 @@ impl LsmView {
             return Err(NotCached);
         }
         let file = self.directory.stores.descriptors.access_for_blob_file(&(self.tree, id).into()).ok_or(NotCached)?;
-        let blob = cached::read(&file, offset, BLOB_HEADER_BYTES + key.len() + len as usize)?;
+        let blob = read_cached(&file, offset, BLOB_HEADER_BYTES + key.len() + len as usize).ok_or(NotCached)?;
         value_in_blob(&blob.into(), key).ok_or(NotCached)
     }
 
