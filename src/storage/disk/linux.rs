@@ -8,8 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{FallocateFlags, OFlags, fcntl_getfl, fcntl_setfl};
-use rustix::io::{Errno, retry_on_intr};
-use rustix::io::{ReadWriteFlags, preadv2};
+use rustix::io::{Errno, ReadWriteFlags, preadv2, retry_on_intr};
 
 use super::{BlockBuffer, VolumeFile};
 
@@ -93,7 +92,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         rustix::io::write(&file, b"abcd").unwrap();
         let probe = preadv2(&file, &mut [io::IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
-        let is_supported = probe != Err(rustix::io::Errno::OPNOTSUPP);
+        let is_supported = probe != Err(Errno::OPNOTSUPP);
         assert_eq!(read_cached(&file, 1, 3), is_supported.then(|| b"bcd".to_vec()));
         assert_eq!(read_cached(&file, 1, 4), None);
     }
