@@ -32,10 +32,18 @@ pub struct EvictionSample {
     shard: ShardId,
 }
 
-/// Splits `bytes` among shards, in proportion to their shares of the best `victims` among the samples.
-pub fn divide_excess(bytes: u64, mut samples: Vec<EvictionSample>, victims: usize) -> BTreeMap<ShardId, u64> {
-    samples.sort_by_key(|sample| sample.worth);
-    samples.truncate(victims);
+/// Splits `bytes` among shards, in proportion to their shares of the best victims among the samples. These end at the
+/// keys or the bytes of `victims`, whichever comes first.
+pub fn divide_excess(bytes: u64, mut samples: Vec<EvictionSample>, victims: Holding) -> BTreeMap<ShardId, u64> {
+    // All nodes must break ties alike, because each shard evicts the most that any node asks for.
+    samples.sort_unstable_by_key(|sample| (sample.worth, sample.shard));
+    samples.truncate(victims.keys as usize);
+    let mut bytes_left = victims.bytes;
+    samples.retain_mut(|sample| {
+        sample.bytes = sample.bytes.min(bytes_left);
+        bytes_left -= sample.bytes;
+        sample.bytes > 0
+    });
     let (all_bytes, mut shares) = (samples.iter().map(|sample| u128::from(sample.bytes)).sum(), BTreeMap::new());
     for sample in samples {
         *shares.entry(sample.shard).or_default() +=

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::keyspace::Holding;
 use crate::node::engine::{EvictionSample, divide_excess};
 use crate::node::limits::memory::Memory;
 use crate::node::workers::{Engines, Note};
@@ -21,8 +22,10 @@ pub(super) struct EvictionRounds {
 struct Round {
     /// The number of engines that have yet to answer.
     awaited: usize,
+    /// The excess at the start. The samples may lack the keys that were written since.
+    bytes: u64,
     samples: Vec<EvictionSample>,
-    victims: usize,
+    victims: Holding,
     has_seen_tick: bool,
 }
 
@@ -42,7 +45,7 @@ impl EvictionRounds {
                 it.engines.tell(Note::Sampled(number, it.engine.sample_for_eviction(part, it.now, it.wall)));
             });
         }
-        self.running = Some(Round { awaited, samples: Vec::new(), victims, has_seen_tick: false });
+        self.running = Some(Round { awaited, bytes, samples: Vec::new(), victims, has_seen_tick: false });
     }
 
     pub(super) fn sampled(&mut self, number: u64, samples: Vec<EvictionSample>, memory: &Memory, engines: &Engines) {
@@ -65,7 +68,7 @@ impl EvictionRounds {
     fn finish(&mut self, memory: &Memory, engines: &Engines) {
         let Some(round) = self.running.take() else { return };
         self.pauses = round.samples.is_empty();
-        let bytes = memory.weight().undivided_bytes(memory.limit_bytes());
+        let bytes = memory.weight().undivided_bytes(memory.limit_bytes()).min(round.bytes);
         let mut orders: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         for (shard, share) in divide_excess(bytes, round.samples, round.victims).into_iter().filter(|_| bytes > 0) {
             orders.entry(engines.index_of(shard)).or_default().push((shard, share));

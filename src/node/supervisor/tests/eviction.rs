@@ -147,3 +147,60 @@ fn c7_an_engine_that_does_not_answer_is_left_out_of_the_division() {
     cluster.ticks(8);
     assert_eq!((before[0], evicted(&cluster)), (0, before), "its late samples start no second division");
 }
+
+/// Adds keys with values of `bytes` to a shard, while no time passes.
+fn fill_shard(cluster: &mut Cluster, shard: ShardId, count: u64, bytes: usize) {
+    let leader = cluster.leaders(shard)[0];
+    let prefix = cluster.key_of(shard);
+    let first = cluster.replica(leader, shard).machine().usage().keys;
+    for number in first..first + count {
+        cluster.write(leader, &["SET", &format!("{prefix}{number:03}"), &"v".repeat(bytes)]);
+    }
+    cluster.exchange();
+}
+
+#[test]
+fn nodes_agree_among_equal_victims_whichever_engine_answers_first() {
+    let mut cluster = with_policy(Cluster::new(2, 2, EngineOptions::default()), AllkeysLru);
+    fill_shard(&mut cluster, A, 10, 1000);
+    fill_shard(&mut cluster, B, 10, 1000);
+    cluster.ticks(4);
+    cluster.nodes[0].stall(A);
+    cluster.nodes[1].stall(B);
+    limit(&cluster, |used| used - 4000);
+    cluster.ticks(1);
+    cluster.nodes.iter_mut().for_each(|node| node.resume());
+    cluster.exchange();
+    cluster.ticks(8);
+    assert_eq!(cluster.replica(0, A).counts().evicted + cluster.replica(1, B).counts().evicted, 4);
+}
+
+#[test]
+fn a_shard_keeps_its_small_hot_keys_while_large_cold_keys_cover_the_excess() {
+    let mut cluster = with_policy(Cluster::new(1, 2, EngineOptions::default()), AllkeysLru);
+    fill_shard(&mut cluster, A, 10, 10_000);
+    cluster.ticks(4);
+    fill_shard(&mut cluster, B, 200, 500);
+    limit(&cluster, |used| used - 40_000);
+    cluster.ticks(8);
+    assert_eq!([A, B].map(|shard| cluster.replica(0, shard).counts().evicted), [4, 0]);
+}
+
+#[test]
+fn an_excess_that_grows_during_a_round_is_not_divided_by_its_samples() {
+    let mut cluster = with_policy(Cluster::new(1, 2, EngineOptions::default()), AllkeysLru);
+    for (shard, count) in [(B, 1), (A, 10), (B, 10)] {
+        fill_shard(&mut cluster, shard, count, 1000);
+        cluster.ticks(4);
+    }
+    cluster.nodes[0].stall(B);
+    limit(&cluster, |used| used - 500);
+    cluster.ticks(1);
+    fill_shard(&mut cluster, A, 8, 1000);
+    cluster.nodes[0].resume();
+    cluster.exchange();
+    cluster.ticks(8);
+    let evicted = [A, B].map(|shard| cluster.replica(0, shard).counts().evicted);
+    // B's old key can count in two rounds, because the first needs only half of it.
+    assert!(matches!(evicted, [8, 1] | [7, 2]), "{evicted:?}");
+}
