@@ -56,6 +56,7 @@ pub struct Lua {
     pub(super) checkpoint: Checkpoint,
     /// Empty between uses.
     pub(super) scratch: Vec<u8>,
+    pub(super) tolerates_nil_keys: bool,
 }
 
 pub fn cut_back<T>(arena: &mut Vec<T>, len: usize) {
@@ -88,9 +89,16 @@ impl Lua {
             library: LibraryState::default(),
             checkpoint: Checkpoint::default(),
             scratch: Vec::new(),
+            tolerates_nil_keys: false,
         };
         library::install(&mut lua).expect("no limits hold yet");
         lua
+    }
+
+    /// Lets `t[nil] = v` succeed if the table's first node is free. That is wrong, but release 0.3.0 does it, and
+    /// replicas of its logs must agree with it.
+    pub fn tolerate_nil_keys(&mut self) {
+        self.tolerates_nil_keys = true;
     }
 
     pub fn host_function(&mut self, id: u16) -> LuaValue {
@@ -313,7 +321,9 @@ impl Lua {
 
     fn put(&mut self, table: LuaTable, key: LuaValue, value: LuaValue) -> LuaResult<()> {
         let contents = &mut self.tables[table.0 as usize];
-        if let Some(place) = contents.get_mut(&key, &self.strings, &self.meter) {
+        if let Some(place) = contents.get_mut(&key, &self.strings, &self.meter)
+            && (!key.is_nil() || self.tolerates_nil_keys)
+        {
             *place = value;
             return self.meter.charge(1);
         }

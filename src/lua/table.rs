@@ -68,7 +68,7 @@ impl TableContents {
         }
     }
 
-    /// The value of a key that already has an array element or node.
+    /// The value of a key that already has an array element or node. Nil may match a free node, so callers check for it.
     #[inline]
     pub fn get_mut(&mut self, key: &LuaValue, strings: &StringArena, meter: &StepMeter) -> Option<&mut LuaValue> {
         let (position, len) = (self.position(key, strings, meter)?, self.array.len());
@@ -221,7 +221,8 @@ impl TableContents {
         let mut previous = self.home(&occupant.key);
         if previous == home {
             self.nodes[free].next = occupant.next;
-            self.nodes[home].next = free as u32;
+            // A node with a tolerated nil key looks free. Linked to itself, it would make searches endless.
+            self.nodes[home].next = if free == home { NO_NODE } else { free as u32 };
             return Some(free);
         }
         // The occupant belongs to another chain, so move it to the free node.

@@ -63,11 +63,11 @@ const LOG_LEVELS: [(&str, u8); 4] = [("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG
 const REPLICATION: [(&str, u8); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
-/// What the globals of an interpreter have. It follows from the feature level, because scripts can see it.
+/// The globals and behavior of an interpreter. It follows from the feature level, because scripts can see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dialect {
     Redis7,
-    /// A newer version number, and Valkey's `server` as a second name for `redis`.
+    /// A newer version number, and Valkey's `server` as a second name for `redis`. Nil is never a table key.
     Redis8,
 }
 

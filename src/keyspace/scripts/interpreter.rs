@@ -27,6 +27,9 @@ thread_local! {
 
 pub fn interpreter(dialect: Dialect) -> (Lua, LibraryTables) {
     let mut lua = Lua::new();
+    if dialect == Dialect::Redis7 {
+        lua.tolerate_nil_keys();
+    }
     let tables = api::install(&mut lua, dialect).expect("no limits hold before the first run");
     lua.seal();
     (lua, tables)

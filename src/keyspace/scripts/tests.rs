@@ -314,6 +314,16 @@ pub(super) fn at_level_2() -> Keyspace {
     keyspace
 }
 
+#[test]
+fn nil_is_refused_as_a_table_key_from_level_3_and_hangs_no_earlier_level() {
+    // The table has two nodes, and the first is free. The chains of nil, 0 and false start there.
+    let source = "local t = {[true] = 1, [true] = 1} t[nil] = 2 local n = t[nil] t[0] = 3 return t[false] or n + t[0]";
+    let mut keyspace = at_level_2();
+    begins(&eval(&mut keyspace, source), ":5");
+    keyspace.rise(Level(3));
+    begins(&eval(&mut keyspace, source), "-ERR user_script:1: table index is nil");
+}
+
 /// Offers scripts with their sources and this date, or without. Returns the reply.
 fn offer(keyspace: &mut Keyspace, sources: &[String], date_ms: Option<u64>) -> String {
     let offers = sources.iter().map(String::as_bytes);

@@ -107,9 +107,10 @@ impl Lua {
                         Table(table) if table.0 >= self.checkpoint.tables => &mut tables[table.0 as usize],
                         _ => break instruction,
                     };
-                    let is_plain = table.metatable.is_none();
-                    match table.get_mut(operand!(b), strings, meter) {
-                        Some(place) if is_plain || !place.is_nil() => *place = *operand!(c),
+                    let key = operand!(b);
+                    let may_fill = table.metatable.is_none() && (!key.is_nil() || self.tolerates_nil_keys);
+                    match table.get_mut(key, strings, meter) {
+                        Some(place) if may_fill || !place.is_nil() => *place = *operand!(c),
                         _ => break instruction,
                     }
                 }

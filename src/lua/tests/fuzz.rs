@@ -77,6 +77,33 @@ fn all_functions_with_any_arguments() {
 }
 
 #[test]
+fn tables_keep_every_valid_key_and_refuse_the_others() {
+    const KEYS: [&str; 14] = ["nil", "0/0", "0", "false", "true", "1", "2", "3", "-1", "0.5", "'a'", "'b'", "''", "_G"];
+    const INVALID_KEYS: usize = 2;
+    let mut lua = interpreter();
+    let mut tolerant = interpreter();
+    tolerant.tolerate_nil_keys();
+    rounds(|random| {
+        let mut source = format!("local refused, t = 0, {{{}}}", "x = nil, ".repeat(random.random_range(0..9)));
+        let mut expected = KEYS.map(|_| "nil");
+        let mut refused = 0;
+        for _ in 0..random.random_range(1..25) {
+            let at = random.random_range(0..KEYS.len());
+            let key = KEYS[at];
+            let value = *["nil", "7", "8", "9"].choose(random).unwrap();
+            let set =
+                if random.random() { format!("t[{key}] = {value}") } else { format!("rawset(t, {key}, {value})") };
+            source += &format!(" if not pcall(function() {set} end) then refused = refused + 1 end");
+            if at < INVALID_KEYS { refused += 1 } else { expected[at] = value }
+        }
+        source += &format!(" return refused, t[{}]", KEYS.join("], t["));
+        assert_eq!(outcome(&mut lua, LIMITS, &source), format!("{refused}, {}", expected.join(", ")), "{source}");
+        // A nil key may displace others, but every search ends.
+        assert_eq!(outcome(&mut tolerant, LIMITS, &source).split(", ").count(), 1 + KEYS.len(), "{source}");
+    });
+}
+
+#[test]
 fn strings_that_share_bytes_keep_them() {
     let (mut lua, mut all) = (interpreter(), Vec::<(LuaString, Vec<u8>)>::new());
     rounds(|random| {
