@@ -7,7 +7,7 @@ use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS, QueueStep};
 use crate::net::Moment;
 use crate::node::machine::Machine;
 use crate::protocol::wire::Wire;
-use crate::topology::{Level, LogTime, Term};
+use crate::topology::{Epoch, Level, LogTime, Term};
 
 /// A leader logs a tick when its clock is this far ahead of log time, so that it can report the time to proxies.
 const SILENCE_MAX_MS: u64 = 20_000;
@@ -146,7 +146,7 @@ impl ShardClock {
 
 /// Whether the shard has ever had a slot. Its first slot sets its log time, by which writes that follow a moved slot are dated.
 fn has_time(machine: &Machine) -> bool {
-    machine.keyspace().is_some_and(|keyspace| keyspace.past().next().is_some())
+    machine.keyspace().is_some_and(|keyspace| keyspace.past().any(|(_, past)| past.taken > Epoch(0)))
 }
 
 /// On a new leader: logs the time, so that followers learn it. The catalog has no log time.
@@ -182,5 +182,27 @@ pub fn tick_if_idle(keyspace: &Keyspace, time: LogTime, cx: &mut Context<'_, '_>
     let silence_ms = if keyspace.has_queues() { SILENCE_WITH_QUEUES_MAX_MS } else { SILENCE_MAX_MS };
     if time.0 > keyspace.log_time().0 + silence_ms {
         cx.propose_tick(time);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Step;
+    use crate::topology::{Slot, SlotEpoch};
+
+    #[test]
+    fn a_shard_that_has_only_refused_slots_reports_no_log_time() {
+        for (has_slot, expected) in [(false, LogTime(0)), (true, LogTime(700))] {
+            let mut keyspace = Keyspace::new(7);
+            let step = Step::ImportRefuse { slots: vec![SlotEpoch { slot: Slot::of_key(b"a"), epoch: Epoch(2) }] };
+            keyspace.apply(&Entry::Move { time: LogTime(700), step }, &mut Vec::new()).unwrap();
+            if has_slot {
+                keyspace.own(Slot::of_key(b"b"), Epoch(1));
+            }
+            let machine = Machine::Data(Box::new(keyspace));
+            let wall = LogTime(1_700_000_000_000);
+            assert_eq!(ShardClock::default().reported(&machine, Level(1), Moment::default(), wall), expected);
+        }
     }
 }
