@@ -405,8 +405,9 @@ fn run_all(first: u64, count: u64, seconds: u64) -> (Report, Vec<u64>) {
                 Ok(report) if count < 10 => println!("seed {seed}: {report:?}"),
                 Ok(report) => total.0.add(report),
                 Err(_) => {
+                    let disk = env::var("PONTOON_DISK").map(|it| format!(" PONTOON_DISK={it}")).unwrap_or_default();
                     eprintln!(
-                        "seed {seed} failed: PONTOON_SEED={seed} PONTOON_SIMULATE_S={seconds} cargo test --test simulation a_cluster"
+                        "seed {seed} failed: PONTOON_SEED={seed} PONTOON_SIMULATE_S={seconds}{disk} cargo test --test simulation a_cluster"
                     );
                     total.1.push(seed);
                     if one_is_enough {

@@ -84,6 +84,11 @@ impl Proxy {
         let (clock, backlog) = (MachineClock::new(), VecDeque::new());
         Self { clock, life: 0, running: None, paused: false, hindered_us: 0, backlog }
     }
+
+    pub fn knows_only_one_shard(&self) -> bool {
+        let catalog = self.running.as_ref().and_then(|running| running.engine.catalog());
+        catalog.is_some_and(|catalog| catalog.data_shards().len() == 1)
+    }
 }
 
 impl World {

@@ -45,6 +45,9 @@ impl Ring {
 
 struct Connection {
     stream: StreamId,
+    proxy: usize,
+    /// Whether the proxy knew only one shard when the last pipeline was sent.
+    had_one_shard: bool,
     ring: usize,
     input: Vec<u8>,
     /// The replies that are due. `None` is a count that a reader asked for.
@@ -53,6 +56,11 @@ struct Connection {
 }
 
 impl Connection {
+    /// The guarantee excepts a pipeline that is in flight when a cluster gains its second shard.
+    fn is_covered(&self, world: &World) -> bool {
+        !self.had_one_shard || world.catalog.data_shards().len() == 1
+    }
+
     fn ask(&mut self, out: &mut Vec<u8>, words: &[&str], reply: Option<Reply>) {
         out.extend(command(words));
         self.due.push_back(reply);
@@ -110,6 +118,7 @@ impl Pipelines {
         let Some(connection) = self.connections.get_mut(&client) else { return self.connect(world, client) };
         let Some(number) = watched.filter(|_| connection.due.is_empty()) else { return };
         connection.ring = number;
+        connection.had_one_shard = world.proxies[connection.proxy].knows_only_one_shard();
         let ring = &mut self.rings[number];
         let mut out = Vec::new();
         if client < FIRST + WRITERS {
@@ -137,7 +146,15 @@ impl Pipelines {
             self.rings.push(Ring { keys, is_all, sent: 0, promised: 0, early: None });
         }
         let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));
-        let mut connection = Connection { stream, ring, input: Vec::new(), due: VecDeque::new(), counts: Vec::new() };
+        let mut connection = Connection {
+            stream,
+            proxy,
+            had_one_shard: false,
+            ring,
+            input: Vec::new(),
+            due: VecDeque::new(),
+            counts: Vec::new(),
+        };
         let mut out = Vec::new();
         let setting = if is_all { ["CLIENT", "ORDER", "all"] } else { ["CLIENT", "READS", "strong"] };
         connection.ask(&mut out, &setting, Some(Reply::text("OK")));
@@ -157,7 +174,8 @@ impl Pipelines {
                 (Answer::Value(reply), None) => connection.counts.insert(0, count_in(&reply)),
                 (Answer::Error(error), _) => {
                     // Only at `all` does the promise outlast a failure. Other errors, such as a full disk, leave a gap.
-                    if client == FIRST + 1 && (error.starts_with("TIMEOUT") || error.starts_with("UNAVAILABLE")) {
+                    let is_outage = error.starts_with("TIMEOUT") || error.starts_with("UNAVAILABLE");
+                    if client == FIRST + 1 && is_outage && connection.is_covered(world) {
                         self.rings[connection.ring].promised = self.rings[connection.ring].sent;
                     }
                     world.close_end(stream, 0);
@@ -165,7 +183,10 @@ impl Pipelines {
                 }
             }
         }
-        if connection.counts.len() == COUNTERS {
+        if connection.due.is_empty() && !connection.is_covered(world) {
+            world.close_end(stream, 0);
+            self.connections.remove(&client);
+        } else if connection.counts.len() == COUNTERS {
             self.rings[connection.ring].observe(&std::mem::take(&mut connection.counts));
         } else if client < FIRST + WRITERS && connection.due.is_empty() {
             self.rings[connection.ring].promised = self.rings[connection.ring].sent;
