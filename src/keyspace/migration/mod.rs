@@ -217,6 +217,11 @@ impl Keyspace {
         self.moves.past.iter().map(|(slot, past)| (*slot, past))
     }
 
+    /// Whether the shard owns a slot, or ever did.
+    pub fn has_had_slots(&self) -> bool {
+        self.ownership() > 0 || self.past().any(|(_, past)| past.taken > Epoch(0))
+    }
+
     /// Whether the shard takes no more slots.
     pub const fn is_closing(&self) -> bool {
         self.moves.is_closing

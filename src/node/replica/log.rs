@@ -346,7 +346,7 @@ impl AppliedLog {
     pub fn progress(&self) -> Option<LogProgress> {
         let keyspace = self.keyspace().filter(|_| !self.has_failed())?;
         let applied = if self.backlog.is_empty() { self.state_index } else { self.applied() };
-        let is_unused = keyspace.log_time() == LogTime(0) || keyspace.ownership() == 0 && keyspace.owned().is_empty();
+        let is_unused = keyspace.log_time() == LogTime(0) || !keyspace.has_had_slots();
         Some(LogProgress { shard: self.shard, applied, is_unused, is_drained: keyspace.is_drained() })
     }
 

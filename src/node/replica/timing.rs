@@ -7,7 +7,7 @@ use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS, QueueStep};
 use crate::net::Moment;
 use crate::node::machine::Machine;
 use crate::protocol::wire::Wire;
-use crate::topology::{Epoch, Level, LogTime, Term};
+use crate::topology::{Level, LogTime, Term};
 
 /// A leader logs a tick when its clock is this far ahead of log time, so that it can report the time to proxies.
 const SILENCE_MAX_MS: u64 = 20_000;
@@ -146,7 +146,7 @@ impl ShardClock {
 
 /// Whether the shard has ever had a slot. Its first slot sets its log time, by which writes that follow a moved slot are dated.
 fn has_time(machine: &Machine) -> bool {
-    machine.keyspace().is_some_and(|keyspace| keyspace.past().any(|(_, past)| past.taken > Epoch(0)))
+    machine.keyspace().is_some_and(Keyspace::has_had_slots)
 }
 
 /// On a new leader: logs the time, so that followers learn it. The catalog has no log time.
@@ -189,7 +189,7 @@ pub fn tick_if_idle(keyspace: &Keyspace, time: LogTime, cx: &mut Context<'_, '_>
 mod tests {
     use super::*;
     use crate::keyspace::Step;
-    use crate::topology::{Slot, SlotEpoch};
+    use crate::topology::{Epoch, Slot, SlotEpoch};
 
     #[test]
     fn a_shard_that_has_only_refused_slots_reports_no_log_time() {

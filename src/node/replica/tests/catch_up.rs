@@ -3,8 +3,10 @@
 
 use super::*;
 use crate::consensus::SpoolTask;
+use crate::keyspace::{ExportEndHow, Step};
 use crate::node::engine::{Conditions, DiskSpace};
 use crate::storage::{SimulatedDisk, SpoolDir};
+use crate::topology::Revision;
 
 const AWAY: usize = 2;
 
@@ -143,4 +145,28 @@ fn r12_a_state_comes_as_a_whole_and_who_waits_for_what_was_before_it_asks_again(
     assert!(keyspace.knows_write(id) && replica.log().state_index() == index);
     assert_eq!([asked, other].map(|id| trio.refusal(id)), [Some(RefusalReason::Unknown); 2]);
     assert_eq!(trio.refusal(wait), Some(RefusalReason::NotLeader));
+}
+
+#[test]
+fn a_shard_whose_initial_slots_have_left_may_have_published_messages() {
+    let slot = Slot::of_key(b"k");
+    let steps = [
+        Step::ExportStart { to: ShardId(2), revision: Revision(1), slots: vec![slot] },
+        Step::Freeze { number: 1, round: 1 },
+        Step::ExportEnd { number: 1, how: ExportEndHow::Gone },
+    ];
+    for had_slot in [false, true] {
+        let mut state = Keyspace::new(1);
+        if had_slot {
+            state.own(slot, Epoch(1));
+        }
+        for step in steps.clone() {
+            state.apply(&Entry::Move { time: LogTime(700), step }, &mut Vec::new()).unwrap();
+        }
+        assert!(state.owned().is_empty());
+        let mut trio = Trio::led(second(), true);
+        trio.install(1, state);
+        // Only an unused shard's feed continues from a snapshot without a gap.
+        assert_eq!(trio.replica(1).log().progress().unwrap().is_unused, !had_slot);
+    }
 }
