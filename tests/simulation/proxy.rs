@@ -84,11 +84,6 @@ impl Proxy {
         let (clock, backlog) = (MachineClock::new(), VecDeque::new());
         Self { clock, life: 0, running: None, paused: false, hindered_us: 0, backlog }
     }
-
-    pub fn knows_only_one_shard(&self) -> bool {
-        let catalog = self.running.as_ref().and_then(|running| running.engine.catalog());
-        catalog.is_some_and(|catalog| catalog.data_shards().len() == 1)
-    }
 }
 
 impl World {
@@ -206,7 +201,12 @@ impl World {
                     running.engine.node_lost(node, &LinkError::Socket("refused".to_owned()));
                 }
             }
-            ProxyHappening::Stream { stream, parcel } => running.get(stream, parcel, now),
+            ProxyHappening::Stream { stream, parcel } => {
+                if running.engine.catalog().is_some_and(|catalog| catalog.data_shards().len() == 1) {
+                    self.read_with_one_shard.insert(stream);
+                }
+                running.get(stream, parcel, now);
+            }
         }
         self.proxy_turn(proxy, &mut running);
         self.proxies[proxy].running = Some(running);

@@ -97,6 +97,8 @@ pub struct World {
     pub proxies_heard: BTreeMap<(usize, u64), u64>,
     /// The life of the proxy that opened each connection to a node.
     pub proxy_streams: BTreeMap<StreamId, (usize, u64)>,
+    /// The connections whose input reached a proxy that knew only one shard.
+    pub read_with_one_shard: BTreeSet<StreamId>,
     pub links: Vec<Vec<Link>>,
     pub streams: BTreeMap<StreamId, Stream>,
     pub next_stream: StreamId,
@@ -152,6 +154,7 @@ impl World {
             proxies: (0..setting.proxies).map(|_| Proxy::new()).collect(),
             proxies_heard: BTreeMap::new(),
             proxy_streams: BTreeMap::new(),
+            read_with_one_shard: BTreeSet::new(),
             links,
             streams: BTreeMap::new(),
             next_stream: 0,

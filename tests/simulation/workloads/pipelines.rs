@@ -45,9 +45,6 @@ impl Ring {
 
 struct Connection {
     stream: StreamId,
-    proxy: usize,
-    /// Whether the proxy knew only one shard when the last pipeline was sent.
-    had_one_shard: bool,
     ring: usize,
     input: Vec<u8>,
     /// The replies that are due. `None` is a count that a reader asked for.
@@ -56,9 +53,9 @@ struct Connection {
 }
 
 impl Connection {
-    /// The guarantee excepts a pipeline that is in flight when a cluster gains its second shard.
+    /// The guarantee excepts a pipeline that its proxy accepted before it learned of a second shard.
     fn is_covered(&self, world: &World) -> bool {
-        !self.had_one_shard || world.catalog.data_shards().len() == 1
+        !world.read_with_one_shard.contains(&self.stream) || world.catalog.data_shards().len() == 1
     }
 
     fn ask(&mut self, out: &mut Vec<u8>, words: &[&str], reply: Option<Reply>) {
@@ -118,7 +115,7 @@ impl Pipelines {
         let Some(connection) = self.connections.get_mut(&client) else { return self.connect(world, client) };
         let Some(number) = watched.filter(|_| connection.due.is_empty()) else { return };
         connection.ring = number;
-        connection.had_one_shard = world.proxies[connection.proxy].knows_only_one_shard();
+        world.read_with_one_shard.remove(&connection.stream);
         let ring = &mut self.rings[number];
         let mut out = Vec::new();
         if client < FIRST + WRITERS {
@@ -146,15 +143,7 @@ impl Pipelines {
             self.rings.push(Ring { keys, is_all, sent: 0, promised: 0, early: None });
         }
         let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));
-        let mut connection = Connection {
-            stream,
-            proxy,
-            had_one_shard: false,
-            ring,
-            input: Vec::new(),
-            due: VecDeque::new(),
-            counts: Vec::new(),
-        };
+        let mut connection = Connection { stream, ring, input: Vec::new(), due: VecDeque::new(), counts: Vec::new() };
         let mut out = Vec::new();
         let setting = if is_all { ["CLIENT", "ORDER", "all"] } else { ["CLIENT", "READS", "strong"] };
         connection.ask(&mut out, &setting, Some(Reply::text("OK")));
