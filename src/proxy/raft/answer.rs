@@ -8,7 +8,7 @@ use super::orphans::waits_for_leader;
 use super::read_order::Logging;
 use super::request::PendingKind;
 use super::straying::Verdict;
-use super::{RaftShards, Request, covering};
+use super::{RaftShards, Request, covering, pacing};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
@@ -74,8 +74,10 @@ impl Frontend<RaftShards> {
         let queue = &mut client.backend.queues[at];
         queue.remove(&mut self.requests, key);
         queue.floor = queue.floor.max(head.index);
-        queue.pace.progress = self.env.now();
         let request = &self.requests[key];
+        if !pacing::is_followed_by_own_part(request, queue, &self.requests) {
+            queue.pace.progress = self.env.now();
+        }
         if request.write || request.backend.read.strong {
             queue.confirmed_at = queue.confirmed_at.max(request.backend.handed_at);
             queue.doubts_floor = false;

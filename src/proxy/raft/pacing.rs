@@ -95,6 +95,14 @@ pub fn is_in_window(client: &Client<RaftShards>, shard: ShardIndex, requests: &R
     oldest.take(client.window.depth() as usize).any(|key| waits_for(requests, key, shard))
 }
 
+/// Whether a queue continues with another part of the request that `answered` belongs to. A request's own replies do
+/// not restart its deadline.
+#[inline]
+pub fn is_followed_by_own_part(answered: &Request, queue: &RequestQueue, requests: &Requests) -> bool {
+    let Answer::Part(whole) = answered.answer else { return false };
+    queue.first().is_some_and(|next| matches!(requests[next].answer, Answer::Part(other) if other == whole))
+}
+
 /// Restarts a request's deadline from the last progress of its queue.
 pub fn extend_deadline(
     request: &mut Request,

@@ -103,6 +103,15 @@ impl RequestQueue {
         }
     }
 
+    /// Appends a request that comes from another queue.
+    pub fn put_rerouted(&mut self, requests: &mut Requests, key: RequestKey) {
+        if self.first().is_none() {
+            // The request did not wait for the replies that this queue got, so they do not extend its deadline.
+            self.pace.progress = Moment::default();
+        }
+        self.put(requests, key);
+    }
+
     /// Records that a request that arrived at `born` is delayed.
     #[cold]
     pub fn note_delay(&mut self, waited_for: WaitedFor, born: Moment, now: Moment) {

@@ -92,7 +92,7 @@ impl Frontend<RaftShards> {
         if to == from {
             client.backend.queues[at].insert_before(&mut self.requests, part_key, key);
         } else {
-            client.backend.queues[at].put(&mut self.requests, part_key);
+            client.backend.queues[at].put_rerouted(&mut self.requests, part_key);
             queues.push(to);
             self.env.stats().reroutes.add(1);
         }

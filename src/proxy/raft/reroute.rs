@@ -19,7 +19,6 @@ use crate::cluster_view::routing::{Heard, ShardIndex, Standing};
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{ClientId, ClientRef, Frontend};
-use crate::net::Moment;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::Refusal;
@@ -300,12 +299,7 @@ impl Frontend<RaftShards> {
         let at = client.backend.queue_at(from);
         client.backend.queues[at].remove(&mut self.requests, key);
         let at = client.backend.queue_at(to);
-        let queue = &mut client.backend.queues[at];
-        if queue.first().is_none() {
-            // The request did not wait for the replies that this queue got, so they do not extend its deadline.
-            queue.pace.progress = Moment::default();
-        }
-        queue.put(&mut self.requests, key);
+        client.backend.queues[at].put_rerouted(&mut self.requests, key);
         queues.push(to);
         self.env.stats().reroutes.add(1);
     }
