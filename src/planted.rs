@@ -21,6 +21,8 @@ macro_rules! bugs {
 bugs! {
     /// Leases keep running while a shard has no leader.
     LeasesByLogTime,
+    /// The jump of a new shard's clock at its first slot counts against leases.
+    FirstSlotShortensLeases,
     /// A task that is taken again keeps the token of its last worker.
     TokenGivenAgain,
     /// A task of a lane is ready while another one is taken.

@@ -342,6 +342,10 @@ impl AppliedLog {
         self.clock.observe(&self.machine, self.group.applied().term, is_starting, turn);
     }
 
+    pub(super) fn settle_clock(&mut self, turn: &Turn<'_>) -> bool {
+        self.clock.settle(&self.machine, turn)
+    }
+
     /// The progress that the pub/sub hub follows. `None` if the replica has no keyspace or has stopped.
     pub fn progress(&self) -> Option<LogProgress> {
         let keyspace = self.keyspace().filter(|_| !self.has_failed())?;

@@ -108,11 +108,14 @@ impl ShardClock {
         if counts_elapsed(machine.level()) && !is_starting {
             self.heard.hear(machine.log_time(), turn.now);
         }
-        if let Some(leader) = self.leader.as_mut().filter(|leader| leader.is_provisional())
-            && let Some(keyspace) = machine.keyspace().filter(|keyspace| keyspace.ownership() > 0)
-        {
-            leader.settle(turn.now, turn.wall, keyspace.log_time());
-        }
+    }
+
+    /// Sets a leader's provisional clock if the first slot has arrived. Returns whether it did.
+    pub fn settle(&mut self, machine: &Machine, turn: &Turn<'_>) -> bool {
+        let Some(leader) = self.leader.as_mut().filter(|leader| leader.is_provisional()) else { return false };
+        let Some(keyspace) = machine.keyspace().filter(|keyspace| keyspace.ownership() > 0) else { return false };
+        leader.settle(turn.now, turn.wall, keyspace.log_time());
+        true
     }
 
     /// Called periodically. Returns whether a leader has just begun to count elapsed time, because the feature level was raised.
@@ -156,7 +159,7 @@ pub fn log_first_time(cx: &mut Context<'_, '_>) {
     if !leader.is_elapsed() {
         tick_if_idle(keyspace, time, cx);
     } else if keyspace.has_queues() {
-        cx.propose(&Entry::Queue { time, step: &QueueStep::Lead {}.encoded() });
+        log_lease_pause(cx);
     } else {
         cx.propose_tick(time);
         // The first slot may arrive at once and advance log time. An offset that was never logged would then be wrong by as much.
@@ -164,6 +167,12 @@ pub fn log_first_time(cx: &mut Context<'_, '_>) {
             log_offset(time, cx);
         }
     }
+}
+
+/// On a leader: logs the time in an entry that excludes the interval since the previous one from lease time.
+#[cold]
+pub fn log_lease_pause(cx: &mut Context<'_, '_>) {
+    cx.propose(&Entry::Queue { time: cx.clock(), step: &QueueStep::Lead {}.encoded() });
 }
 
 /// On a leader: logs the wall clock's offset from log time `time`, if it has changed. Later entries use the offset to convert dates.

@@ -24,7 +24,7 @@ const PLANNED_MAX: usize = 256;
 wire_enum! {
     /// The payload of [`Entry::Queue`](crate::keyspace::Entry::Queue).
     pub enum QueueStep<'a> {
-        /// A new leader's first entry. The time since the previous entry does not count against leases.
+        /// Follows an election, or a shard's first slot. The time since the previous entry does not count against leases.
         Lead {} = 0,
         /// A task has become due or a stream entry idle for waiting clients, or a member's lease has expired.
         Wake { database: Database, key: &'a [u8] } = 1,
@@ -70,7 +70,7 @@ pub struct QueueAttention {
 }
 
 impl Store {
-    /// Pauses leases if the step is a new leader's first entry. Called before the step advances log time to `time`.
+    /// Pauses leases if the step is `Lead`. Called before the step advances log time to `time`.
     #[cold]
     pub(in crate::keyspace) fn pause_leases_until(&mut self, step: &[u8], time: LogTime, ledger: &LockLedger) {
         if planted::is(Bug::LeasesByLogTime) {

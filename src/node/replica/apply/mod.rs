@@ -3,13 +3,14 @@
 pub(super) mod backlog;
 pub(super) mod stops;
 
-use super::{Context, Replica, Turn};
+use super::{Context, Replica, Turn, timing};
 use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, EntryError, Keyspace, PREFETCHED_ENTRIES, unpack};
 use crate::node::audit;
 use crate::node::forks::{ForkedWrite, WriteResult};
 use crate::node::machine::{EntryOutcome, Machine, MachineError, Marked};
 use crate::node::migration::failpoints;
+use crate::planted::{self, Bug};
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::RefusalReason;
@@ -70,7 +71,7 @@ impl Replica {
         let stop =
             self.apply_parts(committed[..run.entries].iter().flat_map(Part::all_of).skip(run.parts_applied), turn);
         self.log.backlog_mut().end_run(&run, stop.as_ref().map(|stop| stop.place), committed);
-        self.log.end_applying(self.reads.is_starting(), turn);
+        self.end_applying(turn);
         self.share.note_evicted(&mut self.log, &mut self.counts);
         let cause = stop.map(|stop| stop.cause);
         let is_behind_scripts = match cause {
@@ -141,7 +142,18 @@ impl Replica {
             parts.next().map(|part| (part.index, part.number))
         };
         self.log.backlog_mut().end_run(&run, next, &mut entries);
+        self.end_applying(turn);
+    }
+
+    fn end_applying(&mut self, turn: &mut Turn<'_>) {
         self.log.end_applying(self.reads.is_starting(), turn);
+        // The clock may jump, which must not shorten leases, including those in imports that are not applied yet.
+        if self.log.settle_clock(turn) {
+            if planted::is(Bug::FirstSlotShortensLeases) {
+                return;
+            }
+            timing::log_lease_pause(context!(self, turn));
+        }
     }
 
     fn apply_parts<'a>(&mut self, mut parts: impl Iterator<Item = Part<'a>>, turn: &mut Turn<'_>) -> Option<Stop> {

@@ -1,8 +1,9 @@
 //! Log time from feature level 1 on, across leader changes.
 
 use super::*;
-use crate::keyspace::Step;
+use crate::keyspace::{QueueStep, Step, unpack};
 use crate::protocol::internal::migration::SlotSeal;
+use crate::protocol::wire::Wire;
 use crate::topology::{Level, MoveId, SlotEpoch};
 
 impl Trio {
@@ -206,4 +207,23 @@ fn idle_replicas_keep_their_leader_and_stay_fresh_without_turns() {
     assert_eq!(turns, 3 * 10, "one for each staleness probe");
     assert_eq!((trio.leaders(), trio.replica(0).group().term()), (vec![0], term));
     assert!((0..3).all(|node| trio.replica(node).status(trio.now(), trio.wall()).fresh));
+}
+
+#[test]
+fn leases_pause_while_a_new_shard_catches_up_with_the_wall_clock() {
+    let mut trio = Trio::new(second(), true);
+    for engine in &mut trio.engines {
+        *engine.replica_mut(SHARD).unwrap().log.keyspace_mut().unwrap() = Keyspace::new(1);
+        engine.adopt_level(Level::NEWEST);
+    }
+    trio.ticks(60);
+    let arrival = trio.wall();
+    trio.propose_import(1, LogTime(arrival.0 - 300));
+    let import = trio.replica(0).group().last_index();
+    trio.ticks(2);
+    let (_, next) = trio.replica(0).group().entry(LogIndex(import.0 + 1)).expect("an entry follows the import");
+    let next = Entry::decode(unpack(&next).next().unwrap().unwrap()).unwrap();
+    let Entry::Queue { time, step } = next else { panic!("{next:?}") };
+    assert_eq!(QueueStep::decoded(step), Some(QueueStep::Lead {}));
+    assert!(time >= arrival);
 }
