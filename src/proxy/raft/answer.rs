@@ -67,7 +67,8 @@ impl Frontend<RaftShards> {
         self.count_answer(key, outcome);
         self.note_if_slow(key, body.len(), original_request);
         let client = &mut self.clients[client_id];
-        if self.requests[key].backend.holds {
+        // Any other hold is on another part of the same request.
+        if self.requests[key].backend.holds && client.backend.held == 1 {
             client.backend.queues.iter_mut().for_each(|queue| queue.pace.progress = self.env.now());
         }
         let at = client.backend.queue_at(shard);

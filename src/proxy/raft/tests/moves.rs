@@ -292,6 +292,24 @@ fn the_reply_to_one_part_does_not_restart_the_deadline_of_a_part_that_moved() {
 }
 
 #[test]
+fn a_split_request_that_holds_up_its_pipeline_keeps_its_deadline() {
+    let mut w = World::new();
+    let c = w.client();
+    let [a, b] = [1, 2].map(|number| key_of(0, number));
+    w.send(c, &["DEL", &a, &b]);
+    w.send(c, &["RENAME", &a, &b]);
+    w.cut(0);
+    w.teach_by_catalog(&a, 2, 9);
+    w.elect(0, 2);
+    let moved = w.take(1);
+    (0..20).for_each(|_| w.tick(100));
+    w.reply(1, &moved, 12, ":1\r\n");
+    (0..20).for_each(|_| w.tick(100));
+    let replies = w.read(c);
+    assert!(replies.starts_with("-TIMEOUT"), "{replies}");
+}
+
+#[test]
 fn a_split_write_of_one_shard_becomes_one_of_several() {
     let mut w = World::new();
     let c = w.client();
