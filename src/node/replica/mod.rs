@@ -382,6 +382,7 @@ impl Replica {
             self.release_parked(turn);
         }
         if self.log.is_leading() {
+            self.proposals.retry_rejected(|entry| self.log.group_mut().propose([entry]).is_ok());
             self.follow_proxies(turn);
         }
         let last = self.group().last_index();
@@ -416,7 +417,8 @@ impl Replica {
         match appended {
             Ok(()) => self.sweeping.proposed(last),
             Err(reason) => {
-                self.refuse_proposals(reason, turn);
+                let tickets = self.proposals.reject();
+                context!(self, turn).refuse_all(tickets, reason);
                 self.reads.refuse_unplaced(reason, context!(self, turn));
                 self.perform_txn_actions(None, turn);
             }

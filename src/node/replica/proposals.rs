@@ -53,6 +53,10 @@ pub struct Proposals {
     /// Whether the batch contains an entry with the wall clock's offset.
     has_offset: bool,
     sources: LoggedSources,
+    /// The batch's last entry that must be logged even if the batch is rejected.
+    required: Option<Bytes>,
+    /// Such an entry of an earlier batch. It waits outside the batch, or the engine would retry it without a pause.
+    rejected: Option<Bytes>,
 }
 
 impl Proposals {
@@ -68,6 +72,18 @@ impl Proposals {
         let mut data = Vec::with_capacity(32);
         entry.encode(level, &mut data);
         self.push(data, waiting);
+    }
+
+    /// Adds an entry that is retried ahead of later batches if this one is rejected.
+    pub fn push_required(&mut self, entry: &Entry<'_>, level: Level) {
+        self.push_entry(entry, level, None);
+        self.required = self.sealed.last().cloned();
+    }
+
+    /// Offers the required entry of a rejected batch to `append`, which returns whether the log took it.
+    #[inline]
+    pub fn retry_rejected(&mut self, append: impl FnOnce(Bytes) -> bool) {
+        self.rejected.take_if(|entry| append(entry.clone()));
     }
 
     /// Adds a tick entry, unless the batch has one.
@@ -141,7 +157,7 @@ impl Proposals {
         &mut self.sources
     }
 
-    /// Takes the log entries. Follow it with [`Self::take_waiting`] if they were appended to the log, and [`Self::discard`] if not.
+    /// Takes the log entries. Follow it with [`Self::take_waiting`] if they were appended to the log, and [`Self::reject`] if not.
     pub fn take_entries(&mut self) -> Vec<Bytes> {
         self.seal();
         (self.has_tick, self.has_offset) = (false, false);
@@ -150,7 +166,17 @@ impl Proposals {
 
     /// Takes the requests that wait for those entries.
     pub fn take_waiting(&mut self) -> impl Iterator<Item = (Position, EntryWaiter)> {
+        self.required = None;
+        self.rejected = None;
         self.waiting.drain(..)
+    }
+
+    /// Like [`Self::discard`], but keeps a required entry.
+    pub fn reject(&mut self) -> Vec<Ticket> {
+        let required = self.required.take().or(self.rejected.take());
+        let tickets = self.discard();
+        self.rejected = required;
+        tickets
     }
 
     /// Drops the batch, whose writes definitely take no effect. Returns their tickets.

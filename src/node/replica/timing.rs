@@ -172,7 +172,8 @@ pub fn log_first_time(cx: &mut Context<'_, '_>) {
 /// On a leader: logs the time in an entry that excludes the interval since the previous one from lease time.
 #[cold]
 pub fn log_lease_pause(cx: &mut Context<'_, '_>) {
-    cx.propose(&Entry::Queue { time: cx.clock(), step: &QueueStep::Lead {}.encoded() });
+    let time = cx.clock();
+    cx.proposals.push_required(&Entry::Queue { time, step: &QueueStep::Lead {}.encoded() }, cx.log.entry_level());
 }
 
 /// On a leader: logs the wall clock's offset from log time `time`, if it has changed. Later entries use the offset to convert dates.

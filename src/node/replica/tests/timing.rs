@@ -211,19 +211,32 @@ fn idle_replicas_keep_their_leader_and_stay_fresh_without_turns() {
 
 #[test]
 fn leases_pause_while_a_new_shard_catches_up_with_the_wall_clock() {
-    let mut trio = Trio::new(second(), true);
-    for engine in &mut trio.engines {
-        *engine.replica_mut(SHARD).unwrap().log.keyspace_mut().unwrap() = Keyspace::new(1);
-        engine.adopt_level(Level::NEWEST);
+    for is_transferring in [false, true] {
+        let mut trio = Trio::new(second(), true);
+        for engine in &mut trio.engines {
+            *engine.replica_mut(SHARD).unwrap().log.keyspace_mut().unwrap() = Keyspace::new(1);
+            engine.adopt_level(Level::NEWEST);
+        }
+        trio.ticks(60);
+        let arrival = trio.wall();
+        trio.propose_import(1, LogTime(arrival.0 - 300));
+        let import = trio.replica(0).group().last_index();
+        if is_transferring {
+            // The group rejects proposals until the transfer is abandoned.
+            trio.separate(0, 2);
+            let target = trio.replica(2).id();
+            trio.engines[0].replica_mut(SHARD).unwrap().group_mut().transfer(target);
+            trio.ticks(2);
+            assert_eq!(trio.replica(0).log().applied(), import);
+            assert_eq!(trio.replica(0).group().last_index(), import);
+        }
+        trio.ticks(60);
+        trio.write(0, "later");
+        trio.exchange();
+        let (_, next) = trio.replica(0).group().entry(LogIndex(import.0 + 1)).expect("an entry follows the import");
+        let next = Entry::decode(unpack(&next).next().unwrap().unwrap()).unwrap();
+        let Entry::Queue { time, step } = next else { panic!("{next:?}") };
+        assert_eq!(QueueStep::decoded(step), Some(QueueStep::Lead {}));
+        assert!(time >= arrival);
     }
-    trio.ticks(60);
-    let arrival = trio.wall();
-    trio.propose_import(1, LogTime(arrival.0 - 300));
-    let import = trio.replica(0).group().last_index();
-    trio.ticks(2);
-    let (_, next) = trio.replica(0).group().entry(LogIndex(import.0 + 1)).expect("an entry follows the import");
-    let next = Entry::decode(unpack(&next).next().unwrap().unwrap()).unwrap();
-    let Entry::Queue { time, step } = next else { panic!("{next:?}") };
-    assert_eq!(QueueStep::decoded(step), Some(QueueStep::Lead {}));
-    assert!(time >= arrival);
 }
