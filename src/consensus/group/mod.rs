@@ -223,6 +223,7 @@ impl Group {
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
             MessageType::MsgRequestVoteResponse => self.voter_times.receive(&message),
+            MessageType::MsgHeartbeatResponse => self.drop_snapshot_request(&message),
             MessageType::MsgTimeoutNow => self.invited_to = Some(Term(message.term + 1)),
             _ => {}
         }

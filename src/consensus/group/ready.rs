@@ -212,11 +212,37 @@ impl Group {
         }
         let raft = &mut self.raw.raft;
         if raft.raft_log.last_term() == raft.term && !self.damage.has(crate::topology::ReplicaId(raft.leader_id)) {
+            self.acknowledge_requested();
             // Fails while no leader is known, or if a request is already pending.
             let _ = self.raw.request_snapshot();
         } else {
             // A new leader may need this replica in order to commit up to the requested index, and a damaged one has no snapshot.
             raft.pending_request_snapshot = raft::INVALID_INDEX;
+        }
+    }
+
+    /// Repeats the acknowledgment of the requested index. If that was lost, the leader may be unable to commit up to it.
+    fn acknowledge_requested(&mut self) {
+        let raft = &mut self.raw.raft;
+        let index = raft.pending_request_snapshot;
+        let log = &raft.raft_log;
+        // An entry of this term came from this leader, so the logs match up to it.
+        let is_due = index > log.committed && index <= log.persisted && log.match_term(index, raft.term);
+        if is_due && raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID {
+            let mut message =
+                Message { to: raft.leader_id, from: raft.id, term: raft.term, index, ..Message::default() };
+            message.set_msg_type(MessageType::MsgAppendResponse);
+            raft.msgs.push(message);
+        }
+    }
+
+    /// Handles a heartbeat response, which a follower sends only if it wants no snapshot. raft-rs would keep a withdrawn
+    /// request, and send no entries until it had applied the requested index.
+    pub(super) fn drop_snapshot_request(&mut self, response: &Message) {
+        if response.term == self.raw.raft.term
+            && let Some(progress) = self.raw.raft.mut_prs().get_mut(response.from)
+        {
+            progress.pending_request_snapshot = raft::INVALID_INDEX;
         }
     }
 

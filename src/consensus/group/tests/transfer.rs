@@ -135,3 +135,47 @@ fn a_leader_waits_for_an_inherited_transfer_only_while_its_sender_is_active() {
     trio.tick(LEASE_TICKS);
     assert!(trio.of(2).transfers.is_inherited(id(3)));
 }
+
+/// The second replica is gone. The third has requested a snapshot up to an entry whose acknowledgment was lost.
+fn requesting_uncommitted() -> (Trio, LogIndex) {
+    let mut trio = Trio::led();
+    trio.snapshots = Some(Vec::new());
+    trio.cut_off = Some(2);
+    trio.slow_disk = Some(3);
+    let index = write(&mut trio, 1);
+    trio.of(3).request_snapshot();
+    trio.sync();
+    trio.slow_disk = None;
+    trio.tick(4);
+    assert!(trio.of(1).committed() < index && offers(&mut trio).is_empty());
+    (trio, index)
+}
+
+#[test]
+fn a_follower_that_requests_a_snapshot_repeats_its_lost_acknowledgment() {
+    let (mut trio, index) = requesting_uncommitted();
+    // The first duplicate of an acknowledgment is never sent.
+    for _ in 0..2 {
+        trio.of(3).request_snapshot();
+        trio.tick(4);
+    }
+    assert_eq!(trio.of(1).committed(), index);
+    assert_eq!(offers(&mut trio).len(), 1);
+}
+
+#[test]
+fn a_leader_sends_entries_again_when_a_request_for_a_snapshot_is_withdrawn() {
+    let (mut trio, index) = requesting_uncommitted();
+    // The leader steps down, and is elected again.
+    let term = trio.of(3).term();
+    for number in [1, 3] {
+        trio.of(number).raw.raft.become_follower(term.0, raft::INVALID_ID);
+    }
+    trio.of(1).raw.campaign().unwrap();
+    trio.tick(4);
+    assert!(trio.of(1).leads() && trio.of(3).term() > term);
+    assert!(trio.of(1).committed() < index);
+    trio.of(3).request_snapshot();
+    trio.tick(4);
+    assert!(trio.of(1).committed() > index);
+}
