@@ -131,3 +131,46 @@ fn a_slow_write_is_waited_for_while_the_survivors_of_its_leader_apply_it() {
     }
     assert_eq!(w.read(client), "");
 }
+
+#[test]
+fn the_reply_to_one_part_does_not_restart_the_deadline_of_a_part_that_moved() {
+    for is_answered_before_move in [false, true] {
+        let mut w = World::new();
+        let c = w.client();
+        let keys = [key_of(0, 1), key_of(0, 2), key_of(1, 3)];
+        w.send(c, &["DEL", &keys[0], &keys[1], &keys[2]]);
+        let near = w.take(0);
+        let far = w.take(1);
+        (0..20).for_each(|_| w.tick(100));
+        if is_answered_before_move {
+            w.reply(1, &far, 12, ":1\r\n");
+        }
+        w.redirect(0, &near, Some(moves::at(&keys[1], 2, 9)));
+        let stays = w.take(0);
+        w.reply(0, &stays, 12, ":1\r\n");
+        if !is_answered_before_move {
+            w.reply(1, &far, 12, ":1\r\n");
+        }
+        (0..20).for_each(|_| w.tick(100));
+        let reply = w.read(c);
+        assert!(reply.starts_with("-TIMEOUT"), "{is_answered_before_move}: {reply}");
+    }
+}
+
+#[test]
+fn a_split_request_that_holds_up_its_pipeline_keeps_its_deadline() {
+    let mut w = World::new();
+    let c = w.client();
+    let [a, b] = [1, 2].map(|number| key_of(0, number));
+    w.send(c, &["DEL", &a, &b]);
+    w.send(c, &["RENAME", &a, &b]);
+    w.cut(0);
+    w.teach_by_catalog(&a, 2, 9);
+    w.elect(0, 2);
+    let moved = w.take(1);
+    (0..20).for_each(|_| w.tick(100));
+    w.reply(1, &moved, 12, ":1\r\n");
+    (0..20).for_each(|_| w.tick(100));
+    let replies = w.read(c);
+    assert!(replies.starts_with("-TIMEOUT"), "{replies}");
+}
