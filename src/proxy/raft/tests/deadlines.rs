@@ -141,7 +141,7 @@ fn the_reply_to_one_part_does_not_restart_the_deadline_of_a_part_that_moved() {
         w.send(c, &["DEL", &keys[0], &keys[1], &keys[2]]);
         let near = w.take(0);
         let far = w.take(1);
-        (0..20).for_each(|_| w.tick(100));
+        pass(&mut w, 2000);
         if is_answered_before_move {
             w.reply(1, &far, 12, ":1\r\n");
         }
@@ -151,7 +151,7 @@ fn the_reply_to_one_part_does_not_restart_the_deadline_of_a_part_that_moved() {
         if !is_answered_before_move {
             w.reply(1, &far, 12, ":1\r\n");
         }
-        (0..20).for_each(|_| w.tick(100));
+        pass(&mut w, 2000);
         let reply = w.read(c);
         assert!(reply.starts_with("-TIMEOUT"), "{is_answered_before_move}: {reply}");
     }
@@ -168,9 +168,9 @@ fn a_split_request_that_holds_up_its_pipeline_keeps_its_deadline() {
     w.teach_by_catalog(&a, 2, 9);
     w.elect(0, 2);
     let moved = w.take(1);
-    (0..20).for_each(|_| w.tick(100));
+    pass(&mut w, 2000);
     w.reply(1, &moved, 12, ":1\r\n");
-    (0..20).for_each(|_| w.tick(100));
+    pass(&mut w, 2000);
     let replies = w.read(c);
     assert!(replies.starts_with("-TIMEOUT"), "{replies}");
 }
