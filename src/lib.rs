@@ -5,7 +5,15 @@
 //!
 //! `docs/internals/architecture.md` is the guided tour.
 //!
-//! Comments cite rules by name and number, as in "in order, R1": `docs/internals/consistency.md` says what each one prevents.
+//! Comments cite rules by a letter and a number, as in "in order, R1". The letter names the page in `docs/internals/`
+//! that defines the rule:
+//!
+//! - P (promises) and R (the rules that keep them): `consistency.md`
+//! - C (concurrency between a node's tasks): `threads.md`
+//! - D (data on disk): `disk.md`
+//! - A (automatic placement): `autopilot.md`
+//! - L (lost shards): `recovery.md`
+//! - B (backups): `backup.md`
 //!
 //! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `workspace`,
 //! `node`, `frontend`, `admin_client`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and

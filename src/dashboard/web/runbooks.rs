@@ -26,7 +26,7 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/repair-blocked" "alerts/autopilot-paused" "operations/autopilot"
     "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
     "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
-    "operations/security" "operations/upgrade" "operations/users"
+    "operations/restarts" "operations/security" "operations/upgrade" "operations/users"
 };
 
 /// The page at a path, with or without `.md`. Release 0.2.0 served the manual without its folders, and those paths work too.
