@@ -13,6 +13,7 @@ use crate::net::Moment;
 use crate::node::actions::EngineAction;
 use crate::node::members;
 use crate::node::replica::{Replica, TransferReason};
+use crate::planted::{self, Bug};
 use crate::protocol::internal::control::LeaderReport;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
@@ -65,8 +66,15 @@ impl Engine {
             let has_room = |node: &NodeName| !lacks_room || self.conditions.room_of(node) > self.disk.room();
             let welcome =
                 |id: &ReplicaId| stays(id) && homes.get(id).is_some_and(|node| !is_evicted(node) && has_room(node));
-            let able: Vec<ReplicaId> = replica.group().members().voters.iter().copied().filter(welcome).collect();
-            if let Some(to) = replica.group_mut().hand_over(&able) {
+            let voters = replica.group().members().voters.clone();
+            let able: Vec<ReplicaId> = voters.iter().copied().filter(welcome).collect();
+            let mut successor = replica.group_mut().hand_over(&able);
+            // A damaged leader takes no writes and sends no snapshots, so no learner can replace a departing voter. Only another
+            // leader can repair it, and any is better than none.
+            if successor.is_none() && replica.log().is_damaged() && !planted::is(Bug::DamagedLeaderStays) {
+                successor = replica.group_mut().hand_over(&voters);
+            }
+            if let Some(to) = successor {
                 let (why, reason) = if self.stops {
                     (TransferReason::Stop, "this node is shutting down")
                 } else if hangs {

@@ -139,3 +139,24 @@ fn a_member_of_whom_the_catalog_does_not_know_is_left_alone_though_no_revision_i
     trio.ticks(60);
     assert_eq!(trio.replica(0).group().members().learners, [NEWER.0], "an earlier release named none");
 }
+
+#[test]
+fn a_damaged_leader_yields_to_a_departing_voter_if_no_other_is_left() {
+    let mut trio = Trio::led(second(), true);
+    // The fourth node does not exist, so its replica never catches up.
+    let replaced = edited(&trio.catalog, 2, "'n1', 'n4'");
+    for engine in &mut trio.engines {
+        engine.adopt_catalog(Arc::clone(&replaced));
+    }
+    trio.ticks(60);
+    assert_eq!(trio.leaders(), [0]);
+
+    let now = trio.now();
+    trio.engines[0].replica_mut(SHARD).unwrap().log.note_damage(now);
+    trio.ticks(60);
+    let leaders = trio.leaders();
+    assert!(leaders == [1] || leaders == [2], "{leaders:?}");
+    let write = trio.write(leaders[0], "1");
+    trio.exchange();
+    assert_eq!(trio.reply(write), Some("+OK\r\n"));
+}
