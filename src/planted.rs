@@ -23,6 +23,8 @@ bugs! {
     LeasesByLogTime,
     /// The jump of a new shard's clock at its first slot counts against leases.
     FirstSlotShortensLeases,
+    /// Leases keep running through an outage if their slot is locked.
+    LockedLeasesRun,
     /// A leader with damaged data transfers its leadership only to a voter that stays in the group.
     DamagedLeaderStays,
     /// A task that is taken again keeps the token of its last worker.

@@ -30,12 +30,10 @@ pub fn binary_before() -> Option<String> {
     std::env::var("PONTOON_BEFORE").ok()
 }
 
-/// The program to compare with, which `variable` names by its path or its commit. A build takes many minutes, so there is no default.
-pub fn baseline(variable: &str, usual_commit: &str) -> String {
+/// The program to compare with, which `variable` names by its path, its version or its commit. A build takes many minutes, so there is no default.
+pub fn baseline(variable: &str, usual: &str) -> String {
     let Ok(named) = std::env::var(variable) else {
-        eprintln!(
-            "this measurement needs another program: set {variable} to its path, or to {usual_commit} to build that commit"
-        );
+        eprintln!("this measurement needs another program: set {variable} to its path, or to {usual} to build that");
         std::process::exit(2);
     };
     if Path::new(&named).is_file() {
@@ -49,7 +47,7 @@ pub fn baseline(variable: &str, usual_commit: &str) -> String {
 
 /// The program that `RELEASE` names. The targets refer to release 0.2.0.
 pub fn binary_of_release() -> String {
-    baseline("RELEASE", "e7a16d7")
+    baseline("RELEASE", "0.2.0")
 }
 
 impl Cluster {

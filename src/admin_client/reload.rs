@@ -20,7 +20,8 @@ use super::operator::{Operator, Target};
 use crate::cluster_view::config_file::is_fresh;
 use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::tls::Keyring;
-use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED};
+use crate::topology::config::REDO_ON_ACCEPTED;
+use crate::topology::gates::CONFIRMATIONS_FROM;
 use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig, ShardsFile};
 
 /// The delay before an undecided proposal is retried.

@@ -4,9 +4,7 @@ use super::objects::{self, MANIFESTS};
 use super::store::{ObjectVersion, Place};
 use super::{BackupError, BackupKey, BackupStore, framing};
 use crate::topology::Level;
-
-/// Below this feature level the operator may still roll back to a release that reads only format 1.
-const COMPRESSED_FROM: Level = Level(2);
+use crate::topology::gates::COMPRESSED_BACKUPS_FROM;
 
 /// The damage of an object that does not exist.
 pub const MISSING: &str = "it is missing";
@@ -93,7 +91,7 @@ impl Archive {
 
     fn seal(&self, name: &str, content: &[u8]) -> Vec<u8> {
         match &self.key {
-            None if self.level < COMPRESSED_FROM => framing::seal_uncompressed(name, content),
+            None if self.level < COMPRESSED_BACKUPS_FROM => framing::seal_uncompressed(name, content),
             key => framing::seal(name, content, key.as_ref()),
         }
     }

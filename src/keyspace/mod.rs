@@ -50,7 +50,7 @@ pub use apply::prefetch::PREFETCHED_ENTRIES;
 pub use apply::reach::Reach;
 pub use apply::reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
 pub use apply::{Applied, Read, ReadAt};
-pub use blocking::{DETACHING_FROM, Served, WaiterLink};
+pub use blocking::{Served, WaiterLink};
 pub use commands::hyperloglog::test_hyperloglog;
 pub use commands::streams::{ImportedAdd, imported_add};
 pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueAttention, QueueStep};
@@ -76,7 +76,7 @@ pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
 pub use stored::{
     BlockingError, Change, Checkpoint, Commit, Depth, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
-    ReadError, StoredEntry, TIERED_FROM, View, read_keys, read_root,
+    ReadError, StoredEntry, View, read_keys, read_root,
 };
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, ForkedPrepare, ForkedRun, LockLedger, Prepared,

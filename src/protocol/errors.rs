@@ -92,7 +92,6 @@ pub enum SizeLimit {
 
 impl SizeLimit {
     pub const ALL: [Self; 4] = [Self::Memory, Self::Value, Self::Request, Self::Queues];
-    pub const NAMED_FROM: crate::topology::Level = crate::topology::Level(3);
 
     /// Clients match the start of this text.
     pub fn error(self, is_transaction: bool) -> String {

@@ -10,9 +10,8 @@
 use std::cell::Cell;
 
 use crate::topology::Level;
+use crate::topology::gates::GLOB_BOUNDED_FROM;
 
-/// The feature level from which apply limits the work of matching.
-pub const BOUNDED_FROM: Level = Level(2);
 /// The steps that a [`Matcher`] starts with. One step compares one byte of the pattern.
 const STEPS_AT_START: u64 = 1_000_000;
 /// The steps that it gains for each byte of text, so that ordinary patterns pass however much text there is.
@@ -69,7 +68,7 @@ impl<'a> Matcher<'a> {
 
     /// For a shard at this feature level.
     pub fn at_level(pattern: Option<&'a [u8]>, level: Level) -> Self {
-        let steps = if level >= BOUNDED_FROM { STEPS_AT_START } else { u64::MAX };
+        let steps = if level >= GLOB_BOUNDED_FROM { STEPS_AT_START } else { u64::MAX };
         Self { pattern, ignores_case: false, steps_left: Cell::new(steps) }
     }
 

@@ -2,10 +2,6 @@
 //! a new feature level.
 
 use super::resp::reply::ReplyWriter;
-use crate::topology::Level;
-
-/// The feature level from which scripts may call `XGROUP HELP` and `XINFO HELP`.
-pub const SCRIPT_HELP_FROM: Level = Level(2);
 
 /// Pairs of a subcommand with its arguments and what it does.
 pub type Help = &'static [(&'static str, &'static str)];

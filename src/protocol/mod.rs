@@ -1,5 +1,6 @@
 //! Wire formats without I/O: RESP, the memcached and beanstalkd protocols, the internal frames, the command table and error messages.
 
+use crate::topology::gates::REDIS_8_FROM;
 pub mod access;
 pub mod beanstalk;
 pub mod command;
@@ -21,5 +22,5 @@ pub mod wire;
 
 /// The Redis version whose commands Pontoon has at a feature level. Clients choose their commands by it.
 pub fn redis_version(level: crate::topology::Level) -> &'static str {
-    if level >= command::REDIS_8_FROM { "8.8.0" } else { "7.2.6" }
+    if level >= REDIS_8_FROM { "8.8.0" } else { "7.2.6" }
 }

@@ -6,7 +6,7 @@ use super::gather::Gathered;
 use crate::net::Clock;
 use crate::protocol::prose::{date, duration};
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
-use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
+use crate::topology::gates::BACKUP_RECORDS_FROM;
 
 /// The latest point in time that any backup can restore.
 #[derive(Debug, Serialize)]

@@ -8,12 +8,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Level, Slot};
+use super::Slot;
 
 /// How many databases a client may select.
 pub const DATABASE_NUMBERS: u8 = 16;
-/// The feature level that introduces databases other than 0.
-pub const DATABASES_FROM: Level = Level(1);
 
 /// The slots of the whole databases, and of the hidden one: those of the keys `db0` to `db16`.
 const HOMES: [u16; DATABASE_NUMBERS as usize + 1] =

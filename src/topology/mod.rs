@@ -7,6 +7,7 @@ pub mod catalog;
 pub mod config;
 mod database;
 pub mod flag_values;
+pub mod gates;
 pub mod ids;
 pub mod level;
 mod moving;
@@ -25,7 +26,7 @@ pub use config::{
     ConfigError, EvictionPolicy, NodeConfig, RedisConfig, RedisShard, ShardConfig, ShardSettings, ShardsConfig,
     ShardsFile,
 };
-pub use database::{DATABASE_NUMBERS, DATABASES_FROM, Database, Selection, Spread};
+pub use database::{DATABASE_NUMBERS, Database, Selection, Spread};
 pub use ids::{
     ClusterId, Epoch, Incarnation, LogIndex, LogTime, NodeName, ReplicaId, Revision, SessionId, ShardId, ShardName,
     Term, WriteId,

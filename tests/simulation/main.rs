@@ -44,7 +44,7 @@ use std::panic::catch_unwind;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pontoon::keyspace::{DETACHING_FROM, Read, ReadAt};
+use pontoon::keyspace::{Read, ReadAt};
 use pontoon::protocol::resp::request::{Args, parse_array};
 
 use self::checkers::history::{Outcome, Reply};
@@ -57,6 +57,7 @@ use self::setting::Setting;
 use self::tiering::TierCounts;
 use self::workload::{ACCOUNTS, Key, Kind, command};
 use self::world::{Due, World};
+use pontoon::topology::gates::{DETACHING_FROM, PLACEMENT_FROM};
 
 /// How many seconds faults last, and how long a healed cluster may take until every key accepts writes again.
 const FAULTS_S: u64 = 10;
@@ -114,7 +115,7 @@ fn run(seed: u64, seconds: u64) -> Report {
     if tiering::has_disk(seed) {
         world.plan_disk(seconds * 1_000_000);
     }
-    if setting.catalog.level >= pontoon::topology::config::PLACEMENT_FROM && setting.nodes > 3 && seed % 5 < 2 {
+    if setting.catalog.level >= PLACEMENT_FROM && setting.nodes > 3 && seed % 5 < 2 {
         world.start_autopilot();
     }
     (0..setting.nodes).for_each(|node| world.start(node));

@@ -102,7 +102,7 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
     let refusal = cluster.try_start_node("n3").err().expect("the directory is of a later format");
     assert!(refusal.contains("format version 2, this release reads version 1"), "{refusal}");
     let (told, text) = run(&cluster, &["status"]);
-    assert!(!told && text.contains("run 0.4.0 or newer"), "{text}");
+    assert!(!told && text.contains("run 0.5.0 or newer"), "{text}");
     program().clone_into(&mut cluster.program);
     cluster.start_node("n3");
     cluster.end();
@@ -110,16 +110,21 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
 
 #[test]
 fn a_cluster_of_0_2_0_is_upgraded_and_gets_disk_under_load_without_a_client_error() {
-    upgrade_under_load("e7a16d7");
+    upgrade_under_load("0.2.0");
 }
 
 #[test]
 fn a_cluster_of_0_3_0_is_upgraded_and_gets_disk_under_load_without_a_client_error() {
-    upgrade_under_load("516ae65");
+    upgrade_under_load("0.3.0");
 }
 
-fn upgrade_under_load(commit: &str) {
-    let old = releases::program_of(commit);
+#[test]
+fn a_cluster_of_0_4_0_is_upgraded_and_gets_disk_under_load_without_a_client_error() {
+    upgrade_under_load("0.4.0");
+}
+
+fn upgrade_under_load(version: &str) {
+    let old = releases::program_of(version);
     let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[2, 3, 1]]);
     let mut cluster = Cluster::start_by(&old, 3, &text, &[]);
     program().clone_into(&mut cluster.program);

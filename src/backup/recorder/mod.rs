@@ -24,8 +24,8 @@ use super::manifest::{CONFLICTS_MAX, CONTENDED, Manifest, ManifestVersions, Time
 use super::{Archive, BackupError, objects};
 use crate::admin_client::operator::Operator;
 use crate::net::Entropy;
-use crate::protocol::internal::backup::BACKUPS_FROM;
 use crate::protocol::reports::backups::BackupState;
+use crate::topology::gates::BACKUPS_FROM;
 use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
 
 /// The polling interval for the catalog.

@@ -16,7 +16,8 @@ use crate::backup::manifest::{LogEnds, Manifest};
 use crate::protocol::internal::backup::BackupProgress;
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::reports::backups::{BackupHealth, BackupState};
-use crate::topology::catalog::backups::{BACKUP_RECORDS_FROM, BackupChange, BackupRecord};
+use crate::topology::catalog::backups::{BackupChange, BackupRecord};
+use crate::topology::gates::BACKUP_RECORDS_FROM;
 use crate::topology::{CatalogOutcome, LogIndex, ShardId};
 
 /// The maximum interval between reports to the nodes.

@@ -18,6 +18,7 @@ use crate::status::cluster_files::ClusterFiles;
 use crate::status::gather::{Gathered, catalog_of};
 use crate::topology::config::edit::{Edit, edited};
 use crate::topology::flag_values::{duration, node_name};
+use crate::topology::gates::PLACEMENT_FROM;
 use crate::topology::{Catalog, NodeName, ShardsConfig};
 
 const NOT_AUTOMATIC: &str = "the accepted shards.toml has no [placement], so all replicas are placed by hand: \
@@ -101,7 +102,7 @@ pub async fn run(args: &AutopilotArgs) -> anyhow::Result<()> {
             args.output.show(&forecast, &lines.join("\n"))
         }
         Some(AutopilotAction::Pause { node, time }) => {
-            ensure!(catalog.level >= crate::topology::config::PLACEMENT_FROM, "run `pontoon upgrade --finish` first");
+            ensure!(catalog.level >= PLACEMENT_FROM, "run `pontoon upgrade --finish` first");
             pause(args.output, (&operator, &gathered), node.as_ref(), *time).await
         }
         Some(AutopilotAction::Resume { node }) => {

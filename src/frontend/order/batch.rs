@@ -20,10 +20,11 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Route, by_id};
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::request_body::RequestBody;
-use crate::protocol::internal::txn::batch::{self, BATCHES_FROM, Pace};
+use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::protocol::outage::Outage;
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
+use crate::topology::gates::BATCHES_FROM;
 
 const ITEMS_MAX: usize = 256;
 const BYTES_MAX: usize = 256 << 10;

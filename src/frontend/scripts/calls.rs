@@ -14,12 +14,10 @@ use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::{Backend, ClientId, Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
-use crate::protocol::internal::txn::GUARDS_FROM;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
-use crate::protocol::script::{
-    BY_HASH_FROM, CallHead, KEYS_READ_FROM, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha,
-};
+use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
+use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM};
 use crate::topology::{Database, Slot};
 
 /// A function is resolved when its call is queued, but libraries change only at `EXEC`.

@@ -10,7 +10,8 @@ use crate::frontend::{Backend, ClientId, Frontend, NOBODY};
 use crate::protocol::command::{CommandId, CommandSpec, lookup};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
-use crate::protocol::script::{SHARING_FROM, Sha, registry_slot};
+use crate::protocol::script::{Sha, registry_slot};
+use crate::topology::gates::SHARING_FROM;
 
 impl<B: Backend> Frontend<B> {
     /// Succeeds once a lookup that started after the client's request arrived has been answered.

@@ -7,8 +7,9 @@ use crate::frontend::Backend;
 use crate::frontend::routing::request::{Answer, Request};
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::Args;
-use crate::protocol::script::{BY_HASH_FROM, CallHead, SHORT_SOURCE_BYTES_MAX};
+use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX};
 use crate::topology::Level;
+use crate::topology::gates::BY_HASH_FROM;
 
 impl<B: Backend> Request<B> {
     /// The scripts and functions whose sources it may lack.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use crate::frontend::capabilities::Capabilities;
 use crate::frontend::{Backend, ClientId, Frontend, Taken};
 use crate::protocol::command::CommandSpec;
-use crate::protocol::internal::txn::ALL_KEYS_FROM;
 use crate::protocol::resp::request::Args;
+use crate::topology::gates::ALL_KEYS_FROM;
 
 impl<B: Backend> Frontend<B> {
     /// Whether there are several shards, and their coordinators support such requests.

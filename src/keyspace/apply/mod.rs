@@ -26,7 +26,7 @@ use super::commands::keys::scan_slot;
 use super::error::EntryError;
 use super::store::full_key::FullKey;
 use super::store::slot_time::ShardClock;
-use super::stored::{Depth, TIERED_FROM};
+use super::stored::Depth;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
@@ -36,7 +36,8 @@ use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::random::Random;
-use crate::topology::{DATABASES_FROM, LogTime, Selection, Slot, Spread, WriteId};
+use crate::topology::gates::{DATABASES_FROM, TIERED_FROM};
+use crate::topology::{LogTime, Selection, Slot, Spread, WriteId};
 use call::{ReadCall, WriteCall};
 use context::{Caller, Scope};
 use entry::Entry;
@@ -104,7 +105,7 @@ impl Keyspace {
     /// Applies one entry and appends the reply to `out`. An error stops the replica. It must have all that it [needs](Self::needs).
     pub fn apply(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, EntryError> {
         if let Entry::Queue { time, step } = entry {
-            self.store.pause_leases_until(step, *time, &self.ledger);
+            self.store.pause_leases_until(step, *time, &mut self.ledger);
         }
         self.store.advance_time(entry.time());
         if self.reply_cache.has_old(self.log_time()) {

@@ -16,10 +16,8 @@ use crate::protocol::internal::transaction::{EncodedTransaction, split};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::random::Random;
-use crate::topology::{Level, Selection, Slot};
-
-/// Below this feature level, the undo log copies a long string that a command beside a script changes. Scripts pay for what it has not saved.
-const PARTS_KEPT_FROM: Level = Level(3);
+use crate::topology::gates::PARTS_KEPT_FROM;
+use crate::topology::{Selection, Slot};
 
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
 

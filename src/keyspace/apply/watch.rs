@@ -15,12 +15,9 @@ use crate::keyspace::value::{Collection, Hash, ValueType};
 use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
 use crate::random::Random;
-use crate::topology::{Database, Level, LogTime};
+use crate::topology::gates::{WATCH_BOUNDS_FROM, WATCH_EXACT_FROM};
+use crate::topology::{Database, LogTime};
 
-/// Below this feature level every removal gets a new version, and absent keys are watched by the version of the last one.
-const BOUNDS_FROM: Level = Level(2);
-/// Below this feature level, a neighbour's removal and the removal of an expired field count as changes.
-const EXACT_FROM: Level = Level(3);
 /// Marks a digest in place of a version.
 const DIGEST: u64 = 1 << 61;
 /// Marks the bound, or the state, of an absent key. No version is this high.
@@ -47,11 +44,11 @@ impl Store {
     /// The version of a key, marked if the key is absent. At `EXEC` the key must have been removed if it is expired. None: the slot is not
     /// owned.
     pub(in crate::keyspace) fn watch_state(&self, database: Database, key: &[u8]) -> Option<u64> {
-        if self.level() >= EXACT_FROM {
+        if self.level() >= WATCH_EXACT_FROM {
             return self.exact_watch_state(FullKey::new(database, key));
         }
         let is_marked =
-            self.level() >= BOUNDS_FROM && self.live(FullKey::new(database, key), self.log_time()).is_none();
+            self.level() >= WATCH_BOUNDS_FROM && self.live(FullKey::new(database, key), self.log_time()).is_none();
         Some(self.version_of(database, key)? | if is_marked { ABSENT } else { 0 })
     }
 
@@ -82,8 +79,8 @@ impl Store {
 
     pub(in crate::keyspace) fn removal_by_expiry(&self) -> Removal {
         match self.level() {
-            level if level >= EXACT_FROM => Removal::ExpiryKeepingVersions,
-            level if level >= BOUNDS_FROM => Removal::Expiry,
+            level if level >= WATCH_EXACT_FROM => Removal::ExpiryKeepingVersions,
+            level if level >= WATCH_BOUNDS_FROM => Removal::Expiry,
             _ => Removal::Write,
         }
     }
@@ -91,7 +88,7 @@ impl Store {
     /// Whether removing this key makes its slot list its removals. Keys without a hash tag rarely share a slot with a watched one.
     #[inline]
     pub(in crate::keyspace) fn tracks_removal_of(&self, key: FullKey<'_>) -> bool {
-        self.level() >= EXACT_FROM && !key.database.is_whole() && memchr::memchr(b'{', key.bytes).is_some()
+        self.level() >= WATCH_EXACT_FROM && !key.database.is_whole() && memchr::memchr(b'{', key.bytes).is_some()
     }
 }
 
@@ -99,7 +96,7 @@ impl KeyWriter<'_> {
     /// Removes what must be gone before the [state](Store::watch_state) of a key is compared. If the comparison then succeeds, a second
     /// call changes nothing, so the entry may still be repeated on a fork (D2).
     pub(in crate::keyspace) fn settle_watched(&mut self, key: &[u8]) {
-        if self.level() < EXACT_FROM || self.live(self.selected(key), self.log_time()).is_none() {
+        if self.level() < WATCH_EXACT_FROM || self.live(self.selected(key), self.log_time()).is_none() {
             self.remove_if_expired(key);
         }
     }
@@ -110,6 +107,7 @@ mod tests {
     use super::*;
     use crate::keyspace::Keyspace;
     use crate::keyspace::tests::{apply, read, tick, whole};
+    use crate::topology::Level;
     use crate::topology::Slot;
 
     fn keyspace(level: Level) -> Keyspace {

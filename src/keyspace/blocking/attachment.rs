@@ -16,17 +16,15 @@ use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::resp::request::Span;
+use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{Level, Selection, WriteId};
-
-/// The feature level from which waiters are detached.
-pub const DETACHING_FROM: Level = Level(2);
 
 /// Identifies one of a leader's proxy connections. It is valid for one term: the next leader detaches all waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaiterLink(pub u32);
 
 impl WaiterLink {
-    /// Stands for every connection below [`DETACHING_FROM`], where the log does not record it.
+    /// Stands for every connection below `DETACHING_FROM`, where the log does not record it.
     pub const UNKNOWN: Self = Self(0);
 }
 

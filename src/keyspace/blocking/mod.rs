@@ -44,13 +44,13 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::{CancelHow, Identity};
-use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::random::Random;
+use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::{Database, LogTime, Selection, Slot, WriteId};
 
-pub use attachment::{DETACHING_FROM, WaiterLink};
+pub use attachment::WaiterLink;
 pub use codec::{BlockedLoader, BlockedPieces};
 use commands::attempt;
 pub use commands::{COMMANDS, execute};
@@ -284,7 +284,7 @@ impl Apply<'_> {
     /// Refuses a waiter for a foreign slot. Its proxy continues under a new write ID, so return any cached reply now, and never serve it
     /// later.
     fn refuse_waiter(&mut self, identity: Identity, record: Slot, foreign: Slot, out: &mut Vec<u8>) -> Applied {
-        if self.level() < ACROSS_FROM || !self.has(record) {
+        if self.level() < CROSS_SHARD_FROM || !self.has(record) {
             return Applied::NotOwner(foreign);
         }
         self.state.reply_cache.hear(identity, self.log_time());

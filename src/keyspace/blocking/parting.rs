@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::waiting::{AwaitedType, Waiter};
-use super::{BlockedClients, DETACHING_FROM, WaiterLink, commands};
+use super::{BlockedClients, WaiterLink, commands};
 use crate::keyspace::Keyspace;
 use crate::keyspace::apply::reply_cache::{CachedAnswer, Reply};
 use crate::keyspace::commands::groups::members_max;
@@ -11,6 +11,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
+use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{Database, Level, Slot, WriteId};
 
 impl Waiter {

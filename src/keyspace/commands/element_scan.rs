@@ -7,11 +7,11 @@
 use super::keys::scan_number;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
 use crate::keyspace::commands::meter;
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 const COUNT_DEFAULT: u64 = 10;
 

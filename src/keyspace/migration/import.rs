@@ -19,7 +19,8 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::stored::{Depth, Reader};
 use crate::keyspace::{Keyspace, Store};
 use crate::protocol::internal::migration::SlotSeal;
-use crate::topology::{Database, Epoch, Level, LogTime, MoveId, Slot, SlotEpoch};
+use crate::topology::gates::SLOT_CLOCKS_FROM;
+use crate::topology::{Database, Epoch, LogTime, MoveId, Slot, SlotEpoch};
 
 /// A migration at its target.
 #[derive(Clone, Debug)]
@@ -152,8 +153,6 @@ impl Import {
     }
 }
 
-/// The feature level that introduced per-slot clocks.
-const SHIFTS_FROM: Level = Level(1);
 const OF_ANOTHER_MOVE: Fault = "a slot of another move";
 
 /// The context for applying one piece to an import.
@@ -402,7 +401,7 @@ impl Keyspace {
         let Some(import) = self.moves.imports.remove(&id) else { return };
         if import.slots.values().any(|slot| slot.data.shift_ms != 0 || slot.data.has_queues()) {
             // Data from a higher feature level can only be stored at that level.
-            self.rise(SHIFTS_FROM);
+            self.rise(SLOT_CLOCKS_FROM);
         }
         let shift_ms = if self.level().is_first() {
             self.store.advance_time(log_time);

@@ -29,16 +29,13 @@ use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::protocol::wire::Wire;
-use crate::topology::{Database, Level, LogTime, SessionId, Slot, WriteId};
+use crate::topology::gates::FORGOTTEN_LAST_FROM;
+use crate::topology::{Database, LogTime, SessionId, Slot, WriteId};
 
 /// The maximum number of keys, replies or sessions that one call visits.
 const VISITS_MAX: usize = 16_384;
 /// Sessions idle for longer are not sent, because all their writes are too old to be executed again.
 const SESSION_AGE_MAX_MS: u64 = 90_000;
-/// From this feature level on, `forgotten_until` is sent only in the last piece. The target applies it immediately, and refuses writes
-/// while its own log time is behind it; only the last piece raises that log time. Below this level it is sent with the sessions, because a
-/// leader of the first release that resumed after them would never send it.
-const FORGOTTEN_LAST_FROM: Level = Level(1);
 /// With less space left than this, the next item starts a new piece.
 const ROOM_MIN_BYTES: usize = 64;
 

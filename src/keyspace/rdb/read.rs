@@ -10,8 +10,8 @@ use super::zipmap::Zipmap;
 use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST, SCORE_NONE, form, stream};
 use crate::keyspace::commands::meter::{self, BUILD_STEPS, ITEM_STEPS};
 use crate::keyspace::store::record::ExpireAt;
-use crate::protocol::command::STREAMS_FROM;
 use crate::topology::Level;
+use crate::topology::gates::STREAMS_FROM;
 
 const TWICE: RdbError = RdbError::Malformed("a duplicate item");
 /// A quicklist node that holds a single element.

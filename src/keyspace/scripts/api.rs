@@ -3,10 +3,10 @@
 use super::convert::{error_table, tagged, text};
 use super::prices;
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised};
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::redis_version;
 use crate::protocol::script::Sha;
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 /// Longer `redis.log` lines are truncated.
 const LOG_BYTES_MAX: usize = 1024;

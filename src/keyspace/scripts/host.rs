@@ -19,15 +19,15 @@ use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
-use crate::protocol::help::{SCRIPT_HELP_FROM, XGROUP, XINFO, write_help};
+use crate::protocol::help::{XGROUP, XINFO, write_help};
 use crate::protocol::internal::pubsub::check_channel;
-use crate::protocol::internal::txn::ALL_KEYS_FROM;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
 use crate::protocol::{errors, glob, redis_version};
 use crate::random::Random;
+use crate::topology::gates::{ALL_KEYS_FROM, GLOB_BOUNDED_FROM, SCRIPT_HELP_FROM, SCRIPTS_FROM};
 use crate::topology::{Level, Selection};
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
@@ -204,7 +204,7 @@ impl<'a> ScriptHost<'a> {
 
     /// The feature level that determines the available commands. At least 1, since a read may precede the first entry of that level.
     fn level(&self) -> Level {
-        self.keyspace().level().max(Level(1))
+        self.keyspace().level().max(SCRIPTS_FROM)
     }
 
     /// The output limit that was in force before the script started.
@@ -279,7 +279,7 @@ impl<'a> ScriptHost<'a> {
 
     fn denial(&self, rights: &Rights, spec: &CommandSpec, args: Args<'_>) -> Option<Denial> {
         let check = || rights.check(spec, args).err();
-        if self.level() >= glob::BOUNDED_FROM { check() } else { glob::metered(u64::MAX, check).0 }
+        if self.level() >= GLOB_BOUNDED_FROM { check() } else { glob::metered(u64::MAX, check).0 }
     }
 
     /// Resolves a command, and checks that the script may run it.
@@ -314,7 +314,7 @@ impl<'a> ScriptHost<'a> {
         if (spec.is_write() || spec.publishes()) && self.head.read_only {
             return Err(READ_ONLY.into());
         }
-        if spec.publishes() && self.level() >= glob::BOUNDED_FROM {
+        if spec.publishes() && self.level() >= GLOB_BOUNDED_FROM {
             check_channel(args.get(1)).map_err(|error| ScriptError(error.into()))?;
         }
         // A script that has already written is not stopped halfway by the memory limit.

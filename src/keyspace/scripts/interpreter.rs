@@ -14,11 +14,11 @@ use super::host::ScriptHost;
 use super::library::run_body;
 use super::loaded::with_library;
 use super::prices::MEMORY_BYTES_MAX;
-use super::work::WORK_PRICED_FROM;
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
+use crate::topology::gates::WORK_PRICED_FROM;
 
 thread_local! {
     /// By dialect.

@@ -46,7 +46,6 @@ use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::pins::PinnedSources;
 use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
-use self::work::WORK_PRICED_FROM;
 use super::apply::undo::Outcome;
 use super::apply::{Applied, Read, ReadAt};
 use super::fork::TurnWork;
@@ -59,6 +58,7 @@ use crate::protocol::internal::txn::NEEDS_LOCKS;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
+use crate::topology::gates::WORK_PRICED_FROM;
 use crate::topology::{Database, Level, Slot};
 
 /// Why a script was aborted. `pcall` cannot catch this.

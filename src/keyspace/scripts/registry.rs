@@ -19,17 +19,17 @@ use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{
-    LibraryRecord, LookupReply, SHARING_FROM, ScriptError, ScriptOffer, ScriptsReport, Sha, ShareOutcome,
-    TOO_MANY_SCRIPTS, library_name,
+    LibraryRecord, LookupReply, ScriptError, ScriptOffer, ScriptsReport, Sha, ShareOutcome, TOO_MANY_SCRIPTS,
+    library_name,
 };
 use crate::protocol::{errors, glob};
+use crate::topology::gates::{REGISTRY_LIMITS_FROM, SHARING_FROM};
 use crate::topology::{Database, Level};
 
 /// A hash from SHA to source.
 pub const SCRIPTS: &[u8] = b"scripts";
-/// The sum of the lengths of those sources. It is missing until the first load at [`LIMITS_FROM`].
+/// The sum of the lengths of those sources. It is missing until the first load at `REGISTRY_LIMITS_FROM`.
 const SCRIPT_BYTES: &[u8] = b"scripts:bytes";
-const LIMITS_FROM: Level = Level(2);
 pub const LOADED_SCRIPTS_MAX: usize = 100_000;
 pub const LOADED_BYTES_MAX: u64 = 128 << 20;
 /// The date of the last `SCRIPT FLUSH`.
@@ -190,7 +190,7 @@ impl KeyWriter<'_> {
 
     /// Accounts for the source of a script about to be loaded, or fails if that would exceed a limit.
     fn reserve_for_script(&mut self, length: usize) -> Done {
-        if self.level() < LIMITS_FROM {
+        if self.level() < REGISTRY_LIMITS_FROM {
             return Ok(());
         }
         let all = self.registry().hidden(SCRIPTS).and_then(|record| Hash::of(&record.value));

@@ -36,11 +36,6 @@ pub use needs::{Need, Needs};
 pub use reader::Reader;
 pub use working_set::WorkingSet;
 
-use crate::topology::Level;
-
-/// The feature level that introduced [`Entry::Tier`](super::Entry::Tier) and [`Entry::Expire`](super::Entry::Expire).
-pub const TIERED_FROM: Level = Level(2);
-
 /// A key of the store with its value.
 pub type StoredEntry = (Bytes, Bytes);
 

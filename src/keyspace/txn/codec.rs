@@ -13,26 +13,35 @@ wire_enum! {
         Last { lock: u64 } = 0,
         Lock { lock: u64, name: LockName, time: LogTime, distance_ms: i64, slots: SlotList<'a> } = 1,
         Decision { shard: ShardId, lock: u64, work: &'a [u8] } = 2,
+        /// Follows its lock, if that has lasted through an outage. Requires feature level 4.
+        LeasePause { lock: u64, by_ms: u64 } = 3,
     }
 }
 
 /// Yields the items of a frozen ledger.
 #[derive(Clone, Debug)]
-pub struct LedgerItems(LockLedger);
+pub struct LedgerItems {
+    left: LockLedger,
+    /// The number and the lease pause of the lock that was just written.
+    lease_pause: Option<(u64, u64)>,
+}
 
 impl LockLedger {
     /// A point-in-time copy, for a snapshot or a digest.
     pub fn freeze(&self) -> ItemPieces<LedgerItems> {
-        ItemPieces::new(LedgerItems(self.clone()))
+        ItemPieces::new(LedgerItems { left: self.clone(), lease_pause: None })
     }
 }
 
 impl ItemSource for LedgerItems {
     fn fill(&mut self, item: &mut Vec<u8>) -> bool {
-        let Self(left) = self;
+        let Self { left, lease_pause } = self;
         if left.last_lock > 0 {
             LedgerItem::Last { lock: std::mem::take(&mut left.last_lock) }.put(item);
-        } else if let Some((lock, SlotLock { name, slots, moment })) = left.locks.pop_first() {
+        } else if let Some((lock, by_ms)) = lease_pause.take() {
+            LedgerItem::LeasePause { lock, by_ms }.put(item);
+        } else if let Some((lock, SlotLock { name, slots, moment, lease_pause_ms })) = left.locks.pop_first() {
+            *lease_pause = (lease_pause_ms > 0).then_some((lock, lease_pause_ms));
             let (ShardClock { time, distance_ms }, mut room) = (moment, Vec::new());
             LedgerItem::Lock { lock, name, time, distance_ms, slots: SlotList::new(&slots, &mut room) }.put(item);
         } else if let Some(((shard, lock), work)) = left.decisions.pop_first() {
@@ -64,7 +73,10 @@ impl LedgerLoader {
                 }
                 LedgerItem::Lock { lock, name, time, distance_ms, slots } => {
                     let moment = ShardClock { time, distance_ms };
-                    ledger.add_lock(lock, SlotLock { name, slots: slots.iter().collect(), moment });
+                    ledger.add_lock(lock, SlotLock { name, slots: slots.iter().collect(), moment, lease_pause_ms: 0 });
+                }
+                LedgerItem::LeasePause { lock, by_ms } => {
+                    ledger.locks.get_mut(&lock).ok_or("a lease pause without its lock")?.lease_pause_ms = by_ms;
                 }
                 LedgerItem::Decision { shard, lock, work } => ledger.add_decision(shard, lock, work),
             }

@@ -70,7 +70,7 @@ pub struct Execution {
 
 impl Execution {
     /// Creates one part for each shard that owns any of the initial slots. `owner` maps a slot to its shard. `level` is the coordinator's
-    /// feature level: below [`PREDICTION_FROM`](crate::protocol::internal::txn::PREDICTION_FROM), a group has one member.
+    /// feature level: below `PREDICTION_FROM`, a group has one member.
     pub fn new(members: Vec<ExecutionStart>, level: Level, owner: &dyn Fn(Slot) -> ShardId) -> Self {
         let declared = members.iter().flat_map(|start| start.slots.iter().copied());
         let watched = members.iter().filter_map(ExecutionStart::transaction).flat_map(|sent| sent.watched());

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::OwnLocks;
 use super::scratch::take_if_present;
 use crate::keyspace::apply::Applied;
 use crate::keyspace::apply::reply_cache::{CacheLookup, CachedAnswer, Reply};
@@ -19,7 +20,14 @@ impl Apply<'_> {
     /// Applies the commit record of a group. Its write sets cannot be separated, so it commits only if every member is new and its record
     /// slot is served here. Returns [`Applied::Reply`] if it did, but appends nothing: the replies are in the entry.
     pub(super) fn decide_group(&mut self, members: &[u8], decisions: &[u8]) -> Applied {
-        let (own, now) = (self.take_own_locks(decisions), self.log_time());
+        let own = self.take_own_locks(decisions);
+        let applied = self.commit_group(members, &own, decisions);
+        self.finish_own_locks(own);
+        applied
+    }
+
+    fn commit_group(&mut self, members: &[u8], own: &OwnLocks<'_>, decisions: &[u8]) -> Applied {
+        let now = self.log_time();
         let members = || DecidedWrite::all_in(members);
         if !members().all(|member| self.admits(member.slot)) {
             return Applied::Nothing;
@@ -30,7 +38,9 @@ impl Apply<'_> {
         if planted::is(Bug::GroupWithoutRecord) {
             are_new = true;
         }
-        let Some(own) = own.filter(|_| are_new) else { return Applied::Nothing };
+        if !own.are_all_held || !are_new {
+            return Applied::Nothing;
+        }
         self.commit(own, decisions);
         for DecidedWrite { identity, slot, reply } in members() {
             // A full cache may have moved past this write ID to make room for an earlier member.

@@ -17,11 +17,12 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::transaction::{self, next_request, selected};
-use crate::protocol::internal::txn::{ACROSS_FROM, ALL_KEYS_FROM, Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
 use crate::random::Random;
+use crate::topology::gates::{ALL_KEYS_FROM, CROSS_SHARD_FROM};
 use crate::topology::{LogTime, Selection, ShardId, Slot};
 
 /// The step budget of all scripts of a request: one or two seconds. Without prediction, their restarts count too.
@@ -255,7 +256,7 @@ impl Member {
     ) -> Result<PendingReply, Interruption> {
         let mut reply = Vec::new();
         // By the time its locks are applied, the shard has reached that feature level.
-        match resolve_at(args, run.keyspace.level().max(ACROSS_FROM)) {
+        match resolve_at(args, run.keyspace.level().max(CROSS_SHARD_FROM)) {
             Err(error) => error.write(args, &mut reply),
             Ok(spec) if spec.is_beyond_locks(at.selection.database) && run.parts.level < ALL_KEYS_FROM => {
                 return Err(Interruption::Error(errors::every_shard_in_multi(spec.name)));

@@ -53,6 +53,7 @@ use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
+use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogTime, ShardId, Slot};
 
 /// A lock on the slots that one transaction attempt uses in this shard.
@@ -63,6 +64,8 @@ pub struct SlotLock {
     pub slots: Vec<Slot>,
     /// When the lock was taken, which paused the clock of these slots.
     moment: ShardClock,
+    /// The outages since then. They are excluded from the slots' lease time only after the write set, which must match its prepare step.
+    lease_pause_ms: u64,
 }
 
 impl SlotLock {
@@ -118,7 +121,7 @@ impl LockLedger {
     /// Summarizes the locks by coordinator, with their age at `now`.
     pub fn report(&self, now: LogTime) -> Vec<LockReport> {
         let mut reports = BTreeMap::new();
-        for SlotLock { name: LockName { coordinator, .. }, slots, moment } in self.locks.values() {
+        for SlotLock { name: LockName { coordinator, .. }, slots, moment, .. } in self.locks.values() {
             let (coordinator, oldest_ms) = (*coordinator, now.get().saturating_sub(moment.time.get()));
             let first = || LockReport { coordinator, slots: Vec::new(), oldest_ms };
             reports.entry(coordinator).or_insert_with(first).slots.extend(slots);
@@ -131,6 +134,13 @@ impl LockLedger {
         for SlotLock { moment, .. } in self.locks.values_mut() {
             moment.time = LogTime(moment.time.get().saturating_add_signed(by_ms.saturating_neg()));
             moment.distance_ms += by_ms;
+        }
+    }
+
+    /// Notes an outage, which each lock excludes from lease time when it is released.
+    pub(super) fn defer_lease_pause(&mut self, by_ms: u64) {
+        for lock in self.locks.values_mut() {
+            lock.lease_pause_ms += by_ms;
         }
     }
 
@@ -156,6 +166,13 @@ impl LockLedger {
     }
 }
 
+/// The locks that a decision has released on the coordinator's own shard, each with its write set.
+struct OwnLocks<'a> {
+    locks: Vec<(SlotLock, &'a [u8])>,
+    /// Whether the shard held every lock that the decision names. If not, the transaction must not commit.
+    are_all_held: bool,
+}
+
 impl Keyspace {
     pub const fn ledger(&self) -> &LockLedger {
         &self.ledger
@@ -172,7 +189,10 @@ impl Apply<'_> {
             }
             TxnStep::DecideGroup { members, decisions, .. } => return Ok(self.decide_group(members, decisions)),
             TxnStep::Finish { lock, work } => {
-                self.state.ledger.take_lock(lock).into_iter().for_each(|lock| self.work(lock.moment, work));
+                if let Some(lock) = self.state.ledger.take_lock(lock) {
+                    self.work(lock.moment, work);
+                    self.pause_leases_of(&lock);
+                }
             }
             TxnStep::Forget { decisions } => {
                 for decision in LockDecision::all_in(decisions) {
@@ -189,7 +209,7 @@ impl Apply<'_> {
         if number > self.ledger.last_lock && slots.iter().all(|slot| self.admits(*slot)) {
             self.state.ledger.last_lock = number;
             let moment = self.clock();
-            self.state.ledger.add_lock(number, SlotLock { name, slots, moment });
+            self.state.ledger.add_lock(number, SlotLock { name, slots, moment, lease_pause_ms: 0 });
         }
     }
 
@@ -199,28 +219,50 @@ impl Apply<'_> {
         if planted::is(Bug::DecidedWithoutRecord) {
             identity = None;
         }
-        self.once(identity, Some(slot), out, |apply, out| {
-            let Some(own) = own else { return Applied::NotOwner(slot) };
-            apply.commit(own, decisions);
+        let applied = self.once(identity, Some(slot), out, |apply, out| {
+            if !own.are_all_held {
+                return Applied::NotOwner(slot);
+            }
+            apply.commit(&own, decisions);
             out.extend_from_slice(reply);
             Applied::Reply
-        })
+        });
+        self.finish_own_locks(own);
+        applied
     }
 
-    /// Releases the coordinator's own locks. Returns their clocks and write sets, or `None` if one was not held.
-    fn take_own_locks<'d>(&mut self, decisions: &'d [u8]) -> Option<Vec<(ShardClock, &'d [u8])>> {
-        let mut own = Vec::new();
+    /// Releases the coordinator's own locks. Pass them to [`Self::finish_own_locks`], whether or not the transaction commits.
+    fn take_own_locks<'d>(&mut self, decisions: &'d [u8]) -> OwnLocks<'d> {
+        let mut own = OwnLocks { locks: Vec::new(), are_all_held: true };
         for decision in LockDecision::all_in(decisions) {
             if let LockDecision::Here { lock, work } = decision {
-                own.push(self.state.ledger.take_lock(lock).map(|lock| (lock.moment, work)));
+                match self.state.ledger.take_lock(lock) {
+                    Some(lock) => own.locks.push((lock, work)),
+                    None => own.are_all_held = false,
+                }
             }
         }
-        own.into_iter().collect()
+        own
+    }
+
+    fn finish_own_locks(&mut self, own: OwnLocks<'_>) {
+        for (lock, _) in own.locks {
+            self.pause_leases_of(&lock);
+        }
+    }
+
+    /// Excludes the outages that a released lock has lasted through from the lease time of its slots.
+    fn pause_leases_of(&mut self, lock: &SlotLock) {
+        if lock.lease_pause_ms > 0 {
+            self.state.store.pause_leases(lock.lease_pause_ms, |slot| lock.slots.contains(&slot));
+        }
     }
 
     /// Applies the coordinator's own write sets, and stores those of the other participants.
-    fn commit(&mut self, own: Vec<(ShardClock, &[u8])>, decisions: &[u8]) {
-        own.into_iter().for_each(|(moment, work)| self.work(moment, work));
+    fn commit(&mut self, own: &OwnLocks<'_>, decisions: &[u8]) {
+        for (lock, work) in &own.locks {
+            self.work(lock.moment, work);
+        }
         for decision in LockDecision::all_in(decisions) {
             if let LockDecision::There { shard, lock, work } = decision {
                 self.state.ledger.add_decision(shard, lock, work);
@@ -235,7 +277,7 @@ impl Apply<'_> {
         if planted::is(Bug::WorkAtLaterTime) {
             self.state.store.set_clock(now);
         }
-        let scope = Scope { hides_waiters: self.level() >= super::DETACHING_FROM, ..self.scope };
+        let scope = Scope { hides_waiters: self.level() >= DETACHING_FROM, ..self.scope };
         let mut reply = Vec::new();
         for operation in Operation::all_in(work) {
             reply.clear();

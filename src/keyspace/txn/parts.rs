@@ -11,11 +11,12 @@ use super::part::{ANSWER_BYTES_MAX, AttemptPart};
 use super::prediction::{Predictor, Subject, reseeded};
 use crate::keyspace::Keyspace;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::txn::{Operation, OperationAnswer, PREDICTION_FROM, TRAVEL_BYTES_MAX};
+use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::random::Random;
+use crate::topology::gates::PREDICTION_FROM;
 use crate::topology::{Level, SLOT_COUNT, ShardId, Slot};
 
 /// An attempt that discovers more slots than this locks whole shards, so that further keys need no locks.

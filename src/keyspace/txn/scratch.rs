@@ -15,10 +15,11 @@ use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::internal::txn::{
-    CollectCursor, Directive, Operation, OperationAnswer, PREDICTION_FROM, PrepareReport, TRAVEL_BYTES_MAX,
+    CollectCursor, Directive, Operation, OperationAnswer, PrepareReport, TRAVEL_BYTES_MAX,
 };
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
+use crate::topology::gates::PREDICTION_FROM;
 use crate::topology::{Database, Slot};
 
 /// A participant answers once it has done this much work (20 ms at worst) or has this many bytes of answers. The coordinator then resends

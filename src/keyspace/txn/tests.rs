@@ -444,3 +444,32 @@ fn a_small_change_to_a_long_string_does_not_copy_it() {
     assert_eq!(exec(&mut keyspace, &[], &lines), format!("*10\r\n{replies}"));
     assert_eq!(keyspace.usage().bytes, alone.usage().bytes);
 }
+
+#[test]
+fn leases_pause_during_an_outage_although_their_slot_is_locked() {
+    const LATER: u64 = NOW + 5000;
+    let beat = work("GROUP.BEAT a first 1 1000");
+    for ending in ["abort", "commit", "decision", "duplicate decision"] {
+        let mut k = shard();
+        assert_eq!(apply(&mut k, NOW, "GROUP.JOIN a first 1000 MAX 1"), ":1\r\n");
+        if ending == "duplicate decision" {
+            decide(&mut k, 1, "+OK\r\n");
+        }
+        let lock = lock(&mut k, &[slot("a")]);
+        let lead = crate::keyspace::QueueStep::Lead {}.encoded();
+        k.apply(&Entry::Queue { time: LogTime(LATER), step: &lead }, &mut Vec::new()).unwrap();
+        let mut loader = Loader::new();
+        k.freeze().pieces(0).for_each(|piece| loader.push(&piece).unwrap());
+        let mut k = loader.finish().unwrap();
+
+        let decisions = &LockDecision::Here { lock, work: &beat }.encoded();
+        let step = match ending {
+            "abort" => TxnStep::Finish { lock, work: &[] },
+            "commit" => TxnStep::Finish { lock, work: &beat },
+            _ => TxnStep::Decide { attempt: 2, identity: IDENTITY, slot: slot("a"), reply: b"+OK\r\n", decisions },
+        };
+        log(&mut k, step);
+        assert!(!apply(&mut k, LATER + 999, "GROUP.JOIN a second 1000 MAX 1").starts_with(':'), "{ending}");
+        assert!(apply(&mut k, LATER + 1000, "GROUP.JOIN a second 1000 MAX 1").starts_with(':'), "{ending}");
+    }
+}

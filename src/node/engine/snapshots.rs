@@ -14,9 +14,9 @@ use crate::node::actions::{EngineAction, Job, NodeAction};
 use crate::node::machine::Machine;
 use crate::node::replica::Replica;
 use crate::planted::{self, Bug};
-use crate::topology::{Level, LogIndex, NodeName, ReplicaId, ShardId};
+use crate::topology::gates::TRANSFERS_INHERITED_FROM;
+use crate::topology::{LogIndex, NodeName, ReplicaId, ShardId};
 
-const TRANSFERS_INHERITED_FROM: Level = Level(3);
 /// After a snapshot ran out of disk space, none is written or received for that shard for this many ticks.
 const PAUSE_TICKS: u64 = 400;
 /// The pause after a checkpoint that failed. It is short, because writers may be waiting for the next one.

@@ -24,6 +24,7 @@ use crate::protocol::reports::catch_up::CatchUpReport;
 use crate::protocol::reports::queues::QueueReport;
 use crate::protocol::resp::request::Span;
 use crate::random::Random;
+use crate::topology::gates::DELAYS_FROM;
 use crate::topology::{Catalog, LogIndex, LogTime, ReplicaId, ShardId, ShardRecord, SlotRange};
 
 impl Replica {
@@ -163,7 +164,7 @@ impl Replica {
             fresh: self.reads.is_fresh_for_long(now),
             orphan: self.reads.is_orphan(now),
             leases: self.reads.lease().is_allowed() && self.group().reign().is_some(),
-            delayed: self.is_delayed(now) && self.log.level() >= ReplicaStatus::DELAYS_FROM,
+            delayed: self.is_delayed(now) && self.log.level() >= DELAYS_FROM,
             term: self.group().term(),
             leader: self.group().leader(),
             applied: self.applied(),

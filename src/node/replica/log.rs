@@ -15,9 +15,8 @@ use crate::node::machine::{EntryOutcome, Machine};
 use crate::node::pubsub::LogProgress;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::FeedPosition;
+use crate::topology::gates::DAMAGE_ANNOUNCED_FROM;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
-
-const DAMAGE_ANNOUNCED_FROM: Level = Level(3);
 
 /// A Raft group with its state machine. All other parts of a replica read it.
 pub struct AppliedLog {

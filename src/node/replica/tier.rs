@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Context, Incoming, REMOVALS_MAX, Replica, Tick, Turn};
-use crate::keyspace::{Address, Entry, Keyspace, Needs, TIERED_FROM, unpack};
+use crate::keyspace::{Address, Entry, Keyspace, Needs, unpack};
 use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Ticket;
@@ -22,6 +22,7 @@ use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::LogIndex;
+use crate::topology::gates::TIERED_FROM;
 
 /// A request with more cold keys fetches their heads first, to learn the size of their values.
 const UNSIZED_KEYS_MAX: usize = 16;

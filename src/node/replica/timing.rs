@@ -1,12 +1,13 @@
 //! A replica's view of log time, and the tick and clock entries with which a leader advances it.
 
-use super::leader_time::{HeardTime, LeaderTime, TIME_IN_VOTES_FROM, VotedTime, counts_elapsed, distance_to_log};
+use super::leader_time::{HeardTime, LeaderTime, VotedTime, counts_elapsed, distance_to_log};
 use super::{Context, Turn};
 use crate::consensus::{Group, VoterTime};
 use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS, QueueStep};
 use crate::net::Moment;
 use crate::node::machine::Machine;
 use crate::protocol::wire::Wire;
+use crate::topology::gates::TIME_IN_VOTES_FROM;
 use crate::topology::{Level, LogTime, Term};
 
 /// A leader logs a tick when its clock is this far ahead of log time, so that it can report the time to proxies.
@@ -158,7 +159,8 @@ pub fn log_first_time(cx: &mut Context<'_, '_>) {
     let time = cx.clock();
     if !leader.is_elapsed() {
         tick_if_idle(keyspace, time, cx);
-    } else if keyspace.has_queues() {
+    } else if keyspace.has_queues() || !keyspace.ledger().locks().is_empty() {
+        // The write set of a lock may create the first queue.
         log_lease_pause(cx);
     } else {
         cx.propose_tick(time);

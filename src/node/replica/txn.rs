@@ -17,9 +17,10 @@ use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, TxnKind, WriteKind};
 use crate::protocol::internal::transaction;
-use crate::protocol::internal::txn::{ACROSS_FROM, NOTHING_CAME, TxnMessage};
+use crate::protocol::internal::txn::{NOTHING_CAME, TxnMessage};
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, may_have_calls};
+use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot};
 
 /// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
@@ -78,7 +79,7 @@ impl Replica {
 
     /// Handles a transaction message from a shard's leader.
     pub fn receive_cross_shard(&mut self, message: &TxnMessage<'_>, catalog: &Catalog, turn: &mut Turn<'_>) {
-        if self.log.entry_level() >= ACROSS_FROM {
+        if self.log.entry_level() >= CROSS_SHARD_FROM {
             self.with_cross_shard(catalog, turn, |txn, context| txn.hear(message, context));
         }
     }
@@ -198,7 +199,7 @@ pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKin
     if !cx.log.accepts_proposals() {
         return cx.refuse(ticket, RefusalReason::NotLeader);
     }
-    if cx.log.entry_level() < ACROSS_FROM {
+    if cx.log.entry_level() < CROSS_SHARD_FROM {
         return cx.refuse(ticket, RefusalReason::Busy);
     }
     let Some(sources) = pin_sources(body, kind, cx) else { return cx.refuse(ticket, RefusalReason::NoSource) };

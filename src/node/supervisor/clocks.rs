@@ -17,7 +17,8 @@ use std::time::Duration;
 use super::peers::Peers;
 use crate::net::{Moment, RoundTrip};
 use crate::protocol::internal::frame::{Kind, put_message};
-use crate::topology::{Level, LogTime, NodeName};
+use crate::topology::gates::STAMPS_FROM;
+use crate::topology::{LogTime, NodeName};
 
 /// Ticks between two clock messages.
 pub(super) const TELL_TICKS: u64 = 40;
@@ -29,8 +30,6 @@ const TELLINGS: usize = 3;
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// The fewest clocks, including this node's, that give a median.
 const CLOCKS_MIN: usize = 3;
-/// The feature level from which a node understands [`Stamps`].
-const STAMPS_FROM: Level = Level(2);
 
 /// Monotonic times in microseconds. They follow the sender's name and a zero byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

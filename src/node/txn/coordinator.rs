@@ -17,9 +17,10 @@ use crate::keyspace::{Applied, ForkedRun};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::txn::{DecidedWrite, GROUPS_FROM, LockDecision, LockName, TxnBody, TxnMessage, TxnStep};
+use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::script::calls_max;
 use crate::protocol::wire::Wire;
+use crate::topology::gates::GROUPS_FROM;
 use crate::topology::{ShardId, Slot, SlotLocation};
 
 /// The most attempts that a shard coordinates concurrently.

@@ -48,11 +48,12 @@ use crate::keyspace::{Garbage, Keyspace, Step};
 use crate::net::Moment;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::frame::{RefusalReason, ReplicaStatus};
+use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::txn::{LockName, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
+use crate::topology::gates::DELAYS_FROM;
 use crate::topology::{Catalog, Level, LogIndex, ReplicaId, ShardId, Slot, Term};
 
 /// The base interval for resending an unanswered message.
@@ -115,7 +116,7 @@ impl TxnContext<'_> {
 
     /// Tells the other side of a transaction that slow commands delay it.
     fn report_delay(&self, shard: ShardId, to: Addressee, name: LockName, actions: &mut TxnActions) {
-        if self.level >= ReplicaStatus::DELAYS_FROM {
+        if self.level >= DELAYS_FROM {
             actions.send(shard, to, TxnBody::Delayed { name });
         }
     }

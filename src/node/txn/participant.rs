@@ -18,9 +18,9 @@ use crate::net::Moment;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::txn::batch::BATCHES_FROM;
-use crate::protocol::internal::txn::{GROUPS_FROM, LockName, SlotList, TxnBody, TxnMessage, TxnStep};
+use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
+use crate::topology::gates::{BATCHES_FROM, GROUPS_FROM};
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 
 /// The most locks per shard.

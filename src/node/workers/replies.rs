@@ -19,6 +19,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_message, put_numbered};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub};
+use crate::topology::gates::BACKPRESSURE_FROM;
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
 /// Unsent bytes above which a proxy's reads are refused. Its heartbeats and writes are still read.
@@ -252,7 +253,7 @@ impl Answers for Replies {
     fn takes_read(&mut self, ticket: Ticket) -> bool {
         let Some(line) = self.line(ticket).filter(|_| ticket.is_of_proxy()) else { return true };
         let (unsent_bytes, level) = (line.outlet.unsent_bytes() + line.out.len(), line.outlet.level);
-        unsent_bytes <= READ_REPLIES_BYTES_MAX && self.read_budget.admits() || level < RefusalReason::BACKPRESSURE_FROM
+        unsent_bytes <= READ_REPLIES_BYTES_MAX && self.read_budget.admits() || level < BACKPRESSURE_FROM
     }
 
     fn read_nothing(&mut self, ticket: Ticket) {

@@ -27,16 +27,11 @@ pub use lookup::{
 pub use slots::KeySlots;
 pub use sort_pattern::SortPattern;
 pub use stream_read::StreamRead;
-pub use swap::{SWAP_FROM, swapped_databases};
+pub use swap::swapped_databases;
 pub use task_take::TakeRequest;
 
 use super::resp::request::Args;
 use crate::topology::Level;
-
-/// The feature level that introduces the commands and options of Redis 8 and Valkey 9.1.
-pub const REDIS_8_FROM: Level = Level(3);
-/// The feature level that introduces streams.
-pub const STREAMS_FROM: Level = Level(1);
 
 /// Where a command is executed, and how partial replies are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

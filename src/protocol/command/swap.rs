@@ -3,10 +3,7 @@
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
-use crate::topology::{Database, Level, Selection};
-
-/// The feature level from which shards execute `SWAPDB`. Below it, the proxy refuses the command.
-pub const SWAP_FROM: Level = Level(2);
+use crate::topology::{Database, Selection};
 
 const SPREAD: &str = "ERR SWAPDB cannot swap a database that is spread over the shards; use two that `spread` in shards.toml does not list";
 

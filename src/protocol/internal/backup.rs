@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::reports::backups::BackupHealth;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
-use crate::topology::{ClusterId, Epoch, Level, LogIndex, ShardId, Slot, Term};
+use crate::topology::{ClusterId, Epoch, LogIndex, ShardId, Slot, Term};
 
-pub const BACKUPS_FROM: Level = Level(1);
 /// The approximate number of log or snapshot bytes in one response.
 pub const ANSWERED_BYTES: usize = 1 << 20;
 /// The maximum number of snapshot bytes in one request, which must fit one frame.

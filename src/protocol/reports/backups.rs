@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::topology::Catalog;
-use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
+use crate::topology::gates::BACKUP_RECORDS_FROM;
 
 /// A continuous backup reports every second. After this much silence it counts as stopped, which leaves time for a restart.
 pub const SILENT_MS_MAX: u64 = 15_000;

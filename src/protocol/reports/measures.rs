@@ -8,10 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::internal::frame::{Kind, put_numbered};
-use crate::topology::{Level, ShardId, ShardName, Slot};
+use crate::topology::{ShardId, ShardName, Slot};
 
-/// The feature level from which proxies report their load to nodes.
-pub const LOADS_FROM: Level = Level(1);
 pub const BIG_KEY_BYTES_MIN: u64 = 1 << 20;
 
 pub const KEY_CHARS_MAX: usize = 128;

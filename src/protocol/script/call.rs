@@ -8,11 +8,9 @@ use super::{ScriptFlags, Sha};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::topology::Slot;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
-use crate::topology::{Level, Slot};
 
-/// The feature level from which calls in transactions, and read-only calls behind writes, may omit their source.
-pub const BY_HASH_FROM: Level = Level(2);
 /// A source up to this length is included in every call, even in the log. That is cheaper than tracking it.
 pub const SHORT_SOURCE_BYTES_MAX: usize = 256;
 

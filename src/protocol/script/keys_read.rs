@@ -6,10 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::call::split_sized;
-use crate::topology::Level;
 
-/// The feature level from which a call may ask for them.
-pub const KEYS_READ_FROM: Level = Level(2);
 /// No RESP reply starts with this byte.
 const MARK: u8 = b'^';
 /// The size limit of the list. A client whose scripts read more is told to drop its whole cache.

@@ -12,12 +12,12 @@ mod shebang;
 mod trace;
 
 pub use call::{
-    BY_HASH_FROM, CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, calls_max, is_call, is_read_call, may_have_calls,
-    read_elsewhere, write_elsewhere,
+    CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, calls_max, is_call, is_read_call, may_have_calls, read_elsewhere,
+    write_elsewhere,
 };
-pub use keys_read::{KEYS_READ_FROM, KeysRead, listed_keys, split_keys_read};
+pub use keys_read::{KeysRead, listed_keys, split_keys_read};
 pub use lookup::{FunctionRecord, LibraryRecord, LookupReply, write_lookup};
-pub use share::{SHARING_FROM, ScriptOffer, ShareOutcome};
+pub use share::{ScriptOffer, ShareOutcome};
 pub use shebang::{BAD_NAME, ScriptFlags, is_name, library_name, without_shebang};
 pub use trace::{ScriptTrace, split_trace, traced_commands};
 

@@ -6,10 +6,7 @@
 use super::Sha;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::topology::Level;
 
-/// The feature level from which scripts are shared.
-pub const SHARING_FROM: Level = Level(2);
 /// Marks a share request. A lookup has a version in this position, which is empty or 8 bytes long.
 const WORD: &[u8] = b"share";
 

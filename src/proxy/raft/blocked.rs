@@ -23,7 +23,6 @@ use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
-use crate::keyspace::DETACHING_FROM;
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, by_id};
 use crate::protocol::errors;
@@ -31,6 +30,7 @@ use crate::protocol::internal::frame::{Refusal, RefusalReason};
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::txn::is_nothing;
 use crate::protocol::resp::reply::ReplyWriter;
+use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
 /// A deadline that is never reached in practice.

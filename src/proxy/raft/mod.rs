@@ -47,15 +47,16 @@ use crate::frontend::stats::metrics::{NodeStats, ReadStats, ShardStats, WorkerSt
 use crate::frontend::{Backend, ClientId, ClientRef, Frontend, ServerStats, Settings, Taken};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
-use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, SWAP_FROM, resolve, resolve_at};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::CancelHow;
-use crate::protocol::internal::pubsub::MESSAGES_FROM;
 use crate::protocol::internal::roster::RosterEntry;
-use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::resp::request::Args;
 use crate::random::Random;
-use crate::topology::{Catalog, DATABASES_FROM, Level, ShardName, Slot, Spread};
+use crate::topology::gates::{
+    CROSS_SHARD_FROM, DATABASES_FROM, MESSAGES_FROM, ROSTER_FROM, SCRIPTS_FROM, SWAP_FROM, SYNC_FROM,
+};
+use crate::topology::{Catalog, Level, ShardName, Slot, Spread};
 use client::RaftClient;
 pub use nodes::LinkError;
 use nodes::link::Links;
@@ -152,7 +153,7 @@ impl BackendStats for RaftShards {
     }
 
     fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
-        (self.offered >= nodes::roster::ROSTER_FROM).then(|| nodes::roster::known(&self.links, &self.routing, now))
+        (self.offered >= ROSTER_FROM).then(|| nodes::roster::known(&self.links, &self.routing, now))
     }
 
     fn replicas_acknowledging(&self) -> usize {
@@ -263,7 +264,7 @@ impl Backend for RaftShards {
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
                 frontend.backend.offers(MESSAGES_FROM).is_none().then(|| frontend.refuse_without_owner(client))
             }
-            CommandId::Sync if frontend.backend.offers(Level(1)).is_none() => {
+            CommandId::Sync if frontend.backend.offers(SYNC_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
             CommandId::Sync => frontend.take_sync(client, spec),
@@ -277,7 +278,7 @@ impl Backend for RaftShards {
                 frontend.await_version(client).or_else(|| frontend.await_earlier_messages(client, spec))
             }
             // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
-            CommandId::Function if frontend.backend.offers(Level(1)).is_none() => {
+            CommandId::Function if frontend.backend.offers(SCRIPTS_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
             _ => frontend.await_earlier_messages(client, spec),
@@ -410,7 +411,7 @@ impl FanOut<RaftShards> for Supported {
 
 impl CrossShard<RaftShards> for Supported {
     fn is_available(self, backend: &RaftShards) -> Option<bool> {
-        backend.offers(ACROSS_FROM)
+        backend.offers(CROSS_SHARD_FROM)
     }
 
     /// A shard counts even before it owns slots.

@@ -22,9 +22,9 @@ use crate::frontend::{ClientId, ClientRef, Frontend};
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::Refusal;
-use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
+use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::{Slot, SlotLocation};
 
 /// Where a waiting request must go.
@@ -274,7 +274,7 @@ impl Frontend<RaftShards> {
             Place::Pieces
         } else if request.write && request.backend.maybe_taken {
             Place::Record(first)
-        } else if self.backend.offers(ACROSS_FROM) == Some(true) && !matches!(request.answer, Answer::Watch(_)) {
+        } else if self.backend.offers(CROSS_SHARD_FROM) == Some(true) && !matches!(request.answer, Answer::Watch(_)) {
             Place::CrossShard(first)
         } else {
             Place::Parted

@@ -14,8 +14,9 @@ use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::scripts::ScriptAnswer;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::txn::{GUARDS_FROM, NEEDS_LOCKS, SKIPPED, had_no_effect};
+use crate::protocol::internal::txn::{NEEDS_LOCKS, SKIPPED, had_no_effect};
 use crate::topology::Level;
+use crate::topology::gates::GUARDS_FROM;
 
 /// A queue's *chained* requests: unproven calls, and writes that have been sent with a guard under their current write IDs.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 use super::RaftShards;
 use super::covering::{COUNT_DEADLINE, Cover};
 use super::nodes::memory::{self, MemoryPoll};
-use super::nodes::roster::{self, ROSTER_FROM};
+use super::nodes::roster::{self};
 use crate::frontend::routing::cross_shard::Destination;
 use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::frontend::routing::route::Place;
@@ -16,6 +16,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Args;
+use crate::topology::gates::{REDIS_8_FROM, ROSTER_FROM};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, Slot};
 
 /// A range is a run of slots with the same owner.
@@ -129,7 +130,7 @@ impl Frontend<RaftShards> {
 
     /// Makes a command that reports the Redis version wait briefly for the feature level, as just after the proxy starts.
     pub(super) fn await_version(&mut self, id: ClientId) -> Option<Taken> {
-        if self.backend.offers(crate::protocol::command::REDIS_8_FROM).is_some() {
+        if self.backend.offers(REDIS_8_FROM).is_some() {
             return None;
         }
         self.postpone_within(id, roster::TIMEOUT + self.backend.links.round_trip())

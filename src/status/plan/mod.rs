@@ -20,9 +20,9 @@ use crate::admin_client::feasibility::Transition;
 use crate::admin_client::operator::Operator;
 use crate::cluster_view::autopilot::Forecast;
 use crate::protocol::internal::control::{Hindrance, SlotUsage};
-use crate::protocol::internal::txn::ACROSS_FROM;
 use crate::protocol::prose::{count_of, joined, size};
 use crate::topology::config::REDO_ON_ACCEPTED;
+use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::plan::{Fate, Placed, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
 use access::AccessPlan;
@@ -113,7 +113,7 @@ impl PlanEstimate {
             unforeseen: foreseen.as_ref().err().cloned(),
             waits: foreseen.ok(),
             stalls: stalls(&plan, gathered),
-            parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < ACROSS_FROM),
+            parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < CROSS_SHARD_FROM),
             users: UsersPlan::default(),
             access: None,
             turns_disk_on: plan.memory.is_some_and(|config| config.has_disk())

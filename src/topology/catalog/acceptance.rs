@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 
 use crate::topology::assignment::assign_keeping;
+use crate::topology::gates::DATABASES_FROM;
 use crate::topology::placement::FirstMembers;
 use crate::topology::{
-    Catalog, DATABASES_FROM, Database, NodeName, NodeRecord, ReplicaRecord, ShardConfig, ShardId, ShardName,
-    ShardSettings, ShardsConfig, Slot,
+    Catalog, Database, NodeName, NodeRecord, ReplicaRecord, ShardConfig, ShardId, ShardName, ShardSettings,
+    ShardsConfig, Slot,
 };
 
 impl Catalog {

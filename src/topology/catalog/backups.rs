@@ -3,9 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::topology::{Catalog, CatalogOutcome, Level};
+use crate::topology::{Catalog, CatalogOutcome};
 
-pub const BACKUP_RECORDS_FROM: Level = Level(2);
 /// The most continuous backups of one cluster. Of the one-off backups, only the newest is recorded.
 pub const BACKUPS_MAX: usize = 16;
 const DESTINATION_BYTES_MAX: usize = 4096;

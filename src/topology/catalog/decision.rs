@@ -14,7 +14,8 @@ use super::autopilot::{Decision, Pause, Premise};
 use super::backups::BackupChange;
 use super::memory::MemoryChange;
 use super::recovery::RecoveryStep;
-use crate::topology::config::{CONFIRMATIONS_FROM, REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
+use crate::topology::config::{REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
+use crate::topology::gates::CONFIRMATIONS_FROM;
 use crate::topology::placement::FirstMembers;
 use crate::topology::{
     Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
@@ -236,7 +237,7 @@ impl Catalog {
         registered.peek().is_some() && registered.all(|(name, _)| wanted.node(name).is_none())
     }
 
-    /// Why a newer file is refused, if it removes the need for a credential without confirming that. Below [`CONFIRMATIONS_FROM`], apply
+    /// Why a newer file is refused, if it removes the need for a credential without confirming that. Below `CONFIRMATIONS_FROM`, apply
     /// must accept such a file as older releases do, so proposers check this.
     pub fn unconfirmed_opening(&self, wanted: &ShardsConfig) -> Option<String> {
         if wanted.version <= self.version || wanted.confirms(Risk::Open, self.version, self.level) {

@@ -5,11 +5,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::planted::{self, Bug};
-use crate::topology::{
-    Catalog, CatalogOutcome, ClusterId, Epoch, Level, ReplicaRecord, ShardId, ShardRecord, SlotRange,
-};
+use crate::topology::{Catalog, CatalogOutcome, ClusterId, Epoch, ReplicaRecord, ShardId, ShardRecord, SlotRange};
 
-pub const RECOVERY_FROM: Level = Level(3);
 /// The epochs of recovered slots rise by this much, above any that the lost shard can have told a proxy.
 pub const EPOCHS_SKIPPED: u64 = 1 << 32;
 

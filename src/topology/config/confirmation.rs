@@ -7,9 +7,7 @@ use super::edit::{EditError, rewritten};
 use super::parse::{Reader, Section};
 use super::{AccessConfig, ClientPolicy, DEFAULT_USER, ShardsConfig, UserList};
 use crate::topology::Level;
-
-/// The feature level of the keys. Below it, they are written as comments, which older releases ignore.
-pub const CONFIRMATIONS_FROM: Level = Level(2);
+use crate::topology::gates::CONFIRMATIONS_FROM;
 
 /// An edit that needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,8 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 use super::parse::{Keys, Reader, Section, shown};
-use crate::topology::Level;
+use crate::topology::gates::DISK_FROM;
 
-/// The feature level that `disk` needs.
-const DISK_FROM: Level = Level(2);
 const MEMORY_KEYS: Keys = Keys { first: &["limit", "policy"], later: &[("disk", DISK_FROM)] };
 
 /// `[memory]`.

@@ -29,11 +29,11 @@ use std::sync::Arc;
 
 pub use access::{AccessConfig, ClientPolicy, LinkPolicy};
 pub use balance::BalanceConfig;
-pub use confirmation::{CONFIRMATIONS_FROM, Confirmations, Risk, unconfirmed_opening};
+pub use confirmation::{Confirmations, Risk, unconfirmed_opening};
 pub use error::{ConfigError, LineColumn};
 pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
-pub use placement::{PLACEMENT_FROM, PlacementConfig};
+pub use placement::PlacementConfig;
 pub use redis::{
     Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
 };

@@ -10,28 +10,30 @@ use std::str::FromStr;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::confirmation::{CONFIRMATIONS_FROM, Risk};
+use super::confirmation::Risk;
 use super::nearest::nearest;
 use super::placement::ValidNodes;
-use super::scripts::SCRIPT_LIMIT_FROM;
 use super::shard::SHARD_KEYS;
 use super::{
-    CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, PLACEMENT_FROM, PlacementConfig,
-    REPLICAS_MAX, SHARDS_MAX, ShardConfig, ShardSettings, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
+    CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, PlacementConfig, REPLICAS_MAX,
+    SHARDS_MAX, ShardConfig, ShardSettings, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
 };
-use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
+use crate::topology::gates::{
+    CONFIG_ACCESS_FROM, CONFIG_MEMORY_FROM, CONFIRMATIONS_FROM, DATABASES_FROM, PLACEMENT_FROM, SCRIPT_LIMIT_FROM,
+};
+use crate::topology::{HostPort, Level, NodeName, ShardName};
 
 const ROOT_KEYS: Keys = Keys {
     first: &["version", "base", "node", "shard", "catalog", "balance"],
     later: &[
-        ("access", Level(1)),
+        ("access", CONFIG_ACCESS_FROM),
         (Risk::Open.key(), CONFIRMATIONS_FROM),
         (Risk::OverLimit.key(), CONFIRMATIONS_FROM),
         ("databases", DATABASES_FROM),
-        ("memory", Level(1)),
+        ("memory", CONFIG_MEMORY_FROM),
         ("placement", PLACEMENT_FROM),
         ("scripts", SCRIPT_LIMIT_FROM),
-        ("user", Level(1)),
+        ("user", CONFIG_ACCESS_FROM),
     ],
 };
 const NODE_KEYS: Keys =

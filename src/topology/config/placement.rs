@@ -4,10 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::parse::{Keys, Reader, Section, shown};
 use super::{NODE_WEIGHT_MAX, NodeConfig, REPLICAS_MAX, REPLICAS_SAFE, SHARDS_MAX, ShardsConfig};
-use crate::topology::Level;
 use crate::topology::flag_values::duration;
 
-pub const PLACEMENT_FROM: Level = Level(3);
 const REPAIR_AFTER_MS_DEFAULT: u64 = 600_000;
 const REPAIR_AFTER_MS_MIN: u64 = 60_000;
 /// From this many replicas on, an automatic catalog has as many.

@@ -1,9 +1,7 @@
 //! The `[scripts]` table of `shards.toml`: the step limit.
 
 use super::parse::{Keys, Reader, Section};
-use crate::topology::Level;
 
-pub const SCRIPT_LIMIT_FROM: Level = Level(2);
 pub const SCRIPT_STEPS_DEFAULT: u64 = 15_000_000;
 /// The highest limit that causes no election. A follower starts one after 600 ms without a heartbeat. When a script starts, the last
 /// heartbeat may be 50 ms old, and other scripts may have run for 80 ms. After the script, the next heartbeat may wait 25 ms for a tick. That

@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::PLACEMENT_FROM;
 use super::parse::Keys;
+use crate::topology::gates::PLACEMENT_FROM;
 
 pub(super) const SHARD_KEYS: Keys =
     Keys { first: &["name", "nodes", "weight", "kind"], later: &[("replicas", PLACEMENT_FROM)] };

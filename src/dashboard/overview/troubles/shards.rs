@@ -8,7 +8,7 @@ use crate::dashboard::overview::health::ShardHealth;
 use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
-use crate::topology::catalog::recovery::RECOVERY_FROM;
+use crate::topology::gates::RECOVERY_FROM;
 
 /// An election among available voters is not a problem until it has taken this long.
 const ELECTION_MS: u64 = 1000;

@@ -31,17 +31,17 @@
 //! Entries outlive the release that wrote them. An unknown [feature level](Level) or kind stops the replica and is never skipped. The
 //! feature level also determines how the entry is applied: see [`Store::level`](crate::keyspace::Store::level).
 
-use crate::keyspace::blocking::{DETACHING_FROM, WaiterLink};
+use crate::keyspace::blocking::WaiterLink;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::eviction::Victim;
 use crate::keyspace::fields::put_numbers;
 use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
 use crate::keyspace::store::address::Address;
-use crate::keyspace::stored::TIERED_FROM;
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::reports::verification::MarkId;
+use crate::topology::gates::{DETACHING_FROM, TIERED_FROM};
 use crate::topology::{Level, LogIndex, LogTime, Selection, Slot};
 
 const KIND_WRITE: u8 = 1;

@@ -4,10 +4,10 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Wr
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::commands::meter;
 use crate::keyspace::value::{INTEGER_TEXT_BYTES_MAX, Text, Value};
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 pub const COMMANDS: Commands = &[("bitop", Write(bitop))];
 

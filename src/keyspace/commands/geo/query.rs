@@ -5,10 +5,10 @@ use super::polygon::Polygon;
 use super::shape::Shape;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
 use crate::keyspace::value::SortedSet;
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 const NO_MEMBER: &str = "ERR could not decode requested zset member";
 const COUNT_NOT_POSITIVE: &str = "ERR COUNT must be > 0";

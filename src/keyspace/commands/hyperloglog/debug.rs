@@ -4,14 +4,12 @@ use super::registers::{Observation, REGISTERS};
 use super::sketch::{DENSE_BYTES, Sketch};
 use super::sparse::RankRun;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
-use crate::topology::Level;
+use crate::topology::gates::QUOTED_WHOLE_FROM;
 
 pub const COMMANDS: Commands = &[("pfdebug", Write(pfdebug))];
 
 const NO_KEY: &str = "ERR The specified key does not exist";
 const NOT_SPARSE: &str = "ERR HLL encoding is not sparse";
-/// From this feature level on, an error quotes all of an unknown subcommand, as in Redis. Below it, the quote is cut.
-const QUOTED_WHOLE_FROM: Level = Level(2);
 const CUT_QUOTE_BYTES: usize = 128;
 
 fn pfdebug(call: &mut WriteCall<'_>) -> CommandResult {

@@ -13,13 +13,11 @@ use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::value::Value;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
+use crate::topology::gates::NEWER_PAYLOADS_FROM;
 use crate::topology::{EvictionPolicy, Level};
 
 pub const COMMANDS: Commands =
     &[("restore", Write(restore)), ("restore-asking", Write(restore)), ("dump", Read(dump_key))];
-
-/// The feature level from which payloads of Redis 7.4 and later are accepted.
-const TRANSLATED_FROM: Level = Level(1);
 
 /// The bytes of a payload that are verified and copied in one step of a script. The decoder reports its work on items.
 const PAYLOAD_BYTES_PER_STEP: usize = 4;
@@ -121,7 +119,7 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn value_of(payload: &[u8], string_bytes_max: usize, level: Level) -> Result<Value, RdbError> {
-    let payload = if level >= TRANSLATED_FROM { translate(payload) } else { Ok(payload.into()) };
+    let payload = if level >= NEWER_PAYLOADS_FROM { translate(payload) } else { Ok(payload.into()) };
     let payload = payload.map_err(|untaken| match untaken {
         Untaken::NoValue(error) => error,
         Untaken::TooLarge => RdbError::TooLarge,
@@ -219,7 +217,7 @@ mod tests {
         let mut payload = b"\x18\x64\0\0\0\0\0\0\0\x01\x03\x01a\x01v".to_vec();
         seal(&mut payload, 12);
         assert_eq!(value_of(&payload, 10, Level::FIRST).err(), Some(RdbError::Footer));
-        let Ok(Value::Hash(hash)) = value_of(&payload, 10, TRANSLATED_FROM) else { panic!("no hash") };
+        let Ok(Value::Hash(hash)) = value_of(&payload, 10, NEWER_PAYLOADS_FROM) else { panic!("no hash") };
         assert_eq!(hash.next_expiry(), ExpireAt::new(102));
     }
 

@@ -8,7 +8,8 @@ use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_time::shifted;
 use crate::keyspace::value::Value;
 use crate::protocol::errors;
-use crate::topology::{DATABASES_FROM, Database};
+use crate::topology::Database;
+use crate::topology::gates::DATABASES_FROM;
 
 pub const COMMANDS: Commands =
     &[("rename", Write(rename)), ("renamenx", Write(renamenx)), ("copy", Write(copy)), ("move", Write(move_key))];

@@ -2,7 +2,8 @@
 
 use crate::keyspace::apply::call::{CommandResult, Commands, NOT_OF_A_SHARD, Write, WriteCall};
 use crate::keyspace::apply::replace::SWAPPED_KEYS_MAX;
-use crate::protocol::command::{SWAP_FROM, swapped_databases};
+use crate::protocol::command::swapped_databases;
+use crate::topology::gates::SWAP_FROM;
 
 pub const COMMANDS: Commands = &[("swapdb", Write(swapdb))];
 

@@ -13,11 +13,11 @@ use crate::keyspace::apply::call::{
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Set, SortedSet, Value};
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 pub const COMMANDS: Commands = &[
     ("zunionstore", Write(|call| combine_and_store(call, Operation::Union))),

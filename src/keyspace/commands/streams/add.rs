@@ -9,10 +9,10 @@ use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, Message, Stream, StreamHead, StreamId};
 use crate::planted::{self, Bug};
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 pub const COMMANDS: Commands =
     &[("xadd", Write(xadd)), ("xtrim", Write(xtrim)), ("xdel", Write(xdel)), ("xsetid", Write(xsetid))];

@@ -7,9 +7,9 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::topology::gates::REDIS_8_FROM;
 
 pub const COMMANDS: Commands = &[("xgroup", Write(xgroup))];
 

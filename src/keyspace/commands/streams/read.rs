@@ -12,10 +12,11 @@ use crate::keyspace::apply::call::{
 use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Collection, LastDelivery, Stream, StreamId};
-use crate::protocol::command::{REDIS_8_FROM, StreamRead};
+use crate::protocol::command::StreamRead;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 pub const COMMANDS: Commands = &[
     ("xread", ReadOrBlock(xread, &BlockingCommand { attempt: try_xread, awaited: AwaitedType::Stream, moves: false })),

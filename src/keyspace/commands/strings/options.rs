@@ -4,11 +4,11 @@ use super::comparison::Comparison;
 use crate::keyspace::apply::call::{ErrorReply, Word};
 use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::protocol::command::REDIS_8_FROM;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
+use crate::topology::gates::REDIS_8_FROM;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {

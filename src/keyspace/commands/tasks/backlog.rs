@@ -9,10 +9,9 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, TaskSpot};
 use crate::keyspace::{KeyWriter, Store};
-use crate::topology::{Level, LogTime};
+use crate::topology::LogTime;
+use crate::topology::gates::UNBATCHED_FROM;
 
-/// The feature level from which no result depends on a batch size.
-const UNBATCHED_FROM: Level = Level(2);
 /// The batch size: how many due tasks one step moves.
 pub const ADVANCED_MAX: usize = 16_384;
 

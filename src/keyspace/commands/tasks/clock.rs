@@ -13,13 +13,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::keyspace::LockLedger;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::{Collection, DATE_MAX_MS, Queue, TaskLine, TaskSpot, Value};
 use crate::keyspace::{KeyWriter, Store};
 use crate::protocol::wire::{Wire, wire_struct};
-use crate::topology::LogTime;
+use crate::topology::{LogTime, Slot};
 
 wire_struct! {
     /// The current clock readings of a slot.
@@ -90,9 +89,9 @@ impl Store {
         }
     }
 
-    /// Excludes `by_ms` of leaderless time from lease time. Skips locked slots, whose write set must match its prepare step.
-    pub(super) fn pause_leases(&mut self, by_ms: u64, ledger: &LockLedger) {
-        let slots: Vec<_> = self.slots_with_queues().filter(|slot| !ledger.closes(*slot)).collect();
+    /// Excludes `by_ms` of leaderless time from the lease time of the selected slots.
+    pub(in crate::keyspace) fn pause_leases(&mut self, by_ms: u64, is_selected: impl Fn(Slot) -> bool) {
+        let slots: Vec<_> = self.slots_with_queues().filter(|slot| is_selected(*slot)).collect();
         for slot in slots {
             self.change(slot, Default::default(), |data| {
                 data.lease_lag_ms = data.lease_lag_ms.saturating_add_unsigned(by_ms)

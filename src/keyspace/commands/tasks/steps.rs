@@ -14,6 +14,7 @@ use crate::keyspace::value::{Collection, Queue, Task, TaskId, TaskLine, TaskSpot
 use crate::keyspace::{KeyWriter, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_enum};
+use crate::topology::gates::LOCKED_LEASES_PAUSE_FROM;
 use crate::topology::{Database, LogTime, Slot};
 
 /// The maximum number of changed keys that are remembered until a leader collects them.
@@ -72,12 +73,17 @@ pub struct QueueAttention {
 impl Store {
     /// Pauses leases if the step is `Lead`. Called before the step advances log time to `time`.
     #[cold]
-    pub(in crate::keyspace) fn pause_leases_until(&mut self, step: &[u8], time: LogTime, ledger: &LockLedger) {
+    pub(in crate::keyspace) fn pause_leases_until(&mut self, step: &[u8], time: LogTime, ledger: &mut LockLedger) {
         if planted::is(Bug::LeasesByLogTime) {
             return;
         }
-        if QueueStep::decoded(step) == Some(QueueStep::Lead {}) {
-            self.pause_leases(time.0.saturating_sub(self.log_time().0), ledger);
+        if QueueStep::decoded(step) != Some(QueueStep::Lead {}) {
+            return;
+        }
+        let by_ms = time.0.saturating_sub(self.log_time().0);
+        self.pause_leases(by_ms, |slot| !ledger.closes(slot));
+        if self.level() >= LOCKED_LEASES_PAUSE_FROM && !planted::is(Bug::LockedLeasesRun) {
+            ledger.defer_lease_pause(by_ms);
         }
     }
 

@@ -7,7 +7,7 @@ use super::ids::QueueIds;
 use super::life::PROMOTED_MAX;
 use crate::keyspace::KeyWriter;
 use crate::keyspace::apply::call::{Block, BlockingCommand, Commands, ErrorReply, WriteCall};
-use crate::keyspace::blocking::{AwaitedType, DETACHING_FROM};
+use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
@@ -16,6 +16,7 @@ use crate::protocol::command::TakeRequest;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, integer};
+use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{Database, Slot};
 
 pub const COMMANDS: Commands =

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use super::super::super::snapshot::Loader;
 use super::*;
-use crate::keyspace::{DETACHING_FROM, Served, WaiterLink};
+use crate::keyspace::{Served, WaiterLink};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::identity::CancelHow;
 use crate::random::Random;
+use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{Level, LogIndex, Selection, Spread};
 
 /// Few slots, so that moves meet.

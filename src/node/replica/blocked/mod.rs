@@ -18,11 +18,12 @@ use std::time::Duration;
 use self::links::BlockedLinks;
 use self::returning::{Resent, Returning};
 use super::{AppliedLog, Context, Incoming, Proposals, Turn};
-use crate::keyspace::{CachedAnswer, DETACHING_FROM, Entry, Keyspace, Served, WaiterLink};
+use crate::keyspace::{CachedAnswer, Entry, Keyspace, Served, WaiterLink};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::{CancelHow, Identity};
+use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogIndex, SlotLocation, WriteId};
 
 /// How long a waiter that is not detached may be without a connection before it is cancelled.

@@ -13,11 +13,10 @@ mod votes;
 use std::time::Duration;
 
 use crate::net::Moment;
+use crate::topology::gates::ELAPSED_TIME_FROM;
 use crate::topology::{Level, LogTime};
-pub use votes::{TIME_IN_VOTES_FROM, VotedTime};
+pub use votes::VotedTime;
 
-/// The first feature level at which log time counts elapsed time.
-const ELAPSED_FROM: Level = Level(1);
 /// Below that feature level: how far the leader's clock may run ahead of elapsed monotonic time.
 const AHEAD_MAX: Duration = Duration::from_secs(1);
 /// The maximum slew rate: log time deviates from the monotonic clock by at most one part in this many.
@@ -35,7 +34,7 @@ const TRANSIT_MAX_MS: u64 = 500;
 
 /// Whether log time counts elapsed time at this feature level.
 pub fn counts_elapsed(level: Level) -> bool {
-    level >= ELAPSED_FROM
+    level >= ELAPSED_TIME_FROM
 }
 
 /// A leader's source of log time, for the duration of its leadership.

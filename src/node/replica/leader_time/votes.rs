@@ -3,10 +3,7 @@
 use super::{Heard, STATE_AGE_MAX_MS, TRANSIT_MAX_MS};
 use crate::consensus::VoterTime;
 use crate::net::Moment;
-use crate::topology::{Level, LogTime, Term};
-
-/// The first feature level at which a vote carries the voter's estimate of log time.
-pub const TIME_IN_VOTES_FROM: Level = Level(2);
+use crate::topology::{LogTime, Term};
 
 /// The highest estimate of log time among the votes of the current term.
 #[derive(Debug, Default)]

@@ -20,10 +20,10 @@ use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::request_kind::{Named, WriteKind};
-use crate::protocol::internal::txn::GUARDS_FROM;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
+use crate::topology::gates::{GUARDS_FROM, NAMED_LIMITS_FROM};
 use crate::topology::{LogTime, Slot};
 
 /// Admission control for writes, by the memory and disk space that are left.
@@ -234,7 +234,7 @@ fn is_forgotten(kind: &WriteKind, time: LogTime, log: &AppliedLog) -> bool {
 pub fn reject_if_sure(request: &Incoming<'_>, kind: &WriteKind, limit: SizeLimit, cx: &mut Context<'_, '_>) -> bool {
     let is_sure = !kind.is_retried() && !was_taken(kind, cx.log);
     if is_sure {
-        let is_named = cx.log.entry_level() >= SizeLimit::NAMED_FROM;
+        let is_named = cx.log.entry_level() >= NAMED_LIMITS_FROM;
         reject(request, kind, if is_named { limit } else { SizeLimit::Memory }, cx);
     }
     is_sure

@@ -32,9 +32,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedS
 use crate::protocol::internal::frame::{FrameError, Kind, RefusalReason, put_numbered, split_numbered};
 use crate::protocol::reports::verification::SlotKeys;
 use crate::topology::catalog::autopilot::Pause;
-use crate::topology::catalog::backups::BACKUP_RECORDS_FROM;
-use crate::topology::catalog::recovery::RECOVERY_FROM;
-use crate::topology::config::PLACEMENT_FROM;
+use crate::topology::gates::{BACKUP_RECORDS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ReplicaId, ShardId};
 use backup::UploadLock;
 use marks::Marks;

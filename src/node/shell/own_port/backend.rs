@@ -29,7 +29,8 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::reports::memory::{CgroupShare, MemoryReport};
 use crate::protocol::resp::request::Args;
-use crate::topology::{Catalog, DATABASES_FROM, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
+use crate::topology::gates::DATABASES_FROM;
+use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 
 /// The ID of an internal request, which no client sent.
 const NO_REQUEST: u64 = u64::MAX;

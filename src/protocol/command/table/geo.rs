@@ -3,9 +3,7 @@
 use Category::Geo;
 
 use super::*;
-
-/// The feature level that introduces them.
-const GEO_FROM: Level = Level(1);
+use crate::topology::gates::GEO_FROM;
 
 const WRITES: &[Flag] = &[Write, DenyOom];
 const MAY_STORE: &[Flag] = &[Write, DenyOom, MovableKeys];

@@ -1,9 +1,7 @@
 //! Commands on HyperLogLogs.
 
 use super::*;
-
-/// The feature level that introduces them.
-const HYPERLOGLOG_FROM: Level = Level(1);
+use crate::topology::gates::HYPERLOGLOG_FROM;
 
 const fn row(name: &'static str, arity: i8, flags: &[Flag], summary: &'static str) -> CommandSpec {
     let spec = command(name, arity).flags(flags).categories(&[Category::HyperLogLog]).level(HYPERLOGLOG_FROM);

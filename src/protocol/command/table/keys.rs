@@ -1,7 +1,7 @@
 //! Generic commands on keys of any type.
 
 use super::*;
-use crate::protocol::command::SWAP_FROM;
+use crate::topology::gates::{DATABASES_FROM, SWAP_FROM};
 
 #[rustfmt::skip]
 const SWAPDB: CommandSpec = command("swapdb", 3).flags(&[Write, Fast]).categories(&[Keyspace, Dangerous])
@@ -59,7 +59,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .docs(CommandGroup::Generic, "1.0.0", "O(N)", "Returns all keys that match a pattern.")
         .does(Work::Keys).costs(Cost::Matches),
-    command("move", 3).flags(&[Write, Fast]).may_create_list().level(crate::topology::DATABASES_FROM)
+    command("move", 3).flags(&[Write, Fast]).may_create_list().level(DATABASES_FROM)
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[Keyspace])
         .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Moves a key to another database.").costs(Cost::Renames),
     command("object", -2)

@@ -32,8 +32,8 @@ use super::flags::Flag::*;
 use super::flags::KeyFlag::*;
 use super::flags::{Categories, Category, Flag, Flags, KeyFlag, KeyFlags};
 use super::{
-    CommandGroup, CommandId, CommandRow, CommandSpec, Cost, KeyPlace, KeySpec, Merge, QueueHandling, REDIS_8_FROM,
-    Route, Taking, WaiterEffect, Work,
+    CommandGroup, CommandId, CommandRow, CommandSpec, Cost, KeyPlace, KeySpec, Merge, QueueHandling, Route, Taking,
+    WaiterEffect, Work,
 };
 use crate::topology::Level;
 

@@ -1,6 +1,7 @@
 //! Scripts and functions. With Redis servers as shards, the rows in `foreign` route them instead.
 
 use super::*;
+use crate::topology::gates::{REDIS_8_FROM, SCRIPTS_FROM};
 
 const READ_WRITE: &[KeySpec] = &[counted_keys(2, &[Rw, Access, Update])];
 const READ_ONLY: &[KeySpec] = &[counted_keys(2, &[Ro, Access])];
@@ -17,7 +18,7 @@ const fn local(
     summary: &'static str,
 ) -> CommandSpec {
     let spec = command(name, arity).flags(flags).categories(&[Category::Scripting]);
-    spec.level(Level(1)).docs(CommandGroup::Scripting, since, "O(1)", summary)
+    spec.level(SCRIPTS_FROM).docs(CommandGroup::Scripting, since, "O(1)", summary)
 }
 
 const fn routed(
@@ -69,7 +70,7 @@ pub(super) const SCRIPTING: &[CommandSpec] = &[
             routed("function|stats", 2, &[NoScript, AllowBusy], "7.0.0", "Counts libraries and functions.")
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
         ]),
-    command("script", -2).level(Level(1))
+    command("script", -2).level(SCRIPTS_FROM)
         .docs(CommandGroup::Scripting, "2.6.0", "Depends on subcommand.", "Scripts that are called by their SHA-1.")
         .subcommands(&[
             local("script|debug", 3, &[NoScript], "3.2.0", "Switches the debugger; it can only be off."),

@@ -1,6 +1,7 @@
 //! Refusals: a replica's response that it will not serve a request.
 
 use super::{FrameError, Kind, put_message, u64_at};
+use crate::topology::gates::BACKPRESSURE_FROM;
 use crate::topology::{Epoch, Level, ReplicaId, ShardId, Slot, SlotLocation};
 
 /// Why a replica did not answer a request. All but [`Unknown`](Self::Unknown) and
@@ -53,9 +54,6 @@ pub enum RefusalReason {
 }
 
 impl RefusalReason {
-    /// The feature level of proxies that can retry any read without reordering it, and know the causes of timeouts.
-    pub const BACKPRESSURE_FROM: Level = Level(2);
-
     pub const ALL: [Self; 21] = [
         Self::NotLeader,
         Self::NotOwner,
@@ -91,7 +89,7 @@ impl RefusalReason {
     /// The closest reason that a proxy of this feature level knows.
     pub fn known_at(self, level: Level) -> Self {
         match self {
-            _ if level >= Self::BACKPRESSURE_FROM => self,
+            _ if level >= BACKPRESSURE_FROM => self,
             _ if self.is_timeout() => Self::DeadlinePassed,
             Self::Backpressure => Self::Busy,
             Self::DiskFull if level.is_first() => Self::Busy,

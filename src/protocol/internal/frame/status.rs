@@ -2,7 +2,7 @@
 
 use super::{FrameError, Kind, PIECE_BYTES_MAX, put_message};
 use crate::protocol::wire::{Wire, wire_struct};
-use crate::topology::{Level, LogIndex, LogTime, ReplicaId, Revision, ShardId, Term};
+use crate::topology::{LogIndex, LogTime, ReplicaId, Revision, ShardId, Term};
 
 wire_struct! {
     /// A proxy's heartbeat, which also requests the node's status.
@@ -77,10 +77,7 @@ pub struct ReplicaStatus {
     pub log_time: LogTime,
 }
 
-impl ReplicaStatus {
-    /// The feature level of [`Self::delayed`].
-    pub const DELAYS_FROM: Level = Level(2);
-}
+impl ReplicaStatus {}
 
 impl Wire<'_> for ReplicaStatus {
     fn put(&self, out: &mut Vec<u8>) {

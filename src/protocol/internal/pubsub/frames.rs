@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{NoticeKind, TopicKind};
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::wire::{Wire, wire_enum};
+use crate::topology::gates::DRAINED_FEEDS_FROM;
 use crate::topology::{Level, SessionId, ShardId};
 
 /// Identifies the feed of messages that a node relays. The catalog has no feed, so its ID is available.
@@ -64,7 +65,7 @@ wire_enum! {
 impl FromHub<'_> {
     /// Whether a worker that supports this feature level can decode it.
     pub fn is_known_at(&self, level: Level) -> bool {
-        level >= Level(2) || !matches!(self, Self::Drained { .. })
+        level >= DRAINED_FEEDS_FROM || !matches!(self, Self::Drained { .. })
     }
 }
 

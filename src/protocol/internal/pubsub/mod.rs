@@ -7,7 +7,3 @@ mod topics;
 pub use frames::{FeedPosition, FromHub, LANES, RELAY, ToHub};
 pub use notice::{EventClass, Notice, NoticeKind, event_messages, notices};
 pub use topics::{TopicKind, Topics, check_channel, check_pattern};
-
-use crate::topology::Level;
-
-pub const MESSAGES_FROM: Level = Level(1);

@@ -6,9 +6,6 @@
 //! The reply is `& | u8 pace`, and then `u32 length | reply` (little endian) for each item of the prefix that has committed.
 
 use crate::protocol::internal::transaction::{self, next_request};
-use crate::topology::Level;
-
-pub const BATCHES_FROM: Level = Level(3);
 
 /// The start of a transaction that watches no key.
 const UNWATCHED: &[u8] = &[0; 4];

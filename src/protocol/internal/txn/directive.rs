@@ -5,10 +5,7 @@
 //! start at 128, above those of operations and their answers.
 
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
-use crate::topology::{Database, Level};
-
-/// The feature level from which coordinators send directives, and participants send reports.
-pub const PREDICTION_FROM: Level = Level(2);
+use crate::topology::Database;
 
 wire_struct! {
     /// A position among the keys of a lock.

@@ -11,20 +11,15 @@ mod operation;
 mod step;
 
 pub use by_key::{for_one_key, is_nothing};
-pub use directive::{CollectCursor, Directive, PREDICTION_FROM, PrepareReport};
+pub use directive::{CollectCursor, Directive, PrepareReport};
 pub use message::{LockName, SlotList, TxnBody, TxnMessage};
-pub use operation::{ALL_KEYS_FROM, Operation, OperationAnswer, ScannedKey};
-pub use step::{DecidedWrite, GROUPS_FROM, LockDecision, TxnStep};
+pub use operation::{Operation, OperationAnswer, ScannedKey};
+pub use step::{DecidedWrite, LockDecision, TxnStep};
 
-use crate::topology::Level;
-
-pub const ACROSS_FROM: Level = Level(1);
 /// The size limit for a transaction's requests to shards and for their responses. It bounds how long heartbeats queue on node links.
 pub const TRAVEL_BYTES_MAX: usize = 16 << 20;
 /// The internal reply of a script that had no effect because it needs undeclared keys that are not free at its shard. Clients never see it.
 pub const NEEDS_LOCKS: &[u8] = b"@";
-/// The feature level at which a write can be guarded by an earlier one, so that it is skipped if that had no effect.
-pub const GUARDS_FROM: Level = Level(2);
 /// The internal reply of a write that was skipped. It must be sent again under a new write ID. Clients never see it.
 pub const SKIPPED: &[u8] = b"@@";
 /// The reply to a `Listen` request that timed out while its key still had nothing.

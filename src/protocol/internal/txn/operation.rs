@@ -5,10 +5,7 @@
 
 use crate::protocol::internal::pubsub::EventClass;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
-use crate::topology::{Database, Level, Selection};
-
-/// The feature level that introduces `Survey`, `Scan` and `Flush`, and with them commands over all keys under locks.
-pub const ALL_KEYS_FROM: Level = Level(2);
+use crate::topology::{Database, Selection};
 
 wire_enum! {
     pub enum Operation<'a> {

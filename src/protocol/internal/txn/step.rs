@@ -3,10 +3,7 @@
 use super::{LockName, SlotList};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
-use crate::topology::{Level, ShardId, Slot};
-
-/// The feature level from which a coordinator commits waiting requests as a group.
-pub const GROUPS_FROM: Level = Level(2);
+use crate::topology::{ShardId, Slot};
 
 wire_enum! {
     /// One log entry. An entry that does not match the current state is a no-op.
@@ -21,7 +18,7 @@ wire_enum! {
         /// Coordinator: discards these [decisions](LockDecision), which are listed without their write sets.
         Forget { decisions: &'a [u8] } = 3,
         /// Coordinator: the commit record of a group. Like `Decide`, but for several [members](DecidedWrite), which commit together or not
-        /// at all. From [`GROUPS_FROM`] on.
+        /// at all. From `GROUPS_FROM` on.
         DecideGroup { attempt: u64, members: &'a [u8], decisions: &'a [u8] } = 4,
     }
 }

@@ -16,16 +16,13 @@ use crate::net::Moment;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::outage::OutageErrors;
-use crate::protocol::reports::measures::LOADS_FROM;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
+use crate::topology::gates::{LOAD_REPORTS_FROM, OFFER_REPORTED_FROM};
 use crate::topology::{Catalog, Level, Release};
 
 /// How often the proxy recounts its users.
 const RECOUNT: Duration = Duration::from_millis(500);
-
-/// The feature level from which a proxy reports the level that it offers.
-const OFFER_REPORTED_FROM: Level = Level(2);
 
 /// The variable fields of the last report.
 #[derive(Debug, Default)]
@@ -129,7 +126,7 @@ impl LoadForwarder {
 
     /// Sends the report to the catalog nodes that lack it. If none of them is connected, sends it to one other node.
     pub fn send(&self, catalog: Option<&Catalog>, routing: &RoutingTable, links: &mut Links) {
-        let Some(catalog) = catalog.filter(|it| !self.0.is_empty() && it.level >= LOADS_FROM) else { return };
+        let Some(catalog) = catalog.filter(|it| !self.0.is_empty() && it.level >= LOAD_REPORTS_FROM) else { return };
         let keeps_catalog = |node: &NodeIndex| catalog.catalog_shard().replica_on(&routing.node(*node).name).is_some();
         let mut recipients: Vec<NodeIndex> = links.open_nodes().filter(keeps_catalog).collect();
         if recipients.is_empty() {

@@ -10,10 +10,7 @@ use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::net::Moment;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::internal::roster::RosterEntry;
-use crate::topology::Level;
 
-/// The feature level from which Redis Cluster clients are supported.
-pub const ROSTER_FROM: Level = Level(1);
 /// How long a roster is cached, and the minimum interval between requests for it.
 const FRESH: Duration = Duration::from_millis(100);
 /// How long a client waits for the roster, plus a round trip.

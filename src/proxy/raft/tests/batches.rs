@@ -2,8 +2,9 @@
 
 use super::order::OK;
 use super::*;
-use crate::protocol::internal::txn::batch::{self, BATCHES_FROM, Pace};
+use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::topology::Level;
+use crate::topology::gates::BATCHES_FROM;
 
 const CROSS: &str = "RENAME @a @b;";
 

@@ -2,10 +2,10 @@
 
 use super::moves::at;
 use super::*;
-use crate::protocol::internal::txn::{ACROSS_FROM, GUARDS_FROM};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::script::{FunctionRecord, LibraryRecord, LookupReply, ScriptFlags, Sha, registry_slot};
 use crate::topology::Level;
+use crate::topology::gates::{CROSS_SHARD_FROM, GUARDS_FROM};
 
 const PROVEN: &str = "return redis.call('incr', KEYS[1])";
 const UNPROVEN: &str = "return redis.call('incr', ARGV[1])";
@@ -79,7 +79,7 @@ fn guard((_, got): &(usize, Got)) -> Option<u64> {
 
 #[test]
 fn proven_calls_are_pipelined_over_all_shards_from_the_first() {
-    for level in [ACROSS_FROM, GUARDS_FROM] {
+    for level in [CROSS_SHARD_FROM, GUARDS_FROM] {
         let (mut w, c, [a, _, z]) = world(level);
         [&a, &z, &a].into_iter().for_each(|key| w.eval(c, PROVEN, key));
         w.send(c, &["SET", &z, "1"]);
@@ -221,7 +221,7 @@ fn a_pipeline_for_one_slot_follows_it_as_a_whole() {
 
 #[test]
 fn without_guards_a_write_waits_for_the_call() {
-    let (mut w, c, [a, b, _]) = world(ACROSS_FROM);
+    let (mut w, c, [a, b, _]) = world(CROSS_SHARD_FROM);
     w.eval(c, UNPROVEN, &a);
     w.eval(c, UNPROVEN, &a);
     w.send(c, &["INCR", &b]);

@@ -22,7 +22,8 @@ use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::prose::{count_of, joined, size};
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::status::membership::has_other_incarnation;
-use crate::topology::catalog::recovery::{RECOVERY_FROM, RecoveryRun};
+use crate::topology::catalog::recovery::RecoveryRun;
+use crate::topology::gates::RECOVERY_FROM;
 use crate::topology::{Catalog, LogTime, ShardId, ShardRecord, ShardsConfig};
 use crate::workspace::Workspace;
 

@@ -1,0 +1,170 @@
+//! The feature gates: each names the first [feature level](Level) at which something is sent, logged, stored or applied differently.
+//!
+//! Add a gate to the newest level, and compare against it by name. The gates of a released level never change. Commands have their
+//! levels in the command table.
+
+use super::Level;
+
+/// Defines a constant for each gate, and the list of all for the tests.
+macro_rules! gates {
+    ($($level:literal => { $($(#[$doc:meta])+ $gate:ident,)+ })+) => {
+        $($($(#[$doc])+ pub const $gate: Level = Level($level);)+)+
+
+        #[cfg(test)]
+        const ALL: &[(&str, Level)] = &[$($((stringify!($gate), $gate),)+)+];
+    };
+}
+
+gates! {
+    1 => {
+        /// Nodes serve snapshots and logs to a backup.
+        BACKUPS_FROM,
+        /// `[access]` and `[[user]]` in `shards.toml`.
+        CONFIG_ACCESS_FROM,
+        /// `[memory]` in `shards.toml`.
+        CONFIG_MEMORY_FROM,
+        /// Cross-shard transactions.
+        CROSS_SHARD_FROM,
+        /// Databases other than 0.
+        DATABASES_FROM,
+        /// Log time counts elapsed time.
+        ELAPSED_TIME_FROM,
+        /// A slot move sends `forgotten_until` only in the last piece. The target applies it immediately, and refuses writes while its own
+        /// log time is behind it; only the last piece raises that log time. Below this level it is sent with the sessions, because a
+        /// leader of the first release that resumed after them would never send it.
+        FORGOTTEN_LAST_FROM,
+        /// The geo commands.
+        GEO_FROM,
+        /// The HyperLogLog commands.
+        HYPERLOGLOG_FROM,
+        /// Proxies report their load to nodes.
+        LOAD_REPORTS_FROM,
+        /// Pub/sub, keyspace events and client-side caching.
+        MESSAGES_FROM,
+        /// `RESTORE` accepts the payloads of Redis 7.4 and later.
+        NEWER_PAYLOADS_FROM,
+        /// Proxies learn of each other, which Redis Cluster clients need.
+        ROSTER_FROM,
+        /// Scripts and functions.
+        SCRIPTS_FROM,
+        /// Each slot has its own clock.
+        SLOT_CLOCKS_FROM,
+        /// Streams.
+        STREAMS_FROM,
+        /// `SYNC`, which exports the data.
+        SYNC_FROM,
+    }
+    2 => {
+        /// The operations `Survey`, `Scan` and `Flush`, and with them commands over all keys under locks.
+        ALL_KEYS_FROM,
+        /// Proxies can retry any read without reordering it, and know the causes of timeouts.
+        BACKPRESSURE_FROM,
+        /// The catalog records backups.
+        BACKUP_RECORDS_FROM,
+        /// Script calls in transactions, and read-only calls behind writes, may omit their source.
+        BY_HASH_FROM,
+        /// Backups are compressed. Below this level the operator may still roll back to a release that reads only backup format 1.
+        COMPRESSED_BACKUPS_FROM,
+        /// The keys in `shards.toml` that confirm a risk. Below this level they are written as comments, which older releases ignore.
+        CONFIRMATIONS_FROM,
+        /// Replicas report that slow commands delay them.
+        DELAYS_FROM,
+        /// Blocked clients are detached while no proxy holds their requests.
+        DETACHING_FROM,
+        /// `disk` under `[memory]`.
+        DISK_FROM,
+        /// A hub tells a worker that a feed is drained.
+        DRAINED_FEEDS_FROM,
+        /// Apply limits the work of glob matching.
+        GLOB_BOUNDED_FROM,
+        /// A coordinator commits waiting requests as a group.
+        GROUPS_FROM,
+        /// A write can be guarded by an earlier one, so that it is skipped if that had no effect.
+        GUARDS_FROM,
+        /// A script call may ask for the keys that it has read.
+        KEYS_READ_FROM,
+        /// A proxy reports the feature level that it offers.
+        OFFER_REPORTED_FROM,
+        /// Coordinators send directives, and participants send reports.
+        PREDICTION_FROM,
+        /// `PFDEBUG`'s error quotes all of an unknown subcommand, as in Redis. Below this level the quote is cut.
+        QUOTED_WHOLE_FROM,
+        /// The script registry limits the total size of its sources.
+        REGISTRY_LIMITS_FROM,
+        /// Scripts may call `XGROUP HELP` and `XINFO HELP`.
+        SCRIPT_HELP_FROM,
+        /// `[scripts]` in `shards.toml`.
+        SCRIPT_LIMIT_FROM,
+        /// Proxies share the scripts that they receive by `EVAL`.
+        SHARING_FROM,
+        /// Nodes exchange timestamps to compare their clocks.
+        STAMPS_FROM,
+        /// Shards execute `SWAPDB`. Below this level the proxy refuses the command.
+        SWAP_FROM,
+        /// The log entries `Tier` and `Expire`.
+        TIERED_FROM,
+        /// A vote carries the voter's estimate of log time.
+        TIME_IN_VOTES_FROM,
+        /// No result of a task or group command depends on a batch size.
+        UNBATCHED_FROM,
+        /// Below this level every removal gets a new version, and absent keys are watched by the version of the last one.
+        WATCH_BOUNDS_FROM,
+        /// A script pays for the work that a command does, instead of its worst case.
+        WORK_PRICED_FROM,
+    }
+    3 => {
+        /// A client's pipelined requests can run as one cross-shard batch.
+        BATCHES_FROM,
+        /// Heartbeats and their responses tell that a replica is damaged.
+        DAMAGE_ANNOUNCED_FROM,
+        /// A `Reject` entry names the limit that the write has exceeded.
+        NAMED_LIMITS_FROM,
+        /// Below this level, the undo log copies a long string that a command beside a script changes. Scripts pay for what it has not saved.
+        PARTS_KEPT_FROM,
+        /// Automatic placement.
+        PLACEMENT_FROM,
+        /// Lost shards are recovered in place.
+        RECOVERY_FROM,
+        /// The commands and options of Redis 8 and Valkey 9.1.
+        REDIS_8_FROM,
+        /// A new leader inherits a snapshot transfer that is in progress.
+        TRANSFERS_INHERITED_FROM,
+        /// Below this level, a neighbour's removal and the removal of an expired field count as changes of a watched key.
+        WATCH_EXACT_FROM,
+    }
+    4 => {
+        /// Leases also pause in slots that are locked during an outage.
+        LOCKED_LEASES_PAUSE_FROM,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The gates of the released levels, from level 1 on, without their suffix.
+    const RELEASED: [&str; 3] = [
+        "BACKUPS CONFIG_ACCESS CONFIG_MEMORY CROSS_SHARD DATABASES ELAPSED_TIME FORGOTTEN_LAST GEO HYPERLOGLOG \
+         LOAD_REPORTS MESSAGES NEWER_PAYLOADS ROSTER SCRIPTS SLOT_CLOCKS STREAMS SYNC",
+        "ALL_KEYS BACKPRESSURE BACKUP_RECORDS BY_HASH COMPRESSED_BACKUPS CONFIRMATIONS DELAYS DETACHING DISK \
+         DRAINED_FEEDS GLOB_BOUNDED GROUPS GUARDS KEYS_READ OFFER_REPORTED PREDICTION QUOTED_WHOLE REGISTRY_LIMITS \
+         SCRIPT_HELP SCRIPT_LIMIT SHARING STAMPS SWAP TIERED TIME_IN_VOTES UNBATCHED WATCH_BOUNDS WORK_PRICED",
+        "BATCHES DAMAGE_ANNOUNCED NAMED_LIMITS PARTS_KEPT PLACEMENT RECOVERY REDIS_8 TRANSFERS_INHERITED WATCH_EXACT",
+    ];
+
+    #[test]
+    fn released_levels_are_frozen() {
+        for (level, released) in (1..).map(Level).zip(RELEASED) {
+            let gates = ALL.iter().filter(|(_, from)| *from == level);
+            let mut names: Vec<&str> = gates.map(|(name, _)| name.trim_end_matches("_FROM")).collect();
+            names.sort_unstable();
+            assert_eq!(names.join(" "), released, "level {level} is released: put new gates at the newest level");
+        }
+    }
+
+    #[test]
+    fn only_the_newest_level_is_open() {
+        assert!(usize::from(Level::NEWEST.0) <= RELEASED.len() + 1, "freeze the last release's gates in `RELEASED`");
+        assert!(ALL.iter().all(|(_, from)| (Level(1)..=Level::NEWEST).contains(from)));
+    }
+}
