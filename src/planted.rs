@@ -27,6 +27,16 @@ bugs! {
     LockedLeasesRun,
     /// A leader with damaged data transfers its leadership only to a voter that stays in the group.
     DamagedLeaderStays,
+    /// Apply executes writes although the shard has outgrown its ceiling.
+    CeilingIgnored,
+    /// A new ceiling ends the pause of writes, so that later writes overtake those that were refused.
+    CeilingResumesWrites,
+    /// A leader proposes writes while earlier ones are still being refused for the ceiling.
+    WritesProposedDuringPause,
+    /// Snapshots leave out the ceiling and the pause of writes.
+    CeilingNotInSnapshots,
+    /// Each cross-shard transaction may use up the free memory, whatever the others have prepared.
+    PreparedGrowthIgnored,
     /// A task that is taken again keeps the token of its last worker.
     TokenGivenAgain,
     /// A task of a lane is ready while another one is taken.

@@ -18,7 +18,8 @@
 //! `stored` keeps keys on disk, for data that is larger than memory.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
-//! This module has no clocks, files or sockets. Memory limits are not enforced here either: the leader checks them before it proposes.
+//! This module has no clocks, files or sockets. It does not know the memory limit either: the leader checks that before it proposes,
+//! and logs a [`Ceiling`] for the growth that it cannot foresee.
 
 mod aof;
 mod apply;
@@ -67,6 +68,7 @@ pub use state::Keyspace;
 pub use store::Store;
 pub use store::address::Address;
 pub use store::cache_usage::CacheUsage;
+pub use store::ceiling::Ceiling;
 pub use store::full_key::{FullKey, OwnedKey};
 pub use store::garbage::Garbage;
 pub use store::holdings::{Holding, Holdings};

@@ -4,6 +4,7 @@
 //! faults, half of the time for which it stalls a node. Small allocations use normal pages, because huge pages would waste memory.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
 use std::ptr::null_mut;
 
 use tikv_jemalloc_sys::mallctl;
@@ -27,24 +28,64 @@ impl Allocator {
     }
 }
 
+/// What one thread has allocated while it ran a function. Only debug builds count this, for tests that measure cost without a clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Allocations {
+    /// The sum of all allocations.
+    pub total_bytes: u64,
+    /// What was still allocated at the end, less what it freed of older allocations.
+    pub kept_bytes: i64,
+    /// The highest value that `kept_bytes` had.
+    pub peak_bytes: i64,
+}
+
+thread_local! {
+    static COUNTED: Cell<Option<Allocations>> = const { Cell::new(None) };
+}
+
+impl Allocations {
+    /// Calls `run`, and returns its result with its allocations.
+    pub fn of<R>(run: impl FnOnce() -> R) -> (R, Self) {
+        COUNTED.set(Some(Self::default()));
+        let result = run();
+        (result, COUNTED.take().expect("measurements are not nested"))
+    }
+}
+
+#[inline]
+fn count(allocated: usize, freed: usize) {
+    if cfg!(debug_assertions)
+        && let Some(mut counted) = COUNTED.get()
+    {
+        counted.total_bytes += allocated as u64;
+        counted.kept_bytes += allocated as i64 - freed as i64;
+        counted.peak_bytes = counted.peak_bytes.max(counted.kept_bytes);
+        COUNTED.set(Some(counted));
+    }
+}
+
 // SAFETY: every call is forwarded to jemalloc, and the huge page hint does not change the memory's contents.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count(layout.size(), 0);
         // SAFETY: the caller upholds the same contract.
         advised(unsafe { Jemalloc.alloc(layout) }, layout.size())
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count(layout.size(), 0);
         // SAFETY: the caller upholds the same contract.
         unsafe { Jemalloc.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
+        count(0, layout.size());
         // SAFETY: the caller upholds the same contract.
         unsafe { Jemalloc.dealloc(memory, layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count(size, layout.size());
         // SAFETY: the caller upholds the same contract.
         advised(unsafe { Jemalloc.realloc(memory, layout, size) }, size)
     }

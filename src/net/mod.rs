@@ -22,7 +22,7 @@ pub mod time_zones;
 pub mod tls;
 pub mod usage;
 
-pub use allocator::Allocator;
+pub use allocator::{Allocations, Allocator};
 pub use clock::{Clock, Moment};
 pub use connect::connect;
 pub use entropy::Entropy;

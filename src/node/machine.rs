@@ -95,7 +95,9 @@ impl Machine {
             Self::Empty => Err(MachineError::Entry("there is no state to apply it to".to_owned())),
             Self::Data(keyspace) => {
                 let entry = Entry::decode(data).map_err(|e| unreadable(&e))?;
-                if let Some(limit) = limit {
+                if let Some(limit) = limit
+                    && !keyspace.pauses(&entry)
+                {
                     if keyspace.may_lack()
                         && let Some(outcome) = lack_of(keyspace, &entry)
                     {
@@ -124,6 +126,7 @@ impl Machine {
                     Applied::Waits(id) => Ok(EntryOutcome::Waits(id)),
                     Applied::Forgotten => Ok(EntryOutcome::Refused(RefusalReason::Forgotten)),
                     Applied::Cancelled => Ok(EntryOutcome::Refused(RefusalReason::Cancelled)),
+                    Applied::Paused => Ok(EntryOutcome::Refused(RefusalReason::Busy)),
                     Applied::Missed => Ok(EntryOutcome::Slow),
                 }
             }

@@ -412,6 +412,8 @@ pub const NON_LOCAL_KEY: &str =
 
 /// A read that found more than a reply can hold.
 pub const REPLY_TOO_LONG: &str = "ERR the reply is too long: ask for less at a time";
+/// A command that would work through one large value many times.
+pub const KEY_REPEATED: &str = "ERR the command names a large key too many times; name each key once";
 /// A write that took effect but whose reply is too long.
 pub const WRITTEN_REPLY_TOO_LONG: &str = "ERR the reply is too long and is lost, but the command took effect";
 

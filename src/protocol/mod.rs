@@ -7,6 +7,7 @@ pub mod command;
 pub mod cron;
 pub mod deadlines;
 pub mod errors;
+pub mod excess;
 pub mod glob;
 pub mod help;
 pub mod internal;

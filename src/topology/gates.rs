@@ -133,6 +133,12 @@ gates! {
         WATCH_EXACT_FROM,
     }
     4 => {
+        /// No bit field may end past the size limit of a string.
+        BITFIELD_BOUNDED_FROM,
+        /// The log entries `Ceiling` and `Resume`, with which the memory limit counts real growth.
+        CEILINGS_FROM,
+        /// One request has limits on what it adds, on its work and on its reply, and is rolled back beyond them.
+        REQUEST_BOUNDS_FROM,
         /// Leases also pause in slots that are locked during an outage.
         LOCKED_LEASES_PAUSE_FROM,
     }

@@ -89,6 +89,7 @@ enum Kind {
     FailedWrite,
     FailedSync,
     TightMemory,
+    Outgrown,
     ProxyKill,
     ProxyPause,
     ProxyHangsAndDies,
@@ -114,7 +115,7 @@ const SET_CLOCKS_INEXACT_US: u64 = 1_500_000;
 const GIVING_WAY_MAX: usize = 2;
 
 /// Each kind of fault, with its name and its weight in a mixed run.
-const KINDS: [(Kind, &str, usize); 36] = [
+const KINDS: [(Kind, &str, usize); 37] = [
     (Kind::PowerCut, "power cut", 3),
     (Kind::Kill, "kill", 2),
     (Kind::PowerCutOfAll, "power cut of all", 1),
@@ -135,6 +136,7 @@ const KINDS: [(Kind, &str, usize); 36] = [
     (Kind::FailedWrite, "failed write", 1),
     (Kind::FailedSync, "failed sync", 1),
     (Kind::TightMemory, "tight memory", 1),
+    (Kind::Outgrown, "shards outgrow their ceilings", 4),
     (Kind::ProxyKill, "proxy kill", 2),
     (Kind::ProxyPause, "proxy pause", 2),
     (Kind::ProxyHangsAndDies, "proxy hangs and dies", 2),
@@ -270,6 +272,7 @@ pub fn strike(world: &mut World, clients: &mut Clients, plan: &Plan) {
             let shard = shards[world.random.below(shards.len())];
             world.snapshot(node, shard);
         }
+        Kind::Outgrown => world.shards().into_iter().for_each(|shard| world.lower_ceiling(shard)),
         Kind::Transfer => transfer(world),
         Kind::Spread => spread(world),
         Kind::Members => world.edit(Edit::Members),

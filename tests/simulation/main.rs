@@ -86,6 +86,8 @@ struct Report {
     /// Times that a slot got another owner, or came back.
     slots_moved: usize,
     evicted: u64,
+    /// Times that writes were paused for a ceiling, as far as the running replicas have counted them.
+    write_pauses: u64,
     /// Requests over several shards.
     coordinated: u64,
     /// Those of them that shared a decision.
@@ -330,6 +332,7 @@ fn report(world: &World, clients: &Clients) -> Report {
     };
     let is_done = |outcome: &Outcome| matches!(outcome, Outcome::Done(_));
     let (coordinated, grouped) = workloads::cross_shard::decided(world);
+    let running = world.members.iter().filter_map(|member| member.running.as_ref());
     Report {
         trace: world.trace,
         written: count(true, &is_done),
@@ -345,6 +348,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         coordinated,
         grouped,
         evicted: workloads::eviction::evicted_keys(world),
+        write_pauses: running.flat_map(|it| it.replicas()).map(|replica| replica.counts().write_pauses).sum(),
         delivered: clients.listeners.delivered,
         consumed: clients.consumers.received(),
         worked: clients.staff.done(),
@@ -369,6 +373,7 @@ impl Report {
         self.compared += other.compared;
         self.slots_moved += other.slots_moved;
         self.evicted += other.evicted;
+        self.write_pauses += other.write_pauses;
         self.coordinated += other.coordinated;
         self.grouped += other.grouped;
         self.delivered += other.delivered;
@@ -437,7 +442,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.coordinated > 2 * count && total.worked as u64 > count, "{total:?}");
-        assert!(total.ordered as u64 > 10 * count, "{total:?}");
+        assert!(total.ordered as u64 > 10 * count && total.write_pauses > count / 4, "{total:?}");
         assert!(total.awaited as u64 > 5 * count && total.grouped > count, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");

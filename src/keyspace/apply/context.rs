@@ -29,6 +29,8 @@ pub struct Apply<'a> {
 pub struct EntryState {
     /// The size of the client's request, until it has been charged to a migration patch.
     pub request_bytes: usize,
+    /// The size of the strings that were left out of replies.
+    pub omitted_bytes: usize,
     pub journal: Journal,
     pub budget: Budget,
 }
@@ -41,6 +43,10 @@ pub struct Scope<'a> {
     pub caller: Caller,
     /// The offset in the output buffer that the reply must not exceed.
     pub reply_end: usize,
+    /// How much more of the reply is [counted](crate::protocol::resp::reply::ReplyWriter::counting) instead of written.
+    pub reply_spare: usize,
+    /// Whether memory was full when the client's entry began.
+    pub is_memory_full: bool,
     /// The ID of the write whose own command is executing.
     pub writer: Option<&'a WriteId>,
     /// Set for the write set of a cross-shard transaction. It was prepared without waiters, and has to do the same now.
@@ -68,10 +74,17 @@ impl Scope<'_> {
         selection: Selection::DEFAULT,
         caller: Caller::CURRENT,
         reply_end: usize::MAX,
+        reply_spare: 0,
+        is_memory_full: false,
         writer: None,
         hides_waiters: false,
         is_scratch: false,
     };
+
+    /// The offset at which the reply would be too long, whether or not all of it is written.
+    pub const fn reply_limit(&self) -> usize {
+        self.reply_end + self.reply_spare
+    }
 }
 
 /// The allocations behind a context. Their contents mean nothing between entries.
@@ -88,6 +101,7 @@ impl Keyspace {
         let mut buffers = self.buffers.take().unwrap_or_default();
         let ApplyBuffers { entry, spans } = &mut *buffers;
         entry.request_bytes = 0;
+        entry.omitted_bytes = 0;
         let result = run(&mut Apply { state: self, entry, scope: Scope::INTERNAL }, spans);
         self.buffers = Some(buffers);
         result

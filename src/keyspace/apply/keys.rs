@@ -62,6 +62,12 @@ impl KeyWriter<'_> {
         self.scope.caller
     }
 
+    /// Whether memory was full when the client's entry began. Never true in a cross-shard transaction, whose write set must have the
+    /// same effect as its prepare step.
+    pub const fn began_with_full_memory(&self) -> bool {
+        self.scope.is_memory_full
+    }
+
     pub fn admits(&self, slot: Slot) -> bool {
         self.state.admits(slot, self.scope.caller.seen)
     }

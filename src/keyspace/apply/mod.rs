@@ -4,7 +4,9 @@
 //! checks the ownership of every key (judged at apply, R5), removes those of its keys that have expired (log time, R8), and executes it. A
 //! command refused for ownership changes nothing except log time.
 
+pub(super) mod bounds;
 pub(super) mod call;
+mod ceiling;
 pub(super) mod context;
 mod covering;
 pub(super) mod dispatch;
@@ -24,6 +26,7 @@ pub(super) mod watch;
 
 use super::commands::keys::scan_slot;
 use super::error::EntryError;
+use super::scripts::Undoable;
 use super::store::full_key::FullKey;
 use super::store::slot_time::ShardClock;
 use super::stored::Depth;
@@ -36,8 +39,9 @@ use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::random::Random;
-use crate::topology::gates::{DATABASES_FROM, TIERED_FROM};
+use crate::topology::gates::{DATABASES_FROM, REQUEST_BOUNDS_FROM, TIERED_FROM};
 use crate::topology::{LogTime, Selection, Slot, Spread, WriteId};
+use bounds::{UNMEASURED_REPLY_BYTES_MAX, may_repeat_values};
 use call::{ReadCall, WriteCall};
 use context::{Caller, Scope};
 use entry::Entry;
@@ -60,7 +64,9 @@ pub enum Applied {
     Forgotten,
     /// A blocking command whose client was presumed disconnected. It consumed nothing.
     Cancelled,
-    /// A script used a cold key or turned out to be slow, and was undone. Pass the entry to [`Keyspace::apply_blocking`] on a fork, before any other entry.
+    /// The shard has outgrown its [ceiling](super::Ceiling). Nothing changed, and the write must be retried.
+    Paused,
+    /// A script used a cold key, or a request turned out to be slow, and was undone. Pass the entry to [`Keyspace::apply_blocking`] on a fork, before any other entry.
     Missed,
 }
 
@@ -74,7 +80,7 @@ pub enum Read {
     Unsettled,
     /// It calls a script whose source is not here; nothing was appended.
     NoSource,
-    /// A script used a cold key or turned out to be slow; nothing was appended. Pass the read to [`Keyspace::read_blocking`] on a fork.
+    /// A script used a cold key, or the read turned out to be slow; nothing was appended. Pass the read to [`Keyspace::read_blocking`] on a fork.
     Missed,
 }
 
@@ -111,12 +117,21 @@ impl Keyspace {
         if self.reply_cache.has_old(self.log_time()) {
             self.reply_cache.drop_old(self.store.log_time());
         }
+        if self.pauses(entry) {
+            self.store.set_writes_paused(true);
+            return Ok(Applied::Paused);
+        }
         self.with_context(|apply, spans| {
+            let is_memory_full = apply.is_memory_full();
+            if is_memory_full && ceiling::reject_unretriable(entry, spans, out) {
+                return Ok(Applied::Reply);
+            }
             apply.entry.request_bytes = entry.request_bytes();
             let scope = Scope {
                 selection: entry.selection(),
                 caller: Caller { seen: entry.seen(), is_script: false },
                 reply_end: out.len() + apply.written_reply_bytes_max(),
+                is_memory_full,
                 ..Scope::INTERNAL
             };
             let result = apply.with(scope).apply_one(entry, spans, out);
@@ -136,9 +151,22 @@ impl Keyspace {
                 return Read::Answered;
             }
         };
-        self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out)
+        match self.read_command(spec, args, at, false, REPLY_BYTES_MAX, out) {
+            Read::Missed if spec.route != Route::Script => self.read_long_reply(spec, args, at, out),
+            read => read,
+        }
     }
 
+    /// Repeats a read whose reply has been measured, and fits.
+    #[cold]
+    fn read_long_reply(&self, spec: &CommandSpec, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
+        let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
+        let most = out.len() + REPLY_BYTES_MAX;
+        self.answer(spec, args, at, Caller::CURRENT, None, ReplyWriter::within(out, at.resp3, most));
+        Read::Answered
+    }
+
+    /// Returns [`Read::Missed`] for a reply that is within the limit, but so long that it has only been measured.
     #[inline]
     pub(super) fn read_command(
         &self,
@@ -165,8 +193,15 @@ impl Keyspace {
         if spec.route == Route::Script {
             return self.read_scripting(spec, args, at, out);
         }
-        let most = out.len() + reply_bytes_max;
-        self.answer(spec, args, at, caller, None, ReplyWriter::within(out, at.resp3, most));
+        let start = out.len();
+        let written = reply_bytes_max.min(UNMEASURED_REPLY_BYTES_MAX);
+        let spare = reply_bytes_max - written;
+        let reply = ReplyWriter::counting(out, at.resp3, start + written, spare);
+        let omitted = self.answer(spec, args, at, caller, None, reply);
+        if omitted > 0 && omitted <= spare {
+            out.truncate(start);
+            return Read::Missed;
+        }
         Read::Answered
     }
 
@@ -188,6 +223,7 @@ impl Keyspace {
         spec.slots(args, selection).find(|&slot| !self.admits(slot, seen))
     }
 
+    /// Returns how many bytes were left out of the reply.
     fn answer(
         &self,
         spec: &CommandSpec,
@@ -196,15 +232,17 @@ impl Keyspace {
         caller: Caller,
         logged: Option<u64>,
         reply: ReplyWriter<'_>,
-    ) {
+    ) -> usize {
         let first =
             spec.key_positions(args).next().map(|position| FullKey::new(selection.database, args.get(position)));
         let time = self.time_of(first, clock);
         let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged, caller };
-        if let Err(error) = dispatch::read(spec, &mut call) {
+        let checked = self.check_repeated_keys(selection.database, spec, args);
+        if let Err(error) = checked.and_then(|()| dispatch::read(spec, &mut call)) {
             error.write(&mut call.reply);
         }
         call.reply.end(errors::REPLY_TOO_LONG);
+        call.reply.omitted_bytes()
     }
 }
 
@@ -243,6 +281,14 @@ impl Apply<'_> {
             Entry::Tier { working_set_bytes, .. } => {
                 self.state.rise(TIERED_FROM);
                 self.state.store.set_tiered(working_set_bytes);
+                Ok(Applied::Nothing)
+            }
+            Entry::Ceiling { ceiling, .. } => {
+                self.state.apply_ceiling(ceiling);
+                Ok(Applied::Nothing)
+            }
+            Entry::Resume { .. } => {
+                self.state.store.set_writes_paused(false);
                 Ok(Applied::Nothing)
             }
             Entry::Expire { addresses, .. } => {
@@ -299,9 +345,31 @@ impl Apply<'_> {
         let spec = resolve(args).ok();
         let slot = identity.and(spec).and_then(|spec| spec.slots(args, self.scope.selection).next());
         Ok(self.once(identity, slot, out, |apply, out| match spec {
+            Some(spec) if may_repeat_values(spec, args) && apply.level() >= REQUEST_BOUNDS_FROM => {
+                let may_fork = true;
+                apply.apply_bounded(spec, args, seed, resp3, may_fork, out)
+            }
             Some(spec) if spec.level <= apply.level() => apply.apply_command(spec, args, seed, resp3, out),
             _ => apply.apply_parsed(args, seed, resp3, out),
         }))
+    }
+
+    /// Applies a command whose reply may be too long. If it is, the command has no effect.
+    #[cold]
+    pub(super) fn apply_bounded(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        may_fork: bool,
+        out: &mut Vec<u8>,
+    ) -> Applied {
+        if let Some(slot) = self.foreign_slot(spec, args) {
+            return Applied::NotOwner(slot);
+        }
+        let request = Undoable { is_transaction: false, has_scripts: false };
+        self.within_bounds(request, may_fork, out, |apply, out| _ = apply.apply_parsed(args, seed, resp3, out))
     }
 
     /// Applies one request, either standalone or within a transaction.
@@ -330,17 +398,18 @@ impl Apply<'_> {
         resp3: bool,
         out: &mut Vec<u8>,
     ) -> Applied {
-        let (Scope { selection, caller, reply_end, .. }, now) = (self.scope, self.log_time());
+        let (Scope { selection, caller, reply_end, reply_spare, .. }, now) = (self.scope, self.log_time());
         if let Some(slot) = self.foreign_slot(spec, args) {
             return Applied::NotOwner(slot);
         }
         if spec.route == Route::Script {
             return self.apply_scripting(spec, args, seed, resp3, out);
         }
-        let mut reply = ReplyWriter::within(out, resp3, reply_end);
+        let mut reply = ReplyWriter::counting(out, resp3, reply_end, reply_spare);
         if !spec.is_write() {
             // A logged read sees exactly the state at its log position, so its clock is log time.
-            self.answer(spec, args, ReadAt { clock: now, resp3, selection }, caller, Some(seed), reply);
+            let at = ReadAt { clock: now, resp3, selection };
+            self.entry.omitted_bytes += self.state.answer(spec, args, at, caller, Some(seed), reply);
             return Applied::Reply;
         }
         let keys = || spec.key_positions(args).map(|position| FullKey::new(selection.database, args.get(position)));
@@ -359,11 +428,14 @@ impl Apply<'_> {
             keys().for_each(|key| self.eviction.count_write(&self.store, key));
         }
         let time = self.time_of(first, now);
+        let checked = self.check_repeated_keys(selection.database, spec, args);
         let mut call = WriteCall { keyspace: self.keys(), args, reply, random: Random::new(seed), time };
-        if let Err(error) = dispatch::write(spec, &mut call) {
+        if let Err(error) = checked.and_then(|()| dispatch::write(spec, &mut call)) {
             error.write(&mut call.reply);
         }
         call.reply.end(errors::WRITTEN_REPLY_TOO_LONG);
+        let omitted_bytes = call.reply.omitted_bytes();
+        self.entry.omitted_bytes += omitted_bytes;
         Applied::Reply
     }
 

@@ -5,18 +5,21 @@
 //! time.
 
 use super::Applied;
+use super::bounds::TransactionRisk;
 use super::call::{Commands, Read};
 use super::context::Scope;
 use super::watch::{is_unchanged, watch};
 use crate::keyspace::Apply;
 use crate::keyspace::error::EntryError;
-use crate::protocol::command::{Route, resolve, resolve_at};
+use crate::keyspace::scripts::{CommandPrices, PricedCommand, ScriptStop, Undoable};
+use crate::protocol::command::{CommandSpec, Route, resolve, resolve_at};
+use crate::protocol::excess::TRANSACTION_STEPS_MAX;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::transaction::{EncodedTransaction, split};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::request::{Args, Span};
 use crate::random::Random;
-use crate::topology::gates::PARTS_KEPT_FROM;
+use crate::topology::gates::{PARTS_KEPT_FROM, REQUEST_BOUNDS_FROM};
 use crate::topology::{Selection, Slot};
 
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
@@ -46,7 +49,12 @@ impl Apply<'_> {
         out: &mut Vec<u8>,
     ) -> Applied {
         let mut has_scripts = false;
-        if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans, &mut has_scripts) {
+        let mut risk = TransactionRisk::default();
+        let classify = |spec: &CommandSpec, args: Args<'_>| {
+            has_scripts |= spec.route == Route::Script;
+            risk.add(spec, args);
+        };
+        if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans, classify) {
             return Applied::NotOwner(slot);
         }
         for (database, key, _) in transaction.watched() {
@@ -60,34 +68,69 @@ impl Apply<'_> {
             reply.null_array();
             return Applied::Reply;
         }
-        let mut seeds = Random::new(seed);
-        let mut apply_all = |apply: &mut Self, out: &mut Vec<u8>| {
+        let is_bounded = self.level() >= REQUEST_BOUNDS_FROM && (has_scripts || risk.needs_bounds());
+        let mut apply_all = |apply: &mut Apply<'_>, out: &mut Vec<u8>| {
+            let mut seeds = Random::new(seed);
+            let mut prices = CommandPrices::default();
             ReplyWriter::new(out, resp3).array(transaction.count());
             transaction.find_map(apply.scope.selection, spans, |args, selection| {
-                if has_scripts
-                    && apply.level() >= PARTS_KEPT_FROM
-                    && let Ok(spec) = resolve(args)
-                {
+                let mut apply = apply.with(Scope { selection, ..apply.scope });
+                let keeps_parts = apply.entry.journal.is_open() && apply.level() >= PARTS_KEPT_FROM;
+                let spec = if keeps_parts { resolve(args).ok() } else { None };
+                if let Some(spec) = spec {
                     apply.entry.journal.keep_parts_for(&apply.state.store, selection.database, spec, args);
                 }
-                apply.with(Scope { selection, ..apply.scope }).apply_parsed(args, seeds.next(), resp3, out);
+                let seed = seeds.next();
+                let run = |apply: &mut Apply<'_>, out: &mut Vec<u8>| _ = apply.apply_parsed(args, seed, resp3, out);
+                match spec.filter(|spec| is_bounded && spec.route != Route::Script) {
+                    Some(spec) => apply.count_command(&mut prices, spec, args, out, run),
+                    None => run(&mut apply, out),
+                }
                 apply.entry.journal.end_command();
                 apply.entry.budget.is_stopped().then_some(())
             });
         };
+        let request = Undoable { is_transaction: true, has_scripts };
+        if is_bounded {
+            // Settling the watched keys cannot be undone, so a fork could not start over.
+            let may_fork = transaction.watched().next().is_none();
+            return self.within_bounds(request, may_fork, out, apply_all);
+        }
         if has_scripts {
-            return self.with_scripts(true, out, apply_all);
+            return self.with_undo(request, out, |apply, out| apply_all(apply, out));
         }
         apply_all(self, out);
         Applied::Reply
     }
 
-    /// The first slot of the transaction that this shard cannot serve. Also sets `has_scripts` if it finds a script.
+    /// Runs one command through `run`, and stops the transaction if it has now exceeded a limit.
+    fn count_command(
+        &mut self,
+        prices: &mut CommandPrices,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+        run: impl FnOnce(&mut Self, &mut Vec<u8>),
+    ) {
+        let bytes_before = self.usage().bytes;
+        let command = PricedCommand { database: self.scope.selection.database, spec, args };
+        // Prices depend on values, and replicas with data on disk differ in which of those they have in memory.
+        let prices = (!self.is_tiered()).then_some(prices);
+        let steps = self.work_of(prices, command, out, run);
+        let growth = self.count_growth(spec, bytes_before);
+        let work = self.entry.budget.cost.add_work(steps, TRANSACTION_STEPS_MAX);
+        if let Err(excess) = growth.and(work) {
+            self.entry.budget.halt(ScriptStop::Exceeds(excess));
+        }
+        self.check_reply(out);
+    }
+
+    /// The first slot of the transaction that this shard cannot serve. Passes each command before it to `visit`.
     fn foreign_slot_of_transaction(
         &self,
         transaction: &EncodedTransaction<'_>,
         spans: &mut Vec<Span>,
-        has_scripts: &mut bool,
+        mut visit: impl FnMut(&CommandSpec, Args<'_>),
     ) -> Option<Slot> {
         let watched =
             transaction.watched().map(|(database, key, _)| database.slot(key)).find(|&slot| !self.admits(slot));
@@ -97,7 +140,7 @@ impl Apply<'_> {
         transaction.find_map(self.scope.selection, spans, |args, selection| {
             // An unknown command gets an error reply at its position.
             let spec = resolve_at(args, self.level()).ok()?;
-            *has_scripts |= spec.route == Route::Script;
+            visit(spec, args);
             if spec.is_about_all_slots(selection.database) {
                 // Require all slots, or with several shards it would cover only some (docs/internals/consistency.md: each slot once, R15).
                 return Slot::all().find(|slot| !self.admits(*slot));

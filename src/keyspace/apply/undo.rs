@@ -41,6 +41,8 @@ pub struct Journal {
     steps: Vec<Kept>,
     /// Hashes of the keys saved whole by steps after the first `SEARCHED_MAX`.
     later: BTreeSet<u128>,
+    /// The slots that are saved whole.
+    whole_slots: BTreeSet<Slot>,
 }
 
 #[derive(Debug)]
@@ -53,6 +55,8 @@ enum Kept {
     },
     /// A slot before a flush.
     Slot(Slot, Arc<SlotData>),
+    /// A later flush of a slot, which undoing the first one covers. It keeps no data alive, but scripts pay for it like any step.
+    SlotAgain,
 }
 
 /// The version counters of the key's slot.
@@ -104,7 +108,8 @@ impl Journal {
     /// Saves a slot that is being flushed.
     pub fn keep_slot(&mut self, slot: Slot, data: &Arc<SlotData>) {
         if self.is_open {
-            self.steps.push(Kept::Slot(slot, Arc::clone(data)));
+            let is_first = self.whole_slots.insert(slot);
+            self.steps.push(if is_first { Kept::Slot(slot, Arc::clone(data)) } else { Kept::SlotAgain });
         }
     }
 
@@ -208,6 +213,7 @@ impl Journal {
         }
         self.steps.shrink_to(4 * SEARCHED_MAX);
         self.later.clear();
+        self.whole_slots.clear();
     }
 }
 

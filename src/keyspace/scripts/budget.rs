@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::ScriptStop;
+use crate::keyspace::apply::bounds::RequestCost;
 use crate::keyspace::stored::WorkingSet;
 use crate::protocol::script::Sha;
 use crate::topology::config::SCRIPT_STEPS_MAX;
@@ -22,6 +23,7 @@ pub struct Budget {
     /// The library of the last call, which every replica still has loaded.
     library: Option<Sha>,
     pub(super) working_set: WorkingSet,
+    pub cost: RequestCost,
     pub(super) stop: Option<ScriptStop>,
 }
 
@@ -29,6 +31,11 @@ impl Budget {
     /// Whether a script of this entry was stopped, so that the rest of the entry can be skipped.
     pub const fn is_stopped(&self) -> bool {
         self.stop.is_some()
+    }
+
+    /// Stops the entry, unless it has been stopped for another reason.
+    pub fn halt(&mut self, stop: ScriptStop) {
+        self.stop.get_or_insert(stop);
     }
 
     /// The steps that remain for running under this limit.

@@ -210,7 +210,7 @@ impl<'a> ScriptHost<'a> {
     /// The output limit that was in force before the script started.
     pub const fn reply_end(&self) -> usize {
         match &self.state {
-            StateAccess::Logged(apply) => apply.scope.reply_end,
+            StateAccess::Logged(apply) => apply.scope.reply_limit(),
             StateAccess::Reading(_) | StateAccess::Fetching(_) | StateAccess::Remote(..) => usize::MAX,
         }
     }
@@ -421,7 +421,13 @@ impl<'a> ScriptHost<'a> {
         done.map_err(|stop| self.halt(lua, stop))?;
         self.has_used_keys |= !spec.keys.is_empty();
         let kept = (self.undo_steps() - kept_before) as u64 * KEPT_KEY_STEPS;
-        lua.charge(worked + kept + self.prices.after(self.state.keyspace(), command, bytes_before, out))
+        lua.charge(worked + kept + self.prices.after(self.state.keyspace(), command, bytes_before, out))?;
+        if let StateAccess::Logged(apply) = &mut self.state
+            && let Err(excess) = apply.count_growth(spec, bytes_before)
+        {
+            return Err(self.halt(lua, ScriptStop::Exceeds(excess)));
+        }
+        Ok(())
     }
 
     /// The ownership counter by which the script's keys are judged.
@@ -458,7 +464,13 @@ impl<'a> ScriptHost<'a> {
         let foreign = match &mut self.state {
             StateAccess::Logged(apply) => {
                 let caller = Caller { is_script: true, ..apply.scope.caller };
-                let scope = Scope { selection: at.selection, caller, reply_end: MEMORY_BYTES_MAX, ..apply.scope };
+                let scope = Scope {
+                    selection: at.selection,
+                    caller,
+                    reply_end: MEMORY_BYTES_MAX,
+                    reply_spare: 0,
+                    ..apply.scope
+                };
                 apply.entry.journal.keep_parts_for(&apply.state.store, at.selection.database, spec, args);
                 let applied = apply.with(scope).apply_command(spec, args, self.seeds.next(), at.resp3, out);
                 apply.entry.journal.end_command();

@@ -41,6 +41,7 @@ pub use pins::SourcePin;
 pub use registry::library_sources;
 pub use sources::SourceKind;
 pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
+pub use work::{CommandPrices, PricedCommand, SLOT_SET_STEPS};
 
 use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::pins::PinnedSources;
@@ -54,6 +55,7 @@ use crate::lua::Bytecode;
 use crate::planted::{self, Bug};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
+use crate::protocol::excess::Excess;
 use crate::protocol::internal::txn::NEEDS_LOCKS;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -68,6 +70,8 @@ pub enum ScriptStop {
     Memory,
     /// In a tiered shard, it used more values than may be in memory at once.
     WorkingSet,
+    /// Its request has exceeded a limit that also holds without scripts.
+    Exceeds(Excess),
     /// The interpreter panicked.
     Fault,
     /// It used a key that is not served here.
@@ -94,6 +98,7 @@ impl ScriptStop {
             Self::WorkingSet => {
                 "OOM Script used values that exceed the working set limit and was stopped; it has changed nothing"
             }
+            Self::Exceeds(excess) => excess.error(),
             Self::Fault => "ERR Script met a fault of the interpreter and was stopped; it has changed nothing",
             Self::AllKeys => {
                 "ERR Script used a command over all keys of a database that is spread over several shards; it has changed nothing"
@@ -111,6 +116,13 @@ impl ScriptStop {
             _ => ReplyWriter::new(out, false).error(self.error()),
         }
     }
+}
+
+/// A request that runs under the undo log.
+#[derive(Clone, Copy, Debug)]
+pub struct Undoable {
+    pub is_transaction: bool,
+    pub has_scripts: bool,
 }
 
 /// Script metrics of one replica, including reads, since its state was created or loaded. Not replicated.
@@ -358,17 +370,17 @@ fn read_call(mut state: StateAccess<'_>, args: Args<'_>, at: ReadAt, out: &mut V
 }
 
 impl Apply<'_> {
-    /// Executes an entry that contains scripts, under one budget. If a script is stopped, the entry is rolled back and replies with that
+    /// Executes an entry under one budget and the undo log. If it or one of its scripts is stopped, the entry is rolled back and replies with that
     /// error. If it needs a fork, the attempt is erased (docs/internals/disk.md, D2).
-    pub(super) fn with_scripts(
+    pub(super) fn with_undo(
         &mut self,
-        is_transaction: bool,
+        Undoable { is_transaction, has_scripts }: Undoable,
         out: &mut Vec<u8>,
         carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
     ) -> Applied {
         let (start, noticed) = (out.len(), self.recorder.batch().len());
         let numbers_before = (self.scripts.state.sum, self.scripts.state.last_time_us);
-        let may_miss = self.view().is_some() || self.script_steps_in_place().is_some();
+        let may_miss = self.view().is_some() || self.script_steps_in_place().is_some() || self.scope.reply_spare > 0;
         let moves_before = (may_miss && self.exports().next().is_some()).then(|| self.moves.clone());
         self.entry.journal.open();
         carry_out(self, out);
@@ -401,7 +413,9 @@ impl Apply<'_> {
                 stop.write(out);
             }
         }
-        self.state.scripts.state.sum = xxh3_64_with_seed(&out[start..], self.scripts.state.sum);
+        if has_scripts {
+            self.state.scripts.state.sum = xxh3_64_with_seed(&out[start..], self.scripts.state.sum);
+        }
         Applied::Reply
     }
 
@@ -418,7 +432,7 @@ impl Apply<'_> {
         let is_queued = self.entry.journal.is_open();
         let carry_out = |apply: &mut Self, out: &mut Vec<u8>| {
             let done = if spec.keys.is_empty() {
-                let mut reply = ReplyWriter::within(out, resp3, apply.scope.reply_end);
+                let mut reply = ReplyWriter::within(out, resp3, apply.scope.reply_limit());
                 let before = apply.entry.budget.left(STEPS_MAX);
                 let mut left = before;
                 let done = apply.keys().within(Database::HIDDEN).apply_to_registry(spec, args, &mut left, &mut reply);
@@ -433,7 +447,7 @@ impl Apply<'_> {
             done.unwrap_or_else(|error| error.write(out));
         };
         if !is_queued {
-            return self.with_scripts(false, out, carry_out);
+            return self.with_undo(Undoable { is_transaction: false, has_scripts: true }, out, carry_out);
         }
         carry_out(self, out);
         Applied::Reply
@@ -466,7 +480,7 @@ impl Apply<'_> {
         let allowed = budget.left(head.steps_max());
         let mut steps_left = allowed;
         let steps_in_place = self.state.script_steps_in_place().map(|steps| budget.left(steps));
-        let (reply_end, buffers) = (self.scope.reply_end, self.scripts.buffers.take());
+        let (reply_end, buffers) = (self.scope.reply_limit(), self.scripts.buffers.take());
         let host = ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers);
         let ran = run(host, &code, args, &mut steps_left, steps_in_place, out);
         let budget = &mut self.entry.budget;
@@ -501,8 +515,10 @@ fn run(
     scripts.count(|counts| {
         counts.runs += u64::from(!matches!(ran, Err(ScriptStop::Waits | ScriptStop::Missed)));
         counts.steps += RUN_STEPS + before - *steps_left;
-        counts.over_budget +=
-            u64::from(matches!(ran, Err(ScriptStop::Steps | ScriptStop::Memory | ScriptStop::WorkingSet)));
+        counts.over_budget += u64::from(matches!(
+            ran,
+            Err(ScriptStop::Steps | ScriptStop::Memory | ScriptStop::WorkingSet | ScriptStop::Exceeds(_))
+        ));
         counts.foreign_keys += u64::from(matches!(ran, Err(ScriptStop::ForeignKey | ScriptStop::AllKeys)));
     });
     ran

@@ -9,7 +9,7 @@ use crate::keyspace::commands::{meter, streams};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, Stream, Value};
 use crate::keyspace::{Apply, Store};
-use crate::protocol::command::{CommandSpec, Work};
+use crate::protocol::command::{CommandSpec, Flag, Work};
 use crate::protocol::glob;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -23,7 +23,7 @@ const SHARED_BYTES_PER_STEP: u64 = 256;
 /// The cost of moving a key to another database.
 const MOVED_KEY_STEPS: u64 = 150;
 /// The cost of iterating over a set of slots, apart from its members.
-const SLOT_SET_STEPS: u64 = SLOT_COUNT as u64 / 64;
+pub const SLOT_SET_STEPS: u64 = SLOT_COUNT as u64 / 64;
 
 /// A command that a script calls.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ pub struct PricedCommand<'a> {
 }
 
 /// Prices the commands of one run, at the feature level of the store.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct CommandPrices {
     /// The highest memory usage that a `COPY` has paid for.
     peak_bytes: u64,
@@ -112,7 +112,7 @@ impl CommandPrices {
             (Work::Sorts, _) => first().map_or(0, |value| SortWork::of(args).steps(value)),
             // It skips a table's chunks, which hold at least some dozens of keys.
             (Work::Slots, "randomkey") => slots() + keys() / 256,
-            (Work::Slots, _) => SLOT_SET_STEPS + store.occupied().len() as u64 * SEARCH_STEPS,
+            (Work::Slots, _) => store.price_of_flush(),
             (Work::Scans, "scan") if !database.is_whole() => SLOT_SET_STEPS,
             (Work::Keys, _) => slots() + keys() * ITEM_STEPS,
             (Work::Streams, _) => {
@@ -152,6 +152,10 @@ pub fn metered<R>(level: Level, steps_max: u64, command: impl FnOnce() -> R) -> 
 }
 
 impl Store {
+    pub(in crate::keyspace) fn price_of_flush(&self) -> u64 {
+        SLOT_SET_STEPS + self.occupied().len() as u64 * SEARCH_STEPS
+    }
+
     /// The part of a command's cost that is known before it runs.
     pub(in crate::keyspace) fn price_in_advance(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
         CommandPrices::default().before(self, PricedCommand { database, spec, args })
@@ -163,17 +167,14 @@ impl Apply<'_> {
     /// the command may have run in part, so the script must be stopped.
     pub(in crate::keyspace) fn priced(
         &mut self,
-        database: Database,
-        spec: &CommandSpec,
-        args: Args<'_>,
+        prices: &mut CommandPrices,
+        command: PricedCommand<'_>,
         steps_max: u64,
         out: &mut Vec<u8>,
         run: impl FnOnce(&mut Self, &mut Vec<u8>),
     ) -> u64 {
-        let (command, mut prices) = (PricedCommand { database, spec, args }, CommandPrices::default());
         let (start, before) = (out.len(), self.usage().bytes);
-        // Later commands are priced separately, so a string that becomes shared is paid for now.
-        let mut steps = prices.before(self, command).saturating_add(of_stored_bytes(prices.shared_bytes));
+        let mut steps = prices.before(self, command);
         if let Some(left) = steps_max.checked_sub(steps) {
             steps = steps.saturating_add(metered(self.level(), left, || run(self, out)).1);
             steps = steps.saturating_add(prices.after(self, command, before, &out[start..]));
@@ -183,6 +184,28 @@ impl Apply<'_> {
             ReplyWriter::new(out, false).error(meter::CUT_SHORT);
         }
         steps
+    }
+
+    /// Runs one command of a transaction through `run`, and returns its work, including that of its reply. Without `prices`, only what the
+    /// command reports and adds is counted.
+    pub(in crate::keyspace) fn work_of(
+        &mut self,
+        prices: Option<&mut CommandPrices>,
+        command: PricedCommand<'_>,
+        out: &mut Vec<u8>,
+        run: impl FnOnce(&mut Self, &mut Vec<u8>),
+    ) -> u64 {
+        let start = out.len();
+        let bytes_before = self.usage().bytes;
+        // The commands that scripts cannot call have no price, and would be charged for all of their keys.
+        let mut prices = prices.filter(|_| !command.spec.is_blocking() && !command.spec.flags.has(Flag::NoScript));
+        let known = prices.as_mut().map_or(0, |prices| prices.before(self, command));
+        let reported = self.reported_work(None, |apply| run(apply, out));
+        let stored = match prices {
+            Some(prices) => prices.after(self, command, bytes_before, &out[start..]),
+            None => of_stored_bytes(self.usage().bytes.saturating_sub(bytes_before)),
+        };
+        known.saturating_add(reported).saturating_add(stored + of_stored_bytes((out.len() - start) as u64))
     }
 
     /// Calls `run`, and returns the work that it reports. Without a limit, it is never cut short.

@@ -24,6 +24,7 @@ use crate::keyspace::store::table::{Table, TableSummary};
 use crate::keyspace::stored::Commit;
 use crate::keyspace::stored::ingest::Ingest;
 use crate::keyspace::txn::LedgerLoader;
+use crate::topology::gates::CEILINGS_FROM;
 use crate::topology::{Database, Level, Slot};
 
 /// Builds a keyspace from the bytes of a snapshot, which must arrive in order but may be split anywhere.
@@ -224,6 +225,10 @@ fn header(payload: &mut Fields<'_>) -> Result<Loading, LoadFault> {
         let [level] = payload.array()?;
         header.level = Level(level);
         header.clock.distance_ms = payload.get()?;
+        if header.level >= CEILINGS_FROM {
+            header.ceiling = payload.get()?;
+            header.are_writes_paused = payload.array()? != [0];
+        }
         header.working_set_bytes = (!payload.0.is_empty()).then(|| payload.get()).transpose()?;
     }
     if header.level > Level::NEWEST {

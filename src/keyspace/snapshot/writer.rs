@@ -18,6 +18,7 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::Table;
 use crate::keyspace::stored::{Depth, ReadError, Reader};
 use crate::protocol::wire::Wire;
+use crate::topology::gates::CEILINGS_FROM;
 use crate::topology::{Database, SLOT_COUNT, Slot};
 
 /// How many records are brought into the CPU cache together.
@@ -116,7 +117,8 @@ impl Pieces {
         if !self.is_root {
             self.frozen.release_clean_records();
         }
-        let StoreHeader { seed, clock, level, limits, working_set_bytes } = self.frozen.header;
+        let StoreHeader { seed, clock, level, limits, working_set_bytes, ceiling, are_writes_paused } =
+            self.frozen.header;
         let slots = self.frozen.slots.iter().flatten().count() as u32;
         let format = if level.is_first() { FORMAT_FIRST } else { FORMAT_LEVELS };
         self.record(piece, KIND_HEADER, |out| {
@@ -130,6 +132,10 @@ impl Pieces {
             if format == FORMAT_LEVELS {
                 out.push(level.0);
                 clock.distance_ms.put(out);
+                if level >= CEILINGS_FROM {
+                    ceiling.put(out);
+                    out.push(u8::from(are_writes_paused));
+                }
                 working_set_bytes.iter().for_each(|bytes| bytes.put(out));
             }
         });

@@ -12,6 +12,8 @@ use crate::keyspace::snapshot::Frozen;
 use crate::keyspace::stored::{Depth, Reader};
 use crate::keyspace::value::{StreamPlace, Value};
 use crate::protocol::reports::verification::{KeyDigest, SlotDigest, SlotKeys, StateDigest};
+use crate::protocol::wire::Wire;
+use crate::topology::gates::CEILINGS_FROM;
 use crate::topology::{Database, LogIndex, Slot};
 
 /// Values are read in pieces of this size.
@@ -89,7 +91,7 @@ impl Frozen {
     }
 }
 
-/// Hashes the blocked clients, the reply cache, the script state, and the locks and commit decisions.
+/// Hashes the blocked clients, the reply cache, the script state, the locks and commit decisions, and the ceiling.
 fn digest_of_remembered(frozen: &Frozen) -> u64 {
     let (mut pieces, mut scripts, mut ledger) = (frozen.blocked(), frozen.scripts.clone(), frozen.ledger.clone());
     let (mut hash, mut piece) = (Xxh3::new(), Vec::new());
@@ -99,6 +101,10 @@ fn digest_of_remembered(frozen: &Frozen) -> u64 {
     {
         hash.update(&piece);
         piece.clear();
+    }
+    if frozen.header.level >= CEILINGS_FROM {
+        hash.update(&frozen.header.ceiling.encoded());
+        hash.update(&[u8::from(frozen.header.are_writes_paused)]);
     }
     hash.digest()
 }

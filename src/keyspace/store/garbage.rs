@@ -18,6 +18,8 @@ pub struct Garbage {
     changes: Vec<Changes>,
     /// Forks, and other things that may hold the last reference to much data.
     others: Vec<Box<dyn Any + Send>>,
+    /// Whether removed values are freed at once instead.
+    is_immediate: bool,
 }
 
 impl Garbage {
@@ -33,15 +35,23 @@ impl Garbage {
         self.others.push(Box::new(value));
     }
 
+    /// Sets whether the thread can afford to free values itself. One transaction may replace a large value any number of times, and
+    /// collecting all of those would exhaust memory.
+    pub(in crate::keyspace) const fn set_immediate(&mut self, is_immediate: bool) {
+        self.is_immediate = is_immediate;
+    }
+
     #[inline]
     pub(in crate::keyspace) fn discard(&mut self, value: Value) {
-        if value.heap_bytes() >= VALUE_BYTES_MIN {
+        if value.heap_bytes() >= VALUE_BYTES_MIN && !self.is_immediate {
             self.values.push(value);
         }
     }
 
     pub(in crate::keyspace) fn discard_slots(&mut self, slots: impl IntoIterator<Item = Arc<SlotData>>) {
-        self.slots.extend(slots);
+        if !self.is_immediate {
+            self.slots.extend(slots);
+        }
     }
 
     pub(in crate::keyspace) fn discard_changes(&mut self, changes: impl IntoIterator<Item = Changes>) {

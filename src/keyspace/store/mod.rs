@@ -8,6 +8,7 @@
 pub(super) mod address;
 mod big_keys;
 pub(super) mod cache_usage;
+pub(super) mod ceiling;
 mod digest;
 pub(super) mod full_key;
 pub(super) mod garbage;
@@ -30,6 +31,7 @@ use super::stored::{Reader, View};
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};
 use cache_usage::CacheUsage;
+use ceiling::Ceiling;
 use full_key::FullKey;
 use limits::ValueLimits;
 use record::{HashPosition, Record};
@@ -65,12 +67,23 @@ pub(super) struct StoreHeader {
     /// Set if replicas may keep keys on disk: the most that the values of one script may total. Apply depends on this, and never on what
     /// is resident.
     pub working_set_bytes: Option<u64>,
+    pub ceiling: Ceiling,
+    /// Set from the first write that finds the shard above its ceiling until the next [`Entry::Resume`](super::Entry::Resume).
+    pub are_writes_paused: bool,
 }
 
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
         let (clock, limits) = Default::default();
-        let header = StoreHeader { seed, clock, level: Level::FIRST, limits, working_set_bytes: None };
+        let header = StoreHeader {
+            seed,
+            clock,
+            level: Level::FIRST,
+            limits,
+            working_set_bytes: None,
+            ceiling: Ceiling::NONE,
+            are_writes_paused: false,
+        };
         Self {
             header,
             slots: vec![None; SLOT_COUNT].into(),
@@ -140,6 +153,35 @@ impl Store {
         if self.header.working_set_bytes.replace(working_set_bytes).is_none() {
             self.slots.iter().flatten().for_each(|data| self.cache += data.cache_usage());
         }
+    }
+
+    pub const fn ceiling(&self) -> Ceiling {
+        self.header.ceiling
+    }
+
+    pub(super) const fn set_ceiling(&mut self, ceiling: Ceiling) {
+        self.header.ceiling = ceiling;
+    }
+
+    #[inline]
+    pub const fn are_writes_paused(&self) -> bool {
+        self.header.are_writes_paused
+    }
+
+    pub(super) const fn set_writes_paused(&mut self, are_paused: bool) {
+        self.header.are_writes_paused = are_paused;
+    }
+
+    /// Whether the shard has grown past what its leader has allowed for the writes in the log.
+    #[inline]
+    pub(super) const fn is_above_ceiling(&self) -> bool {
+        self.totals.usage.bytes > self.header.ceiling.pause_bytes
+    }
+
+    /// Whether the memory of the leader's node is full, according to the log.
+    #[inline]
+    pub(super) const fn is_memory_full(&self) -> bool {
+        self.totals.usage.bytes > self.header.ceiling.full_bytes
     }
 
     /// Whether any key or value of a served slot is only on disk.

@@ -22,8 +22,10 @@ pub enum BlockingError {
 impl Keyspace {
     /// Like [`Self::apply`], but fetches whatever the entry needs, and never returns [`Applied::Missed`]. Blocks.
     pub fn apply_blocking(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, BlockingError> {
-        let applied = self.with_reader(|it| it.fetch_all(|it| it.needs(entry)).then(|| it.apply(entry, out)))?;
-        Ok(applied.expect("a fetch fails only with an error")?)
+        self.garbage.set_immediate(true);
+        let applied = self.with_reader(|it| it.fetch_all(|it| it.needs(entry)).then(|| it.apply(entry, out)));
+        self.garbage.set_immediate(false);
+        Ok(applied?.expect("a fetch fails only with an error")?)
     }
 
     /// Like [`Self::read`], but fetches whatever the read needs, and never returns [`Read::Missed`]. Blocks.

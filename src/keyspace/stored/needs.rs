@@ -250,6 +250,8 @@ impl Needs {
             | Entry::Clock { .. }
             | Entry::Sweep { .. }
             | Entry::Tier { .. }
+            | Entry::Ceiling { .. }
+            | Entry::Resume { .. }
             | Entry::Mark { .. }
             | Entry::Source { .. }
             | Entry::ScriptSum { .. }

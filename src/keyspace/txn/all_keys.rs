@@ -74,13 +74,12 @@ impl TxnCall<'_> {
         if let Err(error) = check_flush(self.args) {
             return Ok(PendingReply::error(&error));
         }
-        for part in 0..self.parts.all.len() {
-            let (mut sorted, mut slots) = (self.parts.all[part].slots.clone(), Vec::new());
-            sorted.sort_unstable();
-            coverage::put(&mut slots, &SlotRuns::of(sorted));
-            self.parts.ask(part, Purpose::Work, Operation::Flush { database, slots: &slots })?;
-        }
-        Ok(PendingReply::Ready(b"+OK\r\n".into()))
+        // Each part prepares the flush, so that the request is charged for it.
+        let each = (0..self.parts.all.len()).map(|part| {
+            let slots = self.parts.all[part].slot_runs();
+            self.parts.ask(part, Purpose::Both, Operation::Flush { database, slots: &slots })
+        });
+        Ok(PendingReply::Done(each.collect::<Result<_, _>>()?))
     }
 }
 
@@ -92,7 +91,7 @@ impl Apply<'_> {
             slots = SlotRuns::all();
         }
         let occupied: Vec<Slot> =
-            slots.slots().filter(|slot| self.occupied().contains(*slot) && self.admits(*slot)).collect();
+            self.occupied().iter().filter(|slot| slots.contains(*slot) && self.admits(*slot)).collect();
         let command = if database.is_some() { CommandId::FlushDb } else { CommandId::FlushAll };
         self.keys().clear(occupied, flushed_by(command, database.unwrap_or_default()));
     }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use super::parts::{Asked, Halt, Parts, Purpose};
 use super::reduction::{Combination, Reduction, put_result};
 use crate::keyspace::apply::call::ErrorReply;
-use crate::protocol::command::{CommandId, CommandSpec, Merge, Route, Taking};
+use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, Taking};
 use crate::protocol::errors;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX, for_one_key, is_nothing};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -26,6 +26,8 @@ use crate::topology::{Database, Selection, ShardId, Slot};
 
 /// Values up to this length are fetched eagerly, before the host of the command is chosen.
 pub(super) const SHORT_BYTES_MAX: u32 = 16 << 10;
+/// A larger result is prepared at the shard that stores it, which costs a round trip but lets that shard count it against its memory.
+const UNPREPARED_BYTES_MAX: usize = 256 << 10;
 /// The length of the RESP header of a one-element array or map.
 const HEAD_OF_ONE: usize = 4;
 
@@ -34,6 +36,8 @@ const HEAD_OF_ONE: usize = 4;
 pub(super) enum PendingReply {
     Ready(Vec<u8>),
     Of(Asked),
+    /// `OK`, once these operations have been prepared.
+    Done(Vec<Asked>),
     Merged(Merge, Vec<Asked>),
     /// Combines the replies of the streams that returned entries. The flag selects RESP3.
     Streams(bool, Vec<Asked>),
@@ -51,6 +55,10 @@ impl PendingReply {
         let each = match self {
             Self::Ready(reply) => vec![&reply[..]],
             Self::Of(asked) => vec![parts.reply(*asked)?],
+            Self::Done(each) => {
+                each.iter().try_for_each(|asked| parts.confirm(*asked))?;
+                vec![&b"+OK\r\n"[..]]
+            }
             Self::Merged(_, each) | Self::Streams(_, each) => {
                 each.iter().map(|asked| parts.reply(*asked)).collect::<Result<_, _>>()?
             }
@@ -294,8 +302,14 @@ impl TxnCall<'_> {
             _ => return Err(Halt::Waits),
         };
         for change in Operation::all_in(&changes) {
-            if let Some((database, key)) = change.key() {
-                self.parts.ask(self.parts.of(database.slot(key)), Purpose::Work, change)?;
+            let Some((database, key)) = change.key() else { continue };
+            let part = self.parts.of(database.slot(key));
+            let is_large = matches!(change, Operation::Put { value, .. } if value.len() > UNPREPARED_BYTES_MAX);
+            if is_large && self.spec.flags.has(Flag::DenyOom) {
+                let asked = self.parts.ask(part, Purpose::Both, change)?;
+                self.parts.confirm(asked)?;
+            } else {
+                self.parts.ask(part, Purpose::Work, change)?;
             }
         }
         Ok(PendingReply::Ready(reply))

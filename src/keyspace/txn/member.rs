@@ -184,6 +184,7 @@ impl Member {
             Interruption::Error(text) => text,
             Interruption::Halt(Halt::TooLong(bytes)) => &errors::too_long_to_travel(*bytes),
             Interruption::Halt(Halt::TooMany) => &errors::too_many_operations(OPERATIONS_MAX),
+            Interruption::Halt(Halt::Exceeds(excess)) => excess.error(),
             Interruption::Halt(_) => Shortage::Memory.error(),
         };
         let text = if self.start.is_transaction { &errors::exec_abort(text) } else { text };

@@ -50,7 +50,7 @@ use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::identity::Identity;
-use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TxnStep};
+use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TRAVEL_BYTES_MAX, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::gates::DETACHING_FROM;
@@ -277,7 +277,7 @@ impl Apply<'_> {
         if planted::is(Bug::WorkAtLaterTime) {
             self.state.store.set_clock(now);
         }
-        let scope = Scope { hides_waiters: self.level() >= DETACHING_FROM, ..self.scope };
+        let scope = Scope { hides_waiters: self.level() >= DETACHING_FROM, is_memory_full: false, ..self.scope };
         let mut reply = Vec::new();
         for operation in Operation::all_in(work) {
             reply.clear();
@@ -295,8 +295,15 @@ impl Apply<'_> {
             Operation::Command { selection, resp3, seed, request } => {
                 let mut spans = Vec::new();
                 if parse_array(request, &mut spans).is_ok() {
-                    let scope =
-                        Scope { selection, reply_end: reply.len() + self.written_reply_bytes_max(), ..self.scope };
+                    // A longer reply could not be sent to the coordinator, so the prepare step only measures it.
+                    let most = self.written_reply_bytes_max();
+                    let written = if self.scope.is_scratch { TRAVEL_BYTES_MAX } else { most };
+                    let scope = Scope {
+                        selection,
+                        reply_end: reply.len() + written,
+                        reply_spare: most - written,
+                        ..self.scope
+                    };
                     self.with(scope).apply_parsed(Args::new(request, &spans), seed, resp3, reply);
                 }
             }

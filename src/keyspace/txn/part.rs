@@ -6,10 +6,12 @@
 //! Invariant: an answer is stored only if the participant gave it after exactly the writes that precede its operation here.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::prediction::{OperationTraits, Predictor};
 use super::scratch::take_if_present;
 use crate::planted::{self, Bug};
+use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::txn::{Directive, OperationAnswer, PrepareReport, TRAVEL_BYTES_MAX};
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
@@ -65,6 +67,8 @@ pub struct AttemptPart {
     pub slots: Vec<Slot>,
     /// Whether only a speculative run has needed it so far.
     pub is_guessed: bool,
+    /// `slots` in the [coverage format](coverage), and how many there were then.
+    slot_runs: Option<(usize, Arc<[u8]>)>,
     pub(super) is_locked: bool,
     pub(super) shortage: Option<Shortage>,
     operations: Vec<u8>,
@@ -92,6 +96,7 @@ impl AttemptPart {
             shard,
             slots: Vec::new(),
             is_guessed: true,
+            slot_runs: None,
             is_locked: false,
             shortage: None,
             operations: Vec::new(),
@@ -112,6 +117,19 @@ impl AttemptPart {
     /// A copy without operations.
     pub(super) fn outline(&self) -> Self {
         Self { slots: self.slots.clone(), is_guessed: self.is_guessed, ..Self::new(self.shard) }
+    }
+
+    /// Its slots in the [coverage format](coverage). Slots are only ever added, so their number tells whether they have changed.
+    pub(super) fn slot_runs(&mut self) -> Arc<[u8]> {
+        self.slot_runs.take_if(|(count, _)| *count != self.slots.len());
+        let (_, runs) = self.slot_runs.get_or_insert_with(|| {
+            let mut sorted = self.slots.clone();
+            sorted.sort_unstable();
+            let mut runs = Vec::new();
+            coverage::put(&mut runs, &SlotRuns::of(sorted));
+            (self.slots.len(), runs.into())
+        });
+        Arc::clone(runs)
     }
 
     pub(super) const fn answer_bytes(&self) -> usize {
@@ -206,7 +224,7 @@ impl AttemptPart {
             // After a refusal, the participant refuses everything.
             let is_refusal = matches!(
                 OperationAnswer::decoded(answer),
-                Some(OperationAnswer::NoRoom | OperationAnswer::TooLong { .. })
+                Some(OperationAnswer::NoRoom | OperationAnswer::TooLong { .. } | OperationAnswer::Exceeds { .. })
             );
             if let Some(predictor) = predictor.as_deref_mut().filter(|_| !is_refusal) {
                 predictor.remember(self.issued[index].traits, answer);

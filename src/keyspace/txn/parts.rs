@@ -11,6 +11,7 @@ use super::part::{ANSWER_BYTES_MAX, AttemptPart};
 use super::prediction::{Predictor, Subject, reseeded};
 use crate::keyspace::Keyspace;
 use crate::planted::{self, Bug};
+use crate::protocol::excess::Excess;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
@@ -52,6 +53,8 @@ pub(super) enum Halt {
     TooMany,
     /// A shard is out of space.
     NoRoom,
+    /// The operations have exceeded a limit in one shard.
+    Exceeds(Excess),
 }
 
 /// All parts of an attempt.
@@ -260,7 +263,16 @@ impl Parts {
         match self.all[asked.part].answer(asked.index).or_else(guess).and_then(|mut it| OperationAnswer::take(&mut it))
         {
             Some(OperationAnswer::NoRoom) => Err(Halt::NoRoom),
+            Some(OperationAnswer::Exceeds { limit }) => Err(Halt::Exceeds(limit)),
             answer => answer.ok_or(Halt::Waits),
+        }
+    }
+
+    /// Waits for an operation without a result to be prepared.
+    pub fn confirm(&self, asked: Asked) -> Result<(), Halt> {
+        match self.answer(asked)? {
+            OperationAnswer::TooLong { bytes } => Err(Halt::TooLong(bytes)),
+            _ => Ok(()),
         }
     }
 

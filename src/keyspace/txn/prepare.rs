@@ -104,8 +104,9 @@ impl Apply<'_> {
                 OperationAnswer::Nothing
             }
         };
-        let bytes = reply.len() + changes.len();
-        if bytes > room {
+        let omitted = std::mem::take(&mut self.entry.omitted_bytes);
+        let bytes = reply.len() + changes.len() + omitted;
+        if bytes > room || omitted > 0 {
             return Err(OperationAnswer::TooLong { bytes: (answers.len() + bytes) as u64 });
         }
         answer.put(answers);

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 
 use super::scan::ScanStreak;
+use crate::keyspace::apply::bounds::RequestCost;
+use crate::keyspace::scripts::{CommandPrices, PricedCommand};
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
@@ -14,12 +16,13 @@ use crate::keyspace::stored::{Needs, Reader, WorkingSet};
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
+use crate::protocol::excess::{CROSS_SHARD_STEPS_MAX, Excess};
 use crate::protocol::internal::txn::{
     CollectCursor, Directive, Operation, OperationAnswer, PrepareReport, TRAVEL_BYTES_MAX,
 };
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::PREDICTION_FROM;
+use crate::topology::gates::{PREDICTION_FROM, REQUEST_BOUNDS_FROM};
 use crate::topology::{Database, Slot};
 
 /// A participant answers once it has done this much work (20 ms at worst) or has this many bytes of answers. The coordinator then resends
@@ -44,8 +47,18 @@ pub struct Prepared {
     grown_bytes: i64,
     /// If set, all further operations get this answer without being run.
     refusal: Option<OperationAnswer<'static>>,
-    streak: ScanStreak,
+    history: PrepareHistory,
     working_set: WorkingSet,
+    cost: RequestCost,
+    /// Whether memory was full when the lock was taken.
+    is_memory_full: bool,
+}
+
+/// What a lock's earlier operations mean for the next one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PrepareHistory {
+    streak: ScanStreak,
+    prices: CommandPrices,
 }
 
 /// A reusable keyspace for preparing operations. It owns no slots between calls.
@@ -67,8 +80,10 @@ impl Keyspace {
             room_bytes,
             grown_bytes: 0,
             refusal: None,
-            streak: ScanStreak::default(),
+            history: PrepareHistory::default(),
             working_set: WorkingSet::default(),
+            cost: RequestCost::default(),
+            is_memory_full: self.is_memory_full(),
         })
     }
 
@@ -88,7 +103,7 @@ impl Apply<'_> {
         &mut self,
         operation: Operation<'_>,
         steps_max: Option<u32>,
-        streak: &mut ScanStreak,
+        PrepareHistory { streak, prices }: &mut PrepareHistory,
         spans: &mut Vec<Span>,
         answers: &mut Vec<u8>,
     ) -> Result<u32, OperationAnswer<'static>> {
@@ -101,15 +116,14 @@ impl Apply<'_> {
             && parse_array(request, spans).is_ok()
             && let Ok(spec) = resolve(Args::new(request, spans))
         {
-            let args = Args::new(request, spans);
-            if let Some(steps_max) = steps_max {
-                self.priced(selection.database, spec, args, steps_max.into(), answers, prepare)
-            } else {
-                let known = self.price_in_advance(selection.database, spec, args);
-                known.saturating_add(self.reported_work(None, |it| prepare(it, answers)))
+            let command = PricedCommand { database: selection.database, spec, args: Args::new(request, spans) };
+            match steps_max {
+                Some(steps_max) => self.priced(prices, command, steps_max.into(), answers, prepare),
+                None => self.work_of(Some(prices), command, answers, prepare),
             }
         } else {
-            self.reported_work(steps_max, |it| prepare(it, answers))
+            let known = if let Operation::Flush { .. } = operation { self.price_of_flush() } else { 0 };
+            known.saturating_add(self.reported_work(steps_max, |it| prepare(it, answers)))
         };
         if steps_max.is_some_and(|most| steps > u64::from(most)) {
             answers.truncate(start);
@@ -175,6 +189,7 @@ impl ScratchKeyspace {
         }
         scratch.store.set_reader(Reader::new(scratch.view().filter(|_| slow_steps.is_none())));
         trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
+        scratch.garbage.set_immediate(true);
         *is_paced |= state.level() >= PREDICTION_FROM;
         let (mut answer, mut spans, mut slow) = (Vec::new(), Vec::new(), None);
         while !*is_paced || *steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
@@ -288,7 +303,7 @@ impl Prepared {
         let prepare = || {
             scratch.with_context(|apply, spans| {
                 apply.scope.is_scratch = true;
-                apply.prepare_metered(operation, steps_max, &mut self.streak, spans, answers)
+                apply.prepare_metered(operation, steps_max, &mut self.history, spans, answers)
             })
         };
         let mut prepared = refusal.map_or_else(prepare, Err);
@@ -297,14 +312,36 @@ impl Prepared {
             answers.truncate(start);
             prepared = Err(OperationAnswer::NoRoom);
         }
+        let grown_bytes = scratch.usage().bytes.cast_signed() - before;
+        if let Ok(steps) = prepared
+            && scratch.level() >= REQUEST_BOUNDS_FROM
+            && let Err(limit) = self.count(operation, grown_bytes, steps_max.map_or(steps, |_| 0))
+        {
+            answers.truncate(start);
+            prepared = Err(OperationAnswer::Exceeds { limit });
+        }
         self.refusal = prepared.err();
         self.refusal.iter().for_each(|refusal| refusal.put(answers));
         // An operation that was cut short may have left half of its changes.
         if prepared.is_ok_and(|cost| steps_max.is_some_and(|most| cost > most)) {
             self.refusal = Some(OperationAnswer::NoRoom);
         }
-        self.grown_bytes += scratch.usage().bytes.cast_signed() - before;
+        self.grown_bytes += grown_bytes;
         prepared.unwrap_or(0)
+    }
+
+    /// Counts an operation against the limits of a request. `steps` leaves out what a script pays from its own budget.
+    fn count(&mut self, operation: Operation<'_>, grown_bytes: i64, steps: u32) -> Result<(), Excess> {
+        // Other operations move values between shards, which a full node accepts.
+        if let Operation::Command { .. } = operation {
+            self.cost.add_growth(None, grown_bytes, self.is_memory_full)?;
+        }
+        self.cost.add_work(steps.into(), CROSS_SHARD_STEPS_MAX)
+    }
+
+    /// How much larger the operations so far would make the shard.
+    pub fn grown_bytes(&self) -> u64 {
+        u64::try_from(self.grown_bytes).unwrap_or(0)
     }
 
     /// Appends the answer to a directive, and returns its cost in steps.
@@ -321,7 +358,8 @@ impl Prepared {
                 drop(scratch.vacate());
                 let slots = locked.iter().filter_map(|slot| Some((*slot, state.slots()[slot.index()].clone()?)));
                 slots.for_each(|(slot, data)| scratch.store.install(slot, data));
-                (self.grown_bytes, self.refusal, self.streak) = (0, None, ScanStreak::default());
+                (self.grown_bytes, self.refusal, self.history) = (0, None, PrepareHistory::default());
+                self.cost = RequestCost::default();
                 self.working_set = WorkingSet::default();
                 OperationAnswer::Nothing.put(answers);
                 0

@@ -47,6 +47,11 @@ impl Overlay {
         self.whole.get_or_init(|| self.read(0..self.len))
     }
 
+    /// Takes the whole string, if a command has needed it since the last change.
+    pub(super) fn take_whole(&mut self) -> Option<Vec<u8>> {
+        self.whole.take()
+    }
+
     pub(super) fn read(&self, range: Range<usize>) -> Vec<u8> {
         let mut bytes = vec![0; range.len()];
         copy_overlap((0, &self.base), (range.start, &mut bytes));

@@ -25,6 +25,9 @@ const UNCOUNTED_BYTES_MAX: usize = 21;
 const BOXED_BYTES_MAX: usize = 1024;
 /// The longest string that `OBJECT ENCODING` calls `embstr`.
 const EMBSTR_BYTES_MAX: usize = 44;
+/// The sizes of the pieces in which an overlay is searched.
+const PIECE_BYTES_MIN: usize = 64;
+const PIECE_BYTES_MAX: usize = 64 << 10;
 /// The buffer size for the text of any `i64`.
 pub const INTEGER_TEXT_BYTES_MAX: usize = 20;
 
@@ -254,6 +257,37 @@ impl Text {
         }
     }
 
+    /// Calls `read` with consecutive pieces of `range`, which must exist, and with the offset of each, until it returns a result. Only an
+    /// overlay has more than one piece. They start small, so that a search that ends early copies little.
+    pub fn find_in_range<R>(&self, range: Range<usize>, mut read: impl FnMut(usize, &[u8]) -> Option<R>) -> Option<R> {
+        let Form::Overlaid(overlay) = &self.0 else {
+            return self.with_bytes(|bytes| read(range.start, &bytes[range]));
+        };
+        let mut start = range.start;
+        while start < range.end {
+            let length = (start - range.start).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+            let end = range.end.min(start + length);
+            if let Some(result) = read(start, &overlay.read(start..end)) {
+                return Some(result);
+            }
+            start = end;
+        }
+        None
+    }
+
+    /// Whether it has exactly these bytes.
+    pub fn has_bytes(&self, other: &[u8]) -> bool {
+        self.len() == other.len() && self.with_bytes(|bytes| bytes == other)
+    }
+
+    /// Calls `parse` with the bytes, unless there are far too many for a number.
+    pub fn parse_number<N>(&self, parse: impl FnOnce(&[u8]) -> N, too_long: N) -> N {
+        match &self.0 {
+            Form::Overlaid(overlay) if overlay.len() > PIECE_BYTES_MAX => too_long,
+            _ => self.with_bytes(parse),
+        }
+    }
+
     /// Prefetches the string's heap memory into the CPU cache.
     pub fn prefetch(&self) {
         match &self.0 {
@@ -271,7 +305,7 @@ impl Text {
     pub fn as_integer(&self) -> Option<i64> {
         match &self.0 {
             Form::Integer(number) => Some(*number),
-            _ => self.with_bytes(parse_i64),
+            _ => self.parse_number(parse_i64, None),
         }
     }
 
@@ -297,6 +331,12 @@ impl Text {
 
     /// Like [`Self::edit`], for a few ranges. With `may_overlay`, a long string that is shared gets an overlay instead of being copied.
     pub fn edit_ranges<R>(&mut self, may_overlay: bool, change: impl FnOnce(&mut RangeEditor<'_>) -> R) -> R {
+        // The copy has been made after all. Discarding it would have the next read make it again.
+        if let Form::Overlaid(overlay) = &mut self.0
+            && let Some(whole) = Arc::get_mut(overlay).and_then(Overlay::take_whole)
+        {
+            self.0 = Form::Shared(Arc::new(whole));
+        }
         if let Form::Shared(bytes) = &self.0
             && may_overlay
             && Arc::strong_count(bytes) > 1

@@ -13,8 +13,10 @@
 //! (docs/internals/consistency.md: pure apply, R6), so followers accept every entry, whatever their nodes' limits.
 //!
 //! A command is accepted while usage is within the limit, however much it adds, so one command may exceed it. To keep many concurrent ones
-//! from doing so, a short command that creates a large value ([`Reach`]) is charged that value's size until it is applied, once per key.
-//! A transaction is accepted if each of its commands would be, in sequence.
+//! from doing so, each leader logs a ceiling with its share of the [`Headroom`] (docs/internals/memory.md).
+//!
+//! Below feature level 4, growth is predicted instead. A short command that creates a large value ([`Reach`]) is charged that value's size
+//! until it is applied, once per key, and a transaction is accepted if each of its commands would be, in sequence.
 //!
 //! Under an eviction policy, memory is full only when nothing is left to evict. Eviction is driven by applied writes, not by those in
 //! flight, which may only replace data. So a node can briefly exceed its limit, and writers wait if the overshoot gets too large.
@@ -43,6 +45,11 @@ const NAME_AT_MAX: usize = 16;
 const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
 /// Under a volatile policy, 1/N of the limit may be in flight however little is evictable. Otherwise pipelines would crawl.
 const IN_FLIGHT_ONE_IN: u64 = 64;
+
+/// All shards of a node together may grow by 1/N of its limit without their leaders having foreseen it.
+const SLACK_ONE_IN: u64 = 16;
+/// The least that one shard may grow in that way. Less would pause ordinary writes, whose records are a little larger than their requests.
+const SLACK_BYTES_MIN: u64 = 64 << 10;
 
 /// The largest change that an engine keeps to itself.
 const STEP_BYTES: u64 = 64 << 10;
@@ -82,6 +89,26 @@ struct OfNode {
     evicted_keys: AtomicU64,
     data_bytes: AtomicU64,
     in_flight_bytes: AtomicU64,
+    replicas: AtomicU64,
+}
+
+/// What a node with a memory limit can still take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Headroom {
+    /// The distance of its data from the limit, which is negative above it. While keys can be evicted, it is how far writes may be ahead.
+    pub room_bytes: i64,
+    /// How much one shard may grow beyond the size of the writes in its log.
+    pub slack_bytes: u64,
+}
+
+/// Counts a replica among those that share a node's headroom, until it is dropped.
+#[derive(Debug)]
+pub struct Tenant(Arc<OfNode>);
+
+impl Drop for Tenant {
+    fn drop(&mut self) {
+        self.0.replicas.fetch_sub(1, Relaxed);
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -269,6 +296,28 @@ impl Memory {
         let room =
             if self.limit_bytes() == 0 { u64::MAX } else { self.limit_bytes().saturating_sub(self.kept_bytes()) };
         if self.has_disk() { room.min(self.resident_limit_bytes()) } else { room }
+    }
+
+    pub fn add_tenant(&self) -> Tenant {
+        self.0.node.replicas.fetch_add(1, Relaxed);
+        Tenant(Arc::clone(&self.0.node))
+    }
+
+    /// `None` if there is no limit.
+    pub fn headroom(&self) -> Option<Headroom> {
+        let limit = self.limit_bytes();
+        if limit == 0 {
+            return None;
+        }
+        let is_evicting = self.evicts() && !self.is_full();
+        let room_bytes = limit.cast_signed().saturating_sub(self.data_bytes().cast_signed());
+        let room_bytes = if is_evicting { room_bytes.max(0) + OVERSHOOT_BYTES_MAX.cast_signed() } else { room_bytes };
+        // With `disk`, new data is in memory until a checkpoint has stored it.
+        let resident = self.resident_limit_bytes();
+        let smaller_limit = if resident == 0 { limit } else { limit.min(resident) };
+        let shared_bytes = u64::try_from(room_bytes).unwrap_or(0).min(smaller_limit / SLACK_ONE_IN);
+        let replicas = self.0.node.replicas.load(Relaxed).max(1);
+        Some(Headroom { room_bytes, slack_bytes: (shared_bytes / replicas).max(SLACK_BYTES_MIN) })
     }
 
     /// What cannot be evicted.

@@ -147,6 +147,8 @@ pub struct ReplicaCounts {
     pub evicted: u64,
     /// Writes refused for a later retry because eviction was behind.
     pub eviction_waits: u64,
+    /// Times that this leader resumed writes after the shard had outgrown its ceiling.
+    pub write_pauses: u64,
     /// Writes refused because the shard's disks were nearly full.
     pub disk_full: u64,
     /// Comparisons with the other replicas.

@@ -452,6 +452,7 @@ impl Replica {
             self.sweeping.resume(&mut self.tier.expired, context!(self, turn));
         }
         self.account();
+        writing::ceiling::resume_if_paused(context!(self, turn));
         self.log.backlog().steps().renew();
         self.reads.answer_ready(&mut self.migration, context!(self, turn));
     }
@@ -492,6 +493,8 @@ impl Replica {
         }
         if tick.checks {
             self.follow_time(tick.removals_max, turn);
+            self.proposals.ceiling().retry_resume();
+            writing::ceiling::resume_if_paused(context!(self, turn));
             if let Some(entry) = self.log.check_divergence(turn) {
                 context!(self, turn).propose(&entry);
             }

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::writing::ceiling::LoggedCeiling;
 use super::writing::scripts::LoggedSources;
 use crate::keyspace::{Entry, Pack};
 use crate::net::Moment;
@@ -53,6 +54,7 @@ pub struct Proposals {
     /// Whether the batch contains an entry with the wall clock's offset.
     has_offset: bool,
     sources: LoggedSources,
+    ceiling: LoggedCeiling,
     /// The batch's last entry that must be logged even if the batch is rejected.
     required: Option<Bytes>,
     /// Such an entry of an earlier batch. It waits outside the batch, or the engine would retry it without a pause.
@@ -157,10 +159,16 @@ impl Proposals {
         &mut self.sources
     }
 
+    /// The ceiling in this batch or an earlier one.
+    pub const fn ceiling(&mut self) -> &mut LoggedCeiling {
+        &mut self.ceiling
+    }
+
     /// Takes the log entries. Follow it with [`Self::take_waiting`] if they were appended to the log, and [`Self::reject`] if not.
     pub fn take_entries(&mut self) -> Vec<Bytes> {
         self.seal();
         (self.has_tick, self.has_offset) = (false, false);
+        self.ceiling.end_batch();
         std::mem::take(&mut self.sealed)
     }
 
@@ -183,6 +191,7 @@ impl Proposals {
     pub fn discard(&mut self) -> Vec<Ticket> {
         self.take_entries();
         self.sources = LoggedSources::default();
+        self.ceiling.forget();
         self.take_waiting().map(|(_, waiting)| waiting.ticket).collect()
     }
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::proposals::EntryWaiter;
+use super::writing::ceiling;
 use super::{Context, Incoming, Replica, Turn, migration, timing};
 use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
@@ -118,6 +119,7 @@ impl Replica {
             date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),
             shortage: self.admission.shortage(),
             room_bytes: memory.room_bytes(),
+            slack_bytes: memory.headroom().map(|headroom| headroom.slack_bytes),
             may_lock: room.room > Room::Nothing
                 && !self.is_full()
                 && !memory.is_eviction_behind()
@@ -140,6 +142,7 @@ impl Replica {
             match action {
                 TxnAction::Log(step, waiting) => {
                     self.txn.note_unproposed();
+                    ceiling::make_room(self.admission.memory(), step.len(), context!(self, turn));
                     log_step(&step, waiting, context!(self, turn));
                 }
                 TxnAction::Freeze(step) => {

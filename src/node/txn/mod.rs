@@ -23,6 +23,7 @@ mod attempt;
 mod batch;
 mod coordinator;
 mod fork;
+mod growth;
 mod held;
 mod listeners;
 mod participant;
@@ -61,7 +62,8 @@ const REPEAT: Duration = Duration::from_millis(50);
 /// A lock or a response that is overdue by this much counts as stuck. On a local network a lock is held for a millisecond or two.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// Precedes the answers of a `Tried` if the operations may change what a blocked client is due. No answer has this tag. A message of its
+/// Precedes the answers of a `Tried` if the operations may change what a blocked client is due, or add so much that memory must be checked
+/// between the members of a group. No answer has this tag. A message of its
 /// own could be lost while the answers arrive.
 const AWAITED_MARK: u8 = u8::MAX;
 /// The same if they only observe that the client has not been served yet, which matters within a batch. It needs feature level 3.
@@ -90,6 +92,8 @@ pub struct TxnContext<'a> {
     pub shortage: Option<Shortage>,
     /// The node's free memory.
     pub room_bytes: u64,
+    /// How much the shard may grow without its leader having foreseen it. `None` if the node has no memory limit.
+    pub slack_bytes: Option<u64>,
     /// Whether the log has capacity for new locks.
     pub may_lock: bool,
     /// Whether the disks of a majority are too full for any write.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::super::answers::Ticket;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
+use super::growth::PreparedGrowth;
 use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
@@ -55,12 +56,14 @@ struct HeldLock {
 struct Tried {
     trial: Prepared,
     count: u32,
+    /// The size of all operations so far.
+    operation_bytes: u64,
     /// The latest results, the number of operations before them, and the time by which they should have arrived.
     answers: Vec<u8>,
     from: u32,
     on_way_until: Moment,
     awaited: AwaitedKeys,
-    /// Set if an operation may take or observe what was added for a blocked client.
+    /// Set if the operations cannot be those of a group, or of a batch.
     mark: Option<u8>,
     /// Set while the latest operations are on a fork, which has the trial and the answers.
     fork: Option<ForkWait>,
@@ -69,12 +72,23 @@ struct Tried {
 }
 
 impl Tried {
-    /// Notes that the latest operations have this many answers.
-    fn note_answers(&mut self, count: u32) {
+    /// Notes that the latest operations of a lock have this many answers. Returns `false` if they add too much for now.
+    fn note_answers(&mut self, lock: u64, count: u32, growth: &mut PreparedGrowth, context: &TxnContext<'_>) -> bool {
         self.count += count;
+        if let Some(slack_bytes) = context.slack_bytes {
+            let bytes = self.trial.grown_bytes();
+            if !growth.admit(lock, bytes, slack_bytes, |other| context.keyspace.ledger().locks().contains_key(&other)) {
+                return false;
+            }
+            // Records are a little larger than the requests that create them.
+            if context.level >= GROUPS_FROM && bytes > slack_bytes + 2 * self.operation_bytes {
+                self.mark = Some(AWAITED_MARK);
+            }
+        }
         if let Some(mark) = self.mark {
             self.answers.insert(0, mark);
         }
+        true
     }
 
     /// The message with the latest answers.
@@ -100,6 +114,7 @@ pub struct Participant {
     /// Whether a waiter may be able to proceed.
     has_news: bool,
     scratch: ScratchKeyspace,
+    growth: PreparedGrowth,
     /// The large trials of released locks.
     spent: Garbage,
 }
@@ -357,6 +372,7 @@ impl Participant {
             let begin = |trial| Tried {
                 trial,
                 count: 0,
+                operation_bytes: 0,
                 answers: Vec::new(),
                 from,
                 on_way_until: now,
@@ -379,6 +395,7 @@ impl Participant {
         let is_new = tried.fork.is_none() && from == tried.count && !operations.is_empty();
         if is_new {
             (tried.from, tried.answers) = (from, Vec::new());
+            tried.operation_bytes += operations.len() as u64;
             if context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace) {
                 tried.mark = Some(AWAITED_MARK);
             } else if context.level >= BATCHES_FROM && tried.awaited.is_observed() {
@@ -386,7 +403,11 @@ impl Participant {
             }
             let work = (operations, context.slow_steps);
             match self.scratch.try_unless_slow(context.keyspace, &mut tried.trial, work, &mut tried.answers) {
-                Ok(count) => tried.note_answers(count),
+                Ok(count) => {
+                    if !tried.note_answers(number, count, &mut self.growth, context) {
+                        return self.give_way(number, actions);
+                    }
+                }
                 Err(prepare) => {
                     let step = ForkedStep::Prepare { lock: number, prepare };
                     actions.0.push(TxnAction::Fork(TxnFork::new(step, tried.fork.insert(ForkWait::new(now)))));
@@ -410,8 +431,18 @@ impl Participant {
         let Some(HeldLock { name, asker, tried: Some(tried), .. }) = self.locks.get_mut(&number) else { return };
         (tried.fork, tried.is_large) = (None, true);
         let count = prepare.finish(context.keyspace, &mut tried.trial, &mut tried.answers);
-        tried.note_answers(count);
+        if !tried.note_answers(number, count, &mut self.growth, context) {
+            return self.give_way(number, actions);
+        }
         actions.send(name.coordinator, *asker, tried.report(*name, number, context));
+    }
+
+    /// Discards what a lock has prepared, and has its coordinator start over. The lock stays until the coordinator withdraws it.
+    fn give_way(&mut self, number: u64, actions: &mut TxnActions) {
+        let Some(lock) = self.locks.get_mut(&number) else { return };
+        self.spent.add(lock.tried.take());
+        self.has_news = true;
+        actions.send(lock.name.coordinator, lock.asker, TxnBody::Refused { name: lock.name, moved: None });
     }
 
     fn finish(

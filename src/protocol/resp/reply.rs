@@ -13,7 +13,9 @@ pub struct ReplyWriter<'a> {
     /// Where the reply starts, and where it must end.
     start: usize,
     most: usize,
-    is_too_long: bool,
+    /// The size of the strings that did not fit, and the size from which that makes the reply too long.
+    omitted: usize,
+    spare: usize,
 }
 
 impl<'a> ReplyWriter<'a> {
@@ -24,14 +26,31 @@ impl<'a> ReplyWriter<'a> {
 
     /// Appends to `out`, up to a total length of `most`. The caller must finish with [`Self::end`].
     pub const fn within(out: &'a mut Vec<u8>, resp3: bool, most: usize) -> Self {
+        Self::counting(out, resp3, most, 0)
+    }
+
+    /// Like [`Self::within`], but the reply is too long only `spare` bytes later. Strings in between are counted without being copied, so
+    /// a reply with [omissions](Self::omitted_bytes) is of no use except to learn its size.
+    pub const fn counting(out: &'a mut Vec<u8>, resp3: bool, most: usize, spare: usize) -> Self {
         let start = out.len();
-        Self { out, resp3, start, most, is_too_long: false }
+        Self { out, resp3, start, most, omitted: 0, spare }
+    }
+
+    /// The size of the strings that were left out.
+    pub const fn omitted_bytes(&self) -> usize {
+        self.omitted
+    }
+
+    #[cold]
+    const fn omit(&mut self, length: usize) {
+        // Two line ends and the type, besides the digits of the length, which is not zero.
+        self.omitted += length + length.ilog10() as usize + 6;
     }
 
     /// Finishes a reply, replacing it with `error` if it became too long.
     #[inline]
     pub fn end(&mut self, error: &str) {
-        if self.is_too_long {
+        if self.is_too_long() {
             self.out.truncate(self.start);
             self.out.shrink_to(self.start * 2);
             self.error(error);
@@ -40,7 +59,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Whether the reply has become too long, so that the caller can stop writing.
     pub const fn is_too_long(&self) -> bool {
-        self.is_too_long
+        self.omitted > self.spare
     }
 
     /// Where the next value begins.
@@ -111,8 +130,7 @@ impl<'a> ReplyWriter<'a> {
     pub fn bulk(&mut self, bytes: &[u8]) {
         if bytes.len() > self.most.saturating_sub(self.out.len()) {
             // Only bulk strings make replies long. The rest of this reply will be discarded.
-            self.is_too_long = true;
-            return;
+            return self.omit(bytes.len());
         }
         self.out.reserve(LINE_BYTES_MAX + bytes.len() + 2);
         self.number(b'$', bytes.len() as i64);
@@ -125,8 +143,7 @@ impl<'a> ReplyWriter<'a> {
     pub fn bulk_of(&mut self, parts: &[&[u8]]) {
         let length = parts.iter().map(|part| part.len()).sum();
         if length > self.most.saturating_sub(self.out.len()) {
-            self.is_too_long = true;
-            return;
+            return self.omit(length);
         }
         self.out.reserve(LINE_BYTES_MAX + length + 2);
         self.bulk_head(length);

@@ -8,6 +8,7 @@ pub mod tasks;
 use std::collections::{BTreeMap, VecDeque};
 
 use pontoon::consensus::SnapshotPoint;
+use pontoon::keyspace::{Ceiling, Entry};
 use pontoon::net::Moment;
 use pontoon::node::TICK;
 use pontoon::node::forks::{ForkDone, ForkJob};
@@ -15,6 +16,7 @@ use pontoon::node::machine::FrozenMachine;
 use pontoon::node::spool::SpoolJob;
 use pontoon::node::tier::{TierDone, TierJob};
 use pontoon::node::workers::Scope;
+use pontoon::topology::gates::CEILINGS_FROM;
 use pontoon::topology::{LogTime, ReplicaId, ShardId, Term};
 
 use self::scheduler::Task;
@@ -223,6 +225,21 @@ impl World {
             if let Some(replica) = it.engine.replica_mut(shard) {
                 replica.group_mut().transfer(to);
             }
+        });
+    }
+
+    /// Makes the shard's next write pause all writes, as if an earlier one had added far more than its size. The workloads' values are
+    /// too small for that.
+    pub fn lower_ceiling(&mut self, shard: ShardId) {
+        let Some(node) = self.leader(shard) else { return };
+        self.call(node, shard, move |it| {
+            let Some(replica) = it.engine.replica_mut(shard) else { return };
+            let Some(keyspace) = replica.keyspace().filter(|it| it.level() >= CEILINGS_FROM) else { return };
+            let mut entry = Vec::new();
+            let ceiling = Ceiling { pause_bytes: 0, ..keyspace.ceiling() };
+            Entry::Ceiling { time: keyspace.log_time(), ceiling }.encode(keyspace.level(), &mut entry);
+            // It may no longer lead.
+            _ = replica.group_mut().propose([entry.into()]);
         });
     }
 

@@ -23,6 +23,8 @@
 //! | 23 guard | `u64 sequence number`, `u16 slot`, identity; from level 2 on |
 //! | 24 tier | nothing; from level 2 on |
 //! | 25 expire | [addresses](crate::keyspace::Address); from level 2 on |
+//! | 26 ceiling | a [`Ceiling`]; from level 4 on |
+//! | 27 resume | nothing; from level 4 on |
 //! | 32 to 40 | [slot migration steps](crate::keyspace::migration::Step) |
 //!
 //! A client's entry records the [ownership](crate::keyspace::Keyspace::ownership) counter that the leader had seen when it proposed the
@@ -37,11 +39,13 @@ use crate::keyspace::eviction::Victim;
 use crate::keyspace::fields::put_numbers;
 use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
 use crate::keyspace::store::address::Address;
+use crate::keyspace::store::ceiling::Ceiling;
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::reports::verification::MarkId;
-use crate::topology::gates::{DETACHING_FROM, TIERED_FROM};
+use crate::protocol::wire::Wire;
+use crate::topology::gates::{CEILINGS_FROM, DETACHING_FROM, TIERED_FROM};
 use crate::topology::{Level, LogIndex, LogTime, Selection, Slot};
 
 const KIND_WRITE: u8 = 1;
@@ -59,6 +63,8 @@ const KIND_DETACH: u8 = 22;
 const KIND_GUARD: u8 = 23;
 const KIND_TIER: u8 = 24;
 const KIND_EXPIRE: u8 = 25;
+const KIND_CEILING: u8 = 26;
+const KIND_RESUME: u8 = 27;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -121,6 +127,10 @@ pub enum Entry<'a> {
     Tier { time: LogTime, working_set_bytes: u64 },
     /// Removes the keys and fields that have expired at these addresses. [`Address::encode`] writes them.
     Expire { time: LogTime, addresses: &'a [u8] },
+    /// Sets how large the shard may grow. It does not end a pause of writes.
+    Ceiling { time: LogTime, ceiling: Ceiling },
+    /// Ends the pause of writes that began when the shard outgrew its ceiling.
+    Resume { time: LogTime },
     /// Evicts keys to free memory, except those written since the leader chose them. [`Victim::encode`] writes the `victims`.
     Evict { time: LogTime, victims: &'a [u8] },
     /// Marks a log position at which all replicas freeze their state for comparison. `id` identifies the verification request.
@@ -209,6 +219,8 @@ impl<'a> Entry<'a> {
             | Self::Sweep { time, .. }
             | Self::Tier { time, .. }
             | Self::Expire { time, .. }
+            | Self::Ceiling { time, .. }
+            | Self::Resume { time }
             | Self::Evict { time, .. }
             | Self::Block { time, .. }
             | Self::Cancel { time, .. }
@@ -229,6 +241,17 @@ impl<'a> Entry<'a> {
             Self::Write { request, .. } | Self::Block { request, .. } => request.len(),
             Self::Exec { body, .. } | Self::Split { body, .. } | Self::CrossShard { step: body, .. } => body.len(),
             _ => 0,
+        }
+    }
+
+    /// Whether it is a client's write with a write ID, which its sender can retry after a refusal.
+    pub const fn is_retriable_write(&self) -> bool {
+        match self {
+            Self::Write { identity, .. } | Self::Exec { identity, .. } | Self::Cover { identity, .. } => {
+                identity.is_some()
+            }
+            Self::Split { .. } | Self::Block { .. } => true,
+            _ => false,
         }
     }
 
@@ -257,6 +280,8 @@ impl<'a> Entry<'a> {
             | Self::Sweep { .. }
             | Self::Tier { .. }
             | Self::Expire { .. }
+            | Self::Ceiling { .. }
+            | Self::Resume { .. }
             | Self::Evict { .. }
             | Self::Reject { .. }
             | Self::Guard { .. }
@@ -284,6 +309,8 @@ impl<'a> Entry<'a> {
             Self::Sweep { .. } => KIND_SWEEP,
             Self::Tier { .. } => KIND_TIER,
             Self::Expire { .. } => KIND_EXPIRE,
+            Self::Ceiling { .. } => KIND_CEILING,
+            Self::Resume { .. } => KIND_RESUME,
             Self::Evict { .. } => KIND_EVICT,
             Self::Mark { .. } => KIND_MARK,
             Self::Source { .. } => KIND_SOURCE,
@@ -325,7 +352,8 @@ impl<'a> Entry<'a> {
                 identity.encode(out);
             }
             Self::Move { step, .. } => step.encode(out),
-            Self::Tick { .. } => {}
+            Self::Tick { .. } | Self::Resume { .. } => {}
+            Self::Ceiling { ceiling, .. } => ceiling.put(out),
             Self::Tier { working_set_bytes, .. } => out.extend_from_slice(&working_set_bytes.to_le_bytes()),
             Self::Clock { distance_ms, .. } => out.extend_from_slice(&distance_ms.to_le_bytes()),
             Self::Sweep { slot, keys_max, .. } => {
@@ -443,6 +471,11 @@ impl<'a> Entry<'a> {
                 true => Ok(Self::Expire { time, addresses: rest }),
                 false => Err(EntryError::Malformed("no such address")),
             },
+            KIND_CEILING if level >= CEILINGS_FROM => {
+                let ceiling = Ceiling::decoded(rest).ok_or(EntryError::Malformed("not a ceiling"))?;
+                Ok(Self::Ceiling { time, ceiling })
+            }
+            KIND_RESUME if level >= CEILINGS_FROM => end(rest, Self::Resume { time }),
             KIND_MARK => {
                 let (id, rest) = take(rest)?;
                 end(rest, Self::Mark { time, id: MarkId(u64::from_le_bytes(id)) })

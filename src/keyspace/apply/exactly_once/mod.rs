@@ -9,6 +9,7 @@
 //! Then it is executed and its reply is cached, even if that is an error. A refused write leaves no cached reply.
 
 use super::Applied;
+use super::bounds::may_repeat_values;
 use super::context::Scope;
 use super::entry::rejected;
 use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
@@ -23,6 +24,7 @@ use crate::protocol::internal::txn::{SKIPPED, had_no_effect};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::random::Random;
+use crate::topology::gates::REQUEST_BOUNDS_FROM;
 use crate::topology::{LogTime, Selection, Slot, WriteId};
 
 impl ReplyCache {
@@ -99,6 +101,12 @@ impl Apply<'_> {
                     // If one key is too long, no key is set.
                     ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
                     return Applied::Reply;
+                }
+                let spec = resolve(args).ok().filter(|spec| may_repeat_values(spec, args));
+                if let Some(spec) = spec.filter(|_| apply.level() >= REQUEST_BOUNDS_FROM) {
+                    // The earlier parts have taken effect, so a fork could not start over.
+                    let may_fork = false;
+                    return apply.apply_bounded(spec, args, seed, resp3, may_fork, out);
                 }
                 apply.apply_parsed(args, seed, resp3, out)
             });

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
 use crate::keyspace::commands::meter;
+use crate::keyspace::value::Text;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
@@ -63,6 +64,18 @@ fn find_bit(bytes: &[u8], range: &Range<u64>, wanted: bool) -> Option<u64> {
     None
 }
 
+/// Like [`Text::find_in_range`], for a range of bits. `read` gets the bit offset of each piece, and the part of the range within it.
+fn find_in_bits<R>(
+    text: &Text,
+    range: &Range<u64>,
+    mut read: impl FnMut(u64, &[u8], Range<u64>) -> Option<R>,
+) -> Option<R> {
+    text.find_in_range((range.start / 8) as usize..range.end.div_ceil(8) as usize, |start, bytes| {
+        let offset = start as u64 * 8;
+        read(offset, bytes, range.start.saturating_sub(offset)..(range.end - offset).min(bytes.len() as u64 * 8))
+    })
+}
+
 fn bit(bytes: &[u8], at: u64) -> bool {
     bytes[(at >> 3) as usize] >> (7 - (at & 7)) & 1 == 1
 }
@@ -88,7 +101,11 @@ fn bitcount(call: &mut ReadCall<'_>) -> CommandResult {
         _ => return Err(errors::SYNTAX.into()),
     };
     meter::charge(meter::of_bytes(((range.end - range.start) / 8) as usize))?;
-    let ones = text.with_bytes(|bytes| count_ones(bytes, &range));
+    let mut ones = 0;
+    find_in_bits(text, &range, |_, bytes, bits| {
+        ones += count_ones(bytes, &bits);
+        None::<()>
+    });
     call.reply.integer(ones as i64);
     Ok(())
 }
@@ -115,7 +132,7 @@ fn bitpos(call: &mut ReadCall<'_>) -> CommandResult {
         }
         _ => return Err(errors::SYNTAX.into()),
     };
-    let found = text.with_bytes(|bytes| find_bit(bytes, &range, wanted));
+    let found = find_in_bits(text, &range, |offset, bytes, bits| Some(offset + find_bit(bytes, &bits, wanted)?));
     // A string counts as padded with zeros, unless the client specified an end.
     let beyond = !wanted && args.len() <= 4 && !range.is_empty();
     let position = found.map_or(if beyond { range.end as i64 } else { -1 }, |at| at as i64);

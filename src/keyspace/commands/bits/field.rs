@@ -12,6 +12,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
+use crate::topology::gates::BITFIELD_BOUNDED_FROM;
 
 pub const COMMANDS: Commands = &[("bitfield", Write(bitfield)), ("bitfield_ro", Read(bitfield_ro))];
 
@@ -47,6 +48,9 @@ fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
         let text = call.keyspace.peek(key).map(text_of).transpose()?;
         return read_steps(&mut call.reply, &steps, text);
     };
+    if call.keyspace.level() >= BITFIELD_BOUNDED_FROM {
+        call.check_length(bit_max / 8 + 1)?;
+    }
     let (changed, results) = offset::edit_up_to(call, key, bit_max, |string| {
         let mut changed = Changed::No;
         let step = |&(field, action): &Step| {

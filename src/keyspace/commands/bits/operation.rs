@@ -54,14 +54,19 @@ impl Operator {
         matches!(self, Self::Diff | Self::Diff1 | Self::AndOr)
     }
 
-    /// Each operation gets its own loop, which processes many bytes at a time.
+    /// Each operation gets its own loop, which processes many bytes at a time. The work for a source is bounded by its own length.
     fn apply(self, sources: &[Option<&Text>], length: usize) -> Vec<u8> {
         let mut result = vec![0; length];
         let mut repeated = vec![0; if self == Self::One { length } else { 0 }];
         let turned = usize::from(self.sets_first_apart());
+        // The result is zero from here on, because a shorter source has cleared the rest.
+        let mut kept = length;
         for at in (turned..sources.len()).chain(0..turned) {
             let mut digits = [0; INTEGER_TEXT_BYTES_MAX];
             let bytes = sources[at].map_or(&[][..], |text| text.bytes(&mut digits));
+            if matches!((self, at), (Self::And, 1..) | (Self::AndOr | Self::Diff, 0)) {
+                kept = kept.min(bytes.len());
+            }
             match (self, at) {
                 (Self::Not, _) => fold(&mut result, bytes, |_, b| !b),
                 (Self::And, 1..) | (Self::AndOr, 0) => fold(&mut result, bytes, |a, b| a & b),
@@ -74,6 +79,7 @@ impl Operator {
                 }
             }
         }
+        result[kept..].fill(0);
         result.iter_mut().zip(repeated).for_each(|(byte, repeated)| *byte &= !repeated);
         result
     }
@@ -93,10 +99,8 @@ fn bitop(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Combines each byte of `result` with the corresponding one of `bytes`, or with zero past its end.
+/// Combines each byte of `result` with the corresponding one of `bytes`, as far as there is one.
 #[inline]
 fn fold(result: &mut [u8], bytes: &[u8], combine: impl Fn(u8, u8) -> u8) {
-    let (inside, beyond) = result.split_at_mut(bytes.len());
-    inside.iter_mut().zip(bytes).for_each(|(byte, other)| *byte = combine(*byte, *other));
-    beyond.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+    result.iter_mut().zip(bytes).for_each(|(byte, other)| *byte = combine(*byte, *other));
 }

@@ -23,6 +23,9 @@ pub const COMMANDS: Commands = &[
     ("xreadgroup", Block(&BlockingCommand { attempt: try_xreadgroup, awaited: AwaitedType::Stream, moves: false })),
 ];
 
+/// Consumers must be able to drain a stream while memory is full, but each delivery adds to the pending entries.
+const DELIVERED_WHILE_FULL_MAX: usize = 1000;
+
 const NEW_WITHOUT_GROUP: &str =
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.";
 const LAST_IN_GROUP: &str = "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
@@ -112,7 +115,10 @@ pub(super) fn history_start(id: &[u8]) -> Result<Option<StreamId>, &'static str>
 
 /// Creates the consumer and updates its last-seen time even if there is nothing to deliver.
 fn try_xreadgroup(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
-    let (read, args) = (StreamRead::parse(call.args, true, call.keyspace.level())?, call.args);
+    let (mut read, args) = (StreamRead::parse(call.args, true, call.keyspace.level())?, call.args);
+    if call.keyspace.began_with_full_memory() && !read.no_ack {
+        read.count = read.count.min(DELIVERED_WHILE_FULL_MAX);
+    }
     let (group, consumer) = read.member(args).expect("XREADGROUP has a group");
     for (key, id) in read.streams(args) {
         if call.collection::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {

@@ -150,7 +150,7 @@ fn getdel(call: &mut WriteCall<'_>) -> CommandResult {
 fn delifeq(call: &mut WriteCall<'_>) -> CommandResult {
     let (key, value) = (call.args.get(1), call.args.get(2));
     let is_equal = match call.find(key) {
-        Some(record) => text_of(record)?.with_bytes(|bytes| bytes == value),
+        Some(record) => text_of(record)?.has_bytes(value),
         None => false,
     };
     if is_equal {

@@ -47,7 +47,7 @@ impl<'a> Comparison<'a> {
             None => false,
             Some(_) if self.is_of_digest && self.given.len() != DIGEST_DIGITS => return Err(DIGEST_LENGTH.into()),
             Some(text) if self.is_of_digest => digest_of(text)?.as_bytes().eq_ignore_ascii_case(self.given),
-            Some(text) => text.with_bytes(|bytes| bytes == self.given),
+            Some(text) => text.has_bytes(self.given),
         };
         Ok(is_equal == self.wants_equal)
     }

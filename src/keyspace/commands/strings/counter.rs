@@ -39,7 +39,7 @@ fn add(call: &mut WriteCall<'_>, by: i64) -> CommandResult {
 fn incrbyfloat(call: &mut WriteCall<'_>) -> CommandResult {
     let key = call.args.get(1);
     let old = match call.text(key)? {
-        Some(text) => text.with_bytes(parse_float).ok_or(errors::NOT_A_FLOAT)?,
+        Some(text) => text.parse_number(parse_float, None).ok_or(errors::NOT_A_FLOAT)?,
         None => LongDouble::ZERO,
     };
     let by = parse_float(call.args.get(2)).ok_or(errors::NOT_A_FLOAT)?;

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use super::super::part::AttemptPart;
-use super::super::scan::ScanStreak;
+use super::super::scratch::PrepareHistory;
 use super::copies::Copies;
 use super::{ByHash, Subject, Touch};
 use crate::keyspace::Keyspace;
@@ -120,7 +120,7 @@ impl Mirror {
 
 fn prepare(keyspace: &mut Keyspace, operation: Operation<'_>, out: &mut Vec<u8>) -> Option<u32> {
     let steps = keyspace.with_context(|apply, spans| {
-        apply.prepare_metered(operation, Some(STEPS_MAX), &mut ScanStreak::default(), spans, out)
+        apply.prepare_metered(operation, Some(STEPS_MAX), &mut PrepareHistory::default(), spans, out)
     });
     steps.ok().filter(|steps| *steps <= STEPS_MAX)
 }

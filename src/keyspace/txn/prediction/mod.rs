@@ -31,6 +31,7 @@ use self::mirror::Mirror;
 use super::part::AttemptPart;
 use super::parts::Asked;
 use crate::keyspace::Keyspace;
+use crate::keyspace::scripts::SLOT_SET_STEPS;
 use crate::protocol::internal::txn::{Operation, OperationAnswer};
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::wire::Wire;
@@ -287,6 +288,10 @@ impl Predictor {
                 .follows_write
                 .then(|| OperationAnswer::Version { version: OTHER_VERSION }.put(out))
                 .map(|()| 0);
+        }
+        if let Operation::Flush { .. } = operation {
+            OperationAnswer::Nothing.put(out);
+            return Some(SLOT_SET_STEPS as u32);
         }
         if subject.keys.is_empty() {
             return None;

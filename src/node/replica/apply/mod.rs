@@ -143,6 +143,8 @@ impl Replica {
         };
         self.log.backlog_mut().end_run(&run, next, &mut entries);
         self.end_applying(turn);
+        // Requests may arrive before the next turn, and must find the memory that this entry has taken.
+        self.account();
     }
 
     fn end_applying(&mut self, turn: &mut Turn<'_>) {

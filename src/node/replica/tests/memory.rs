@@ -1,4 +1,4 @@
-//! The memory limit: writes that add data are rejected above it, and writes in flight count with their worst-case growth.
+//! The memory limit: writes that add data are rejected above it, and writes in flight count with their predicted or their real growth.
 
 use super::*;
 use crate::protocol::internal::split::put_ordinal;
@@ -77,4 +77,70 @@ fn a_command_that_adds_is_refused_while_memory_is_full_though_it_is_split() {
         trio.exchange();
         assert_eq!(trio.reply(asked).unwrap().starts_with("-OOM "), refused, "{name}: {:?}", trio.reply(asked));
     }
+}
+
+/// A cluster at the newest feature level with a large set, whose limit fits three and a half copies of it.
+fn with_large_set() -> Trio {
+    let mut trio = Trio::led(second(), true);
+    trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
+    trio.ticks(4);
+    trio.ask(0, &["SADD", "{t}set", &"x".repeat(REACH_BYTES as usize)], |head| head.kind = WRITE);
+    trio.exchange();
+    let memory = trio.engines[0].memory();
+    memory.limit(memory.used_bytes() + REACH_BYTES * 7 / 2);
+    trio
+}
+
+fn store_result(trio: &mut Trio, sequence: u64, retried: bool) -> u64 {
+    let identity = Identity { id: WriteId { session: SessionId(1), sequence }, low: 0, born: trio.wall() };
+    let kind = RequestKind::Write(WriteKind::Command(Some(Named { identity, retried, after: None })));
+    trio.ask(0, &["SINTERSTORE", &format!("{{t}}result:{sequence}"), "{t}set"], |head| head.kind = kind)
+}
+
+#[test]
+fn a_pipeline_overshoots_the_limit_by_one_request_whatever_its_results_are() {
+    for retried in [false, true] {
+        let mut trio = with_large_set();
+        let mut replies = Vec::new();
+        // Like a proxy, resend everything from the first refusal on.
+        while replies.len() < 20 {
+            let asked: Vec<u64> = (replies.len() as u64..20).map(|it| store_result(&mut trio, it, retried)).collect();
+            trio.exchange();
+            let answered = asked.iter().map_while(|id| trio.reply(*id)).map(|reply| reply[..4].to_owned());
+            let before = replies.len();
+            replies.extend(answered);
+            assert!(replies.len() > before, "every round makes progress");
+        }
+        assert_eq!(replies, [vec![":1\r\n"; 4], vec!["-OOM"; 16]].concat());
+        assert_eq!(trio.replica(0).counts().write_pauses, 4);
+    }
+}
+
+#[test]
+fn a_retry_of_a_write_in_the_log_gets_its_reply_although_memory_is_full() {
+    let mut trio = with_large_set();
+    let first = store_result(&mut trio, 0, false);
+    trio.engines[0].memory().limit(1);
+    let retry = store_result(&mut trio, 0, true);
+    trio.exchange();
+    assert_eq!([trio.reply(first), trio.reply(retry)], [Some(":1\r\n"); 2]);
+}
+
+#[test]
+fn r1_no_write_is_proposed_until_the_pause_has_ended() {
+    let mut trio = with_large_set();
+    let asked = [0, 1].map(|sequence| store_result(&mut trio, sequence, false));
+    let (now, wall) = (trio.now(), trio.wall());
+    let has_paused = (0..20).any(|_| {
+        trio.deliver_once(now, wall);
+        trio.replica(0).keyspace().unwrap().are_writes_paused()
+    });
+    assert!(has_paused);
+    assert_eq!(trio.refusal(asked[1]), Some(RefusalReason::Busy));
+    let during = store_result(&mut trio, 2, false);
+    assert_eq!(trio.refusal(during), Some(RefusalReason::Busy));
+    trio.exchange();
+    let after = store_result(&mut trio, 1, false);
+    trio.exchange();
+    assert_eq!(trio.reply(after), Some(":1\r\n"));
 }

@@ -224,47 +224,51 @@ impl Trio {
     /// Delivers messages until there are none.
     fn exchange(&mut self) {
         let (now, wall) = (self.now(), self.wall());
-        loop {
-            let (mut carried, mut has_forked) = (Vec::new(), false);
-            for (node, engine) in self.engines.iter_mut().enumerate() {
-                let wall = LogTime(wall.0.saturating_add_signed(self.off_ms[node]));
+        while self.deliver_once(now, wall) {}
+    }
+
+    /// Gives each node a turn, and delivers what it has sent. Returns whether anything happened.
+    fn deliver_once(&mut self, now: Moment, wall: LogTime) -> bool {
+        let (mut carried, mut has_forked) = (Vec::new(), false);
+        for (node, engine) in self.engines.iter_mut().enumerate() {
+            let wall = LogTime(wall.0.saturating_add_signed(self.off_ms[node]));
+            engine.turn(now, wall, &mut self.told);
+            if let Some(batch) = self.hanging.get_mut(&node) {
+                *batch = batch.take().or_else(|| engine.take_batch());
+            }
+            while let Some(batch) = engine.take_batch() {
+                engine.batch_written(batch);
                 engine.turn(now, wall, &mut self.told);
-                if let Some(batch) = self.hanging.get_mut(&node) {
-                    *batch = batch.take().or_else(|| engine.take_batch());
-                }
-                while let Some(batch) = engine.take_batch() {
-                    engine.batch_written(batch);
-                    engine.turn(now, wall, &mut self.told);
-                }
-                has_forked |= !self.stalled_forks.contains(&node) && engine.run_forks(now, wall, &mut self.told);
-                engine.read_ahead(now, wall, &mut self.told);
-                for (to, outbox) in engine.peers_mut() {
-                    let mut frames = std::mem::take(&mut outbox.frames);
-                    while outbox.long.take_piece(&mut frames) {}
-                    // An edit may name a fourth node, which does not exist.
-                    carried.extend((0..3).find(|n| name(*n) == *to).map(|to| (node, to, frames)));
-                }
             }
-            carried.retain(|(from, to, frames)| !frames.is_empty() && !self.cut.contains(&(*from, *to)));
-            if carried.is_empty() && !has_forked {
-                return;
+            has_forked |= !self.stalled_forks.contains(&node) && engine.run_forks(now, wall, &mut self.told);
+            engine.read_ahead(now, wall, &mut self.told);
+            for (to, outbox) in engine.peers_mut() {
+                let mut frames = std::mem::take(&mut outbox.frames);
+                while outbox.long.take_piece(&mut frames) {}
+                // An edit may name a fourth node, which does not exist.
+                carried.extend((0..3).find(|n| name(*n) == *to).map(|to| (node, to, frames)));
             }
-            for (_, to, frames) in carried {
-                let (mut rest, mut assembler, mut long) = (frames.as_slice(), Assembler::new(usize::MAX), Vec::new());
-                while let Some(frame) = split_frame(rest).unwrap() {
-                    rest = &rest[frame.consumed..];
-                    let Some(message) = assembler.push(frame).unwrap() else { continue };
-                    let (engine, payload) = (&mut self.engines[to], message.payload);
-                    match message.kind {
-                        Kind::LongRaft => {
-                            let whole = join_piece(&mut long, payload, usize::MAX).unwrap();
-                            whole.into_iter().for_each(|whole| engine.peer_message(whole));
-                        }
-                        _ => engine.peer_message(Bytes::copy_from_slice(payload)),
+        }
+        carried.retain(|(from, to, frames)| !frames.is_empty() && !self.cut.contains(&(*from, *to)));
+        if carried.is_empty() && !has_forked {
+            return false;
+        }
+        for (_, to, frames) in carried {
+            let (mut rest, mut assembler, mut long) = (frames.as_slice(), Assembler::new(usize::MAX), Vec::new());
+            while let Some(frame) = split_frame(rest).unwrap() {
+                rest = &rest[frame.consumed..];
+                let Some(message) = assembler.push(frame).unwrap() else { continue };
+                let (engine, payload) = (&mut self.engines[to], message.payload);
+                match message.kind {
+                    Kind::LongRaft => {
+                        let whole = join_piece(&mut long, payload, usize::MAX).unwrap();
+                        whole.into_iter().for_each(|whole| engine.peer_message(whole));
                     }
+                    _ => engine.peer_message(Bytes::copy_from_slice(payload)),
                 }
             }
         }
+        true
     }
 
     fn tick(&mut self) {

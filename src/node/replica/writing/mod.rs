@@ -5,6 +5,7 @@
 //! must not depend on, such as memory and migration throttling, and holds the requests for frozen slots.
 
 mod backpressure;
+pub mod ceiling;
 pub mod pending;
 pub mod scripts;
 
@@ -14,7 +15,7 @@ use super::proposals::EntryWaiter;
 use super::{AppliedLog, Context, Incoming, Migration, timing};
 use crate::keyspace::{Entry, Keyspace};
 use crate::node::limits::disk_room::{Room, ShardRoom};
-use crate::node::limits::memory::{self, Memory};
+use crate::node::limits::memory::{self, Memory, Tenant};
 use crate::planted::{self, Bug};
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::RefusalReason;
@@ -23,20 +24,21 @@ use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
-use crate::topology::gates::{GUARDS_FROM, NAMED_LIMITS_FROM};
+use crate::topology::gates::{CEILINGS_FROM, GUARDS_FROM, NAMED_LIMITS_FROM};
 use crate::topology::{LogTime, Slot};
 
 /// Admission control for writes, by the memory and disk space that are left.
 #[derive(Default)]
 pub struct Admission {
     memory: Memory,
+    _tenant: Option<Tenant>,
     /// Which writes the shard's disks have space for.
     room: ShardRoom,
 }
 
 impl Admission {
     pub fn new(memory: Memory) -> Self {
-        Self { memory, room: ShardRoom::default() }
+        Self { _tenant: Some(memory.add_tenant()), memory, room: ShardRoom::default() }
     }
 
     pub const fn memory(&self) -> &Memory {
@@ -91,12 +93,20 @@ impl Admission {
             return cx.refuse(ticket, reason);
         }
         let keyspace = cx.log.keyspace();
-        let growth =
-            keyspace.map(|keyspace| memory::growth(&self.memory, keyspace, kind, head.selection, body, cx.turn.spans));
+        if keyspace.is_some_and(|it| it.are_writes_paused())
+            && is_retriable(kind)
+            && !planted::is(Bug::WritesProposedDuringPause)
+        {
+            return cx.refuse(ticket, RefusalReason::Busy);
+        }
+        let predicting = keyspace.filter(|_| cx.log.entry_level() < CEILINGS_FROM);
+        let growth = predicting
+            .map(|keyspace| memory::growth(&self.memory, keyspace, kind, head.selection, body, cx.turn.spans));
         let growth = growth.unwrap_or_default();
-        // A retry may already have been executed, so it must not be told that it was not.
-        let is_sure = !kind.is_retried() && !was_taken(kind, cx.log);
-        if self.memory.is_full_for(&growth) && is_sure && memory::request_adds(kind, body, cx.turn.spans) {
+        if self.memory.is_full_for(&growth)
+            && may_reject(request, kind, cx.log)
+            && memory::request_adds(kind, body, cx.turn.spans)
+        {
             return reject(request, kind, SizeLimit::Memory, cx);
         }
         if self.memory.is_eviction_behind()
@@ -141,6 +151,7 @@ impl Admission {
             cx.turn.answers.reply(ticket, cx.log.state_index(), b"+OK\r\n");
             return cx.proposals.add(&entry, body.len(), cx.log.entry_level(), |_| None);
         }
+        ceiling::make_room(&self.memory, body.len(), cx);
         propose_guard(kind, head.slot, time, cx);
         let waiting =
             |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(self.memory.carry(bytes, growth)) });
@@ -171,6 +182,20 @@ impl Admission {
             ShardRoom { room, .. } => (room == Room::Nothing).then_some(RefusalReason::Busy),
         }
     }
+}
+
+/// Whether apply refuses this kind of write during a pause.
+fn is_retriable(kind: &WriteKind) -> bool {
+    kind.named().is_some() && !matches!(kind, WriteKind::Cancel { .. })
+}
+
+/// Whether a write may be rejected for lack of memory. A retry may already have been executed, and must not be told that it was not. If
+/// it has one write ID and does not block, its `Reject` entry settles that: apply answers it from the reply cache if it was. Admitting
+/// such retries instead would let a whole pipeline past the limit after a failover.
+fn may_reject(request: &Incoming<'_>, kind: &WriteKind, log: &AppliedLog) -> bool {
+    let is_settled_by_apply =
+        matches!(kind, WriteKind::Command(_) | WriteKind::Transaction(_)) && request.head.slot.is_some();
+    (!kind.is_retried() || is_settled_by_apply) && !was_taken(kind, log)
 }
 
 #[inline]

@@ -128,6 +128,7 @@ impl Leader {
             date_ms: TIME.get(),
             shortage: None,
             room_bytes: u64::MAX,
+            slack_bytes: None,
             may_lock: !self.is_disk_full,
             is_disk_full: self.is_disk_full,
             may_run_scripts: true,

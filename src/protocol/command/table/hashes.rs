@@ -90,11 +90,11 @@ pub(super) const HASHES: &[CommandSpec] = &[
     command("hgetdel", -5).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Delete])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.1.0", "O(N)",
-            "Returns the values of fields of a hash and removes them."),
+            "Returns the values of fields of a hash and removes them.").returns_values(),
     command("hgetex", -5).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",
-            "Returns the values of fields of a hash and sets or removes their expiry."),
+            "Returns the values of fields of a hash and sets or removes their expiry.").returns_values(),
     command("hpersist", -5).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",

@@ -3,6 +3,7 @@
 //! A participant prepares operations by running them on a scratch copy of the slots. Those that change data form the lock's write set
 //! (`work`). On commit, the write set is applied to the real slots, with the same effect as on the copy.
 
+use crate::protocol::excess::Excess;
 use crate::protocol::internal::pubsub::EventClass;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::{Database, Selection};
@@ -54,6 +55,8 @@ wire_enum! {
         Hosted { reply: &'a [u8], changes: &'a [u8] } = 5,
         /// Not executed, because earlier operations exceeded the available memory.
         NoRoom = 6,
+        /// With this operation or an earlier one, the lock's operations have exceeded a limit. Requires feature level 4.
+        Exceeds { limit: Excess } = 7,
         /// A page of [`ScannedKey`]s in cursor order, and the cursor at which it ends: `u64::MAX` after the last slot.
         Scanned { next: u64, keys: &'a [u8] } = 16,
     }

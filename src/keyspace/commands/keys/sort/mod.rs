@@ -194,6 +194,10 @@ impl<'a, 'o, F: FnMut(&SortPattern<'o>, &[u8]) -> Option<Cow<'a, [u8]>>> Sorter<
         if self.options.get.is_empty() {
             return Ok(elements.into_iter().map(|element| Some(Cow::Borrowed(element))).collect());
         }
+        let too_large = || errors::too_large("the result of SORT", RESULT_BYTES_MAX).into();
+        if elements.len() * self.options.get.len() * RESULT_FRAME_BYTES > RESULT_BYTES_MAX {
+            return Err(too_large());
+        }
         let (mut results, mut bytes) = (Vec::new(), 0);
         for element in elements {
             for get in &self.options.get {
@@ -204,7 +208,7 @@ impl<'a, 'o, F: FnMut(&SortPattern<'o>, &[u8]) -> Option<Cow<'a, [u8]>>> Sorter<
                 };
                 bytes += RESULT_FRAME_BYTES + result.as_ref().map_or(0, |result| result.len());
                 if bytes > RESULT_BYTES_MAX {
-                    return Err(errors::too_large("the result of SORT", RESULT_BYTES_MAX).into());
+                    return Err(too_large());
                 }
                 results.push(result);
             }

@@ -275,6 +275,8 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
     ("evicted_keys", "Keys evicted while this replica led", |of| of.replica.counts().evicted),
     ("eviction_waits", "Writes that were sent back to wait because eviction was behind",
         |of| of.replica.counts().eviction_waits),
+    ("write_pauses", "Times that writes were sent back because earlier ones had added far more than their size",
+        |of| of.replica.counts().write_pauses),
     ("writes_disk_full", "Writes refused because the disks of the shard were nearly full",
         |of| of.replica.counts().disk_full),
     ("moved_slots", "Slots moved to other shards while this replica led",

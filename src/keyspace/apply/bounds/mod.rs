@@ -1,0 +1,190 @@
+//! Bounds what one request costs: the data that it adds, its work, and its reply (docs/internals/memory.md).
+//!
+//! Costs are counted as they occur. A request that may have to be rolled back runs under the undo log, as scripts do. That is not free, so
+//! the command table decides which requests can come near a limit at all.
+//!
+//! Invariant: every count is the same on all replicas, because it decides the result of an entry.
+
+use super::Applied;
+use super::call::CommandResult;
+use super::context::Scope;
+use crate::keyspace::scripts::{ScriptStop, Undoable};
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::Record;
+use crate::keyspace::{Apply, Store};
+use crate::protocol::command::{CommandId, CommandSpec, Cost, Flag, Route};
+use crate::protocol::errors;
+use crate::protocol::excess::{Excess, GROWTH_BYTES_MAX, GROWTH_WHILE_FULL_BYTES_MAX};
+use crate::protocol::resp::request::Args;
+use crate::topology::Database;
+use crate::topology::gates::REQUEST_BOUNDS_FROM;
+
+/// A reply is first only measured beyond this size, so that one that would be too long is never built. Any single value fits.
+pub(in crate::keyspace) const UNMEASURED_REPLY_BYTES_MAX: usize = 80 << 20;
+/// So many values of the largest size fit into a transaction's reply.
+const UNBOUNDED_COMMANDS_MAX: usize = 7;
+/// A command with so few arguments cannot repeat one often enough to matter.
+const UNBOUNDED_ARGUMENTS_MAX: usize = 16;
+/// A command is refused if its repeated keys total more than this, and this many times the size of its distinct keys.
+const REPEATED_BYTES_MAX: u64 = 64 << 20;
+const REPEATED_FACTOR_MAX: u64 = 16;
+
+/// A sum of costs that leaves out the largest, which the command could also have had on its own.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    total: i64,
+    largest: i64,
+}
+
+impl Tally {
+    fn add(&mut self, cost: i64) {
+        self.total = self.total.saturating_add(cost);
+        self.largest = self.largest.max(cost);
+    }
+
+    const fn exceeds(self, most: u64) -> bool {
+        self.total.saturating_sub(self.largest) > most.cast_signed()
+    }
+}
+
+/// What the commands of one request have cost so far in one shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestCost {
+    growth: Tally,
+    steps: Tally,
+}
+
+impl RequestCost {
+    /// Counts a command that has changed the shard's size by `bytes`.
+    pub fn add_growth(&mut self, command: Option<CommandId>, bytes: i64, is_memory_full: bool) -> Result<(), Excess> {
+        // What a flush removes stays in the undo log until the request ends.
+        if !matches!(command, Some(CommandId::FlushDb | CommandId::FlushAll)) {
+            self.growth.add(bytes);
+        }
+        if is_memory_full && self.growth.total > GROWTH_WHILE_FULL_BYTES_MAX.cast_signed() {
+            return Err(Excess::GrowthWhileFull);
+        }
+        if self.growth.exceeds(GROWTH_BYTES_MAX) { Err(Excess::Growth) } else { Ok(()) }
+    }
+
+    /// Counts the work of a command.
+    pub fn add_work(&mut self, steps: u64, steps_max: u64) -> Result<(), Excess> {
+        // One command is capped, so that a second one of its size still counts.
+        self.steps.add(steps.min(2 * steps_max).cast_signed());
+        if self.steps.exceeds(steps_max) { Err(Excess::Work) } else { Ok(()) }
+    }
+}
+
+/// Classifies the commands of a transaction, to tell whether it can exceed a limit.
+#[derive(Debug, Default)]
+pub(super) struct TransactionRisk {
+    /// The commands whose work or reply may be far larger than their request.
+    costly: usize,
+    /// Those of them that may also add far more than that.
+    amplifying: usize,
+    has_repeats: bool,
+}
+
+impl TransactionRisk {
+    pub fn add(&mut self, spec: &CommandSpec, args: Args<'_>) {
+        let is_constant = spec.cost() == Cost::Constant;
+        self.costly += usize::from(!is_constant || returns_values(spec));
+        self.amplifying += usize::from(!is_constant && spec.flags.has(Flag::DenyOom));
+        self.has_repeats |= may_repeat_values(spec, args);
+    }
+
+    pub const fn needs_bounds(&self) -> bool {
+        self.costly > UNBOUNDED_COMMANDS_MAX || self.amplifying > 1 || self.has_repeats
+    }
+}
+
+const fn returns_values(spec: &CommandSpec) -> bool {
+    !spec.is_write() || spec.returns_values
+}
+
+/// Whether one command's reply may contain a value any number of times.
+#[inline]
+pub(super) fn may_repeat_values(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let has_many_arguments = args.len() > UNBOUNDED_ARGUMENTS_MAX && returns_values(spec);
+    (has_many_arguments || spec.cost() == Cost::Draws) && spec.route != Route::Script
+}
+
+impl Store {
+    /// Refuses a command that names a large key so often that it would work for far longer than its data justifies.
+    #[inline]
+    pub(super) fn check_repeated_keys(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> CommandResult {
+        if args.len() > UNBOUNDED_ARGUMENTS_MAX && self.has_costly_repeats(database, spec, args) {
+            return Err(errors::KEY_REPEATED.into());
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn has_costly_repeats(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let works_on_values = spec.cost() != Cost::Constant && !matches!(spec.route, Route::Split(_));
+        if !works_on_values || spec.key_step() > 1 || self.level() < REQUEST_BOUNDS_FROM {
+            return false;
+        }
+        let bytes_of = |key: &[u8]| self.record(FullKey::new(database, key)).map_or(0, Record::bytes);
+        let keys = || spec.key_positions(args).map(|at| args.get(at));
+        let named_bytes: u64 = keys().map(bytes_of).sum();
+        if named_bytes <= REPEATED_BYTES_MAX {
+            return false;
+        }
+        let mut distinct: Vec<&[u8]> = keys().collect();
+        distinct.sort_unstable();
+        distinct.dedup();
+        named_bytes > REPEATED_FACTOR_MAX * distinct.into_iter().map(bytes_of).sum::<u64>()
+    }
+}
+
+impl Apply<'_> {
+    /// Runs a request under the undo log, and rolls it back if `run` stops it or its reply would be too long. A long reply is measured
+    /// first, and then built by running the request again: on a fork, if it `may_fork`.
+    #[inline(never)]
+    pub(super) fn within_bounds(
+        &mut self,
+        request: Undoable,
+        may_fork: bool,
+        out: &mut Vec<u8>,
+        mut run: impl FnMut(&mut Apply<'_>, &mut Vec<u8>),
+    ) -> Applied {
+        let reply_end = self.scope.reply_end.min(out.len() + UNMEASURED_REPLY_BYTES_MAX);
+        let measuring = Scope { reply_end, reply_spare: self.scope.reply_end - reply_end, ..self.scope };
+        let mut is_incomplete = false;
+        self.entry.omitted_bytes = 0;
+        let applied = self.with(measuring).with_undo(request, out, |apply, out| {
+            run(apply, out);
+            apply.check_reply(out);
+            is_incomplete = apply.entry.omitted_bytes > 0 && !apply.entry.budget.is_stopped();
+            if is_incomplete {
+                apply.entry.budget.halt(ScriptStop::Missed);
+            }
+        });
+        if !is_incomplete || may_fork && self.script_steps_in_place().is_some() {
+            return applied;
+        }
+        self.entry.omitted_bytes = 0;
+        self.with_undo(request, out, |apply, out| run(apply, out))
+    }
+
+    /// Stops the request if its reply would be too long.
+    pub(super) fn check_reply(&mut self, out: &[u8]) {
+        let omitted = self.entry.omitted_bytes;
+        if omitted > self.scope.reply_spare || out.len() + omitted > self.scope.reply_limit() {
+            self.entry.budget.halt(ScriptStop::Exceeds(Excess::Reply));
+        }
+    }
+
+    /// Counts what a command has added to the shard, which had `bytes_before`.
+    pub(in crate::keyspace) fn count_growth(&mut self, spec: &CommandSpec, bytes_before: u64) -> Result<(), Excess> {
+        if self.level() < REQUEST_BOUNDS_FROM {
+            return Ok(());
+        }
+        let bytes = self.usage().bytes.cast_signed() - bytes_before.cast_signed();
+        self.entry.budget.cost.add_growth(Some(spec.id), bytes, self.scope.is_memory_full)
+    }
+}
+
+#[cfg(test)]
+mod tests;

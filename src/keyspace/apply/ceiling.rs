@@ -1,0 +1,131 @@
+//! What apply does when a shard has outgrown its [`Ceiling`] (docs/internals/memory.md).
+//!
+//! The leader admits a write by the size of its request, but the result may be far larger. So the first write that finds the shard above
+//! the ceiling is refused, and its proxy retries it. The leader then admits it or rejects it by what is really in memory.
+//!
+//! Invariant: from that write until the next [`Entry::Resume`], every write with a write ID is refused, even if the shard shrinks or the
+//! ceiling rises. Otherwise a client's later write could overtake its refused one (docs/internals/consistency.md: in order, R1).
+
+use crate::keyspace::{Ceiling, Entry, Keyspace};
+use crate::planted::{self, Bug};
+use crate::protocol::command::{Flag, resolve};
+use crate::protocol::errors::SizeLimit;
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Span;
+use crate::topology::gates::CEILINGS_FROM;
+
+impl Keyspace {
+    /// Whether applying the entry would only refuse it as [paused](super::Applied::Paused).
+    #[inline]
+    pub fn pauses(&self, entry: &Entry<'_>) -> bool {
+        (self.are_writes_paused() || self.is_above_ceiling())
+            && entry.is_retriable_write()
+            && !planted::is(Bug::CeilingIgnored)
+    }
+
+    pub(super) fn apply_ceiling(&mut self, ceiling: Ceiling) {
+        self.rise(CEILINGS_FROM);
+        self.store.set_ceiling(ceiling);
+        if planted::is(Bug::CeilingResumesWrites) {
+            self.store.set_writes_paused(false);
+        }
+    }
+}
+
+/// Answers a write without a write ID while memory is full, if it adds data. Its sender does not retry, so it cannot be paused. Returns
+/// whether it was answered.
+#[cold]
+pub(super) fn reject_unretriable(entry: &Entry<'_>, spans: &mut Vec<Span>, out: &mut Vec<u8>) -> bool {
+    let (body, is_transaction) = match *entry {
+        Entry::Write { identity: None, request, .. } => (RequestBody::Command(request), false),
+        Entry::Exec { identity: None, body, .. } => (RequestBody::Transaction(body), true),
+        _ => return false,
+    };
+    let adds = body.any_command(spans, |args| resolve(args).is_ok_and(|spec| spec.flags.has(Flag::DenyOom)));
+    if adds {
+        ReplyWriter::new(out, false).error(&SizeLimit::Memory.error(is_transaction));
+    }
+    adds
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::tests::{apply, read, whole};
+    use crate::keyspace::{Applied, Loader};
+    use crate::protocol::internal::identity::Identity;
+    use crate::protocol::resp::request::request_of;
+    use crate::topology::{Level, LogIndex, LogTime, Selection, SessionId, WriteId};
+
+    const TIME: LogTime = LogTime(1);
+
+    fn log(keyspace: &mut Keyspace, entry: &Entry<'_>) -> Applied {
+        let mut bytes = Vec::new();
+        entry.encode(Level::NEWEST, &mut bytes);
+        keyspace.apply(&Entry::decode(&bytes).unwrap(), &mut Vec::new()).unwrap()
+    }
+
+    fn set_ceiling(keyspace: &mut Keyspace, pause_bytes: u64, full_bytes: u64) {
+        log(keyspace, &Entry::Ceiling { time: TIME, ceiling: Ceiling { pause_bytes, full_bytes } });
+    }
+
+    fn write(keyspace: &mut Keyspace, sequence: u64, line: &str) -> Applied {
+        let request = &request_of(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        let identity = Some(Identity { id: WriteId { session: SessionId(1), sequence }, low: 0, born: TIME });
+        let selection = Selection::DEFAULT;
+        log(keyspace, &Entry::Write { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection, request })
+    }
+
+    fn reloaded(keyspace: &Keyspace) -> Keyspace {
+        let mut loader = Loader::new();
+        keyspace.freeze().pieces(0).for_each(|piece| loader.push(&piece).unwrap());
+        loader.finish().unwrap()
+    }
+
+    #[test]
+    fn r1_writes_stay_paused_until_the_leader_resumes_them() {
+        let mut keyspace = whole();
+        set_ceiling(&mut keyspace, 1000, u64::MAX);
+        keyspace = reloaded(&keyspace);
+        assert_eq!(write(&mut keyspace, 0, "SETRANGE a 5000 x"), Applied::Reply, "one write may overshoot");
+        let before = keyspace.freeze().digest(LogIndex(0));
+        assert_eq!(write(&mut keyspace, 1, "SET b 1"), Applied::Paused);
+        assert_ne!(keyspace.freeze().digest(LogIndex(0)), before, "replicas compare the pause too");
+
+        keyspace = reloaded(&keyspace);
+        assert_eq!(apply(&mut keyspace, 1, "DEL a"), ":1\r\n");
+        set_ceiling(&mut keyspace, 9000, u64::MAX);
+        assert_eq!(write(&mut keyspace, 2, "INCR b"), Applied::Paused);
+
+        log(&mut keyspace, &Entry::Resume { time: TIME });
+        assert_eq!(write(&mut keyspace, 1, "SET b 1"), Applied::Reply);
+        assert_eq!(write(&mut keyspace, 2, "INCR b"), Applied::Reply);
+        assert_eq!(read(&keyspace, 1, "GET b"), "$1\r\n2\r\n");
+    }
+
+    #[test]
+    fn writes_that_cannot_be_retried_are_rejected_only_once_memory_is_full() {
+        let mut keyspace = whole();
+        set_ceiling(&mut keyspace, 1000, 8000);
+        let replies = ["a", "b", "c"].map(|key| apply(&mut keyspace, 1, &format!("SETRANGE {key} 4999 x")));
+        assert_eq!(replies[..2], [":5000\r\n"; 2]);
+        assert!(replies[2].starts_with("-OOM "), "{replies:?}");
+        assert_eq!(apply(&mut keyspace, 1, "DEL a"), ":1\r\n");
+        assert_eq!(apply(&mut keyspace, 1, "SET c 1"), "+OK\r\n");
+    }
+
+    #[test]
+    fn consumers_get_entries_in_small_batches_while_memory_is_full() {
+        let mut keyspace = whole();
+        (1..=3000).for_each(|id| drop(apply(&mut keyspace, 1, &format!("XADD s {id} f v"))));
+        apply(&mut keyspace, 1, "XGROUP CREATE s g 0");
+        set_ceiling(&mut keyspace, u64::MAX, 0);
+        let entries = apply(&mut keyspace, 1, "XREADGROUP GROUP g c STREAMS s >");
+        let pending = read(&keyspace, 1, "XPENDING s g");
+        assert!(pending.starts_with("*4\r\n:1000\r\n"), "{pending} after {entries:.60}");
+        set_ceiling(&mut keyspace, u64::MAX, u64::MAX);
+        apply(&mut keyspace, 1, "XREADGROUP GROUP g c STREAMS s >");
+        assert!(read(&keyspace, 1, "XPENDING s g").starts_with("*4\r\n:3000\r\n"));
+    }
+}
