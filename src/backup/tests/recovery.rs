@@ -50,8 +50,13 @@ impl World {
 
     fn serve(&self, salvaged: &Salvaged) -> Keyspace {
         let slots = salvaged.slots.iter().map(|slot| (slot.clone(), Epoch(1))).collect();
-        Keyspace::of_lost_slots(SEED, slots, LogTime(self.now_ms))
+        Keyspace::of_lost_slots(SEED, Level::NEWEST, slots, LogTime(self.now_ms))
     }
+}
+
+#[test]
+fn a_recovered_shard_stays_at_the_feature_level_of_its_cluster() {
+    assert_eq!(Keyspace::of_lost_slots(SEED, Level(3), Vec::new(), LogTime(1)).level(), Level(3));
 }
 
 #[test]

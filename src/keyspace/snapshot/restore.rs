@@ -176,14 +176,15 @@ impl Keyspace {
     ///
     /// It is not tiered, whatever the old shards were. If it has cold keys, it is only good for taking a snapshot.
     pub fn of_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
-        Self::of_slots_ahead(seed, slots, wall, 0)
+        Self::of_slots_ahead(seed, Level::NEWEST, slots, wall, 0)
     }
 
     /// Like `of_slots`, for a shard that takes over from a lost one. Proxies may still retry writes that the lost shard has executed, so
-    /// it refuses all that were first sent before now, by the lost shard's clock (docs/internals/recovery.md, L8).
-    pub fn of_lost_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
+    /// it refuses all that were first sent before now, by the lost shard's clock (docs/internals/recovery.md, L8). It gets
+    /// the feature `level` of its cluster, whose nodes may run an earlier release.
+    pub fn of_lost_slots(seed: u64, level: Level, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
         let ahead_ms = slots.iter().map(|(slot, _)| slot.distance_ms.saturating_neg()).fold(0, i64::max);
-        let mut keyspace = Self::of_slots_ahead(seed, slots, wall, ahead_ms);
+        let mut keyspace = Self::of_slots_ahead(seed, level, slots, wall, ahead_ms);
         if !planted::is(Bug::RetryOutlivesRecovery) {
             let now = keyspace.log_time();
             keyspace.reply_cache.merge_forgotten_until(now);
@@ -192,12 +193,18 @@ impl Keyspace {
     }
 
     /// The log time is at least `ahead_ms` ahead of the wall clock.
-    fn of_slots_ahead(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime, ahead_ms: i64) -> Self {
+    fn of_slots_ahead(
+        seed: u64,
+        level: Level,
+        slots: Vec<(RestoredSlot, Epoch)>,
+        wall: LogTime,
+        ahead_ms: i64,
+    ) -> Self {
         // The time of a slot never goes back, and is never ahead of log time.
         let date_ms = slots.iter().map(|(slot, _)| slot.date_ms).fold(wall.get(), u64::max);
         let ahead_ms = slots.iter().map(|(slot, _)| slot.ahead_ms()).fold(ahead_ms, i64::max);
         let mut keyspace = Self::new(seed);
-        keyspace.rise(Level::NEWEST);
+        keyspace.rise(level);
         keyspace
             .store
             .set_clock(ShardClock { time: LogTime(date_ms.saturating_add_signed(ahead_ms)), distance_ms: -ahead_ms });

@@ -198,7 +198,7 @@ fn replace(world: &mut World, lost: ShardId, salvaged: &Salvaged) {
         assert!(matches!(world.decide(&CatalogCommand::Recover { step }), CatalogOutcome::Accepted { .. }));
     }
     let slots = salvaged.slots.iter().map(|it| (it.clone(), after.range_of(it.slot).epoch)).collect();
-    let state = Keyspace::of_lost_slots(after.seed, slots, wall(world));
+    let state = Keyspace::of_lost_slots(after.seed, after.level, slots, wall(world));
     for node in world.homes(shard) {
         let member = &mut world.members[node];
         let is_new = member.running.is_none();

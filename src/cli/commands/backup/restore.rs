@@ -157,8 +157,11 @@ pub(super) fn states(catalog: &Catalog, slots: Vec<RestoredSlot>, wall: LogTime)
     }
     let build = |(shard, slots)| {
         let is_recovered = catalog.shard(shard).is_some_and(|it| it.seeded.is_some());
-        let build = if is_recovered { Keyspace::of_lost_slots } else { Keyspace::of_slots };
-        let mut state = build(catalog.seed, slots, wall);
+        let mut state = if is_recovered {
+            Keyspace::of_lost_slots(catalog.seed, catalog.level, slots, wall)
+        } else {
+            Keyspace::of_slots(catalog.seed, slots, wall)
+        };
         if catalog.memory.config.has_disk() {
             state.begin_tiered();
         }
