@@ -118,12 +118,12 @@ mod tests {
     #[test]
     fn consumers_get_entries_in_small_batches_while_memory_is_full() {
         let mut keyspace = whole();
+        keyspace.rise(Level::NEWEST);
         (1..=3000).for_each(|id| drop(apply(&mut keyspace, 1, &format!("XADD s {id} f v"))));
         apply(&mut keyspace, 1, "XGROUP CREATE s g 0");
         set_ceiling(&mut keyspace, u64::MAX, 0);
-        let entries = apply(&mut keyspace, 1, "XREADGROUP GROUP g c STREAMS s >");
-        let pending = read(&keyspace, 1, "XPENDING s g");
-        assert!(pending.starts_with("*4\r\n:1000\r\n"), "{pending} after {entries:.60}");
+        apply(&mut keyspace, 1, "XREADGROUP GROUP g c STREAMS s >");
+        assert!(read(&keyspace, 1, "XPENDING s g").starts_with("*4\r\n:1000\r\n"));
         set_ceiling(&mut keyspace, u64::MAX, u64::MAX);
         apply(&mut keyspace, 1, "XREADGROUP GROUP g c STREAMS s >");
         assert!(read(&keyspace, 1, "XPENDING s g").starts_with("*4\r\n:3000\r\n"));

@@ -21,6 +21,7 @@ use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
+use crate::topology::gates::REQUEST_BOUNDS_FROM;
 use crate::topology::{Database, LogTime, Selection, Slot};
 
 /// Up to this much of [`Needs::value_bytes`] may come from keys that are named more than once.
@@ -153,7 +154,9 @@ impl Needs {
             self.add_command(store, args, selection, least);
             false
         });
-        self.blocks |= has_script && flushes;
+        let is_bounded = matches!(body, RequestBody::Transaction(_)) && store.level() >= REQUEST_BOUNDS_FROM;
+        let may_roll_back = has_script || is_bounded;
+        self.blocks |= may_roll_back && flushes;
         has_script
     }
 

@@ -99,6 +99,8 @@ pub struct Headroom {
     pub room_bytes: i64,
     /// How much one shard may grow beyond the size of the writes in its log.
     pub slack_bytes: u64,
+    /// Whether keys can be evicted, so that writes must wait instead of being rejected.
+    pub is_evicting: bool,
 }
 
 /// Counts a replica among those that share a node's headroom, until it is dropped.
@@ -317,7 +319,7 @@ impl Memory {
         let smaller_limit = if resident == 0 { limit } else { limit.min(resident) };
         let shared_bytes = u64::try_from(room_bytes).unwrap_or(0).min(smaller_limit / SLACK_ONE_IN);
         let replicas = self.0.node.replicas.load(Relaxed).max(1);
-        Some(Headroom { room_bytes, slack_bytes: (shared_bytes / replicas).max(SLACK_BYTES_MIN) })
+        Some(Headroom { room_bytes, slack_bytes: (shared_bytes / replicas).max(SLACK_BYTES_MIN), is_evicting })
     }
 
     /// What cannot be evicted.

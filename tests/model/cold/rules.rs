@@ -1,8 +1,9 @@
 //! Interleavings that the rules of docs/internals/disk.md forbid, counts of reads, and failures.
 
 use pontoon::keyspace::{BlockingError, Entry, Fetch, Keyspace, Loader, PIECE_BYTES_MIN, ReadAt, ReadError};
+use pontoon::protocol::internal::transaction;
 use pontoon::protocol::resp::request::{Args, parse_array};
-use pontoon::topology::{Epoch, LogIndex, LogTime, Selection, Slot};
+use pontoon::topology::{Epoch, Level, LogIndex, LogTime, Selection, Slot};
 
 use super::disk::{IS_BROKEN, PART_READS, READS};
 use super::replica::{Habit, PART_BYTES, Replica};
@@ -94,6 +95,17 @@ fn d6_a_slow_fetch_does_not_revive_a_flushed_key() {
     replica.cool();
     replica.keyspace.install(fetched).unwrap();
     assert_eq!(run(&mut replica, "GET k"), "$-1");
+}
+
+#[test]
+fn a_flush_that_may_be_rolled_back_runs_where_it_can_read_cold_keys() {
+    let mut replica = cold(&["SET k 1"]);
+    replica.keyspace.rise(Level::NEWEST);
+    let (mut body, time) = (Vec::new(), LogTime(1));
+    transaction::put(&mut body, std::iter::empty(), &request_of(&words("FLUSHDB")));
+    let entry =
+        Entry::Exec { time, seed: 0, resp3: false, identity: None, seen: 0, selection: AT.selection, body: &body };
+    assert!(replica.keyspace.needs(&entry).blocks);
 }
 
 #[test]

@@ -87,7 +87,8 @@ fn with_large_set() -> Trio {
     trio.ask(0, &["SADD", "{t}set", &"x".repeat(REACH_BYTES as usize)], |head| head.kind = WRITE);
     trio.exchange();
     let memory = trio.engines[0].memory();
-    memory.limit(memory.used_bytes() + REACH_BYTES * 7 / 2);
+    let set_bytes = memory.used_bytes();
+    memory.limit(set_bytes + set_bytes * 7 / 2);
     trio
 }
 

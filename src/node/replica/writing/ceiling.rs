@@ -82,6 +82,8 @@ fn fit(current: Ceiling, data_bytes: u64, unapplied_bytes: u64, headroom: Headro
     let slack = headroom.slack_bytes;
     let foreseen = data_bytes + unapplied_bytes;
     let full = data_bytes.saturating_add_signed(headroom.room_bytes);
+    // No write that apply executes may then find memory full.
+    let full = if headroom.is_evicting { full.max(foreseen + 2 * slack) } else { full };
     let fits = (foreseen + slack / 2..=foreseen + 2 * slack).contains(&current.pause_bytes)
         && (full..=full.saturating_add(2 * slack)).contains(&current.full_bytes);
     let ceiling =
@@ -108,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_ceiling_is_kept_while_it_is_close_to_what_the_shard_needs() {
-        let headroom = |room_bytes| Headroom { room_bytes, slack_bytes: 100 };
+        let headroom = |room_bytes| Headroom { room_bytes, slack_bytes: 100, is_evicting: false };
         let (first, credit) = fit(Ceiling::NONE, 1000, 50, headroom(5000));
         assert_eq!((first, credit), (Ceiling { pause_bytes: 1150, full_bytes: 6100 }, 75));
         for (data_bytes, room_bytes, is_kept) in [
@@ -128,5 +130,12 @@ mod tests {
             );
         }
         assert_eq!(fit(first, 1000, 50, headroom(-5000)).0.full_bytes, 100);
+    }
+
+    #[test]
+    fn while_keys_can_be_evicted_writes_pause_before_memory_is_full() {
+        let headroom = Headroom { room_bytes: 500, slack_bytes: 100, is_evicting: true };
+        let (ceiling, _) = fit(Ceiling::NONE, 1000, 9000, headroom);
+        assert!(ceiling.pause_bytes <= ceiling.full_bytes, "{ceiling:?}");
     }
 }
