@@ -263,6 +263,7 @@ impl TxnCall<'_> {
     }
 
     fn host(&mut self) -> Result<PendingReply, Halt> {
+        self.parts.begin_moving_values()?;
         let combination = Combination::of(self.spec, self.args);
         let short_bytes = combination.as_ref().map_or(SHORT_BYTES_MAX, Combination::short_bytes);
         let mut loans = BTreeMap::new();

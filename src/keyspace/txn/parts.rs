@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 pub(super) use super::part::Purpose;
 use super::part::{ANSWER_BYTES_MAX, AttemptPart};
-use super::prediction::{Predictor, Subject, reseeded};
+use super::prediction::{Predictor, Subject, ValueGuesses, reseeded};
 use crate::keyspace::Keyspace;
 use crate::planted::{self, Bug};
 use crate::protocol::excess::Excess;
@@ -92,6 +92,7 @@ pub(super) struct Parts {
     work_bytes: usize,
     seed: u64,
     predictor: Option<Box<Predictor>>,
+    value_guesses: ValueGuesses,
     /// Scratch space.
     encoded: Vec<u8>,
     spans: Vec<Span>,
@@ -121,6 +122,7 @@ impl Parts {
             work_bytes: 0,
             seed,
             predictor: (level >= PREDICTION_FROM).then(|| Box::new(Predictor::new(seed))),
+            value_guesses: ValueGuesses::default(),
             encoded: Vec::new(),
             spans: Vec::new(),
         };
@@ -203,6 +205,11 @@ impl Parts {
         if self.trail.len() >= OPERATIONS_MAX {
             return Err(Halt::TooMany);
         }
+        if let Operation::Put { value, .. } = operation
+            && !self.value_guesses.admit(value.len(), self.is_certain.get())
+        {
+            return Err(Halt::Waits);
+        }
         let asked = Asked { part, index: self.all[part].next_index(), position: self.trail.len() };
         let mut noted = None;
         if let Some(predictor) = &mut self.predictor {
@@ -249,6 +256,15 @@ impl Parts {
             .iter()
             .find(|(bytes, most)| bytes > most)
             .map_or(Ok(asked), |(bytes, _)| Err(Halt::TooLong(*bytes as u64)))
+    }
+
+    /// Call it before a command that moves values between shards. Stops guessing where that would not pay.
+    pub const fn begin_moving_values(&mut self) -> Result<(), Halt> {
+        if self.value_guesses.are_allowed() {
+            return Ok(());
+        }
+        self.guesses = false;
+        if self.is_certain() { Ok(()) } else { Err(Halt::Waits) }
     }
 
     /// The participant's answer, or else a guess. A guess makes the rest of the run speculative.
@@ -346,6 +362,7 @@ impl Parts {
     pub fn begin_run(&mut self, keyspace: &Keyspace, request_bytes: usize) {
         self.back_to(self.settled);
         self.is_certain.set(true);
+        self.value_guesses.begin_run();
         self.avoided.retain(|shard| self.all.iter().all(|part| part.shard != *shard || part.is_guessed));
         self.key_bytes_max = keyspace.limits().key_bytes_max as usize;
         self.all.iter_mut().for_each(AttemptPart::begin_round);

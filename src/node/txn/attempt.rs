@@ -24,6 +24,9 @@ use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
 use crate::topology::{Level, ShardId, Slot};
 
+/// An attempt with more rounds is slow by itself, and would hold its locks until the longest deadline. So it gets no extra time.
+const DELAYED_ROUNDS_MAX: u32 = 128;
+
 /// Operations up to this size are piggybacked on the lock request, which is resent while it waits.
 const FIRST_BYTES_MAX: usize = 16 << 10;
 /// The longest resend interval, whatever the round-trip time: a participant drops a queued lock request that is not renewed.
@@ -289,6 +292,9 @@ impl TxnAttempt {
 
     /// Restarts the members' deadlines, up to the longest one. A retry would only begin the slow work again.
     pub fn note_delay(&mut self, now: Moment) {
+        if self.execution.rounds() > DELAYED_ROUNDS_MAX {
+            return;
+        }
         for member in &mut self.group.members {
             member.deadline = member.deadline.max((now + deadlines::SHORT).min(member.came + deadlines::LONGEST));
         }

@@ -113,7 +113,9 @@ impl Frontend<RaftShards> {
         if let Some(waited_for) = if is_slow { Some(WaitedFor::BusyShard) } else { delay::of_refusal(refusal.reason) } {
             queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.env.now()));
         }
-        let is_late = refusal.reason.is_timeout() && !self.has_time_left(key);
+        // Another attempt would need as many round trips, and hold its locks for as long again.
+        let is_hopeless = refusal.reason == RefusalReason::RoundTrips;
+        let is_late = is_hopeless || refusal.reason.is_timeout() && !self.has_time_left(key);
         let request = &self.requests[key];
         let outcome = match refusal.reason {
             reason if request.backend.kind.is_blocking() => {

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 
+use super::super::commands::SHORT_BYTES_MAX;
 use super::super::part::AttemptPart;
 use super::super::scratch::PrepareHistory;
 use super::copies::Copies;
@@ -20,6 +21,8 @@ use crate::protocol::wire::Wire;
 const BYTES_MAX: u64 = 128 << 20;
 /// An operation that takes more steps than this is left to its participant.
 const STEPS_MAX: u32 = 1_000_000;
+/// It makes no further predictions once it has spent this many steps in all runs, each of which repeats the earlier writes.
+const TOTAL_STEPS_MAX: u64 = 60_000_000;
 
 thread_local! {
     /// An empty keyspace for the next run, because creating one takes longer than a short transaction.
@@ -33,6 +36,7 @@ pub(super) struct Mirror {
     loaded: ByHash<()>,
     /// How many of the run's touches it reflects.
     applied: usize,
+    spent_steps: u64,
 }
 
 impl Mirror {
@@ -86,6 +90,10 @@ impl Mirror {
     }
 
     fn run(&mut self, operation: Operation<'_>, copies: &Copies, out: &mut Vec<u8>) -> Option<u32> {
+        let put_bytes = if let Operation::Put { value, .. } = operation { value.len() as u64 } else { 0 };
+        if put_bytes > SHORT_BYTES_MAX.into() || self.spent_steps > TOTAL_STEPS_MAX {
+            return None;
+        }
         let mut spans = Vec::new();
         let subject = Subject::of(operation, &mut spans);
         self.with_slots(&subject)?;
@@ -98,7 +106,9 @@ impl Mirror {
                 keyspace.with_keys(database, |keys| keys.put_lent(key, value));
             }
         }
-        prepare(keyspace, operation, out)
+        let steps = prepare(keyspace, operation, out);
+        self.spent_steps += put_bytes + u64::from(steps.unwrap_or(STEPS_MAX));
+        steps
     }
 
     /// The keyspace, owning the slots of these keys.

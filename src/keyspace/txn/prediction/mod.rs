@@ -18,6 +18,7 @@ mod mirror;
 mod subject;
 #[cfg(test)]
 mod tests;
+mod value_guesses;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -25,6 +26,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use subject::{Subject, reseeded};
+pub(super) use value_guesses::ValueGuesses;
 
 use self::copies::Copies;
 use self::mirror::Mirror;

@@ -115,6 +115,24 @@ fn a_write_is_waited_for_while_its_leader_reports_slow_commands() {
 }
 
 #[test]
+fn a_write_that_needed_too_many_round_trips_is_not_retried_although_its_deadline_was_extended() {
+    let mut w = World::new();
+    let client = w.client();
+    w.send(client, &["SET", &key_of(0, 1), "1"]);
+    let write = w.take(0);
+    for _ in 0..50 {
+        for node in 0..3 {
+            let mut status = w.status(node, 10);
+            status.replicas[0].delayed = true;
+            w.feed(node, |out| status.put(out));
+        }
+        w.tick(100);
+    }
+    w.refuse(0, &write, RefusalReason::RoundTrips, None);
+    assert!(w.read(client).contains("too many round trips"));
+}
+
+#[test]
 fn a_slow_write_is_waited_for_while_the_survivors_of_its_leader_apply_it() {
     let mut w = World::new();
     let client = w.client();
