@@ -1,4 +1,4 @@
-//! Tests of pure logic against models and known answers: the catalog, `shards.toml`, parsers, cold keys, and the history checkers.
+//! Tests of pure logic against models and known answers: the catalog, `shards.toml`, parsers, cold keys, the cost of commands, and the history checkers.
 //!
 //! The simulation and the campaign include `checkers/` and `workers.rs` from here.
 
@@ -7,6 +7,7 @@ mod catalog_edits;
 mod checkers;
 mod cold;
 mod fuzz;
+mod growth;
 mod known_bad;
 mod known_bad_random;
 mod memcached_parser;

@@ -1,0 +1,277 @@
+//! No command takes far more memory or work than it is charged for (docs/internals/memory.md).
+//!
+//! Every row of the command table runs on large values: in a pipeline, in a transaction and in a script's loop, in one shard and across
+//! two, and with repeated arguments. Work is measured in allocated bytes, which no other load on the machine changes. So work that
+//! allocates nothing is not seen here: `keyspace/fork/tests.rs` compares that with the estimates.
+//!
+//! `cargo test` runs a sample of the cases, which `PONTOON_SEED` selects. `PONTOON_COMMAND` selects all cases of one command instead, and
+//! `tests/long-runs growth` runs everything.
+
+#![cfg(debug_assertions)]
+
+mod cases;
+mod shard;
+
+use std::sync::Mutex;
+
+use pontoon::keyspace::Ceiling;
+use pontoon::protocol::command::{CommandSpec, Flag};
+use pontoon::protocol::errors;
+use pontoon::random::Random;
+use pontoon::topology::SLOT_COUNT;
+
+use self::cases::{Case, FAR_FORMS, VALUE_BYTES};
+use self::shard::{Command, Outcome, Shard, words};
+
+/// How many cases `cargo test` runs.
+const SAMPLED: usize = 40;
+/// How often a request runs in a row.
+const RUNS: usize = 24;
+/// A cost may be this many times its charge.
+const FACTOR: u64 = 10;
+/// What a script pays for newly allocated memory.
+const BYTES_PER_STEP: u64 = 16;
+/// What any number of requests may cost once: copying a shared value, and building a result next to the one that it replaces.
+const ONCE_BYTES: u64 = 6 * VALUE_BYTES as u64;
+/// What a command over all keys may allocate for its slots, whatever the data.
+const ALL_SLOTS_BYTES: u64 = 200 * SLOT_COUNT as u64;
+/// What a write may add while memory is full. A batch of `XREADGROUP` comes closest.
+const GROWTH_WHILE_FULL_BYTES_MAX: u64 = 128 << 10;
+/// A command that is estimated below this threshold must not cost ten times as much.
+const SLOW_STEPS: u64 = 1000;
+/// How much the shard may grow before its writes are paused.
+const SLACK_BYTES: u64 = 64 << 10;
+/// The most that refusing a request may allocate at once: the start of its reply, in a buffer that doubles.
+const REFUSAL_BYTES_MAX: u64 = 200 << 20;
+/// What a request may allocate in all if its values travel between shards. This takes well under a second.
+const TRAVEL_WORK_BYTES_MAX: u64 = 1 << 30;
+/// A script with so few steps takes milliseconds.
+const QUICK_STEPS: u64 = 500_000;
+
+/// What went wrong with one case.
+type Verdict = Result<(), String>;
+
+fn at_most(what: &str, bytes: impl TryInto<u64>, most: u64, outcome: &Outcome) -> Verdict {
+    match bytes.try_into() {
+        Ok(bytes) if bytes > most => Err(format!("{what}: {bytes} bytes instead of at most {most}; {outcome:?}")),
+        _ => Ok(()),
+    }
+}
+
+/// What a request may hold at once: multiples of itself, of its reply and of the data that it adds.
+fn memory_allowed(outcome: &Outcome) -> u64 {
+    FACTOR * (outcome.request_bytes + outcome.reply_bytes + outcome.grown_bytes.max(0).cast_unsigned()) + ONCE_BYTES
+}
+
+/// Whether a case makes sense: its command accepts the arguments and the type of the key.
+fn is_valid(shard: &Shard, case: &Case) -> bool {
+    let command = case.command("{a}d");
+    if !case.spec.accepts(command.len()) || !case.has_keys_in_place(&command) {
+        return false;
+    }
+    let outcome = shard.copy().run(&command);
+    let limits = [errors::KEY_REPEATED, errors::REPLY_TOO_LONG, "ERR the result of SORT"];
+    !outcome.is_error() || limits.iter().any(|limit| outcome.reply.contains(limit))
+}
+
+/// A pipeline stops one request past the ceiling, holds no more memory than is counted, and does what is slow on a fork.
+fn check_pipeline(original: &Shard, case: &Case) -> Verdict {
+    let mut shard = original.copy();
+    shard.set_ceiling(Ceiling { pause_bytes: original.bytes() + SLACK_BYTES, ..Ceiling::NONE });
+    let mut kept_bytes = 0;
+    for run in 0..RUNS {
+        let command = case.command(&format!("{{a}}d{run}"));
+        let grown_bytes = shard.bytes().saturating_sub(original.bytes());
+        let is_slow = shard.is_slow(&command, SLOW_STEPS);
+        let outcome = shard.run(&command);
+        if outcome.is_paused != (grown_bytes > SLACK_BYTES) {
+            return Err(format!("after {grown_bytes} bytes of growth: {outcome:?}"));
+        }
+        kept_bytes += outcome.allocated.kept_bytes;
+        let slots_bytes = if case.spec.keys.is_empty() { ALL_SLOTS_BYTES } else { 0 };
+        at_most(
+            "memory of a pipeline",
+            kept_bytes,
+            memory_allowed(&outcome) + FACTOR * grown_bytes + slots_bytes,
+            &outcome,
+        )?;
+        // The first runs may copy what the fixture shares.
+        if !is_slow && run > 1 {
+            let most = FACTOR * (SLOW_STEPS * BYTES_PER_STEP + outcome.reply_bytes);
+            at_most("work of a command that is estimated to be quick", outcome.allocated.total_bytes, most, &outcome)?;
+        }
+    }
+    Ok(())
+}
+
+/// A leader admits a write without `DenyOom` while memory is full, so such a write must add little.
+fn check_while_full(original: &Shard, case: &Case) -> Verdict {
+    if case.spec.flags.has(Flag::DenyOom) {
+        return Ok(());
+    }
+    let mut shard = original.copy();
+    shard.set_ceiling(Ceiling { full_bytes: 0, ..Ceiling::NONE });
+    let outcome = shard.run(&case.command("{a}d"));
+    at_most(
+        "growth while memory is full",
+        outcome.grown_bytes,
+        GROWTH_WHILE_FULL_BYTES_MAX + outcome.request_bytes,
+        &outcome,
+    )
+}
+
+/// A command with repeated arguments is cheap, or refused early.
+fn check_repeats(original: &Shard, case: &Case) -> Verdict {
+    let command = case.command("{a}d");
+    let mut outcomes = vec![original.copy().run(&command)];
+    if !case.spec.is_write() {
+        outcomes.push(original.copy().read(&command));
+    }
+    outcomes.iter().try_for_each(|outcome| check_refusal_or_memory("repeated arguments", outcome))
+}
+
+fn check_refusal_or_memory(what: &str, outcome: &Outcome) -> Verdict {
+    let most = if outcome.reply.contains("ERR") { REFUSAL_BYTES_MAX } else { 0 };
+    at_most(&format!("memory of {what}"), outcome.allocated.peak_bytes, most + memory_allowed(outcome), outcome)
+}
+
+/// Transactions and scripts free what they replace, scripts pay for what they allocate, and a second shard changes little.
+fn check_loops(original: &Shard, case: &Case) -> Verdict {
+    let runs = if case.repeats_arguments() { 1 } else { RUNS };
+    // Changing the long string between the runs makes any copy of it stale.
+    let round = |target| [words("SETBIT {a}b 9 1"), case.command(target)];
+    let transaction = |target| -> Vec<Command> {
+        std::iter::once(words("INCR {b}calls")).chain(std::iter::repeat_n(round(target), runs).flatten()).collect()
+    };
+    let script = |target| -> Vec<Command> {
+        let source = format!(
+            "redis.call('INCR', KEYS[2]) for i = 1, {runs} do redis.pcall('SETBIT', KEYS[1], 9, 1) redis.pcall(unpack(ARGV)) end"
+        );
+        vec![[vec![b"EVAL".to_vec(), source.into()], words("2 {a}b {b}calls"), case.command(target)].concat()]
+    };
+
+    let in_multi = original.copy().exec(&transaction("{a}d"));
+    check_refusal_or_memory("a transaction", &in_multi)?;
+    let in_script = original.copy().exec(&script("{a}d"));
+    let charged_bytes = FACTOR * BYTES_PER_STEP * in_script.steps + FACTOR * in_script.request_bytes + ONCE_BYTES;
+    let refusal_bytes = if in_script.is_error() { REFUSAL_BYTES_MAX } else { 0 };
+    at_most("work of a script", in_script.allocated.total_bytes, charged_bytes + refusal_bytes, &in_script)?;
+
+    for (what, local, commands) in
+        [("transaction", &in_multi, transaction("{a}d")), ("script", &in_script, script("{a}d"))]
+    {
+        let across = original.copy().exec_across(&commands);
+        // Work that allocates nothing in one shard may need a copy across two.
+        let in_place = FACTOR * (local.allocated.total_bytes + local.request_bytes) + charged_bytes + ONCE_BYTES;
+        let in_place = in_place + if case.spec.keys.is_empty() { runs as u64 * ALL_SLOTS_BYTES } else { 0 };
+        // Another database may be in another shard, and a script's `SORT` may run at the coordinator.
+        let most = if case.spec.is_sort() || case.spec.name == "move" { TRAVEL_WORK_BYTES_MAX } else { in_place };
+        at_most(&format!("work of a cross-shard {what}"), across.allocated.total_bytes, most, &across)?;
+        let is_quick = in_script.steps < QUICK_STEPS && !local.is_error();
+        if is_quick && across.is_error() && !across.reply.contains("CROSSSLOT") {
+            return Err(format!("a {what} is quick in one shard, and fails across two: {across:?}"));
+        }
+    }
+    if case.form.split(' ').any(|word| word == "d") {
+        for commands in [transaction("{b}d"), script("{b}d")] {
+            let across = original.copy().exec_across(&commands);
+            let most = FACTOR * in_multi.allocated.total_bytes + TRAVEL_WORK_BYTES_MAX;
+            at_most("work with a target in another shard", across.allocated.total_bytes, most, &across)?;
+        }
+    }
+    Ok(())
+}
+
+fn check(shard: &Shard, case: &Case) -> Verdict {
+    if case.repeats_arguments() {
+        check_repeats(shard, case)?;
+    } else {
+        check_pipeline(shard, case)?;
+    }
+    check_while_full(shard, case)?;
+    if case.spec.flags.has(Flag::NoMulti) { Ok(()) } else { check_loops(shard, case) }
+}
+
+/// Checks all cases of these commands, on all cores.
+fn check_all_of(specs: Vec<&'static CommandSpec>) {
+    assert!(!specs.is_empty(), "no such command");
+    let specs = Mutex::new(specs);
+    let faults = Mutex::new(Vec::new());
+    let work = || {
+        let shard = cases::filled();
+        while let Some(spec) = { specs.lock().unwrap().pop() } {
+            let valid: Vec<Case> = Case::all_of(spec).filter(|case| is_valid(&shard, case)).collect();
+            println!("{}: {} cases", spec.name, valid.len());
+            for case in valid {
+                if let Err(fault) = check(&shard, &case) {
+                    println!("  VIOLATION: {case}: {fault}");
+                    faults.lock().unwrap().push(case.to_string());
+                }
+            }
+        }
+    };
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    std::thread::scope(|scope| (0..cores).for_each(|_| drop(scope.spawn(work))));
+    assert_eq!(faults.into_inner().unwrap(), [""; 0]);
+}
+
+#[test]
+fn a_sample_of_commands_costs_what_it_is_charged() {
+    if let Ok(name) = std::env::var("PONTOON_COMMAND") {
+        return check_all_of(cases::specs().filter(|spec| spec.name == name).collect());
+    }
+    let seed = std::env::var("PONTOON_SEED").map_or(1, |seed| seed.parse().expect("PONTOON_SEED must be a number"));
+    println!("PONTOON_SEED={seed}");
+    let mut random = Random::new(seed);
+    let shard = cases::filled();
+    let all: Vec<Case> = cases::specs().flat_map(Case::all_of).collect();
+    let drawn = std::iter::repeat_with(|| all[random.below(all.len())]);
+    for case in drawn.filter(|case| is_valid(&shard, case)).take(SAMPLED) {
+        check(&shard, &case).unwrap_or_else(|fault| panic!("{case}: {fault}"));
+    }
+}
+
+#[test]
+#[ignore = "a long run: tests/long-runs growth"]
+fn every_command_costs_what_it_is_charged() {
+    check_all_of(cases::specs().collect());
+}
+
+#[test]
+fn every_command_has_a_case() {
+    let shard = cases::filled();
+    let has_case = |spec| Case::all_of(spec).any(|case| !case.repeats_arguments() && is_valid(&shard, &case));
+    let missing: Vec<&str> = cases::specs().filter(|spec| !has_case(spec)).map(|spec| spec.name).collect();
+    assert_eq!(missing, [""; 0], "add their arguments to `FORMS`");
+}
+
+#[test]
+fn commands_that_once_copied_or_walked_too_much_across_shards_stay_cheap() {
+    let shard = cases::filled();
+    for (name, form, key) in
+        [("flushdb", "", "b"), ("bitcount", "K 0 1", "b"), ("bitpos", "K 1", "b"), ("pfadd", "K 1", "b")]
+    {
+        let case = Case { spec: cases::specs().find(|spec| spec.name == name).unwrap(), form, key };
+        check_loops(&shard, &case).unwrap_or_else(|fault| panic!("{case}: {fault}"));
+    }
+}
+
+#[test]
+fn no_command_creates_a_string_above_the_limit() {
+    const LIMIT: u64 = 64 << 20;
+    let mut full = Shard::new();
+    full.run(&words(&format!("SETRANGE {{a}}b {} x", LIMIT - 1)));
+    for spec in cases::specs().filter(|spec| spec.is_write()) {
+        for case in FAR_FORMS.iter().map(|form| Case { spec, form, key: "b" }) {
+            let command = case.command("{a}d");
+            if !spec.accepts(command.len()) {
+                continue;
+            }
+            let mut shard = full.copy();
+            shard.run(&command);
+            let length = shard.read(&words("STRLEN {a}b")).reply;
+            let length: u64 = length.trim_matches(|it: char| !it.is_ascii_digit()).parse().unwrap_or(0);
+            assert!(length <= LIMIT, "{case}: {length} bytes");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Runs requests on a keyspace as its leader would, in one shard or across two, and measures them.
+
+use pontoon::keyspace::{
+    Applied, Ceiling, Entry, Execution, ExecutionStart, Keyspace, Prepared, Read, ReadAt, ScratchKeyspace, SlowLimit,
+};
+use pontoon::net::Allocations;
+use pontoon::protocol::internal::identity::Identity;
+use pontoon::protocol::internal::transaction;
+use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};
+use pontoon::protocol::resp::request::{Args, parse_array, write_array};
+use pontoon::protocol::script::{CallHead, Sha};
+use pontoon::protocol::wire::Wire;
+use pontoon::topology::{Epoch, Level, LogTime, Selection, SessionId, ShardId, Slot, Term, WriteId};
+
+pub type Command = Vec<Vec<u8>>;
+
+const TIME: LogTime = LogTime(1000);
+const SELECTION: Selection = Selection::DEFAULT;
+
+pub fn words(line: &str) -> Command {
+    line.split(' ').map(Vec::from).collect()
+}
+
+/// Encodes a request. `EVAL` becomes the call that a shard gets.
+fn encoded(command: &Command) -> Vec<u8> {
+    let mut request = Vec::new();
+    write_array(&mut request, command.iter().map(Vec::as_slice));
+    if command[0] != b"EVAL" {
+        return request;
+    }
+    let mut spans = Vec::new();
+    parse_array(&request, &mut spans).unwrap();
+    let head = CallHead { sha: Sha::of(&command[1]), source: Some(&command[1]), ..CallHead::default() };
+    let mut call = Vec::new();
+    head.write(Args::new(&request, &spans), &mut call);
+    call
+}
+
+fn transaction_of(commands: &[Command]) -> Vec<u8> {
+    let mut body = Vec::new();
+    transaction::put(&mut body, std::iter::empty(), &commands.iter().flat_map(encoded).collect::<Vec<u8>>());
+    body
+}
+
+/// Splits the slots between the hash tags `a` and `b`.
+fn owner(slot: Slot) -> ShardId {
+    ShardId(1 + u64::from(slot >= Slot::of_key(b"a").max(Slot::of_key(b"b"))))
+}
+
+/// What a request has done and cost.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The start of the reply.
+    pub reply: String,
+    pub reply_bytes: u64,
+    pub request_bytes: u64,
+    pub is_paused: bool,
+    /// By how much the data has grown, as the memory limit counts it.
+    pub grown_bytes: i64,
+    /// What its scripts were charged.
+    pub steps: u64,
+    pub allocated: Allocations,
+}
+
+impl Outcome {
+    pub fn is_error(&self) -> bool {
+        self.reply.starts_with('-')
+    }
+}
+
+/// One keyspace with all slots, which stands for both shards of a cross-shard request.
+pub struct Shard {
+    keyspace: Keyspace,
+    sequence: u64,
+}
+
+impl Shard {
+    pub fn new() -> Self {
+        let mut keyspace = Keyspace::new(1);
+        Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
+        keyspace.rise(Level::NEWEST);
+        keyspace.apply(&Entry::Tick { time: TIME }, &mut Vec::new()).unwrap();
+        Self { keyspace, sequence: 0 }
+    }
+
+    /// A copy that shares all values, so that its first change of each may copy it.
+    pub fn copy(&self) -> Self {
+        Self { keyspace: self.keyspace.fork(), sequence: self.sequence }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.keyspace.usage().bytes
+    }
+
+    pub fn set_ceiling(&mut self, ceiling: Ceiling) {
+        self.keyspace.apply(&Entry::Ceiling { time: TIME, ceiling }, &mut Vec::new()).unwrap();
+    }
+
+    /// Whether the estimate of a command's work reaches this many steps.
+    pub fn is_slow(&self, command: &Command, steps: u64) -> bool {
+        self.keyspace.is_slow(&write_entry(&encoded(command), None), &SlowLimit::new(steps))
+    }
+
+    /// Applies a command as a proxy's write, whose earlier replies have arrived.
+    pub fn run(&mut self, command: &Command) -> Outcome {
+        self.sequence += 1;
+        let id = WriteId { session: SessionId(1), sequence: self.sequence };
+        let identity = Some(Identity { id, low: self.sequence, born: TIME });
+        let request = encoded(command);
+        self.measure(request.len(), |keyspace, out| {
+            keyspace.apply_blocking(&write_entry(&request, identity), out).unwrap()
+        })
+    }
+
+    /// Answers a command without the log.
+    pub fn read(&mut self, command: &Command) -> Outcome {
+        let request = encoded(command);
+        let mut spans = Vec::new();
+        parse_array(&request, &mut spans).unwrap();
+        self.measure(request.len(), |keyspace, out| {
+            let at = ReadAt { clock: TIME, resp3: false, selection: SELECTION };
+            assert_eq!(keyspace.read(Args::new(&request, &spans), at, out), Read::Answered);
+            Applied::Reply
+        })
+    }
+
+    pub fn exec(&mut self, commands: &[Command]) -> Outcome {
+        let body = &transaction_of(commands);
+        let entry =
+            Entry::Exec { time: TIME, seed: 0, resp3: false, identity: None, seen: 0, selection: SELECTION, body };
+        self.measure(body.len(), |keyspace, out| keyspace.apply_blocking(&entry, out).unwrap())
+    }
+
+    /// Runs a transaction by two-phase commit.
+    pub fn exec_across(&mut self, commands: &[Command]) -> Outcome {
+        let body = transaction_of(commands);
+        let request_bytes = body.len();
+        let slots = vec![Slot::of_key(b"a"), Slot::of_key(b"b")];
+        let start = ExecutionStart {
+            body: body.into(),
+            is_transaction: true,
+            selection: SELECTION,
+            resp3: false,
+            slots,
+            seed: 0,
+            date_us: 0,
+        };
+        self.measure(request_bytes, |keyspace, out| {
+            *out = commit_across(keyspace, start);
+            Applied::Reply
+        })
+    }
+
+    fn measure(&mut self, request_bytes: usize, run: impl FnOnce(&mut Keyspace, &mut Vec<u8>) -> Applied) -> Outcome {
+        let bytes_before = self.bytes();
+        let steps_before = self.keyspace.script_counts().steps;
+        let ((applied, reply, reply_bytes), allocated) = Allocations::of(|| {
+            let mut out = Vec::new();
+            let applied = run(&mut self.keyspace, &mut out);
+            (applied, out[..out.len().min(120)].escape_ascii().to_string(), out.len() as u64)
+        });
+        Outcome {
+            reply,
+            reply_bytes,
+            request_bytes: request_bytes as u64,
+            is_paused: applied == Applied::Paused,
+            grown_bytes: self.bytes().cast_signed() - bytes_before.cast_signed(),
+            steps: self.keyspace.script_counts().steps - steps_before,
+            allocated,
+        }
+    }
+}
+
+const fn write_entry(request: &[u8], identity: Option<Identity>) -> Entry<'_> {
+    Entry::Write { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: SELECTION, request }
+}
+
+/// Does what the coordinator and the participants do, and returns the reply.
+fn commit_across(keyspace: &mut Keyspace, start: ExecutionStart) -> Vec<u8> {
+    let log = |keyspace: &mut Keyspace, step: TxnStep<'_>| {
+        keyspace.apply_blocking(&Entry::CrossShard { time: TIME, step: &step.encoded() }, &mut Vec::new()).unwrap();
+    };
+    let mut execution = Execution::new(vec![start], keyspace.level(), &owner);
+    let mut scratch = ScratchKeyspace::default();
+    let mut locks: Vec<(u64, Prepared)> = Vec::new();
+    let mut replies = loop {
+        if let Some(replies) = execution.run(keyspace, &owner) {
+            break replies;
+        }
+        assert!(execution.rounds() < 2000, "it makes no progress");
+        for part in 0..execution.parts().len() {
+            while part == locks.len() || !execution.parts()[part].untried().is_empty() {
+                if part == locks.len() {
+                    let lock = keyspace.ledger().last_lock() + 1;
+                    let name = LockName { coordinator: ShardId(1), term: Term(1), attempt: lock, part: 0 };
+                    let slots = &execution.parts()[part].slots;
+                    log(keyspace, TxnStep::Lock { lock, name, slots: SlotList::new(slots, &mut Vec::new()) });
+                    locks.push((lock, keyspace.trial(lock, u64::MAX).expect("the slots were free")));
+                }
+                let mut answers = Vec::new();
+                scratch.try_all(keyspace, &mut locks[part].1, execution.parts()[part].untried(), &mut answers);
+                execution.take_answers(part, None, &answers);
+            }
+        }
+    };
+    for (part, (lock, prepared)) in locks.into_iter().enumerate() {
+        drop(prepared);
+        log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
+    }
+    replies.remove(0)
+}
