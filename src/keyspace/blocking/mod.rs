@@ -41,7 +41,7 @@ use super::store::full_key::{FullKey, OwnedKey};
 use super::value::ValueType;
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -502,8 +502,12 @@ impl Apply<'_> {
         let reply = ReplyWriter::within(out, resp3, most);
         // Blocking commands use only the wall-clock time, which is the same in all slots.
         let time = self.time_of(None, self.log_time());
+        // Other blocking commands take from one key only.
+        let is_stream_read = spec.group == CommandGroup::Stream;
+        let database = self.scope.selection.database;
+        let checked = if is_stream_read { self.check_repeated_keys(database, spec, args) } else { Ok(()) };
         let mut call = WriteCall { keyspace: self.keys(), args, reply, random: Random::new(seed), time };
-        match attempt(spec, &mut call) {
+        match checked.and_then(|()| attempt(spec, &mut call)) {
             Ok(served) => {
                 call.reply.end(errors::WRITTEN_REPLY_TOO_LONG);
                 served

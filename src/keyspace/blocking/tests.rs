@@ -91,6 +91,18 @@ fn waiters_are_served_in_arrival_order() {
 }
 
 #[test]
+fn a_stream_read_may_not_name_a_large_stream_many_times() {
+    let mut keyspace = whole();
+    keyspace.rise(crate::topology::Level::NEWEST);
+    let line = format!("XREAD BLOCK 0 STREAMS{}{}", " a".repeat(1000), " 0".repeat(1000));
+    let refusal = format!("-{}\r\n", errors::KEY_REPEATED);
+    waits(&mut keyspace, 1, &line);
+    try_apply(&mut keyspace, 1, &format!("XADD a 1 f {}", "v".repeat(1 << 20)));
+    assert!(served(&mut keyspace) == [(1, refusal.clone())]);
+    assert!(block(&mut keyspace, 2, &line) == (Applied::Reply, refusal));
+}
+
+#[test]
 fn a_retried_request_is_executed_once() {
     let mut k = whole();
     push(&mut k, "a", &["1", "2", "3"]);

@@ -280,7 +280,12 @@ impl Parts {
         {
             Some(OperationAnswer::NoRoom) => Err(Halt::NoRoom),
             Some(OperationAnswer::Exceeds { limit }) => Err(Halt::Exceeds(limit)),
-            answer => answer.ok_or(Halt::Waits),
+            Some(answer) => Ok(answer),
+            // A settled operation is not issued again, so `ask` does not see that the answers before it are too long.
+            None => match self.all[asked.part].answer_bytes() {
+                bytes if bytes > ANSWER_BYTES_MAX => Err(Halt::TooLong(bytes as u64)),
+                _ => Err(Halt::Waits),
+            },
         }
     }
 

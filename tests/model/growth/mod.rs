@@ -45,6 +45,8 @@ const SLACK_BYTES: u64 = 64 << 10;
 const REFUSAL_BYTES_MAX: u64 = 200 << 20;
 /// What a request may allocate in all if its values travel between shards. This takes well under a second.
 const TRAVEL_WORK_BYTES_MAX: u64 = 1 << 30;
+/// What it may hold at once: the answers of its participants, and the values on both sides.
+const TRAVEL_BYTES_MAX: u64 = 200 << 20;
 /// A script with so few steps takes milliseconds.
 const QUICK_STEPS: u64 = 500_000;
 
@@ -176,6 +178,7 @@ fn check_loops(original: &Shard, case: &Case) -> Verdict {
         for commands in [transaction("{b}d"), script("{b}d")] {
             let across = original.copy().exec_across(&commands);
             let most = FACTOR * in_multi.allocated.total_bytes + TRAVEL_WORK_BYTES_MAX;
+            at_most("memory with a target in another shard", across.allocated.peak_bytes, TRAVEL_BYTES_MAX, &across)?;
             at_most("work with a target in another shard", across.allocated.total_bytes, most, &across)?;
         }
     }
@@ -254,6 +257,27 @@ fn commands_that_once_copied_or_walked_too_much_across_shards_stay_cheap() {
         let case = Case { spec: cases::specs().find(|spec| spec.name == name).unwrap(), form, key };
         check_loops(&shard, &case).unwrap_or_else(|fault| panic!("{case}: {fault}"));
     }
+}
+
+#[test]
+fn a_chain_of_values_that_move_between_shards_takes_linear_work() {
+    let allocated = |count| {
+        let mut shard = Shard::new();
+        shard.run(&words("SETRANGE {a}k 8000 x"));
+        let there_and_back = [words("RENAME {a}k {b}k"), words("RENAME {b}k {a}k")];
+        let outcome = shard.exec_across(&Vec::from_iter(std::iter::repeat_n(there_and_back, count).flatten()));
+        assert!(!outcome.is_error(), "{outcome:?}");
+        outcome.allocated.total_bytes
+    };
+    let (short, long) = (allocated(30), allocated(150));
+    assert!(long < 10 * short, "{short} and {long} bytes");
+}
+
+#[test]
+fn the_parts_of_a_split_read_are_not_collected_beyond_the_limit() {
+    let outcome = cases::filled().exec_across(&[words(&format!("MGET {{b}}none{}", " {a}b".repeat(5000)))]);
+    assert!(outcome.reply.contains("CROSSSLOT"), "{outcome:?}");
+    assert!(outcome.allocated.peak_bytes.cast_unsigned() < REFUSAL_BYTES_MAX, "{outcome:?}");
 }
 
 #[test]

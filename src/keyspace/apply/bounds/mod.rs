@@ -112,7 +112,12 @@ pub(super) fn may_repeat_values(spec: &CommandSpec, args: Args<'_>) -> bool {
 impl Store {
     /// Refuses a command that names a large key so often that it would work for far longer than its data justifies.
     #[inline]
-    pub(super) fn check_repeated_keys(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> CommandResult {
+    pub(in crate::keyspace) fn check_repeated_keys(
+        &self,
+        database: Database,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> CommandResult {
         if args.len() > UNBOUNDED_ARGUMENTS_MAX && self.has_costly_repeats(database, spec, args) {
             return Err(errors::KEY_REPEATED.into());
         }

@@ -211,22 +211,6 @@ fn many_moved_values_are_batched_while_their_guesses_are_right() {
 }
 
 #[test]
-#[cfg(debug_assertions)]
-fn a_chain_of_moved_values_takes_linear_work() {
-    let other =
-        (0..).map(|it| format!("k{it}")).find(|it| owner(Slot::of_key(it.as_bytes())) != owner(Slot::of_key(b"a")));
-    let other = other.unwrap();
-    let there_and_back = [command(&format!("RENAME a {other}")), command(&format!("RENAME {other} a"))].concat();
-    let allocated = |count| {
-        let mut pair = Pair::new("r('SET', 'a', string.rep('v', 8000))");
-        let chain = multi(&[], &vec![there_and_back.clone(); count], &["a", &other]);
-        crate::net::Allocations::of(|| pair.group(&[chain])).1.total_bytes
-    };
-    let (short, long) = (allocated(30), allocated(150));
-    assert!(long < 7 * short, "{short} and {long} bytes");
-}
-
-#[test]
 fn commands_on_two_shards_are_batched_too() {
     let mut pair = Pair::new("for i = 1, 500 do r('SET', 'k' .. i, i) r('RPUSH', 'l' .. i, i) end");
     pair.within(14, "for i = 1, 500 do r('RENAME', 'k' .. i, 'to' .. i) end return r('MGET', 'k9', 'to9')");
