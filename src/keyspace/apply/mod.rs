@@ -413,13 +413,10 @@ impl Apply<'_> {
             return Applied::Reply;
         }
         let keys = || spec.key_positions(args).map(|position| FullKey::new(selection.database, args.get(position)));
-        let (key_bytes_max, mut first) = (self.limits().key_bytes_max as usize, None);
-        for key in keys() {
-            if key.bytes.len() > key_bytes_max {
-                reply.error(&errors::too_large("the key", key_bytes_max));
-                return Applied::Reply;
-            }
-            first.get_or_insert(key);
+        let key_bytes_max = self.limits().key_bytes_max as usize;
+        if args.bytes().len() > key_bytes_max && keys().any(|key| key.bytes.len() > key_bytes_max) {
+            reply.error(&errors::too_large("the key", key_bytes_max));
+            return Applied::Reply;
         }
         if self.is_due(now) {
             keys().for_each(|key| self.keys().remove_if_expired(key.bytes));
@@ -427,6 +424,7 @@ impl Apply<'_> {
         if self.eviction.policy().is_lfu() {
             keys().for_each(|key| self.eviction.count_write(&self.store, key));
         }
+        let first = if self.has_slot_times() { keys().next() } else { None };
         let time = self.time_of(first, now);
         let checked = self.check_repeated_keys(selection.database, spec, args);
         let mut call = WriteCall { keyspace: self.keys(), args, reply, random: Random::new(seed), time };

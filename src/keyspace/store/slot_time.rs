@@ -94,10 +94,16 @@ impl Store {
         self.header.clock.time = self.log_time().max(time);
     }
 
+    /// Whether the time in any slot may differ from log time.
+    #[inline]
+    pub(in crate::keyspace) const fn has_slot_times(&self) -> bool {
+        self.has_shifts() || self.has_holds()
+    }
+
     /// The time in a key's slot when log time is `clock`. Without a key, this is log time.
     #[inline(always)]
     pub(in crate::keyspace) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
-        let key = key.filter(|_| self.has_shifts() || self.has_holds());
+        let key = key.filter(|_| self.has_slot_times());
         let Some((database, data)) = key.and_then(|key| Some((key.database, self.slot(key.slot())?))) else {
             return SlotTime { now_ms: clock.get(), held_ms: 0, distance_ms: self.header.clock.distance_ms };
         };
