@@ -314,6 +314,18 @@ bugs! {
     RepairDuringPartition,
     /// Copies in progress do not count against their target's room.
     RoomIgnoresMoves,
+    /// A replica keeps the state that a panic has left half changed, and carries on.
+    PanicIgnored,
+    /// A contained panic leaves a script's work limit in force on its thread.
+    PanicKeepsMeter,
+    /// A skipped write leaves no cached reply, so its retry in the log runs.
+    SkipCachesNoError,
+    /// A stopped shard is replaced although one of its replicas does not answer.
+    SilentReplicaIgnored,
+    /// A sealed replica rejoins its group after a restart.
+    SealForgotten,
+    /// A restore does not notice that participants have applied a commit record that it has skipped.
+    SkipLeavesHalfUnnoticed,
 }
 
 /// Whether this bug is active. Always `false` in a release build.

@@ -60,6 +60,29 @@ groups:
           summary: "Shard {{ $labels.shard }} is lost: no disk is left that had its data"
           page: docs/alerts/shard-lost.md
 
+      # A replica may be repaired between two scrapes, but the bug should still be reported. If a scrape saw the entry, the alert keeps its
+      # labels for as long as the counter holds it. A recovery seals replicas for a few minutes, so only a lasting seal counts.
+      - alert: poison-entry
+        expr: |
+          count by (cluster, shard, entry, command) (
+            pontoon_node_poison_index
+            or (
+              last_over_time(pontoon_node_poison_index[15m])
+              and on (cluster, shard) increase(pontoon_node_poison_entries_total[15m]) > 0
+            )
+          )
+          or on (cluster, shard) count by (cluster, shard) (
+            increase(pontoon_node_poison_entries_total[15m]) > 0
+            or (pontoon_node_sealed == 1 and min_over_time(pontoon_node_sealed[10m]) == 1)
+          )
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: >-
+            A replica of shard {{ $labels.shard }}
+            {{ if $labels.entry }}could not apply entry {{ $labels.entry }}{{ with $labels.command }} ({{ . }}){{ end }}
+            {{- else }}could not apply an entry, or is sealed by an unfinished recovery{{ end }}
+          page: docs/alerts/poison-entry.md
+
       - alert: requests-fail
         expr: |
           sum by (cluster) (rate(pontoon_proxy_error_replies_total{code=~"TIMEOUT|UNAVAILABLE|OOM|MISCONF"}[1m]))

@@ -326,6 +326,67 @@ tests:
           - { labels: '{alertname="thrashing", cluster="x", instance="n1"}', value: 1 }
           - { labels: '{alertname="cache-small", cluster="x", instance="n1"}', value: 1 }
 
+  - name: a poison entry is reported at once, and as one alert until it is gone
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_poison_index{cluster="x", instance="n1", shard="b", entry="2:1207.0", command="ZADD"}', values: _ 1207x49 stale }
+      - { series: 'pontoon_node_poison_index{cluster="x", instance="n2", shard="b", entry="2:1207.0", command="ZADD"}', values: _ _ 1207x48 stale }
+      - { series: 'pontoon_node_poison_entries_total{cluster="x", instance="n1", shard="b"}', values: 0 1x49 0x9 }
+      - { series: 'pontoon_node_sealed{cluster="x", instance="n1", shard="b"}', values: 0x24 1x25 0x9 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 20s }
+      - { expr: *firing, eval_time: 26m }
+      - expr: *ever
+        eval_time: 26m
+        exp_samples:
+          - { labels: '{alertname="poison-entry", cluster="x", shard="b"}', value: 1 }
+    alert_rule_test:
+      - alertname: poison-entry
+        eval_time: 30s
+        exp_alerts: &poisoned
+          - exp_labels: { service: pontoon, severity: critical, cluster: x, shard: b, entry: "2:1207.0", command: ZADD }
+            exp_annotations: { summary: A replica of shard b could not apply entry 2:1207.0 (ZADD), page: docs/alerts/poison-entry.md }
+      - { alertname: poison-entry, eval_time: 24m, exp_alerts: *poisoned }
+
+  - name: a replica that was repaired after a panic is reported once, whether or not a scrape saw its entry
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_poison_entries_total{cluster="x", instance="n1", shard="unseen"}', values: 0 1x40 }
+      - { series: 'pontoon_node_poison_entries_total{cluster="x", instance="n1", shard="seen"}', values: 0 1x40 }
+      - { series: 'pontoon_node_poison_index{cluster="x", instance="n1", shard="seen", entry="3:9.1"}', values: _ 9 stale }
+      - { series: 'pontoon_node_poison_entries_total{cluster="x", instance="n1", shard="restarted"}', values: 1 1 0x40 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 17m }
+      - expr: *ever
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="poison-entry", cluster="x", shard="unseen"}', value: 1 }
+          - { labels: '{alertname="poison-entry", cluster="x", shard="seen"}', value: 1 }
+    alert_rule_test:
+      - alertname: poison-entry
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: critical, cluster: x, shard: seen, entry: "3:9.1" }
+            exp_annotations: { summary: A replica of shard seen could not apply entry 3:9.1, page: docs/alerts/poison-entry.md }
+          - exp_labels: { service: pontoon, severity: critical, cluster: x, shard: unseen }
+            exp_annotations:
+              summary: A replica of shard unseen could not apply an entry, or is sealed by an unfinished recovery
+              page: docs/alerts/poison-entry.md
+
+  - name: a seal that lasts is reported, and that of a recovery which finishes is not
+    interval: 30s
+    input_series:
+      - { series: 'pontoon_node_sealed{cluster="x", instance="n1", shard="left"}', values: 0 1x29 0x9 }
+      - { series: 'pontoon_node_sealed{cluster="x", instance="n2", shard="left"}', values: 0 1x29 0x9 }
+      - { series: 'pontoon_node_sealed{cluster="x", instance="n1", shard="replaced"}', values: 0 1x9 0x29 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m }
+      - { expr: *firing, eval_time: 16m }
+      - expr: *ever
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="poison-entry", cluster="x", shard="left"}', value: 1 }
+
   - name: lasting conditions are reported, and transient ones are not
     interval: 30s
     input_series:

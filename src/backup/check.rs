@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::manifest::{Manifest, TimeSpan};
 use super::objects::MANIFESTS;
 use super::replay::Replay;
-use super::{Archive, BackupError};
+use super::{Archive, BackupError, SkippedEntry, Skips};
 use crate::keyspace::RestoredSlot;
 use crate::topology::ClusterId;
 use crate::workspace::Workspace;
@@ -23,12 +23,15 @@ pub struct BackupCheck {
     pub damaged: BTreeMap<String, String>,
     /// Damage that the backup has already found, and repaired with a later full copy. It explains gaps, and needs no action.
     pub lost: BTreeMap<String, String>,
+    /// The entries that were skipped, at the operator's request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<SkippedEntry>,
 }
 
-pub fn check(archive: &Archive, workspace: &mut Workspace) -> Result<BackupCheck, BackupError> {
+pub fn check(archive: &Archive, workspace: &mut Workspace, skips: &mut Skips) -> Result<BackupCheck, BackupError> {
     loop {
         let manifest = Manifest::read(archive)?;
-        let found = check_by(archive, &manifest, workspace)?;
+        let found = check_by(archive, &manifest, workspace, skips)?;
         // A continuous backup may have removed old objects meanwhile. If so, check again.
         let first = |manifest: &Manifest| manifest.spans.first().map(|span| span.segments().start);
         if found.damaged.is_empty() || first(&Manifest::read(archive)?) == first(&manifest) {
@@ -37,16 +40,21 @@ pub fn check(archive: &Archive, workspace: &mut Workspace) -> Result<BackupCheck
     }
 }
 
-fn check_by(archive: &Archive, manifest: &Manifest, workspace: &mut Workspace) -> Result<BackupCheck, BackupError> {
+fn check_by(
+    archive: &Archive,
+    manifest: &Manifest,
+    workspace: &mut Workspace,
+    skips: &mut Skips,
+) -> Result<BackupCheck, BackupError> {
     let (spans, keys, damaged, lost) = Default::default();
-    let mut found = BackupCheck { cluster: manifest.cluster, spans, keys, damaged, lost };
+    let mut found = BackupCheck { cluster: manifest.cluster, spans, keys, damaged, lost, skipped: Vec::new() };
     let mut unread = manifest.objects();
     let last_ms = manifest.spans.last().map(|span| span.until_ms);
     for span in manifest.spans.iter().rev() {
         // Replay each full copy up to the next intact one.
         let mut until_ms = span.until_ms;
         for copy in span.copies.iter().rev() {
-            let mut replay = Replay::new(archive, manifest, span, copy, workspace);
+            let mut replay = Replay::new(archive, manifest, span, copy, workspace, skips);
             let reached_ms = match replay.run(until_ms) {
                 Ok(restored) => {
                     let keys = || restored.slots.iter().map(RestoredSlot::keys).sum();
@@ -70,6 +78,7 @@ fn check_by(archive: &Archive, manifest: &Manifest, workspace: &mut Workspace) -
         let known = manifest.lost.objects(manifest);
         (found.lost, found.damaged) = found.damaged.into_iter().partition(|(name, _)| known.contains(name));
     }
+    found.skipped = skips.entries();
     Ok(found)
 }
 

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::keyspace::{Entry, ExportEndHow, Keyspace, ReadError, Step};
+use super::{BackupError, SkipTarget, Skips};
+use crate::keyspace::{Entry, ExportEndHow, Keyspace, Step};
+use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::ImportState;
 use crate::protocol::internal::txn::{LockDecision, TxnStep};
 use crate::protocol::wire::Wire;
@@ -33,6 +35,8 @@ pub struct Dependencies {
     decided: BTreeMap<LockAt, Arc<[u8]>>,
     /// Write sets that the participant has applied, with the coordinator whose decision has not been replayed yet.
     undecided: BTreeMap<LockAt, ShardId>,
+    /// The locks whose commit record was skipped, each with that record.
+    skipped: BTreeMap<LockAt, SkipTarget>,
 }
 
 impl Dependencies {
@@ -56,6 +60,7 @@ impl Dependencies {
             && let Some(held) = keyspace.ledger().locks().get(&lock)
             && self.decided.remove(&(shard, lock)).is_none()
             && !(work.is_empty() || is_settled || held.name.coordinator == shard)
+            && !self.skipped.contains_key(&(shard, lock))
         {
             self.undecided.insert((shard, lock), held.name.coordinator);
         }
@@ -86,6 +91,25 @@ impl Dependencies {
         }
     }
 
+    /// Inspects an entry that was skipped. No participant waits for a skipped commit record any longer.
+    pub fn after_skip(&mut self, target: SkipTarget, entry: &[u8]) {
+        for decision in Entry::decode(entry).iter().flat_map(Entry::lock_decisions) {
+            if let LockDecision::There { shard, lock, .. } = decision {
+                self.undecided.remove(&(shard, lock));
+                self.skipped.insert((shard, lock), target);
+            }
+        }
+    }
+
+    /// Checks that the participants of each skipped commit record can still abort. `has_ended` tells whether one has released its lock.
+    pub fn check_skipped(&self, skips: &mut Skips, has_ended: impl Fn(LockAt) -> bool) -> Result<(), BackupError> {
+        let mut partial = self.skipped.iter().filter(|(lock, _)| has_ended(**lock));
+        if planted::is(Bug::SkipLeavesHalfUnnoticed) {
+            return Ok(());
+        }
+        partial.try_for_each(|(_, target)| skips.note_partial(*target))
+    }
+
     /// Drops the dependencies that are met, and returns a shard that must be replayed further, if any. A shard without a state is drained,
     /// and meets all its dependencies.
     pub fn unmet<'a>(&mut self, state: impl Fn(ShardId) -> Option<ShardProgress<'a>>) -> Option<ShardId> {
@@ -96,16 +120,14 @@ impl Dependencies {
         };
         self.open.retain(|(shard, dependency)| is_open(*shard, &|keyspace| dependency.is_met(keyspace)));
         self.undecided.retain(|_, coordinator| is_open(*coordinator, &Keyspace::is_drained));
-        self.decided.retain(|(shard, lock), _| {
-            is_open(*shard, &|it| it.ledger().last_lock() >= *lock && !it.ledger().locks().contains_key(lock))
-        });
+        self.decided.retain(|(shard, lock), _| is_open(*shard, &|it| it.ledger().has_ended(*lock)));
         self.open.first().map(|(shard, _)| *shard).or_else(|| self.undecided.values().next().copied())
     }
 
     /// Releases a shard's locks: commits the transactions that are decided, and aborts the others.
-    pub fn end_locks(&self, shard: ShardId, keyspace: &mut Keyspace) -> Result<(), ReadError> {
+    pub fn end_locks(&self, shard: ShardId, keyspace: &mut Keyspace, skips: &mut Skips) -> Result<(), BackupError> {
         for lock in Vec::from_iter(keyspace.ledger().locks().keys().copied()) {
-            keyspace.end_lock(lock, self.decided.get(&(shard, lock)).map_or(&[], |work| work))?;
+            skips.end_lock(keyspace, (shard, lock), self.decided.get(&(shard, lock)).map_or(&[], |work| work))?;
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ pub mod recovery;
 mod replay;
 mod restore_points;
 pub mod segment;
+mod skip;
 mod store;
 mod tail;
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub use key::BackupKey;
 pub use manifest::{Manifest, TimeSpan};
 pub use recorder::{BackupOptions, Recorded, record};
 pub use replay::{RestoredCluster, restore};
+pub use skip::{Position, SkipTarget, SkippedEntry, Skips};
 pub use store::BackupStore;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -13,9 +13,10 @@ use super::dependencies::{Dependencies, ShardProgress};
 use super::manifest::{BackupSpan, FullCopy, Manifest};
 use super::restore_points::RestorePoint;
 use super::segment::{self, EntryRun};
-use super::{Archive, BackupError};
+use super::skip::NotReplayed;
+use super::{Archive, BackupError, SkipTarget, Skips};
 use crate::consensus::BIRTH_INDEX;
-use crate::keyspace::{BlockingError, Entry, Keyspace, RestoredSlot, level_of, unpack};
+use crate::keyspace::{Entry, Keyspace, RestoredSlot, unpack};
 use crate::protocol::wire::Wire;
 use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
 use crate::workspace::{WorkError, Workspace};
@@ -32,12 +33,13 @@ pub struct RestoredCluster {
 /// Restores the data at `at_ms`, or by default at the backup's latest time. If a full copy is damaged or unreadable, falls back to the previous one.
 ///
 /// # Errors
-/// The backup does not cover that time, or a required object is damaged.
+/// The backup does not cover that time, a required object is damaged, or an entry cannot be applied.
 pub fn restore(
     archive: &Archive,
     manifest: &Manifest,
     at_ms: Option<u64>,
     workspace: &mut Workspace,
+    skips: &mut Skips,
 ) -> Result<RestoredCluster, BackupError> {
     let mut failed = None;
     for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
@@ -48,7 +50,7 @@ pub fn restore(
         copies.sort_by_key(|copy| manifest.lost.has(copy));
         for copy in copies {
             failed.iter().for_each(|error| tracing::warn!("trying another full copy: {error}"));
-            match Replay::new(archive, manifest, span, copy, workspace).run(moment_ms) {
+            match Replay::new(archive, manifest, span, copy, workspace, skips).run(moment_ms) {
                 Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
                 restored => return restored,
             }
@@ -71,13 +73,13 @@ pub struct Replay<'a> {
     span: &'a BackupSpan,
     copy: &'a FullCopy,
     workspace: &'a mut Workspace,
+    skips: &'a mut Skips,
     shards: BTreeMap<ShardId, Replayed>,
     dependencies: Dependencies,
     /// The names of the objects requested so far, in order.
     pub read: Vec<String>,
     /// The latest time up to which the backup has been found complete.
     pub reached_ms: u64,
-    reply: Vec<u8>,
 }
 
 impl<'a> Replay<'a> {
@@ -87,9 +89,10 @@ impl<'a> Replay<'a> {
         span: &'a BackupSpan,
         copy: &'a FullCopy,
         workspace: &'a mut Workspace,
+        skips: &'a mut Skips,
     ) -> Self {
         let (shards, dependencies, read) = Default::default();
-        Self { archive, manifest, span, copy, workspace, shards, dependencies, read, reached_ms: 0, reply: Vec::new() }
+        Self { archive, manifest, span, copy, workspace, skips, shards, dependencies, read, reached_ms: 0 }
     }
 
     pub fn run(&mut self, at_ms: u64) -> Result<RestoredCluster, BackupError> {
@@ -175,21 +178,25 @@ impl<'a> Replay<'a> {
         let Some(entry) = it.waiting.pop_front() else { return Ok(false) };
         it.applied = it.applied.next();
         let (index, is_settled) = (it.applied, it.applied <= self.copy.settled.position(shard));
-        for part in unpack(&entry).filter(|_| !entry.is_empty()) {
-            match part.map_err(BlockingError::from).and_then(|part| self.apply_part(shard, part, is_settled)) {
-                Ok(()) => self.spill_if_full(shard)?,
-                Err(BlockingError::Read(error)) => return Err(WorkError::from(error).into()),
-                Err(error) => return Err(self.damaged(format!("entry {index} of shard {shard}: {error}"))),
+        for (number, part) in (0..).zip(unpack(&entry)).filter(|_| !entry.is_empty()) {
+            let target = SkipTarget::entry(shard, index, number);
+            if let Err(error) = part.map_err(NotReplayed::from).and_then(|it| self.apply_part(target, it, is_settled)) {
+                return Err(error.or_damaged(|error| self.damaged(format!("entry {index} of shard {shard}: {error}"))));
             }
+            self.spill_if_full(shard)?;
         }
         Ok(true)
     }
 
-    fn apply_part(&mut self, shard: ShardId, part: &[u8], is_settled: bool) -> Result<(), BlockingError> {
-        let it = self.shards.get_mut(&shard).expect("it has an entry");
-        self.dependencies.before(shard, &it.keyspace, part, is_settled);
-        apply(&mut it.keyspace, part, &mut self.reply)?;
-        self.dependencies.after(&it.keyspace, part);
+    fn apply_part(&mut self, target: SkipTarget, part: &[u8], is_settled: bool) -> Result<(), NotReplayed> {
+        let it = self.shards.get_mut(&target.shard).expect("it has an entry");
+        // This also holds for a write set that is skipped: the other shards keep their parts.
+        self.dependencies.before(target.shard, &it.keyspace, part, is_settled);
+        if self.skips.replay(&mut it.keyspace, target, part)? {
+            self.dependencies.after(&it.keyspace, part);
+        } else {
+            self.dependencies.after_skip(target, part);
+        }
         Ok(())
     }
 
@@ -213,8 +220,10 @@ impl<'a> Replay<'a> {
     /// Collects the slots of all shards. If a slot is frozen in one shard and owned by another, the higher epoch wins.
     fn take_slots(&mut self) -> Result<Vec<RestoredSlot>, BackupError> {
         let (mut slots, mut gone) = (vec![None::<RestoredSlot>; SLOT_COUNT], vec![Epoch(0); SLOT_COUNT]);
+        let has_ended = |(shard, lock)| self.shards.get(&shard).is_some_and(|it| it.keyspace.ledger().has_ended(lock));
+        self.dependencies.check_skipped(self.skips, has_ended)?;
         for (shard, Replayed { mut keyspace, .. }) in std::mem::take(&mut self.shards) {
-            self.dependencies.end_locks(shard, &mut keyspace).map_err(WorkError::from)?;
+            self.dependencies.end_locks(shard, &mut keyspace, self.skips)?;
             for (slot, past) in keyspace.past() {
                 gone[slot.index()] = gone[slot.index()].max(past.gone.map_or(Epoch(0), |(_, epoch)| epoch));
             }
@@ -243,18 +252,6 @@ fn read(archive: &Archive, name: String, names: &mut Vec<String>) -> Result<Vec<
     let bytes = archive.read_or_blame(&name);
     names.push(name);
     bytes
-}
-
-/// Applies one part of a log entry. `reply` is scratch space.
-pub fn apply(keyspace: &mut Keyspace, bytes: &[u8], reply: &mut Vec<u8>) -> Result<(), BlockingError> {
-    let entry = Entry::decode(bytes)?;
-    keyspace.rise(level_of(bytes[0])?);
-    reply.clear();
-    keyspace.apply_blocking(&entry, reply)?;
-    // Discard the side effects: there are no clients.
-    drop((keyspace.take_garbage(), keyspace.take_served(), keyspace.take_parted()));
-    keyspace.take_notices(|_| ());
-    Ok(())
 }
 
 impl Replayed {

@@ -260,6 +260,9 @@ pub struct NodeArgs {
     /// For tests: shortens all waits of automatic placement by this factor
     #[arg(long, hide = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=30))]
     pub autopilot_speed: u32,
+    /// For tests: an entry that takes this long to apply counts as endless
+    #[arg(long, hide = true, value_parser = clap::value_parser!(u64).range(300..))]
+    pub apply_timeout_ms: Option<u64>,
     #[command(flatten)]
     pub moves: MoveArgs,
     #[command(flatten)]

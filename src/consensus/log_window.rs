@@ -177,10 +177,9 @@ impl LogWindow {
         self.entries.get(usize::try_from(place).ok()?)
     }
 
-    /// The entries after the applied point.
-    pub(super) fn unapplied(&self) -> impl Iterator<Item = LogEntry> {
-        let applied = (self.applied.index.0 - self.start.index.0) as usize;
-        self.entries.range(applied..).cloned().map(LogEntry::of)
+    pub(super) fn entries_after(&self, index: LogIndex) -> impl Iterator<Item = LogEntry> {
+        let before = index.0.saturating_sub(self.start.index.0) as usize;
+        self.entries.iter().skip(before).cloned().map(LogEntry::of)
     }
 
     /// The compaction index, at most `last`, that leaves at most `bytes_max` of entries. Linear in the entries removed.

@@ -15,7 +15,7 @@
 //!
 //! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and the
 //! [`Store`] that holds them) < `commands`, `blocking` < `apply`. `snapshot`, `migration` and `txn` (two-phase commit) also build on `store`.
-//! `stored` keeps keys on disk, for data that is larger than memory.
+//! `stored` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
 //! This module has no clocks, files or sockets. It does not know the memory limit either: the leader checks that before it proposes,
@@ -31,6 +31,7 @@ mod eviction;
 mod fields;
 mod fork;
 mod migration;
+mod poison;
 pub mod rdb;
 mod scripts;
 mod snapshot;
@@ -61,6 +62,7 @@ pub use fork::{SLOW_STEPS, SlowLimit};
 pub use migration::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
 };
+pub use poison::{Panic, SkipEffect, contained, failpoint, note_contained_panic, request_panics};
 pub use scripts::{ScriptCounts, SourceKind, SourcePin, is_panic_caught};
 pub use snapshot::restore::{RestoredSlot, VERSIONS_SKIPPED};
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};

@@ -21,6 +21,7 @@ mod tasks;
 pub mod time_zones;
 pub mod tls;
 pub mod usage;
+mod watchdog;
 
 pub use allocator::{Allocations, Allocator};
 pub use clock::{Clock, Moment};
@@ -29,3 +30,4 @@ pub use entropy::Entropy;
 pub use resolver::Resolver;
 pub use round_trip::RoundTrip;
 pub use tasks::{concurrently, lock};
+pub use watchdog::Watchdog;

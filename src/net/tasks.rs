@@ -20,7 +20,7 @@ pub async fn concurrently<F: Future<Output: Send> + Send + 'static>(futures: Vec
     outputs.into_iter().map(|(_, output)| output).collect()
 }
 
-/// Locks a mutex. A panic aborts the process, so a lock is never poisoned.
+/// Locks a mutex. Poisoning is ignored: only the panics of commands are caught, and they hold no lock.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

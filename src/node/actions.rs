@@ -9,6 +9,7 @@ use crate::node::machine::{FrozenMachine, Machine, Marked};
 use crate::node::spool::SpoolJob;
 use crate::node::tier::TierJob;
 use crate::protocol::internal::frame::Kind;
+use crate::protocol::reports::poison::PoisonRecord;
 use crate::storage::StorageError;
 use crate::topology::{LogIndex, NodeName, ReplicaId, ShardId, Term};
 
@@ -44,6 +45,8 @@ pub enum NodeAction {
     Marked { shard: ShardId, marked: Box<Marked> },
     /// Run this on another thread, then call [`spool_job_done`](super::engine::Engine::spool_job_done).
     Spool(SpoolJob),
+    /// Store a replica's record of a poison entry. An empty one removes it.
+    SavePoison { shard: ShardId, record: PoisonRecord },
     /// Connect to this node, which a replica has to send messages to.
     Meet(NodeName),
     /// The log has durably dropped the entries of a shard whose replica was removed.

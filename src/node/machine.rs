@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use crate::cluster_view::AUDIT;
-use crate::keyspace::{Applied, BlockingError, Entry, Frozen, Keyspace, Loader, ReadError, SlowLimit, Usage, level_of};
+use crate::keyspace::{
+    Applied, BlockingError, Entry, Frozen, Keyspace, Loader, Panic, ReadError, SlowLimit, Usage, contained, failpoint,
+    level_of,
+};
 use crate::protocol::internal::control::{ControlReply, DatabaseReport};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::reports::autopilot::decision_text;
+use crate::protocol::reports::poison::EntrySummary;
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, LogIndex, LogTime, ShardId, Slot, WriteId};
 
@@ -15,7 +19,7 @@ const PIECE_BYTES: usize = 128 * 1024;
 
 /// The state that a group's log entries are applied to.
 pub enum Machine {
-    /// A new replica that has not received a snapshot yet.
+    /// A new replica that has not received a snapshot yet, or one that has lost its state.
     Empty,
     Data(Box<Keyspace>),
     /// Shard 0.
@@ -45,9 +49,11 @@ pub enum EntryOutcome {
     Slow,
     /// Nothing was changed: the entry needs keys from disk.
     Cold,
+    /// It has panicked, and the state must be discarded.
+    Panicked,
 }
 
-/// An unreadable snapshot or entry. The replica must stop.
+/// A snapshot that cannot be read, or an entry that cannot be applied. The replica must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
     /// An entry is corrupt, or has a format that this release does not know.
@@ -59,28 +65,45 @@ pub enum MachineError {
     /// A cold key could not be read. The state is incomplete, and must be discarded.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The state is half changed, and must be discarded.
+    #[error(transparent)]
+    Panic(#[from] Panic),
 }
 
 impl Machine {
     /// Applies one entry; the reply is appended to `out`. Blocks if it needs cold keys.
     ///
     /// # Errors
-    /// The entry cannot be decoded. Nothing was changed.
+    /// The entry cannot be decoded, a cold key cannot be read, or the entry has panicked.
     pub fn apply(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<EntryOutcome, MachineError> {
-        self.apply_within(data, None, out)
+        self.apply_contained(data, None, out)
     }
 
     /// Like [`Self::apply`], but never blocks, and returns [`EntryOutcome::Slow`] for an entry that reaches the limit.
     ///
     /// # Errors
-    /// The entry cannot be decoded. Nothing was changed.
+    /// The entry cannot be decoded, or has panicked.
     pub fn apply_unless_slow(
         &mut self,
         data: &[u8],
         limit: &SlowLimit,
         out: &mut Vec<u8>,
     ) -> Result<EntryOutcome, MachineError> {
-        self.apply_within(data, Some(limit), out)
+        self.apply_contained(data, Some(limit), out)
+    }
+
+    #[inline(always)]
+    fn apply_contained(
+        &mut self,
+        data: &[u8],
+        limit: Option<&SlowLimit>,
+        out: &mut Vec<u8>,
+    ) -> Result<EntryOutcome, MachineError> {
+        contained(|| {
+            let outcome = self.apply_within(data, limit, out);
+            failpoint::pass_entry();
+            outcome
+        })?
     }
 
     #[inline(always)]
@@ -148,10 +171,27 @@ impl Machine {
         }
     }
 
+    /// A copy-on-write copy that entries can be applied to.
+    pub fn fork(&self) -> Self {
+        match self {
+            Self::Empty => Self::Empty,
+            Self::Data(keyspace) => Self::Data(Box::new(keyspace.fork())),
+            Self::Catalog(catalog) => Self::Catalog(Arc::clone(catalog)),
+        }
+    }
+
+    /// Frees a state. After a panic, even that may panic.
+    pub fn discard(self) {
+        if let Err(panic) = contained(|| drop(self)) {
+            tracing::warn!("a discarded state could not be freed: {panic}");
+        }
+    }
+
     /// Prefetches into the CPU cache the data that these entries are about to change.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         if let Self::Data(keyspace) = self {
-            keyspace.prefetch(entries);
+            // If this panics, so does the entry, and that is where it is reported.
+            drop(contained(|| keyspace.prefetch(entries)));
         }
     }
 
@@ -214,6 +254,14 @@ impl Machine {
             Self::Catalog(catalog) => Some(FrozenMachine::Catalog(Arc::clone(catalog))),
         }
     }
+}
+
+/// Describes one part of an entry of a shard's log. `None` if it cannot be decoded.
+pub fn summarize(shard: ShardId, data: &[u8]) -> Option<EntrySummary> {
+    if shard == ShardId::CATALOG {
+        return Some(EntrySummary { kind: "catalog change".to_owned(), commands: Vec::new(), is_skippable: false });
+    }
+    contained(|| Entry::decode(data).ok().map(|entry| entry.summary())).ok()?
 }
 
 /// What has to happen before an entry can be applied, if anything.

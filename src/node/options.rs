@@ -10,6 +10,8 @@ use crate::node::tier::SLACK_BYTES;
 /// The most ticks between two ReadIndex probes for staleness.
 const PROBE_TICKS_MAX: u64 = 40;
 
+/// No client waits longer for a request.
+pub const APPLY_TIME_MAX: Duration = Duration::from_secs(30);
 /// The default limit on a leader's clock offset.
 pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
 /// The default staleness bound for `any` reads (read levels, P3).
@@ -39,6 +41,8 @@ pub struct EngineOptions {
     pub slow_steps: u64,
     /// With data on disk: the least of the thresholds that derive from the memory limit (`node/tier/budget.rs`).
     pub slack_bytes: u64,
+    /// An entry that takes longer to apply counts as a poison entry.
+    pub apply_time_max: Duration,
 }
 
 impl EngineOptions {
@@ -64,6 +68,7 @@ impl Default for EngineOptions {
             moves: MoveOptions::default(),
             slow_steps: SLOW_STEPS,
             slack_bytes: SLACK_BYTES,
+            apply_time_max: APPLY_TIME_MAX,
         }
     }
 }

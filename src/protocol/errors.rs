@@ -79,6 +79,10 @@ pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same s
 pub const WORKING_SET: &str =
     "OOM the values of this request exceed the working set limit; ask for fewer keys at a time";
 pub const UNREADABLE: &str = "ERR the data cannot be read from disk; see the node's log";
+/// A panic outside apply.
+pub const INTERNAL: &str = "ERR internal error: the request has failed, and has changed nothing; see the node's log";
+/// The cached reply of a write that an operator has skipped.
+pub const SKIPPED_BY_OPERATOR: &str = "ERR the request could not be applied, and an operator has skipped it";
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// The limit for which a write is rejected. The numbers are in the log, and all but the first need feature level 3.
@@ -88,22 +92,25 @@ pub enum SizeLimit {
     Value = 1,
     Request = 2,
     Queues = 3,
+    /// The check of the limits has panicked. Needs feature level 4.
+    Unchecked = 4,
 }
 
 impl SizeLimit {
-    pub const ALL: [Self; 4] = [Self::Memory, Self::Value, Self::Request, Self::Queues];
+    pub const ALL: [Self; 5] = [Self::Memory, Self::Value, Self::Request, Self::Queues, Self::Unchecked];
 
     /// Clients match the start of this text.
     pub fn error(self, is_transaction: bool) -> String {
-        let text = OUT_OF_MEMORY.to_owned()
-            + match self {
-                Self::Memory => "",
-                Self::Value => {
-                    " A value has reached the working set limit and cannot grow; shrink it, or raise `limit`"
-                }
-                Self::Request => " The values of this request exceed the working set limit; use fewer keys at a time",
-                Self::Queues => " Queues and groups have reached their half of `limit`; finish tasks, or raise it",
-            };
+        let full = |detail| OUT_OF_MEMORY.to_owned() + detail;
+        let text = match self {
+            Self::Memory => full(""),
+            Self::Value => {
+                full(" A value has reached the working set limit and cannot grow; shrink it, or raise `limit`")
+            }
+            Self::Request => full(" The values of this request exceed the working set limit; use fewer keys at a time"),
+            Self::Queues => full(" Queues and groups have reached their half of `limit`; finish tasks, or raise it"),
+            Self::Unchecked => INTERNAL.to_owned(),
+        };
         if is_transaction { exec_abort(&text) } else { text }
     }
 }

@@ -34,6 +34,11 @@ pub fn metered<R>(allowance: u64, work: impl FnOnce() -> R) -> (R, u64) {
     (result, allowance - ALLOWANCE.take().unwrap_or(0))
 }
 
+/// Ends a [`metered`] section that has panicked.
+pub fn stop_metering() {
+    ALLOWANCE.set(None);
+}
+
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let Some(mut left) = ALLOWANCE.get() else { return matches_with::<false>(pattern, text, |_, _| true) };
     let found = matches_with::<false>(pattern, text, |rest, is_at_end| {

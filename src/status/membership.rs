@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
+use crate::protocol::reports::poison::PoisonReport;
 use crate::topology::{Catalog, NodeName, ReplicaId, ReplicaRecord, ShardName, ShardRecord};
 
 /// Whether a replica is joining or leaving.
@@ -80,7 +81,7 @@ impl MemberInTransit {
     }
 }
 
-/// A replica that has stopped permanently, while its node keeps running.
+/// A replica that has stopped, while its node keeps running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StoppedReplica {
     pub shard: ShardName,
@@ -89,6 +90,9 @@ pub struct StoppedReplica {
     /// Whether the reason is a damaged store.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
+    /// Set if the reason is a poison entry or a seal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub poison: Option<PoisonReport>,
 }
 
 impl StoppedReplica {
@@ -96,7 +100,8 @@ impl StoppedReplica {
     pub fn of(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) -> Vec<Self> {
         let stopped = reports.iter().filter_map(|(node, replica)| {
             let (reason, damaged) = (replica.failed.clone()?, replica.activity.is_damaged);
-            Some(Self { shard: record.name.clone(), node: (*node).clone(), reason, damaged })
+            let poison = replica.activity.poison.clone().filter(|poison| poison.reason(record.id).is_some());
+            Some(Self { shard: record.name.clone(), node: (*node).clone(), reason, damaged, poison })
         });
         stopped.collect()
     }

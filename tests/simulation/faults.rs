@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pontoon::cluster_view::leaders::Leaders;
+use pontoon::keyspace::failpoint;
 use pontoon::topology::balance::{Placement, Weigh};
 
 use super::clients::Clients;
@@ -90,6 +91,7 @@ enum Kind {
     FailedSync,
     TightMemory,
     Outgrown,
+    Panic,
     ProxyKill,
     ProxyPause,
     ProxyHangsAndDies,
@@ -115,7 +117,7 @@ const SET_CLOCKS_INEXACT_US: u64 = 1_500_000;
 const GIVING_WAY_MAX: usize = 2;
 
 /// Each kind of fault, with its name and its weight in a mixed run.
-const KINDS: [(Kind, &str, usize); 37] = [
+const KINDS: [(Kind, &str, usize); 38] = [
     (Kind::PowerCut, "power cut", 3),
     (Kind::Kill, "kill", 2),
     (Kind::PowerCutOfAll, "power cut of all", 1),
@@ -137,6 +139,7 @@ const KINDS: [(Kind, &str, usize); 37] = [
     (Kind::FailedSync, "failed sync", 1),
     (Kind::TightMemory, "tight memory", 1),
     (Kind::Outgrown, "shards outgrow their ceilings", 4),
+    (Kind::Panic, "panic in apply", 2),
     (Kind::ProxyKill, "proxy kill", 2),
     (Kind::ProxyPause, "proxy pause", 2),
     (Kind::ProxyHangsAndDies, "proxy hangs and dies", 2),
@@ -170,7 +173,7 @@ impl Plan {
         let chance = |(kind, _, chance)| match kind {
             Kind::ClocksSet => 6 + random.below(20),
             Kind::PowerCut | Kind::Kill | Kind::PowerCutOfAll | Kind::TornWrite | Kind::FullDisk => 0,
-            Kind::MachineDies => 0,
+            Kind::MachineDies | Kind::Panic => 0,
             Kind::VoterBetween | Kind::FailedWrite | Kind::FailedSync | Kind::ClockStep | Kind::ClockRate => 0,
             _ => chance,
         };
@@ -273,6 +276,7 @@ pub fn strike(world: &mut World, clients: &mut Clients, plan: &Plan) {
             world.snapshot(node, shard);
         }
         Kind::Outgrown => world.shards().into_iter().for_each(|shard| world.lower_ceiling(shard)),
+        Kind::Panic => failpoint::fail_next_entry(true),
         Kind::Transfer => transfer(world),
         Kind::Spread => spread(world),
         Kind::Members => world.edit(Edit::Members),
@@ -319,6 +323,7 @@ pub fn undo(world: &mut World, fault: Fault) {
 
 /// Repairs everything.
 pub fn heal(world: &mut World) {
+    failpoint::fail_next_entry(false);
     world.voter = None;
     world.join_all();
     undo(world, Fault::BadWeather);

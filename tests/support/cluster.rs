@@ -24,6 +24,8 @@ pub struct Cluster {
     pub proxies: Vec<Process>,
     /// The program used for processes started from now on.
     pub program: String,
+    /// The bug that nodes and commands have from now on (`keyspace/poison/failpoint.rs`).
+    pub failpoint: Option<String>,
     node_args: Vec<String>,
     verified: bool,
 }
@@ -61,7 +63,8 @@ impl Cluster {
         std::fs::write(dir.path().join("operators.toml"), text).unwrap();
         let node_args = node_args.iter().map(|a| (*a).to_owned()).collect();
         let (nodes_running, proxies, program) = (BTreeMap::new(), Vec::new(), program.to_owned());
-        let mut cluster = Self { dir, nodes: nodes_running, proxies, program, node_args, verified: false };
+        let mut cluster =
+            Self { dir, nodes: nodes_running, proxies, program, failpoint: None, node_args, verified: false };
         (1..=nodes).for_each(|number| cluster.start_node(&format!("n{number}")));
         cluster
     }
@@ -114,7 +117,12 @@ impl Cluster {
         let (config, data) = (config.to_str().unwrap(), data.to_str().unwrap());
         let mut args = vec!["node", "--config", config, "--name", name, "--data", data];
         args.extend(self.node_args.iter().map(String::as_str).chain(flags.iter().copied()));
-        Process::start_line(&[under, &[&self.program], &args].concat(), &self.dir.path().join(format!("{name}.log")))
+        let variable = self.failpoint.as_ref().map(|failpoint| format!("PONTOON_FAILPOINT={failpoint}"));
+        let env = Vec::from_iter(variable.iter().flat_map(|variable| ["env", variable]));
+        Process::start_line(
+            &[under, &env, &[&self.program], &args].concat(),
+            &self.dir.path().join(format!("{name}.log")),
+        )
     }
 
     /// Starts a proxy on a free port.
@@ -135,6 +143,7 @@ impl Cluster {
     /// Runs an operator's command, with the operator's own copy of the first file.
     pub fn run(&self, args: &[&str]) -> Output {
         let mut command = Command::new(&self.program);
+        command.envs(self.failpoint.iter().map(|failpoint| ("PONTOON_FAILPOINT", failpoint)));
         command.args(args).arg("--config").arg(self.dir.path().join("operators.toml")).output().unwrap()
     }
 

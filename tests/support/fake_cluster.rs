@@ -175,6 +175,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         placement: Default::default(),
         store: None,
         evicted_keys: 0,
+        request_panics: None,
         cpu: None,
         disk: Default::default(),
         clock: Default::default(),

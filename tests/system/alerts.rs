@@ -106,7 +106,9 @@ fn processes_serve_each_metric_that_is_named() {
     redis::cmd("SET").arg("k").arg("v").exec(&mut connection).unwrap();
     redis::cmd("INCR").arg("k").exec(&mut connection).unwrap_err();
     let words = [RULES, BOARD].into_iter().flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
-    let named: BTreeSet<_> = words.filter(|word| word.starts_with("pontoon_")).collect();
+    // Only a replica that has stopped has that one, which `tests/cluster/backup/poison.rs` reads.
+    let is_always_served = |word: &&str| word.starts_with("pontoon_") && *word != "pontoon_node_poison_index";
+    let named: BTreeSet<_> = words.filter(is_always_served).collect();
     assert!(named.contains("pontoon_proxy_ready"), "{named:?}");
     until("all metrics", || {
         let text = [&admins["n1"], &admin].map(|admin| metrics(admin).unwrap_or_default()).concat();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
-use super::{Decision, Recovery, check_moves};
+use super::{Decision, Recovery, check_moves, stopped};
 use crate::admin_client::feasibility::is_lost;
 use crate::admin_client::operator::Target;
 use crate::backup::BackupError;
@@ -24,7 +24,7 @@ const ASKED_MAX: usize = 16;
 
 pub type Summaries = BTreeMap<ShardId, ShardSummary>;
 
-/// The shards to replace. Fails if a shard without a leader may still have a majority somewhere (L4).
+/// The shards to replace. Fails if a shard without a leader may still have a majority somewhere (L4), unless an entry has stopped it.
 pub fn lost_shards(catalog: &Catalog, reports: &[NodeReport]) -> Result<Vec<ShardId>, BackupError> {
     let replicas = || reports.iter().flat_map(|report| &report.replicas);
     let mut lost = Vec::new();
@@ -33,6 +33,8 @@ pub fn lost_shards(catalog: &Catalog, reports: &[NodeReport]) -> Result<Vec<Shar
             let reason = "the catalog has no leader: start its nodes. If their disks are gone, `pontoon recover DIR` \
                 copies the data for a new cluster";
             return Err(BackupError::Refused(reason.to_owned()));
+        } else if !is_lost(shard, reports) && stopped::is_stopped(shard.id, reports) {
+            stopped::check(catalog, shard, reports)?;
         } else if !is_lost(shard, reports) && !planted::is(Bug::LeaderlessCalledLost) {
             return Err(BackupError::Refused(format!(
                 "shard {} has no leader, but may not be lost: start all its nodes, and give --disk-lost to those whose \

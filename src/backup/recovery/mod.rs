@@ -1,11 +1,13 @@
 //! Recovery from the loss of a quorum (docs/internals/recovery.md). A lost Raft group is never revived: what survives is copied into a
 //! backup (`rescue`), or into new shards of the same cluster (`in_place`).
 //!
-//! `survivors` reads the replicas that are left, and `salvage` chooses among the copies.
+//! `survivors` reads the replicas that are left, and `salvage` chooses among the copies. `stopped` has what is special about a shard
+//! that a poison entry has stopped, although it has its disks.
 
 mod in_place;
 mod rescue;
 mod salvage;
+mod stopped;
 mod survivors;
 
 use std::collections::BTreeMap;
@@ -16,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 pub use self::in_place::{Summaries, lost_shards};
 pub use self::rescue::Rescue;
 pub use self::salvage::{Decision, Salvage, Salvaged, ShardSalvage, check_moves};
+pub use self::stopped::is_stopped;
 pub use self::survivors::Survivors;
 use super::link::ReadCluster;
 use super::recorder::record_except;
 use super::replay::Replay;
-use super::{Archive, BackupError, BackupOptions, BackupStore, Manifest};
+use super::{Archive, BackupError, BackupOptions, BackupStore, Manifest, Skips};
 use crate::admin_client::operator::Operator;
 use crate::storage::Disk;
 use crate::topology::{Catalog, ShardId, ShardsConfig};
@@ -46,7 +49,7 @@ impl Recovery {
     }
 
     /// Copies the shards that have leaders, at one consistent cut.
-    pub async fn copy_healthy(&self, workspace: &mut Workspace) -> Result<Salvage, BackupError> {
+    pub async fn copy_healthy(&self, workspace: &mut Workspace, skips: &mut Skips) -> Result<Salvage, BackupError> {
         if self.lost.len() == self.cluster.catalog().data_shards().len() {
             return Ok(Salvage::default());
         }
@@ -64,7 +67,8 @@ impl Recovery {
         record_except(lost, (scratch.clone(), None), cluster, options, CancellationToken::new()).await?;
         let manifest = Manifest::read(&scratch)?;
         let span = manifest.spans.last().expect("a complete recording has a span");
-        let (shards, decisions) = Replay::new(&scratch, &manifest, span, &span.copies[0], workspace).into_shards()?;
+        let (shards, decisions) =
+            Replay::new(&scratch, &manifest, span, &span.copies[0], workspace, skips).into_shards()?;
         for name in manifest.objects() {
             scratch.store().remove(&name)?;
         }
@@ -76,6 +80,7 @@ impl Recovery {
         &self,
         salvage: &mut Salvage,
         workspace: &mut Workspace,
+        skips: &mut Skips,
         report: impl Fn(&str),
     ) -> Result<BTreeMap<ShardId, Survivors>, BackupError> {
         let (scratch, mut all) = (scratch(workspace, "survivors")?, BTreeMap::new());
@@ -84,7 +89,8 @@ impl Recovery {
             if let Some(node) = survivors.best() {
                 report(&format!("reading {} from {node}", self.cluster.name(shard)));
             }
-            survivors.copy(&self.cluster, &scratch, salvage, workspace).await?;
+            survivors.check_skips(skips)?;
+            survivors.copy(&self.cluster, &scratch, salvage, workspace, skips).await?;
             all.insert(shard, survivors);
         }
         Ok(all)

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::backup::dependencies::Dependencies;
-use crate::backup::{BackupError, RestoredCluster, replay};
-use crate::keyspace::{BlockingError, Keyspace, RestoredSlot, VERSIONS_SKIPPED, unpack};
+use crate::backup::skip::NotReplayed;
+use crate::backup::{BackupError, RestoredCluster, SkipTarget, Skips};
+use crate::keyspace::{Keyspace, RestoredSlot, VERSIONS_SKIPPED, unpack};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{OrphanedLock, ShardSummary};
 use crate::topology::catalog::recovery::EPOCHS_SKIPPED;
-use crate::topology::{Catalog, Epoch, ShardId, Slot};
-use crate::workspace::{WorkError, Workspace};
+use crate::topology::{Catalog, Epoch, LogIndex, ShardId, Slot};
+use crate::workspace::Workspace;
 
 /// No slot issues versions faster than this.
 const VERSIONS_PER_MS: u64 = 1000;
@@ -25,6 +26,8 @@ pub struct Salvage {
     decisions: Dependencies,
     /// The locks of lost coordinators in shards that keep serving.
     orphaned: Vec<(ShardId, OrphanedLock)>,
+    /// The shards that keep serving.
+    serving: BTreeSet<ShardId>,
 }
 
 struct ShardCopy {
@@ -88,24 +91,45 @@ impl Salvage {
     pub fn add_survivor(
         &mut self,
         shard: ShardId,
-        mut keyspace: Keyspace,
+        (mut keyspace, applied): (Keyspace, LogIndex),
         tail: &[Vec<u8>],
         workspace: &mut Workspace,
+        skips: &mut Skips,
     ) -> Result<(), BackupError> {
-        let (complete_ms, mut reply) = (keyspace.date_ms(keyspace.log_time()), Vec::new());
+        let complete_ms = keyspace.date_ms(keyspace.log_time());
         self.decisions.begin_with(&keyspace);
-        let entries = tail.iter().filter(|entry| !entry.is_empty() && !planted::is(Bug::SurvivorTailDropped));
-        for part in entries.flat_map(|entry| unpack(entry)) {
-            let apply = |part| replay::apply(&mut keyspace, part, &mut reply).map(|()| part);
-            let applied = part.map_err(BlockingError::from).and_then(apply);
-            let part =
-                applied.map_err(|error| BackupError::damaged(&format!("the surviving log of shard {shard}"), error))?;
-            self.decisions.after(&keyspace, part);
+        let entries = (applied.0 + 1..).map(LogIndex).zip(tail);
+        let entries = entries.filter(|(_, entry)| !entry.is_empty() && !planted::is(Bug::SurvivorTailDropped));
+        let parts = entries.flat_map(|(index, entry)| (0..).zip(unpack(entry)).map(move |part| (index, part)));
+        for (index, (number, part)) in parts {
+            let target = SkipTarget::entry(shard, index, number);
+            let replay = |part| self.replay(&mut keyspace, target, part, skips);
+            if let Err(error) = part.map_err(NotReplayed::from).and_then(replay) {
+                return Err(
+                    error.or_damaged(|it| BackupError::damaged(&format!("the surviving log of shard {shard}"), it))
+                );
+            }
             if workspace.is_full(self.shards.iter().map(|it| &it.keyspace).chain([&keyspace])) {
                 workspace.spill(self.shards.iter_mut().map(|it| &mut it.keyspace).chain([&mut keyspace]))?;
             }
         }
         self.shards.push(ShardCopy { shard, keyspace, is_healthy: false, complete_ms });
+        Ok(())
+    }
+
+    fn replay(
+        &mut self,
+        keyspace: &mut Keyspace,
+        target: SkipTarget,
+        part: &[u8],
+        skips: &mut Skips,
+    ) -> Result<(), NotReplayed> {
+        if skips.replay(keyspace, target, part)? {
+            self.decisions.after(keyspace, part);
+        } else {
+            self.decisions.after_skip(target, part);
+            skips.extend_to_later_parts(target.shard);
+        }
         Ok(())
     }
 
@@ -118,13 +142,21 @@ impl Salvage {
         for (participant, lock, work) in &summary.decisions {
             self.decisions.add_decision((*participant, *lock), work);
         }
+        self.serving.insert(shard);
         self.orphaned.extend(summary.locks.iter().map(|lock| (shard, lock.clone())));
     }
 
     /// Ends all locks, and chooses a copy of each slot that the catalog gives to one of the `wanted` shards.
-    pub fn finish(mut self, catalog: &Catalog, wanted: &[ShardId], now_ms: u64) -> Result<Salvaged, BackupError> {
+    pub fn finish(
+        mut self,
+        catalog: &Catalog,
+        wanted: &[ShardId],
+        now_ms: u64,
+        skips: &mut Skips,
+    ) -> Result<Salvaged, BackupError> {
         let mut salvaged = Salvaged::default();
-        self.end_locks(&mut salvaged)?;
+        self.decisions.check_skipped(skips, |lock| self.has_ended(lock))?;
+        self.end_locks(&mut salvaged, skips)?;
         let dates = Vec::from_iter(self.shards.iter().map(|copy| (copy.shard, copy.complete_ms)));
         let mut best = self.best_copies();
         for slot in Slot::all().filter(|slot| wanted.contains(&catalog.range_of(*slot).owner)) {
@@ -143,7 +175,14 @@ impl Salvage {
         Ok(salvaged)
     }
 
-    fn end_locks(&mut self, salvaged: &mut Salvaged) -> Result<(), WorkError> {
+    /// Whether a participant is known to have released a lock of a lost coordinator.
+    fn has_ended(&self, (shard, lock): (ShardId, u64)) -> bool {
+        let is_held = self.orphaned.iter().any(|(at, held)| (*at, held.number) == (shard, lock));
+        self.serving.contains(&shard) && !is_held
+            || self.shards.iter().any(|copy| copy.shard == shard && copy.keyspace.ledger().has_ended(lock))
+    }
+
+    fn end_locks(&mut self, salvaged: &mut Salvaged, skips: &mut Skips) -> Result<(), BackupError> {
         for copy in &self.shards {
             self.decisions.begin_with(&copy.keyspace);
         }
@@ -169,7 +208,7 @@ impl Salvage {
                     copy.complete_ms = copy.complete_ms.min(lock.date_ms());
                 }
             }
-            self.decisions.end_locks(copy.shard, &mut copy.keyspace)?;
+            self.decisions.end_locks(copy.shard, &mut copy.keyspace, skips)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Finds and reads the replica of a lost shard that has the newest log. It changes nothing on the nodes.
+//! Finds and reads the newest state and the newest log among the replicas of a lost shard. It changes nothing on the nodes.
 
 use futures_util::future::join_all;
 
@@ -6,34 +6,89 @@ use super::Salvage;
 use crate::admin_client::operator::Target;
 use crate::backup::copier::{Copier, NotTaken};
 use crate::backup::link::{BackupLink, ReadCluster, UNEXPECTED};
-use crate::backup::{Archive, BackupError, objects};
+use crate::backup::{Archive, BackupError, Skips, objects};
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, EntryId};
-use crate::protocol::internal::control::{ControlReply, ControlRequest};
-use crate::topology::{LogIndex, NodeName, ShardId};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, ReplicaReport};
+use crate::topology::gates::POISON_RECORDS_FROM;
+use crate::topology::{LogIndex, NodeName, ShardId, Term};
 use crate::workspace::Workspace;
 
 /// What the nodes of a lost shard have left of it.
 pub struct Survivors {
-    shard: ShardId,
-    /// The node with the newest log, and the end of that log.
-    best: Option<(Target, EntryId)>,
-    /// Why some nodes, which may have a newer one, could not be read.
+    pub(super) shard: ShardId,
+    /// The replicas that have answered.
+    pub(super) replicas: Vec<Survivor>,
+    /// Why some nodes, which may have newer data, could not be read.
     pub unread: Vec<String>,
+}
+
+pub(super) struct Survivor {
+    pub target: Target,
+    pub report: ReplicaReport,
+    /// The end of its log. `None` if it has no data of the shard.
+    pub last: Option<EntryId>,
+}
+
+impl Survivor {
+    async fn find(cluster: &ReadCluster, target: Target, shard: ShardId) -> Result<Option<Self>, String> {
+        let status = cluster.operator.ask(&target, &ControlRequest::Status).await.map_err(|error| error.to_string())?;
+        let ControlReply::Status(node) = status else { return Err(UNEXPECTED.to_owned()) };
+        let Some(report) = node.replicas.into_iter().find(|replica| replica.shard == shard) else { return Ok(None) };
+        if report.applied.get() == 0 {
+            return Ok(Some(Self { target, report, last: None }));
+        }
+        let mut link = BackupLink::open(&cluster.operator, &target).await?;
+        match link.ask(BackupRequest::Tail { shard, index: LogIndex(u64::MAX), skip: 0 }).await? {
+            BackupAnswer::Logged { last, .. } => Ok(Some(Self { target, report, last: Some(last) })),
+            _ => Err(UNEXPECTED.to_owned()),
+        }
+    }
+
+    fn log_rank(&self) -> Option<(Term, LogIndex)> {
+        self.last.map(|last| (last.term, last.index))
+    }
+
+    fn has_state(&self) -> bool {
+        self.last.is_some() && self.report.activity.poison.as_ref().is_none_or(|poison| poison.has_state)
+    }
 }
 
 impl Survivors {
     pub(super) async fn find(cluster: &ReadCluster, shard: ShardId) -> Self {
         let catalog = cluster.catalog();
         let records = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());
-        let targets = Vec::from_iter(records.filter_map(|it| Target::of_node(&catalog, &cluster.file, &it.node)));
-        let ends = join_all(targets.iter().map(|target| log_end(cluster, target, shard))).await;
-        let unread = ends.iter().filter_map(|end| end.clone().err()).collect();
-        let readable = targets.into_iter().zip(ends).filter_map(|(target, end)| Some((target, end.ok()??)));
-        Self { shard, best: readable.max_by_key(|(_, last)| (last.term, last.index)), unread }
+        let targets = records.filter_map(|it| Target::of_node(&catalog, &cluster.file, &it.node));
+        let mut found = Self { shard, replicas: Vec::new(), unread: Vec::new() };
+        for answer in join_all(targets.map(|target| Survivor::find(cluster, target, shard))).await {
+            match answer {
+                Ok(survivor) => found.replicas.extend(survivor),
+                Err(reason) => found.unread.push(reason),
+            }
+        }
+        if found.newest_state().is_none() {
+            let stateless = found.replicas.iter().filter(|it| it.last.is_some());
+            let cure = match catalog.level < POISON_RECORDS_FROM {
+                true => "`pontoon upgrade --finish` and then a restart",
+                false => "a restart",
+            };
+            let reason = |it: &Survivor| format!("node {} needs {cure} to load the shard again", it.target.node);
+            found.unread.extend(stateless.map(reason));
+        }
+        found
     }
 
+    /// The replica that has applied the most. All that it has applied is committed, so the newest log continues it.
+    fn newest_state(&self) -> Option<&Survivor> {
+        self.replicas.iter().filter(|it| it.has_state()).max_by_key(|it| (it.report.applied, it.log_rank()))
+    }
+
+    fn newest_log(&self) -> Option<&Survivor> {
+        self.replicas.iter().max_by_key(|it| (it.log_rank(), it.has_state(), it.report.applied))
+    }
+
+    /// The node whose state is copied.
     pub fn best(&self) -> Option<&NodeName> {
-        self.best.as_ref().map(|(target, _)| &target.node)
+        self.newest_state().map(|it| &it.target.node)
     }
 
     pub(super) async fn copy(
@@ -42,8 +97,11 @@ impl Survivors {
         scratch: &Archive,
         salvage: &mut Salvage,
         workspace: &mut Workspace,
+        skips: &mut Skips,
     ) -> Result<(), BackupError> {
-        let (Some((target, last)), shard) = (&self.best, self.shard) else { return Ok(()) };
+        let shard = self.shard;
+        let Some(Survivor { target, .. }) = self.newest_state() else { return Ok(()) };
+        let Some(Survivor { target: logger, last: Some(last), .. }) = self.newest_log() else { return Ok(()) };
         let failed = |reason| BackupError::Unavailable(format!("{} cannot be read: {reason}", cluster.name(shard)));
         let copier =
             Copier { cluster: cluster.clone(), archive: scratch.clone(), first_segment: 0, bytes_per_second: u64::MAX };
@@ -51,7 +109,7 @@ impl Survivors {
             NotTaken::Replica(reason) => failed(reason),
             NotTaken::Store(error) => error,
         })?;
-        let link = BackupLink::open(&cluster.operator, target).await.map_err(failed)?;
+        let link = BackupLink::open(&cluster.operator, logger).await.map_err(failed)?;
         let tail = read_tail(link, shard, state.index, *last).await.map_err(failed)?;
         let parts = (0..state.parts).map(|part| {
             let name = objects::part_name(0, shard, part, state.taken);
@@ -59,21 +117,7 @@ impl Survivors {
             scratch.store().remove(&name).map(|()| bytes)
         });
         let keyspace = workspace.load(parts)?.map_err(|error| failed(error.to_string()))?;
-        salvage.add_survivor(shard, keyspace, &tail, workspace)
-    }
-}
-
-/// The last entry of a node's replica, or `None` if the node has no data of the shard.
-async fn log_end(cluster: &ReadCluster, target: &Target, shard: ShardId) -> Result<Option<EntryId>, String> {
-    let status = cluster.operator.ask(target, &ControlRequest::Status).await.map_err(|error| error.to_string())?;
-    let ControlReply::Status(report) = status else { return Err(UNEXPECTED.to_owned()) };
-    if !report.replicas.iter().any(|replica| replica.shard == shard && replica.applied.get() > 0) {
-        return Ok(None);
-    }
-    let mut link = BackupLink::open(&cluster.operator, target).await?;
-    match link.ask(BackupRequest::Tail { shard, index: LogIndex(u64::MAX), skip: 0 }).await? {
-        BackupAnswer::Logged { last, .. } => Ok(Some(last)),
-        _ => Err(UNEXPECTED.to_owned()),
+        salvage.add_survivor(shard, (keyspace, state.index), &tail, workspace, skips)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Backups of made-up logs whose clocks disagree, on a disk that crashes. Real clusters are in `tests/cluster/backup/`.
 
 mod recovery;
+#[cfg(debug_assertions)]
+mod skips;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -69,7 +71,7 @@ fn with_workspace<R>(work: impl FnOnce(&mut Workspace) -> R) -> R {
 }
 
 fn checked(world: &World) -> BackupCheck {
-    with_workspace(|workspace| check(&world.archive, workspace)).unwrap()
+    with_workspace(|workspace| check(&world.archive, workspace, &mut Skips::default())).unwrap()
 }
 
 impl World {
@@ -211,8 +213,12 @@ impl World {
 
     /// All slots in one shard, as if it were that moment.
     fn restored(&self, at_ms: Option<u64>) -> Result<Keyspace, BackupError> {
+        self.restored_with(at_ms, &mut Skips::default())
+    }
+
+    fn restored_with(&self, at_ms: Option<u64>, skips: &mut Skips) -> Result<Keyspace, BackupError> {
         with_workspace(|workspace| {
-            let restored = restore(&self.archive, &Manifest::read(&self.archive)?, at_ms, workspace)?;
+            let restored = restore(&self.archive, &Manifest::read(&self.archive)?, at_ms, workspace, skips)?;
             let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
             let keyspace = Keyspace::of_slots(SEED, slots, LogTime(restored.at_ms));
             if keyspace.view().is_none() {
@@ -287,10 +293,10 @@ fn only_tiered_shards_need_the_working_directory_and_its_failure_is_no_damage() 
     let (mut world, dir) = (World::with_accounts([0; 3]), tempfile::tempdir().unwrap());
     let mut workspace = Workspace::new(&WorkOptions { parent: dir.path().join("missing"), memory_bytes: 0 });
     world.copy(|_| ()).unwrap();
-    assert_eq!(check(&world.archive, &mut workspace).unwrap().keys, Some(3));
+    assert_eq!(check(&world.archive, &mut workspace, &mut Skips::default()).unwrap().keys, Some(3));
     world.tier(A);
     world.segment().unwrap();
-    let error = check(&world.archive, &mut workspace).unwrap_err();
+    let error = check(&world.archive, &mut workspace, &mut Skips::default()).unwrap_err();
     assert!(matches!(&error, BackupError::Unavailable(what) if what.contains("--work-dir")), "{error}");
 }
 
@@ -367,7 +373,7 @@ fn the_manifest_a_check_and_a_restore_agree_on_what_is_left_after_any_two_losses
         let (found, is_current) = (checked(&world), world.manifest.is_current());
         assert_eq!(found.spans, world.manifest.times(), "{lost:?}");
         assert_eq!(
-            with_workspace(|it| restore(&world.archive, &world.manifest, None, it)).is_ok(),
+            with_workspace(|it| restore(&world.archive, &world.manifest, None, it, &mut Skips::default())).is_ok(),
             is_current,
             "{lost:?}"
         );
@@ -436,7 +442,7 @@ fn an_unreadable_object_is_damage_and_an_unreadable_store_is_not() {
     assert!(matches!(Manifest::find(&world.archive), Err(BackupError::Unavailable(_))));
     make_unreadable("manifest-2");
     assert!(matches!(
-        with_workspace(|it| restore(&world.archive, &world.manifest, None, it)),
+        with_workspace(|it| restore(&world.archive, &world.manifest, None, it, &mut Skips::default())),
         Err(BackupError::Unavailable(_))
     ));
 }

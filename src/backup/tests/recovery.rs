@@ -10,7 +10,7 @@ use crate::topology::{Catalog, CatalogCommand, Incarnation, NodeName, ShardsConf
 const NOW_MS: u64 = 1_798_000_000_000;
 
 /// The catalog of a new `World`. Shard B is alone on node `m`.
-fn catalog() -> Catalog {
+pub(super) fn catalog() -> Catalog {
     let file = "version = 1\nnode = [{name = 'n', addr = 'h:1'}, {name = 'm', addr = 'h:2'}]\n\
         shard = [{name = 'a', nodes = ['n']}, {name = 'b', nodes = ['m']}]";
     let disks = [(NodeName::new("m"), Incarnation(1))].into();
@@ -22,7 +22,7 @@ fn catalog() -> Catalog {
 }
 
 impl World {
-    fn of_today() -> Self {
+    pub(super) fn of_today() -> Self {
         Self { now_ms: NOW_MS, ..Self::new([0; 3]) }
     }
 
@@ -34,21 +34,32 @@ impl World {
     fn replica(&self, shard: ShardId, applied: usize) -> Keyspace {
         let mut keyspace = Self::new([0; 3]).shards.remove(&shard).unwrap().keyspace;
         for entry in &self.entries(shard)[..applied] {
-            replay::apply(&mut keyspace, entry, &mut Vec::new()).unwrap();
+            keyspace.rise(Level::NEWEST);
+            keyspace.apply(&Entry::decode(entry).unwrap(), &mut Vec::new()).unwrap();
         }
         keyspace
     }
 
     /// Recovers both shards. One is healthy, and the survivor of the other has logged more entries than it has applied.
-    fn recover(&self, healthy: (ShardId, usize), (lost, applied, logged): (ShardId, usize, usize)) -> Salvaged {
-        let healthy = vec![(healthy.0, self.replica(healthy.0, healthy.1))];
-        let mut salvage = Salvage::of_healthy(healthy, Default::default(), self.now_ms);
-        let (survivor, tail) = (self.replica(lost, applied), &self.entries(lost)[applied..logged]);
-        with_workspace(|workspace| salvage.add_survivor(lost, survivor, tail, workspace)).unwrap();
-        salvage.finish(&catalog(), &[A, B], self.now_ms).unwrap()
+    fn recover(&self, healthy: (ShardId, usize), lost: (ShardId, usize, usize)) -> Salvaged {
+        self.recover_with(healthy, lost, &mut Skips::default()).unwrap()
     }
 
-    fn serve(&self, salvaged: &Salvaged) -> Keyspace {
+    pub(super) fn recover_with(
+        &self,
+        healthy: (ShardId, usize),
+        (lost, applied, logged): (ShardId, usize, usize),
+        skips: &mut Skips,
+    ) -> Result<Salvaged, BackupError> {
+        let healthy = vec![(healthy.0, self.replica(healthy.0, healthy.1))];
+        let mut salvage = Salvage::of_healthy(healthy, Default::default(), self.now_ms);
+        let survivor = (self.replica(lost, applied), LogIndex(BIRTH_INDEX.0 + applied as u64));
+        let tail = &self.entries(lost)[applied..logged];
+        with_workspace(|workspace| salvage.add_survivor(lost, survivor, tail, workspace, skips))?;
+        salvage.finish(&catalog(), &[A, B], self.now_ms, skips)
+    }
+
+    pub(super) fn serve(&self, salvaged: &Salvaged) -> Keyspace {
         let slots = salvaged.slots.iter().map(|slot| (slot.clone(), Epoch(1))).collect();
         Keyspace::of_lost_slots(SEED, Level::NEWEST, slots, LogTime(self.now_ms))
     }
@@ -118,7 +129,8 @@ fn versions_skip_all_that_a_busy_slot_can_have_issued_since_the_copy() {
         slots.iter().find(|it| it.slot == Slot::of_key(b"y")).unwrap().version()
     };
     let recovered = version(world.recover((A, 0), (B, 1, 1)));
-    let emptied = |catalog| version(Salvage::default().finish(&catalog, &[B, C], world.now_ms).unwrap());
+    let emptied =
+        |catalog| version(Salvage::default().finish(&catalog, &[B, C], world.now_ms, &mut Skips::default()).unwrap());
     let (_, replaced) = catalog().plan_recovery(crate::topology::catalog::recovery::RecoveryRun(1), &[B]);
     assert!([86_400_000_000, recovered, emptied(catalog()), emptied(replaced)].is_sorted_by(|a, b| a < b));
 }

@@ -64,6 +64,9 @@ impl Log {
 
     fn log_panics(self) {
         std::panic::set_hook(Box::new(move |panic| {
+            if crate::keyspace::note_contained_panic(panic) {
+                return;
+            }
             let thread = std::thread::current();
             self.say(&format!("thread '{}' {panic}", thread.name().unwrap_or("without a name")));
             let trace = std::backtrace::Backtrace::capture();

@@ -127,6 +127,16 @@ impl Group {
         self.declines = declines;
     }
 
+    /// Becomes a follower at once, and stands back. A leader names no successor, so the others wait for their election timeouts.
+    pub fn step_down(&mut self) {
+        self.stand_back(true);
+        self.decline(true);
+        let raft = &mut self.raw.raft;
+        if raft.state != StateRole::Follower {
+            raft.become_follower(raft.term, raft::INVALID_ID);
+        }
+    }
+
     /// Makes the election timeout expire in `ticks`, because the leader is known to be gone. An election in progress is left alone: a new
     /// one would void its votes, and would do so repeatedly if votes take longer than the caller waits.
     pub fn shorten_election_timeout(&mut self, ticks: usize) {

@@ -395,9 +395,9 @@ impl Group {
         self.raw.store().entry(index)
     }
 
-    /// The entries of its log that are not applied.
-    pub fn unapplied(&self) -> impl Iterator<Item = LogEntry> {
-        self.raw.store().unapplied()
+    /// The entries after `index` that are in memory. Those after the applied point always are.
+    pub fn entries_after(&self, index: LogIndex) -> impl Iterator<Item = LogEntry> {
+        self.raw.store().entries_after(index)
     }
 
     pub fn window_bytes(&self) -> usize {

@@ -221,6 +221,11 @@ impl Group {
         }
     }
 
+    /// Accepts entries again. A snapshot that still arrives is installed only if it is ahead of the log.
+    pub fn withdraw_snapshot_request(&mut self) {
+        self.raw.raft.pending_request_snapshot = raft::INVALID_INDEX;
+    }
+
     /// Repeats the acknowledgment of the requested index. If that was lost, the leader may be unable to commit up to it.
     fn acknowledge_requested(&mut self) {
         let raft = &mut self.raw.raft;

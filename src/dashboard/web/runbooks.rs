@@ -23,7 +23,7 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/slow-answers" "alerts/clock-off" "alerts/file-refused" "alerts/moves-stand" "alerts/certificate-ends"
     "alerts/upgrade-open" "alerts/open-to-all" "alerts/backup-fails" "alerts/cpu-limit" "alerts/shard-stalls"
     "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "alerts/cache-small" "guides/larger-than-memory"
-    "alerts/repair-blocked" "alerts/autopilot-paused" "operations/autopilot"
+    "alerts/poison-entry" "alerts/repair-blocked" "alerts/autopilot-paused" "operations/autopilot"
     "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
     "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
     "operations/restarts" "operations/security" "operations/upgrade" "operations/users"

@@ -26,6 +26,7 @@ pub(super) mod watch;
 
 use super::commands::keys::scan_slot;
 use super::error::EntryError;
+use super::poison::failpoint::{self, Site};
 use super::scripts::Undoable;
 use super::store::full_key::FullKey;
 use super::store::slot_time::ShardClock;
@@ -198,6 +199,7 @@ impl Keyspace {
         let spare = reply_bytes_max - written;
         let reply = ReplyWriter::counting(out, at.resp3, start + written, spare);
         let omitted = self.answer(spec, args, at, caller, None, reply);
+        failpoint::pass_command(Site::Execute, args);
         if omitted > 0 && omitted <= spare {
             out.truncate(start);
             return Read::Missed;
@@ -410,6 +412,7 @@ impl Apply<'_> {
             // A logged read sees exactly the state at its log position, so its clock is log time.
             let at = ReadAt { clock: now, resp3, selection };
             self.entry.omitted_bytes += self.state.answer(spec, args, at, caller, Some(seed), reply);
+            self.pass_failpoint(args);
             return Applied::Reply;
         }
         let keys = || spec.key_positions(args).map(|position| FullKey::new(selection.database, args.get(position)));
@@ -434,7 +437,13 @@ impl Apply<'_> {
         call.reply.end(errors::WRITTEN_REPLY_TOO_LONG);
         let omitted_bytes = call.reply.omitted_bytes();
         self.entry.omitted_bytes += omitted_bytes;
+        self.pass_failpoint(args);
         Applied::Reply
+    }
+
+    #[inline(always)]
+    fn pass_failpoint(&self, args: Args<'_>) {
+        failpoint::pass_command(if self.scope.is_scratch { Site::Prepare } else { Site::Execute }, args);
     }
 
     /// The first slot of a request that the entry may not use, if any.

@@ -35,6 +35,11 @@ pub fn metered<R>(steps_max: u64, command: impl FnOnce() -> R) -> (R, u64) {
     (result, given - LEFT.take().unwrap_or(0))
 }
 
+/// Ends a [`metered`] section that has panicked.
+pub fn stop_metering() {
+    LEFT.set(None);
+}
+
 /// Reports work. Returns whether the command may continue.
 #[inline]
 pub fn spend(steps: usize) -> bool {

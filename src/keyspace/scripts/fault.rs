@@ -1,7 +1,7 @@
-//! Panic isolation: a panic in the interpreter or the compiler aborts the script, not the process.
+//! Panic isolation: a panic in the interpreter or the compiler aborts only the script.
 //!
-//! Otherwise the same script would crash every replica, and again at each restart. Both hold only per-run state, so nothing is left
-//! inconsistent. A panic in a command that a script calls is not caught: it may have corrupted the keyspace, just as outside a script.
+//! Otherwise the same script would stop every replica. Both hold only per-run state, so nothing is left inconsistent. A panic in a
+//! command that a script calls may have corrupted the keyspace, so it is left to [`contained`](crate::keyspace::contained).
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -35,6 +35,11 @@ pub fn interpreter(dialect: Dialect) -> (Lua, LibraryTables) {
     (lua, tables)
 }
 
+/// Drops this thread's interpreters.
+pub fn drop_interpreters() {
+    INTERPRETERS.take();
+}
+
 fn with_run<R>(
     dialect: Dialect,
     steps_left: &mut u64,

@@ -115,7 +115,6 @@ pub fn with_library<R>(
     })
 }
 
-#[cfg(test)]
 pub fn unload_all() {
     LOADED.take();
 }

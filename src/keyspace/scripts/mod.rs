@@ -63,6 +63,12 @@ use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, Script
 use crate::topology::gates::WORK_PRICED_FROM;
 use crate::topology::{Database, Level, Slot};
 
+/// Drops the interpreters of this thread, one of which a command's panic may have left in the middle of a run.
+pub fn reset_interpreters() {
+    interpreter::drop_interpreters();
+    loaded::unload_all();
+}
+
 /// Why a script was aborted. `pcall` cannot catch this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptStop {

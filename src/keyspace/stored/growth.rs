@@ -1,9 +1,10 @@
 //! Decides whether a write would grow a value that has reached its size limit, by trying it on a copy of its slots.
 
 use crate::keyspace::commands::streams::approximation_position;
+use crate::keyspace::poison::command_names;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
-use crate::keyspace::{Entry, Keyspace, SLOW_STEPS};
+use crate::keyspace::{Entry, Keyspace, SLOW_STEPS, contained};
 use crate::protocol::command::{CommandId, Flag, KeyFlag, Route, resolve};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::txn::Operation;
@@ -17,8 +18,15 @@ const DIGITS_MAX: u64 = 32;
 
 impl Keyspace {
     /// A write that is too slow to try counts as growth. Scripts are not judged. The request's keys must be in memory.
+    ///
+    /// Returns `None` if the write panics. It must then be rejected, since it would stop the shard.
     #[cold]
-    pub fn grows_full_value(&self, body: RequestBody<'_>, selection: Selection, limit_bytes: u64) -> bool {
+    pub fn grows_full_value(&self, body: RequestBody<'_>, selection: Selection, limit_bytes: u64) -> Option<bool> {
+        let grows = contained(|| self.try_for_growth(body, selection, limit_bytes));
+        grows.inspect_err(|panic| panic.fail_request("the size check of a write", &command_names(body))).ok()
+    }
+
+    fn try_for_growth(&self, body: RequestBody<'_>, selection: Selection, limit_bytes: u64) -> bool {
         let (mut full, mut slots, mut digits_max) = (Vec::new(), Vec::new(), DIGITS_MAX);
         body.any_selected(selection, &mut Vec::new(), |args, selection| {
             let Ok(spec) = resolve(args) else { return false };
@@ -149,7 +157,11 @@ mod tests {
             HSET h new x;RPUSH l x;XADD s MAXLEN ~ 99 * f v;ZADD z 1 new;LSET l 0 {}",
             "x".repeat(999)
         );
-        allowed.split(';').for_each(|line| assert!(!grows(line), "{line}"));
-        refused.split(';').for_each(|line| assert!(grows(line), "{line}"));
+        allowed.split(';').for_each(|line| assert_eq!(grows(line), Some(false), "{line}"));
+        refused.split(';').for_each(|line| assert_eq!(grows(line), Some(true), "{line}"));
+        if cfg!(debug_assertions) {
+            crate::keyspace::failpoint::arm(Some("panic:bad"));
+            assert_eq!(grows("RPUSH l bad"), None);
+        }
     }
 }

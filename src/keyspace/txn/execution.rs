@@ -17,7 +17,8 @@ use std::time::Duration;
 use super::member::{Interruption, Member, Run};
 use super::part::AttemptPart;
 use super::parts::{Halt, Parts};
-use crate::keyspace::Keyspace;
+use crate::keyspace::poison::command_names;
+use crate::keyspace::{Keyspace, Panic, contained};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::TRAVEL_BYTES_MAX;
 use crate::protocol::script::Shortage;
@@ -66,6 +67,8 @@ pub struct Execution {
     patience: Duration,
     /// Whether an item of a batch was deferred, so that no later member may run.
     is_cut: bool,
+    /// Whether a run has panicked, and any of several members may be the cause.
+    needs_split: bool,
 }
 
 impl Execution {
@@ -87,6 +90,7 @@ impl Execution {
             rounds: 0,
             patience: Duration::ZERO,
             is_cut: false,
+            needs_split: false,
         }
     }
 
@@ -133,6 +137,32 @@ impl Execution {
     /// When done, it returns a reply for each member. An empty reply means that the member was deferred: it had no effect, and belongs in a
     /// later group. The first member is deferred only if it belongs to a batch.
     pub fn run(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> Option<Vec<Vec<u8>>> {
+        contained(|| self.run_members(keyspace, owner)).unwrap_or_else(|panic| self.fail(&panic))
+    }
+
+    /// Whether the attempt must be aborted, and each member retried alone.
+    pub const fn needs_split(&self) -> bool {
+        self.needs_split
+    }
+
+    /// Drops all operations after a panic, so that every write set is empty. A member that is alone gets an error.
+    #[cold]
+    fn fail(&mut self, panic: &Panic) -> Option<Vec<Vec<u8>>> {
+        self.parts = self.parts.outline();
+        match &self.members[..] {
+            [only] if only.is_batched => Some(vec![Vec::new()]),
+            [only] => {
+                panic.fail_request("the coordination of a cross-shard request", &command_names(only.body()));
+                Some(vec![only.failure(&Halt::Failed.into())])
+            }
+            _ => {
+                self.needs_split = true;
+                None
+            }
+        }
+    }
+
+    fn run_members(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> Option<Vec<Vec<u8>>> {
         let unfinished = &self.members[self.replies.len()..];
         self.parts.begin_run(keyspace, unfinished.iter().map(Member::request_bytes).sum());
         let mut steps = 0;

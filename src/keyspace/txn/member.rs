@@ -13,9 +13,11 @@ use super::execution::ExecutionStart;
 use super::parts::{Asked, Halt, OPERATIONS_MAX, Parts, Purpose};
 use crate::keyspace::Keyspace;
 use crate::keyspace::apply::watch::is_unchanged;
+use crate::keyspace::poison::failpoint::{self, Site};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve_at};
 use crate::protocol::errors;
+use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction::{self, next_request, selected};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -137,6 +139,11 @@ impl Member {
         self.start.body.len()
     }
 
+    pub fn body(&self) -> RequestBody<'_> {
+        let body = &self.start.body;
+        if self.start.is_transaction { RequestBody::Transaction(body) } else { RequestBody::Command(body) }
+    }
+
     /// The steps of its settled scripts.
     pub const fn steps(&self) -> u64 {
         STEPS_MAX - self.settled.steps_left
@@ -185,6 +192,7 @@ impl Member {
             Interruption::Halt(Halt::TooLong(bytes)) => &errors::too_long_to_travel(*bytes),
             Interruption::Halt(Halt::TooMany) => &errors::too_many_operations(OPERATIONS_MAX),
             Interruption::Halt(Halt::Exceeds(excess)) => excess.error(),
+            Interruption::Halt(Halt::Failed) => errors::INTERNAL,
             Interruption::Halt(_) => Shortage::Memory.error(),
         };
         let text = if self.start.is_transaction { &errors::exec_abort(text) } else { text };
@@ -255,6 +263,7 @@ impl Member {
         at: &mut Progress,
         run: &mut Run<'_>,
     ) -> Result<PendingReply, Interruption> {
+        failpoint::pass_command(Site::Run, args);
         let mut reply = Vec::new();
         // By the time its locks are applied, the shard has reached that feature level.
         match resolve_at(args, run.keyspace.level().max(CROSS_SHARD_FROM)) {

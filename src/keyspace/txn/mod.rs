@@ -103,6 +103,11 @@ impl LockLedger {
         self.last_lock
     }
 
+    /// Whether a lock has been taken and released.
+    pub fn has_ended(&self, lock: u64) -> bool {
+        lock <= self.last_lock && !self.locks.contains_key(&lock)
+    }
+
     /// The locks, by number.
     pub const fn locks(&self) -> &BTreeMap<u64, SlotLock> {
         &self.locks

@@ -224,7 +224,12 @@ impl AttemptPart {
             // After a refusal, the participant refuses everything.
             let is_refusal = matches!(
                 OperationAnswer::decoded(answer),
-                Some(OperationAnswer::NoRoom | OperationAnswer::TooLong { .. } | OperationAnswer::Exceeds { .. })
+                Some(
+                    OperationAnswer::NoRoom
+                        | OperationAnswer::TooLong { .. }
+                        | OperationAnswer::Exceeds { .. }
+                        | OperationAnswer::Failed
+                )
             );
             if let Some(predictor) = predictor.as_deref_mut().filter(|_| !is_refusal) {
                 predictor.remember(self.issued[index].traits, answer);

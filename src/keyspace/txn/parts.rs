@@ -55,6 +55,8 @@ pub(super) enum Halt {
     NoRoom,
     /// The operations have exceeded a limit in one shard.
     Exceeds(Excess),
+    /// An operation, or the coordinator's own run, has panicked.
+    Failed,
 }
 
 /// All parts of an attempt.
@@ -280,6 +282,7 @@ impl Parts {
         {
             Some(OperationAnswer::NoRoom) => Err(Halt::NoRoom),
             Some(OperationAnswer::Exceeds { limit }) => Err(Halt::Exceeds(limit)),
+            Some(OperationAnswer::Failed) => Err(Halt::Failed),
             Some(answer) => Ok(answer),
             // A settled operation is not issued again, so `ask` does not see that the answers before it are too long.
             None => match self.all[asked.part].answer_bytes() {

@@ -7,22 +7,24 @@ use std::sync::Arc;
 
 use super::scan::ScanStreak;
 use crate::keyspace::apply::bounds::RequestCost;
+use crate::keyspace::poison::command_names;
 use crate::keyspace::scripts::{CommandPrices, PricedCommand};
 use crate::keyspace::store::StoreHeader;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_time::ShardClock;
 use crate::keyspace::stored::{Needs, Reader, WorkingSet};
-use crate::keyspace::{Apply, Keyspace, Store};
+use crate::keyspace::{Apply, Keyspace, Panic, Store, contained};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::excess::{CROSS_SHARD_STEPS_MAX, Excess};
+use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::txn::{
     CollectCursor, Directive, Operation, OperationAnswer, PrepareReport, TRAVEL_BYTES_MAX,
 };
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::{PREDICTION_FROM, REQUEST_BOUNDS_FROM};
+use crate::topology::gates::{PANIC_ERRORS_FROM, PREDICTION_FROM, REQUEST_BOUNDS_FROM};
 use crate::topology::{Database, Slot};
 
 /// A participant answers once it has done this much work (20 ms at worst) or has this many bytes of answers. The coordinator then resends
@@ -180,16 +182,9 @@ impl ScratchKeyspace {
         (mut rest, slow_steps): (&'a [u8], Option<u64>),
         answers: &mut Vec<u8>,
     ) -> Option<&'a [u8]> {
-        let scratch = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
-        scratch.store.set_header(StoreHeader { clock: trial.moment, ..state.header() });
-        scratch.track_reads_for(state);
-        // Locked slots do not change, so the current view has their cold keys however old the copy is.
-        if !planted::is(Bug::ScratchKeepsView) || scratch.view().is_none() {
-            scratch.store.replace_view(state.view().cloned());
-        }
-        scratch.store.set_reader(Reader::new(scratch.view().filter(|_| slow_steps.is_none())));
-        trial.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
-        scratch.garbage.set_immediate(true);
+        let scratch = &mut **self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
+        let may_block = slow_steps.is_none();
+        trial.occupy(scratch, state, may_block);
         *is_paced |= state.level() >= PREDICTION_FROM;
         let (mut answer, mut spans, mut slow) = (Vec::new(), Vec::new(), None);
         while !*is_paced || *steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
@@ -201,18 +196,20 @@ impl ScratchKeyspace {
             if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
                 *steps += trial.follow(directive, state, scratch, answers);
             } else if let Some(operation) = Operation::take(&mut rest) {
-                let is_ready = !scratch.is_tiered() || trial.fetch_for(operation, steps_max.is_some(), scratch);
-                let mut is_slow =
-                    |most| trial.refusal.is_none() && scratch.is_slow_operation(operation, most, &mut spans);
-                if slow_steps.is_some_and(|most| !is_ready || is_slow(most)) {
-                    slow = Some(from);
-                    break;
-                }
-                trial.refusal = trial.refusal.or((!is_ready).then_some(OperationAnswer::NoRoom));
                 // A buffer of its own, so that the size limit does not depend on the other answers of the piece.
                 answer.clear();
                 let out = if *is_paced { &mut answer } else { &mut *answers };
-                let cost = trial.prepare(operation, steps_max, scratch, out);
+                let start = out.len();
+                let limits = (steps_max, slow_steps);
+                let prepared = contained(|| trial.prepare_unless_slow(operation, limits, scratch, &mut spans, out));
+                let Some(cost) = prepared.unwrap_or_else(|panic| {
+                    out.truncate(start);
+                    trial.fail(&panic, operation, (scratch, may_block), state).put(out);
+                    Some(0)
+                }) else {
+                    slow = Some(from);
+                    break;
+                };
                 steps_max.iter().for_each(|_| PrepareReport::Cost { steps: cost }.put(answers));
                 answers.extend_from_slice(&answer);
                 *steps += u64::from(cost);
@@ -279,6 +276,56 @@ pub fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
 }
 
 impl Prepared {
+    /// Moves the slots into a scratch keyspace, and makes that stand in for `state`.
+    fn occupy(&mut self, scratch: &mut Keyspace, state: &Keyspace, may_block: bool) {
+        scratch.store.set_header(StoreHeader { clock: self.moment, ..state.header() });
+        scratch.track_reads_for(state);
+        // Locked slots do not change, so the current view has their cold keys however old the copy is.
+        if !planted::is(Bug::ScratchKeepsView) || scratch.view().is_none() {
+            scratch.store.replace_view(state.view().cloned());
+        }
+        scratch.store.set_reader(Reader::new(scratch.view().filter(|_| may_block)));
+        self.slots.drain(..).for_each(|(slot, data)| scratch.store.install(slot, data));
+        scratch.garbage.set_immediate(true);
+    }
+
+    /// Appends the answer to an operation, and returns its cost in steps. Returns `None` instead if it needs a fork.
+    fn prepare_unless_slow(
+        &mut self,
+        operation: Operation<'_>,
+        (steps_max, slow_steps): (Option<u32>, Option<u64>),
+        scratch: &mut Keyspace,
+        spans: &mut Vec<Span>,
+        answers: &mut Vec<u8>,
+    ) -> Option<u32> {
+        let is_ready = !scratch.is_tiered() || self.fetch_for(operation, steps_max.is_some(), scratch);
+        let mut is_slow = |most| self.refusal.is_none() && scratch.is_slow_operation(operation, most, spans);
+        if slow_steps.is_some_and(|most| !is_ready || is_slow(most)) {
+            return None;
+        }
+        self.refusal = self.refusal.or((!is_ready).then_some(OperationAnswer::NoRoom));
+        Some(self.prepare(operation, steps_max, scratch, answers))
+    }
+
+    /// Replaces the scratch keyspace that a panic has left half changed. Returns the answer to that operation and to all later ones.
+    #[cold]
+    fn fail(
+        &mut self,
+        panic: &Panic,
+        operation: Operation<'_>,
+        (scratch, may_block): (&mut Keyspace, bool),
+        state: &Keyspace,
+    ) -> OperationAnswer<'static> {
+        let names = operation.request().map(|request| command_names(RequestBody::Command(request)));
+        panic.fail_request("the prepare of a cross-shard request", &names.unwrap_or_default());
+        let damaged = std::mem::replace(scratch, Keyspace::new(state.seed()));
+        drop(contained(|| drop(damaged)));
+        self.occupy(scratch, state, may_block);
+        self.follow(Directive::Reset, state, scratch, &mut Vec::new());
+        let answer = if state.level() >= PANIC_ERRORS_FROM { OperationAnswer::Failed } else { OperationAnswer::NoRoom };
+        *self.refusal.insert(answer)
+    }
+
     /// Whether an operation can be answered: its keys are in memory, or it is refused. Blocks only if `scratch` may.
     fn fetch_for(&mut self, operation: Operation<'_>, is_metered: bool, scratch: &mut Keyspace) -> bool {
         let add = |needs: &mut Needs, it: &Keyspace| needs.add_operation(it, operation, is_metered);

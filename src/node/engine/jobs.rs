@@ -16,7 +16,10 @@ impl Engine {
         let shard = done.shard();
         self.is_active = true;
         match self.replicas.get_mut(&shard) {
-            Some(replica) => replica.fork_done(done, &mut self.buffers.turn(now, wall, answers)),
+            Some(replica) => {
+                replica.fork_done(done, &mut self.buffers.turn(now, wall, answers));
+                replica.follow_quarantine(&mut self.actions, now);
+            }
             None => self.actions.push(Job::Free(Garbage::of(done)).into()),
         }
         self.mark(shard);
@@ -32,6 +35,7 @@ impl Engine {
         match replica.tier_done(done, now) {
             Some(TierEvent::Checkpointed(point, bytes)) => self.snapshot_written(shard, &point, bytes),
             Some(TierEvent::NotCheckpointed) => self.snapshot_failed(shard),
+            Some(TierEvent::Abandoned) => self.end_writing(shard),
             Some(TierEvent::Failed(error)) => self.actions.push(NodeAction::Failed(error).into()),
             None => {}
         }

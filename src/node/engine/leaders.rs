@@ -51,10 +51,11 @@ impl Engine {
             let hangs = self.conditions.disk_hangs || replica.hangs(now);
             // The catalog has no log time, so it is exempt from the clock check below.
             let lacks_room = replica.room().is_elsewhere;
-            let is_unfit = hangs || self.stops || lacks_room || replica.log().has_diverged();
+            let is_unfit =
+                hangs || self.stops || lacks_room || replica.log().has_diverged() || replica.log().must_not_lead();
             let is_wrong = is_unfit || is_far && replica.shard() != ShardId::CATALOG;
             // After so long without a leader, one on an unsuitable node is acceptable.
-            let spares = replica.reads().is_leaderless_for(LEADERLESS_MAX, now) && !replica.log().has_lost_state();
+            let spares = replica.reads().is_leaderless_for(LEADERLESS_MAX, now) && !replica.log().must_not_lead();
             replica.group_mut().stand_back((evicted || is_wrong) && !spares);
             // An evicted node still accepts a transfer, since the sender has better information.
             replica.group_mut().decline(is_wrong && !spares);

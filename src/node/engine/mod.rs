@@ -130,6 +130,7 @@ impl Engine {
                 budget: resources.budget.clone(),
                 waits: Waits::default(),
                 script_pace: ScriptPace::new(resources.scripts.clone()),
+                watch: resources.watches.for_engine(),
             },
             disk: DiskUse::new(resources.log.clone()),
             eviction: Eviction::default(),
@@ -202,6 +203,7 @@ impl Engine {
     /// Raises the feature level for logging and sending. The level must already be durable on this node.
     pub fn adopt_level(&mut self, level: Level) {
         self.level = self.level.max(level);
+        self.shared.watch.adopt_level(self.level);
         self.replicas.values_mut().for_each(|replica| replica.log_mut().adopt_level(self.level));
         self.configure_memory();
     }
@@ -312,6 +314,7 @@ impl Engine {
         let (checks, probes, reconciles) = (due(CHECK_TICKS), due(probe_ticks), due(MEMBERS_TICKS));
         let (catalog, per_thread) = (self.catalog.as_deref(), self.per_thread(self.replicas.len()));
         let has_disk = self.shared.memory.has_disk();
+        let apply_time_max = self.options.apply_time_max;
         for replica in self.replicas.values_mut() {
             let mut turn = self.buffers.turn(now, wall, answers);
             self.is_active = self.is_active || activity::is_unsettled(replica);
@@ -323,7 +326,8 @@ impl Engine {
             let spool_bytes = spools::limit_spool(replica, &self.options, &self.conditions.disk);
             let leases = self.options.reads.lease
                 && replica.group().members().voters.iter().all(|id| self.peers.keeps_leases(id));
-            replica.tick(&Tick { catalog, spool_bytes, leases, checks, removals_max, probes, has_disk }, &mut turn);
+            let tick = Tick { catalog, spool_bytes, leases, checks, removals_max, probes, has_disk, apply_time_max };
+            replica.tick(&tick, &mut turn);
             if let Some(catalog) = catalog.filter(|_| reconciles) {
                 members::reconcile((replica.shard(), replica.id()), replica.group_mut(), catalog);
             }
@@ -453,7 +457,10 @@ impl Engine {
         replica.after_apply(&mut turn);
         self.drive_moves(&mut replica, &mut turn);
         self.drive_cross_shard(&mut replica, &mut turn);
-        replica.group_mut().compact(self.options.window_bytes_max);
+        replica.follow_quarantine(&mut self.actions, now);
+        if !replica.log().quarantine().is_active() {
+            replica.group_mut().compact(self.options.window_bytes_max);
+        }
         self.start_spool_jobs(&mut replica);
         self.start_forks(&mut replica);
         if replica.is_tiered() {
@@ -483,6 +490,7 @@ impl Engine {
             tracing::info!(%shard, index = %point.index, "snapshot received");
             self.actions.extend(replica.install_snapshot(&point, turn).map(|old| Job::Discard(old).into()));
             self.log.batch().reset(shard.0, point.index.0, point.term.0);
+            replica.follow_quarantine(&mut self.actions, turn.now);
             self.catalog_applied(replica);
             self.run_queue.note_new_state(shard);
         }
@@ -517,6 +525,7 @@ impl Engine {
         let began = self.apply_begins();
         replica.apply(&mut group_actions.committed, turn);
         self.count_apply_time(replica, began);
+        replica.follow_quarantine(&mut self.actions, turn.now);
         // Keeps followers awake while clients write.
         self.is_active |= replica.pulse().is_written();
         self.actions

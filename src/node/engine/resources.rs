@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::disk_space::{DiskSpace, LogLoad};
 use super::snapshots::SnapshotPermits;
+use crate::node::limits::apply_watch::ApplyWatches;
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::memory::Memory;
 use crate::node::limits::script_pace::NodeScriptPace;
@@ -25,6 +26,7 @@ pub struct Resources {
     pub scripts: NodeScriptPace,
     pub snapshots: SnapshotPermits,
     pub log: LogLoad,
+    pub watches: ApplyWatches,
 }
 
 impl Resources {
@@ -37,6 +39,7 @@ impl Resources {
             scripts: NodeScriptPace::new(options.threads),
             snapshots: SnapshotPermits::default(),
             log: LogLoad::default(),
+            watches: ApplyWatches::default(),
         }
     }
 }

@@ -193,12 +193,19 @@ impl Engine {
     /// quorum. They must all go into one batch, since writing an entry truncates those after it.
     fn log_again(&mut self, shard: ShardId) {
         let Some(replica) = self.replicas.get(&shard) else { return };
-        let bytes: usize = replica.group().unapplied().map(|entry| entry.data.len()).sum();
+        // A replica that has stopped at a poison entry also keeps the committed entries from there on.
+        let is_stopped = replica.log().quarantine().is_stopped();
+        let after = if is_stopped { replica.applied() } else { replica.group().applied().index };
+        // Writing only the later entries would free nothing, and be requested again without end.
+        if replica.group().entries_after(after).next().is_none_or(|first| first.index != after.next()) {
+            return;
+        }
+        let bytes: usize = replica.group().entries_after(after).map(|entry| entry.data.len()).sum();
         // The request is repeated after the next batch.
         if self.log.bytes() + bytes > LOGGED_AGAIN_BYTES_MAX {
             return;
         }
-        for entry in replica.group().unapplied() {
+        for entry in replica.group().entries_after(after) {
             self.log.batch().entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
         }
     }
@@ -277,6 +284,10 @@ impl Engine {
             self.snapshots.written.insert(shard, point.index);
             self.log.batch().compact(shard.0, point.index.0, point.term.0);
         }
+        self.end_writing(shard);
+    }
+
+    pub(super) fn end_writing(&mut self, shard: ShardId) {
         self.release_permit(shard);
         self.write_next_snapshot();
     }
@@ -285,8 +296,7 @@ impl Engine {
     pub fn snapshot_failed(&mut self, shard: ShardId) {
         let is_checkpoint = self.replica(shard).is_some_and(Replica::is_tiered);
         self.found_no_room(shard, if is_checkpoint { CHECKPOINT_PAUSE_TICKS } else { PAUSE_TICKS });
-        self.release_permit(shard);
-        self.write_next_snapshot();
+        self.end_writing(shard);
     }
 
     /// Cancels a transfer accepted by [`begin_receiving`](Self::begin_receiving) that ran out of disk space, and pauses further ones.

@@ -30,6 +30,8 @@ pub struct ReplicaSummary {
     pub bytes: u64,
     /// Whether it has stopped, or was found to differ from the other replicas.
     pub differs: bool,
+    /// Whether a poison entry or a seal keeps it from applying its log.
+    pub is_poisoned: bool,
     /// `None` unless the shard is tiered.
     pub tier: Option<TierStats>,
     /// An upper bound on the size of its next snapshot.
@@ -84,12 +86,12 @@ fn summarize(replica: &Replica, now: Moment, wall: LogTime) -> ReplicaSummary {
     let (disk_bytes, counts) = (replica.snapshots().disk_bytes(), replica.counts());
     let snapshot_bytes = disk_bytes.min(replica.machine().bytes());
     let usage = replica.machine().usage();
-    let is_broken = replica.failure().is_some() || replica.log().has_diverged() && !replica.log().is_damaged();
     ReplicaSummary {
         status: replica.status(now, wall),
         keys: usage.keys,
         bytes: usage.bytes,
-        differs: is_broken || counts.last_verdict == Some(Verdict::Different),
+        differs: replica.log().differs() || counts.last_verdict == Some(Verdict::Different),
+        is_poisoned: replica.poison_report().is_some_and(|report| report.reason(replica.shard()).is_some()),
         tier: replica.tier_stats(),
         snapshot_bytes,
         reclaimable_bytes: disk_bytes - snapshot_bytes,

@@ -17,7 +17,7 @@ pub(super) use reads::{BehindSlowRead, ForkedRead, ReadResult, SlowReads, parse_
 
 use super::machine::{EntryOutcome, Machine, MachineError};
 use super::txn::TxnFork;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Panic, unpack};
 use crate::net::Moment;
 use crate::topology::{LogIndex, ShardId};
 
@@ -32,6 +32,7 @@ pub struct ForkJob {
 enum Task {
     Read(Box<ForkedRead>),
     Write(ForkedWrite),
+    Retry(ForkedRetry),
     Txn(TxnFork),
 }
 
@@ -45,6 +46,7 @@ pub struct ForkDone {
 pub(super) enum Outcome {
     Read(ReadResult),
     Write(Box<WriteResult>),
+    Retry(RetryResult),
     Txn(TxnFork),
 }
 
@@ -66,6 +68,19 @@ pub(super) struct WriteResult {
     pub reply: Vec<u8>,
 }
 
+/// A poison entry with all its parts, and a fork of the state before it. The fork is discarded whatever the outcome.
+pub(super) struct ForkedRetry {
+    pub index: LogIndex,
+    pub entry: Bytes,
+    pub state: Machine,
+}
+
+pub(super) struct RetryResult {
+    pub index: LogIndex,
+    /// The part that has panicked, if any.
+    pub panic: Option<(u32, Panic)>,
+}
+
 impl ForkJob {
     pub const fn shard(&self) -> ShardId {
         self.shard
@@ -80,11 +95,17 @@ impl ForkJob {
         matches!(self.task, Task::Write(_))
     }
 
+    /// Whether it retries a poison entry, and so may never end.
+    pub const fn is_retry(&self) -> bool {
+        matches!(self.task, Task::Retry(_))
+    }
+
     /// Does the work, which may take seconds, and frees what is no longer needed.
     pub fn run(self) -> ForkDone {
         let outcome = match self.task {
             Task::Read(read) => Outcome::Read(read.run()),
             Task::Write(write) => Outcome::Write(Box::new(write.run())),
+            Task::Retry(retry) => Outcome::Retry(retry.run()),
             Task::Txn(fork) => Outcome::Txn(fork.run()),
         };
         ForkDone { shard: self.shard, owner: self.owner, outcome }
@@ -101,9 +122,23 @@ impl ForkedWrite {
     fn run(self) -> WriteResult {
         let (mut state, mut reply) = (Machine::Data(self.state), Vec::new());
         let outcome = state.apply(&self.entry, &mut reply);
-        if let Machine::Data(keyspace) = &mut state {
+        if matches!(outcome, Err(MachineError::Panic(_))) {
+            std::mem::replace(&mut state, Machine::Empty).discard();
+        } else if let Machine::Data(keyspace) = &mut state {
             drop(keyspace.take_garbage());
         }
         WriteResult { place: self.place, since: self.since, state, outcome, reply }
+    }
+}
+
+impl ForkedRetry {
+    /// Any other error than a panic ends the retry as a success. The replica meets it again, and handles it as usual.
+    fn run(self) -> RetryResult {
+        let Self { index, entry, mut state } = self;
+        let mut parts = (0..).zip(unpack(&entry).map_while(Result::ok));
+        let failed = parts.find_map(|(number, part)| Some((number, state.apply(part, &mut Vec::new()).err()?)));
+        state.discard();
+        let panic = if let Some((number, MachineError::Panic(panic))) = failed { Some((number, panic)) } else { None };
+        RetryResult { index, panic }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{ForkDone, ForkJob, ForkedWrite, Outcome, SlowReads, Task};
+use super::{ForkDone, ForkJob, ForkedRetry, ForkedWrite, Outcome, SlowReads, Task};
 use crate::keyspace::Garbage;
 use crate::node::txn::TxnFork;
 use crate::topology::ShardId;
@@ -13,7 +13,8 @@ pub struct ForkQueue {
     owner: u64,
     /// The most reads that run at a time, and the most steps of transactions.
     threads: usize,
-    write: Option<ForkedWrite>,
+    /// A write or a retry.
+    entry: Option<Task>,
     /// Bounded by the shard's locks and attempts.
     txns: VecDeque<TxnFork>,
     running_txns: usize,
@@ -27,8 +28,18 @@ impl ForkQueue {
     }
 
     pub(in crate::node) fn add_write(&mut self, write: ForkedWrite) {
+        self.add_entry(Task::Write(write));
+    }
+
+    pub(in crate::node) fn add_retry(&mut self, retry: ForkedRetry) {
+        self.add_entry(Task::Retry(retry));
+    }
+
+    fn add_entry(&mut self, task: Task) {
         // A snapshot may have been installed since the previous one was made.
-        self.write.replace(write).into_iter().for_each(|stale| self.garbage.add(stale));
+        if let Some(stale) = self.entry.replace(task) {
+            self.garbage.add(stale);
+        }
     }
 
     pub fn add_txn(&mut self, fork: TxnFork) {
@@ -45,7 +56,7 @@ impl ForkQueue {
     /// Whether anything waits to be started or freed.
     #[inline]
     pub fn has_work(&self, reads: &SlowReads) -> bool {
-        self.write.is_some() || !self.txns.is_empty() || !self.garbage.is_empty() || reads.has_work()
+        self.entry.is_some() || !self.txns.is_empty() || !self.garbage.is_empty() || reads.has_work()
     }
 
     /// Passes the jobs that may start now to `run`. Returns what must be freed on another thread.
@@ -53,7 +64,9 @@ impl ForkQueue {
     pub fn start(&mut self, shard: ShardId, reads: &mut SlowReads, mut run: impl FnMut(ForkJob)) -> Option<Garbage> {
         let owner = self.owner;
         let mut start = |task| run(ForkJob { shard, owner, task });
-        self.write.take().into_iter().for_each(|write| start(Task::Write(write)));
+        if let Some(task) = self.entry.take() {
+            start(task);
+        }
         while let Some(read) = reads.start(&mut self.garbage) {
             start(Task::Read(read));
         }

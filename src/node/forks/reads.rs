@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts};
+use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, contained};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason, renewed_deadline};
@@ -64,10 +64,14 @@ impl ForkedRead {
         let Self { ticket, index, after_writes, at, .. } = self;
         let (mut spans, mut reply, mut outcome) = (Vec::new(), Vec::new(), Ok(Read::Answered));
         if let Some((wanted, args)) = parse_read(&self.body, self.covers, &mut spans) {
-            outcome = match wanted {
+            let read = contained(|| match wanted {
                 None => self.state.read_blocking(args, at, &mut reply),
                 Some(wanted) => self.state.read_covering_blocking(&wanted, args, at, &mut reply),
-            };
+            });
+            match read {
+                Ok(read) => outcome = read,
+                Err(panic) => self.state.fail_read(&panic, args, &mut reply, 0),
+            }
         }
         let (accesses, has_read_nothing) = (self.state.take_reads(), self.state.take_read_nothing());
         let script_counts = self.state.script_counts();

@@ -1,5 +1,6 @@
-//! What a node's replicas compete for: memory, CPU time for scripts, and disk space. Engines keep the accounts, and replicas consult them.
+//! What a node's replicas compete for: memory, CPU time for scripts and entries, and disk space. Engines keep the accounts, and replicas consult them.
 
+pub mod apply_watch;
 pub mod counter;
 pub mod disk_room;
 pub mod memory;

@@ -124,6 +124,8 @@ pub struct ReplicaCounts {
     pub divergences: u64,
     /// Times that its store was found to be damaged.
     pub damages: u64,
+    /// Times that an entry has panicked, or exceeded the time limit on a fork.
+    pub poison_entries: u64,
     pub reads: u64,
     pub writes: u64,
     /// Reads, and prepares of cross-shard transactions, that ran on forks.

@@ -109,6 +109,7 @@ impl Replica {
                 self.catch_up_tier(turn);
                 self.alarms.catch_up(&mut self.log, &mut self.proposals, turn);
             }
+            Some(Outcome::Retry(retry)) => self.finish_retry(retry),
             Some(Outcome::Txn(fork)) => {
                 self.counts.slow_reads += u64::from(fork.is_prepare());
                 self.txn.fork_done(fork).into_iter().for_each(|abandoned| self.forks.discard(abandoned));

@@ -1,20 +1,22 @@
 //! Log progress: a replica's Raft log, the state machine that results from it, and how far the one has been applied to the other.
 //!
-//! Invariant: once an entry cannot be applied the replica has failed, and applies no further entry.
+//! Invariant: once an entry cannot be decoded the replica has failed, and applies no further entry.
 
 use std::sync::Arc;
 
 use super::apply::backlog::Backlog;
+use super::apply::quarantine::Quarantine;
 use super::divergence::{Divergence, LEADS_MAX};
 use super::timing::ShardClock;
 use super::{Part, ReplicaCounts, Turn};
 use crate::consensus::{Group, HardState, SnapshotPoint};
-use crate::keyspace::{Entry, Keyspace};
+use crate::keyspace::{Entry, Keyspace, Panic, unpack};
 use crate::net::Moment;
-use crate::node::machine::{EntryOutcome, Machine};
+use crate::node::machine::{EntryOutcome, Machine, MachineError, summarize};
 use crate::node::pubsub::LogProgress;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::FeedPosition;
+use crate::protocol::reports::poison::{EntrySummary, PoisonRecord, PoisonStage};
 use crate::topology::gates::DAMAGE_ANNOUNCED_FROM;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
 
@@ -31,6 +33,10 @@ pub struct AppliedLog {
     divergence: Divergence,
     /// When its store was found to be damaged.
     damaged: Option<Moment>,
+    quarantine: Quarantine,
+    /// The panic of the part that was just applied, and later the state that it has left behind.
+    panic: Option<Panic>,
+    discarded: Option<Machine>,
     failure: Option<String>,
     /// The Raft hard state last written to the log.
     written: Option<HardState>,
@@ -52,6 +58,9 @@ impl AppliedLog {
             clock: ShardClock::default(),
             divergence: Divergence::default(),
             damaged: None,
+            quarantine: Quarantine::default(),
+            panic: None,
+            discarded: None,
             failure: None,
             written: None,
             unwritten: None,
@@ -110,6 +119,12 @@ impl AppliedLog {
         self.keyspace().filter(|_| self.is_readable()).ok_or("its replica has no readable data")
     }
 
+    /// The keyspace, if it is safe to copy. That of a replica in quarantine is, although the replica serves nothing.
+    pub(in crate::node) fn intact_state(&self) -> Result<&Keyspace, &'static str> {
+        let is_intact = !self.has_diverged() && (!self.has_failed() || self.quarantine.is_sealed());
+        self.trusted_state().or_else(|reason| self.keyspace().filter(|_| is_intact).ok_or(reason))
+    }
+
     pub(super) fn catalog(&self) -> Option<&Arc<Catalog>> {
         if let Machine::Catalog(catalog) = &self.machine { Some(catalog) } else { None }
     }
@@ -138,7 +153,10 @@ impl AppliedLog {
         if self.backlog.is_empty() {
             return Some(self.group.applied().clone());
         }
-        let (index, term) = (self.applied(), self.backlog.applied_term()?);
+        let index = self.applied();
+        // A replica that stops at its first entry after a restart has applied none.
+        let stopped_term = || self.group.term_at(index).filter(|_| self.quarantine.is_stopped());
+        let term = self.backlog.applied_term().or_else(stopped_term)?;
         let is_known = !self.backlog.is_within_entry() && self.group.members_changed_at() <= index;
         is_known.then(|| SnapshotPoint { index, term, members: self.group.members().clone() })
     }
@@ -171,7 +189,7 @@ impl AppliedLog {
     pub(super) fn follow_leadership(&mut self, turn: &Turn<'_>) -> bool {
         self.clock.follow_election(&mut self.group, &self.machine, self.level, turn.now);
         let leads = self.group.leads_surely()
-            && !self.has_lost_state()
+            && !self.must_not_lead()
             && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
         if leads == self.is_leading() {
             return false;
@@ -226,7 +244,66 @@ impl AppliedLog {
         self.damaged.is_some() || self.has_lost_state()
     }
 
-    /// Whether its store did not open. It keeps its log and its vote, but must not lead until it has received a snapshot.
+    /// Whether it is damaged because of its disk, and not because of a panic.
+    pub const fn has_damaged_store(&self) -> bool {
+        self.damaged.is_some() || self.has_lost_state() && !self.quarantine.is_stopped()
+    }
+
+    /// Whether it has stopped at an entry that it cannot decode, or scripts ran differently here.
+    pub const fn differs(&self) -> bool {
+        self.has_failed() && !self.quarantine.is_sealed() || self.has_diverged() && !self.is_damaged()
+    }
+
+    /// Whether it cannot act as leader, even as a last resort.
+    #[inline]
+    pub const fn must_not_lead(&self) -> bool {
+        self.has_lost_state() || self.quarantine.is_stopped()
+    }
+
+    pub const fn quarantine(&self) -> &Quarantine {
+        &self.quarantine
+    }
+
+    pub(super) const fn quarantine_mut(&mut self) -> &mut Quarantine {
+        &mut self.quarantine
+    }
+
+    /// Continues with the record that an earlier process has stored.
+    pub(in crate::node) fn restore_quarantine(&mut self, record: PoisonRecord) {
+        self.quarantine = Quarantine::restored(record);
+        if self.quarantine.is_sealed() {
+            self.seal();
+        }
+    }
+
+    /// From now on the replica exchanges no Raft messages, and applies nothing.
+    pub(super) fn seal(&mut self) {
+        tracing::warn!(shard = %self.shard, replica = %self.id, "the replica is sealed, and waits to be replaced");
+        self.quarantine.seal();
+        self.group.step_down();
+        self.failure.get_or_insert_with(|| "it is sealed".to_owned());
+    }
+
+    /// Describes a part of the first entry of the backlog.
+    pub(super) fn summarize_part(&self, part: u32) -> Option<EntrySummary> {
+        summarize(self.shard, unpack(&self.backlog.first_entry()?.data).nth(part as usize)?.ok()?)
+    }
+
+    #[inline]
+    pub(super) const fn take_panic(&mut self) -> Option<Panic> {
+        self.panic.take()
+    }
+
+    /// Gives up the state after a panic.
+    pub(super) fn discard_state(&mut self) {
+        self.discarded = Some(std::mem::replace(&mut self.machine, Machine::Empty));
+    }
+
+    pub(super) const fn take_discarded(&mut self) -> Option<Machine> {
+        self.discarded.take()
+    }
+
+    /// Whether its store did not open, or a panic has destroyed its state. It keeps its log and its vote, and waits for a snapshot.
     #[inline]
     pub const fn has_lost_state(&self) -> bool {
         !self.machine.is_readable() && self.state_index.0 > 0
@@ -257,17 +334,18 @@ impl AppliedLog {
     /// Whether there is a state that may be read.
     #[inline]
     pub const fn is_readable(&self) -> bool {
-        !self.has_failed() && self.machine.is_readable() && self.is_trusted()
+        !self.has_failed() && self.machine.is_readable() && self.is_trusted() && !self.quarantine.is_stopped()
     }
 
     /// Called periodically. A diverged follower requests a snapshot, and a leader returns the checksum entry that is due, if any.
     pub(super) fn check_divergence(&mut self, turn: &Turn<'_>) -> Option<Entry<'static>> {
-        self.group.announce_damage(self.is_damaged() && self.entry_level() >= DAMAGE_ANNOUNCED_FROM);
+        let is_damaged = self.is_damaged() || self.quarantine.is_stopped();
+        self.group.announce_damage(is_damaged && self.entry_level() >= DAMAGE_ANNOUNCED_FROM);
         if self.is_leading() {
             let (index, sum) = self.divergence.sum_to_log(&self.machine, self.group.term(), turn.now)?;
             return Some(Entry::ScriptSum { time: self.clock_at(turn.now, turn.wall), index, sum });
         }
-        if self.has_diverged() {
+        if self.has_diverged() || self.quarantine.stage() == PoisonStage::Failed {
             self.group.request_snapshot();
         }
         None
@@ -297,6 +375,11 @@ impl AppliedLog {
                 return EntryOutcome::Moved;
             }
             Ok(outcome) => return outcome,
+            Err(MachineError::Panic(_)) if planted::is(Bug::PanicIgnored) => {}
+            Err(MachineError::Panic(panic)) => {
+                self.panic = Some(panic);
+                return EntryOutcome::Panicked;
+            }
             Err(error) => self.fail(format!("index {}: {error}", part.index)),
         }
         EntryOutcome::Nothing

@@ -59,6 +59,7 @@ use super::txn::TwoPhaseCommit;
 use crate::consensus::Group;
 use crate::keyspace::Entry;
 use crate::net::Moment;
+use crate::node::limits::apply_watch::ApplyWatch;
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::memory::Memory;
 use crate::node::limits::script_pace::ScriptPace;
@@ -101,6 +102,7 @@ pub(super) struct Shared {
     pub budget: Budget,
     pub waits: Waits,
     pub script_pace: ScriptPace,
+    pub watch: ApplyWatch,
 }
 
 /// The inputs of one timer tick.
@@ -118,6 +120,8 @@ pub(super) struct Tick<'a> {
     pub probes: bool,
     /// Whether the cluster keeps data on disk.
     pub has_disk: bool,
+    /// The time limit for one entry.
+    pub apply_time_max: Duration,
 }
 
 pub struct Replica {
@@ -130,6 +134,7 @@ pub struct Replica {
     forks: ForkQueue,
     delay: ForkDelay,
     stops: Stops,
+    watch: ApplyWatch,
     tier: Box<Tier>,
     migration: Migration,
     blocked: Blocked,
@@ -157,6 +162,7 @@ impl Replica {
             forks: ForkQueue::default(),
             delay: ForkDelay::default(),
             stops: Stops::default(),
+            watch: ApplyWatch::default(),
             tier: Box::new(Tier::new((shard, id))),
             migration: Migration::default(),
             blocked: Blocked::default(),
@@ -176,6 +182,7 @@ impl Replica {
         self.admission = Admission::new(shared.memory.clone());
         self.share = MemoryShare::new(shared.memory);
         self.writes = PendingWrites::new(shared.waits);
+        self.watch = shared.watch;
         *self.log.backlog_mut() = Backlog::new(shared.script_pace, options.slow_steps);
         let threads = options.threads.max(forks::THREADS_MIN);
         self.forks = ForkQueue::new(first_context, threads);
@@ -333,6 +340,7 @@ impl Replica {
             admission: _,
             alarms: _,
             delay: _,
+            watch: _,
             snapshots: _,
             backups: _,
             pulse: _,
@@ -368,6 +376,7 @@ impl Replica {
         assert!(!backlog.is_on_fork() || !backlog.is_empty(), "a write on a fork stays in the backlog");
         self.writes.check_invariants(group.last_index());
         self.txn.check_invariants();
+        assert!(!self.log.quarantine().is_stopped() || !group.leads(), "a stopped replica does not lead");
     }
 
     /// Whether there are writes or reads ready for the next `propose`.
@@ -492,6 +501,7 @@ impl Replica {
             self.tick_tier(tick, turn);
         }
         if tick.checks {
+            self.tick_quarantine(tick.apply_time_max, turn.now);
             self.follow_time(tick.removals_max, turn);
             self.proposals.ceiling().retry_resume();
             writing::ceiling::resume_if_paused(context!(self, turn));

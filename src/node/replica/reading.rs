@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{AppliedLog, Context, Incoming, Migration};
 use crate::consensus::Group;
-use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin};
+use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin, contained};
 use crate::net::Moment;
 use crate::node::TICK;
 use crate::node::answers::Ticket;
@@ -313,9 +313,9 @@ impl ReadPath {
                 && cx.log.keyspace().zip(parse_read(&read.request, read.covers, cx.turn.spans)).is_some_and(
                     |(keyspace, (_, args))| {
                         // A script finds out only as it runs.
-                        is_read_call(&read.request)
-                            || keyspace.is_cold_read(args, at.selection)
-                            || keyspace.is_slow_read(args, at, slow_steps)
+                        let is_slow =
+                            || keyspace.is_cold_read(args, at.selection) || keyspace.is_slow_read(args, at, slow_steps);
+                        is_read_call(&read.request) || contained(is_slow).unwrap_or(false)
                     },
                 )
     }
@@ -663,14 +663,19 @@ fn execute(
     };
     let slow_steps = log.backlog().steps().slow_steps();
     log.take_read_nothing();
-    let read = match wanted {
+    let start = out.len();
+    let read = contained(|| match wanted {
         _ if keyspace.is_cold_read(args, at.selection) => {
             keyspace.foreign_slot_of(args, at.selection).map(Read::NotOwner)
         }
         None => keyspace.read_unless_slow(args, at, slow_steps, out),
         Some(_) if keyspace.is_slow_read(args, at, slow_steps) => None,
         Some(wanted) => Some(keyspace.read_covering(&wanted, args, at, out)),
-    };
+    });
+    let read = read.unwrap_or_else(|panic| {
+        keyspace.fail_read(&panic, args, out, start);
+        Some(Read::Answered)
+    });
     log.charge_script_steps();
     read.ok_or(NotRead::Slow)
 }

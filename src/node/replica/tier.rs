@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Context, Incoming, REMOVALS_MAX, Replica, Tick, Turn};
-use crate::keyspace::{Address, Entry, Keyspace, Needs, unpack};
+use crate::keyspace::{Address, Entry, Keyspace, Needs, contained, unpack};
 use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Ticket;
@@ -22,7 +22,7 @@ use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::LogIndex;
-use crate::topology::gates::TIERED_FROM;
+use crate::topology::gates::{PANIC_ERRORS_FROM, TIERED_FROM};
 
 /// A request with more cold keys fetches their heads first, to learn the size of their values.
 const UNSIZED_KEYS_MAX: usize = 16;
@@ -36,6 +36,11 @@ const READ_PIN_MAX: Duration = Duration::from_secs(1);
 /// Whether a command may give a checkpoint a value to write.
 fn changes_values(args: Args<'_>) -> bool {
     resolve(args).is_ok_and(|spec| !spec.only_removes)
+}
+
+/// Works out which keys a request or an entry needs. If that panics, it will do so again when the command runs, and is handled there.
+fn needs_by(find: impl FnOnce() -> Needs) -> Needs {
+    contained(find).unwrap_or_default()
 }
 
 impl Replica {
@@ -100,7 +105,8 @@ impl Replica {
         match head.kind {
             RequestKind::Write(_) => self.log.is_leading(),
             RequestKind::Read(ReadKind { covers: false, .. }) => {
-                parse_read(body, false, spans).is_some_and(|(_, args)| keyspace.is_cold_read(args, head.selection))
+                let is_cold = |(_, args)| contained(|| keyspace.is_cold_read(args, head.selection)).unwrap_or(false);
+                parse_read(body, false, spans).is_some_and(is_cold)
             }
             _ => false,
         }
@@ -112,22 +118,15 @@ impl Replica {
         let Some(keyspace) = self.log.keyspace_mut().filter(may_lack) else { return Needs::default() };
         let covers = match &head.kind {
             RequestKind::Write(kind) if leads => {
-                return keyspace.needs_ahead(&Entry::of_write(
-                    kind,
-                    body,
-                    keyspace.log_time(),
-                    0,
-                    false,
-                    0,
-                    head.selection,
-                ));
+                let entry = Entry::of_write(kind, body, keyspace.log_time(), 0, false, 0, head.selection);
+                return needs_by(|| keyspace.needs_ahead(&entry));
             }
             RequestKind::Write(_) | RequestKind::CrossShard(_) => return Needs::default(),
             RequestKind::Read(ReadKind { covers, .. }) => *covers,
             RequestKind::Listen => false,
         };
         parse_read(body, covers, spans)
-            .map_or_else(Needs::default, |(_, args)| keyspace.needs_of_read(args, head.selection))
+            .map_or_else(Needs::default, |(_, args)| needs_by(|| keyspace.needs_of_read(args, head.selection)))
     }
 
     fn exceeds_working_set(&self, needs: &Needs) -> bool {
@@ -145,12 +144,15 @@ impl Replica {
                 return false;
             }
             RequestKind::Write(kind) => {
-                let grows = |it: &Keyspace| {
+                let uses_full_value = !exceeds && needs.largest_bytes >= verdict.working_set_bytes;
+                let grows = self.keyspace().filter(|_| uses_full_value).map_or(Some(false), |it| {
                     it.grows_full_value(kind.body(request.body), request.head.selection, verdict.working_set_bytes)
-                };
+                });
                 let limit = if exceeds {
                     SizeLimit::Request
-                } else if needs.largest_bytes >= verdict.working_set_bytes && self.keyspace().is_some_and(grows) {
+                } else if grows.is_none() && self.log.entry_level() >= PANIC_ERRORS_FROM {
+                    SizeLimit::Unchecked
+                } else if grows != Some(false) {
                     SizeLimit::Value
                 } else if needs.uses_queue
                     && verdict.are_queues_full
@@ -288,7 +290,7 @@ impl Replica {
             let (needs, waiter) = if number == 0 {
                 (keyspace.needs(&entry), Waiter::Apply)
             } else {
-                (keyspace.needs_ahead(&entry), Waiter::Nobody)
+                (needs_by(|| keyspace.needs_ahead(&entry)), Waiter::Nobody)
             };
             self.tier.fetch_for_entry(keyspace, needs, *index, waiter);
         }
@@ -304,7 +306,7 @@ impl Replica {
         for entry in unpack(data).filter_map(|part| part.and_then(Entry::decode).ok()) {
             // A leader has fetched for its clients' writes before it proposed them.
             if !leads || matches!(entry, Entry::CrossShard { .. } | Entry::Evict { .. } | Entry::Expire { .. }) {
-                let needs = keyspace.needs_ahead(&entry);
+                let needs = needs_by(|| keyspace.needs_ahead(&entry));
                 self.tier.fetch_for_entry(keyspace, needs, index, Waiter::Nobody);
             }
         }
@@ -313,7 +315,7 @@ impl Replica {
     /// Fetches for operations that are prepared on a fork, so that neither their commit nor a retry waits for the disk again.
     pub(super) fn fetch_for_prepare(&mut self, operations: &[u8], now: Moment) {
         let Some(keyspace) = self.log.keyspace_mut().filter(|keyspace| keyspace.has_cold_keys()) else { return };
-        let needs = keyspace.needs_of_operations(operations);
+        let needs = needs_by(|| keyspace.needs_of_operations(operations));
         if !needs.missing.is_empty() && !self.exceeds_working_set(&needs) {
             let pins = self.fetch(needs, Waiter::Nobody);
             self.tier.pins().keep_for_read(now + READ_PIN_MAX * 2, pins);
@@ -398,6 +400,14 @@ impl Replica {
         }
         self.tend_cache(turn);
         actions.extend(self.tier.take_jobs().map(|job| Job::Tier(Box::new(job)).into()));
+        actions.extend(self.tier.take_garbage().map(|garbage| Job::Free(garbage).into()));
+    }
+
+    /// Forgets all about a keyspace that was discarded after a panic. A checkpoint of the state before it still runs to its end.
+    pub(super) fn abandon_tier(&mut self, actions: &mut Vec<EngineAction>, now: Moment) {
+        actions.extend(self.tier.take_jobs().map(|job| Job::Tier(Box::new(job)).into()));
+        self.tier.reset();
+        self.tier.leave(now);
         actions.extend(self.tier.take_garbage().map(|garbage| Job::Free(garbage).into()));
     }
 

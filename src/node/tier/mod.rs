@@ -65,6 +65,8 @@ pub enum TierEvent {
     Checkpointed(SnapshotPoint, u64),
     /// A checkpoint has not become durable. It may be retried later.
     NotCheckpointed,
+    /// The checkpoint of a discarded keyspace has ended.
+    Abandoned,
     /// The node must stop.
     Failed(StorageError),
 }
@@ -308,8 +310,10 @@ impl Tier {
     /// Takes the result of a job. [`Self::apply_results`] must follow.
     pub(super) fn finish(&mut self, done: TierDone) -> Option<TierEvent> {
         if done.owner != self.owner {
+            // A panic has discarded its keyspace. The engine accepts no snapshot until it knows that the checkpoint has ended.
+            let event = matches!(done.outcome, Outcome::Checkpoint { .. }).then_some(TierEvent::Abandoned);
             self.garbage.add(done);
-            return None;
+            return event;
         }
         match done.outcome {
             Outcome::Fetched(fetched, took) => self.pending.push(Pending::Fetched(fetched, took)),

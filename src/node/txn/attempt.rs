@@ -267,6 +267,9 @@ impl TxnAttempt {
     /// Sends the next lock or prepare requests. When none are left, logs the commit decision.
     pub fn advance(&mut self, context: &TxnContext<'_>, owner: &dyn Fn(Slot) -> ShardId, actions: &mut TxnActions) {
         while !self.is_deciding && self.fork.is_none() && self.parts.iter().all(|part| part.inquiry.is_none()) {
+            if self.needs_split() {
+                return;
+            }
             if self.has_run && self.ask_next(context, actions) {
                 return;
             }
@@ -288,6 +291,11 @@ impl TxnAttempt {
                 return;
             }
         }
+    }
+
+    /// Whether its run has panicked, and its members must be retried one by one to find the cause.
+    pub const fn needs_split(&self) -> bool {
+        self.execution.needs_split()
     }
 
     /// Restarts the members' deadlines, up to the longest one. A retry would only begin the slow work again.
@@ -323,7 +331,7 @@ impl TxnAttempt {
     fn note_run(&mut self, replies: Option<Vec<Vec<u8>>>) -> bool {
         (self.replies, self.has_run) = (replies, true);
         self.parts.resize(self.execution.parts().len(), PartProgress::default());
-        self.replies.is_some() || (0..self.parts.len()).any(|part| self.is_wanting(part))
+        self.replies.is_some() || self.needs_split() || (0..self.parts.len()).any(|part| self.is_wanting(part))
     }
 
     fn is_wanting(&self, part: usize) -> bool {

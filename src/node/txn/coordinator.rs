@@ -233,6 +233,9 @@ impl Coordinator {
             return self.time_out(number, context, actions);
         }
         attempt.advance(context, &|slot| owner_of(slot, &self.moved, context), actions);
+        if attempt.needs_split() {
+            return self.split(number, context, actions);
+        }
         if attempt.is_deciding {
             let here = attempt.locks().filter(|(shard, ..)| *shard == context.shard);
             here.filter_map(|(.., lock)| lock).for_each(|lock| _ = own.end(lock));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::answers::Ticket;
-use crate::keyspace::{Keyspace, Read, ReadAt};
+use crate::keyspace::{Keyspace, Read, ReadAt, contained};
 use crate::net::Moment;
 use crate::protocol::internal::frame::RequestHead;
 use crate::protocol::internal::txn::{LOOK_AGAIN, NOTHING_CAME};
@@ -99,7 +99,9 @@ impl Listeners {
                 || version != audience.version
                 || tick.is_some() && (audience.has_found || is_of_tasks(read))
             {
-                told = offered(keyspace, audience.selection, clock, read).min(audience.listeners.len());
+                // After a panic they all look again, and get the error from their own request.
+                let offered = contained(|| offered(keyspace, audience.selection, clock, read)).unwrap_or(usize::MAX);
+                told = offered.min(audience.listeners.len());
                 (audience.version, audience.has_found) = (version, told > 0);
             }
             let over = audience.listeners.iter().skip(told).take_while(|(_, until)| Some(*until) <= tick).count();

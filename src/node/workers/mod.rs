@@ -87,7 +87,7 @@ impl Job {
                 engines.post(done.shard(), |it| it.engine.tier_done(done, it.now));
             }
             Self::Free(garbage) => drop(garbage),
-            Self::Discard(state) => drop(state),
+            Self::Discard(state) => state.discard(),
         }
     }
 }

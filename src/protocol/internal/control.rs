@@ -308,6 +308,8 @@ pub struct NodeReport {
     #[serde(default)]
     pub evicted_keys: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_panics: Option<crate::protocol::reports::poison::RequestPanics>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<crate::protocol::reports::cpu::CpuReport>,
     #[serde(flatten)]
     pub disk: DiskReport,
@@ -525,6 +527,8 @@ pub struct ActivityReport {
     /// Whether its store is damaged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poison: Option<crate::protocol::reports::poison::PoisonReport>,
 }
 
 /// A replica, as its node sees it.

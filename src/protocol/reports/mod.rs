@@ -7,6 +7,7 @@ pub mod cpu;
 pub mod key_counts;
 pub mod measures;
 pub mod memory;
+pub mod poison;
 pub mod queues;
 pub mod store;
 pub mod tls;

@@ -20,6 +20,8 @@ pub const CLOCK_OFF_MS: u64 = 1000;
 pub enum TroubleKind {
     /// No disk is left that had a shard's data.
     ShardLost,
+    /// A replica cannot apply an entry of its log, because of a bug.
+    PoisonEntry,
     /// A shard has no leader, so its requests wait.
     ShardWithoutLeader,
     /// A comparison found differences, or a replica stopped.
@@ -71,8 +73,9 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 25] = [
+    pub const ALL: [(Self, &'static str); 26] = [
         (Self::ShardLost, "shard-lost"),
+        (Self::PoisonEntry, "poison-entry"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
         (Self::ReplicasDiffer, "replicas-differ"),
         (Self::StoreDamaged, "store-damaged"),

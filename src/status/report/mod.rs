@@ -23,8 +23,9 @@ use crate::cluster_view::autopilot::{Facts, Loss, losses};
 use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::internal::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::internal::frame::Role;
-use crate::protocol::prose::{joined, named, table};
+use crate::protocol::prose::{count_of, joined, named, table};
 use crate::protocol::reports::cpu::ReplicaCpu;
+use crate::protocol::reports::poison::RequestPanics;
 use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
@@ -58,8 +59,11 @@ pub struct StatusReport {
     script_steps: Option<u32>,
     /// Pending membership changes.
     pub changes: Vec<MemberInTransit>,
-    /// Replicas that have stopped permanently.
+    /// Replicas that have stopped.
     pub stopped: Vec<StoppedReplica>,
+    /// The requests that have failed because of a panic, by node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    request_panics: BTreeMap<NodeName, RequestPanics>,
     /// Slot migrations, removals of shards and nodes, and leader evictions.
     pub progress: ClusterProgress,
     /// The proxies that are connected to any node.
@@ -219,6 +223,10 @@ impl StatusReport {
             stopped: catalog.map_or_else(Vec::new, |c| {
                 c.shards.iter().flat_map(|s| StoppedReplica::of(s, &reports(gathered, s))).collect()
             }),
+            request_panics: gathered
+                .reports()
+                .filter_map(|it| Some((it.node.clone(), it.request_panics.clone()?)))
+                .collect(),
             progress: catalog.map_or_else(ClusterProgress::default, |c| ClusterProgress::of(c, gathered)),
             proxies: proxies(gathered),
             unheard: super::subscribers::unheard(gathered),
@@ -256,6 +264,10 @@ impl StatusReport {
         let lost = self.catalog.iter().chain(&self.shards).filter(|shard| shard.lost);
         let lost = lost.map(|shard| format!("shard {} is lost: no disk is left that had its data", shard.name));
         let stopped = self.stopped.iter().map(StoppedReplica::text);
+        let panics = self.request_panics.iter().map(|(node, RequestPanics { count, command })| {
+            let requests = count_of(*count as usize, "request");
+            format!("node {node}: a bug has failed {requests}, most recently {command}; its log has the details")
+        });
         let changes = self.changes.iter().map(MemberInTransit::text);
         let files = self.files.iter().map(|file| match (&file.node, &file.proxy) {
             (Some(node), _) => format!("the file of node {node}: {}", file.reason),
@@ -276,6 +288,7 @@ impl StatusReport {
         let recovering = "a recovery has begun: if `pontoon recover --in-place` was interrupted, run it again";
         lost.chain(self.recovering.then(|| recovering.to_owned()))
             .chain(stopped)
+            .chain(panics)
             .chain(busy)
             .chain(locks)
             .chain(detached)

@@ -58,6 +58,7 @@ pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u
         placement: Default::default(),
         store: None,
         evicted_keys: 0,
+        request_panics: None,
         cpu: None,
         disk: Default::default(),
         clock: Default::default(),

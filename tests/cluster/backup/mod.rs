@@ -4,6 +4,8 @@ mod bucket;
 mod directory;
 mod disk;
 mod moments;
+#[cfg(debug_assertions)]
+mod poison;
 mod recovery;
 mod secrets;
 mod watched;

@@ -21,7 +21,7 @@ use pontoon::topology::{LogTime, ReplicaId, ShardId, Term};
 
 use self::scheduler::Task;
 use self::snapshots::Transfer;
-use super::faults::Fault;
+use super::faults::{self, Fault};
 use super::member::Running;
 use super::streams::{Host, Parcel, StreamId};
 use super::world::{Block, Due, World};
@@ -349,6 +349,15 @@ impl World {
             Err(error) => self.died(node, &error),
         }
         self.restart_if_beyond_repair(node);
+        self.restart_if_poisoned(node);
+    }
+
+    /// The other replicas may be unable to repair one that has panicked. An operator then restarts it, and its retry succeeds.
+    fn restart_if_poisoned(&mut self, node: usize) {
+        let is_stopped = |running: &Running| running.replicas().any(|it| it.log().quarantine().is_stopped());
+        if self.members[node].running.as_ref().is_some_and(is_stopped) && self.random.per_mille(15) {
+            faults::down(self, node, false);
+        }
     }
 
     /// A disk failure kills the process.

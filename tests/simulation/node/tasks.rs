@@ -8,8 +8,8 @@ use pontoon::node::supervisor::Duty;
 use pontoon::node::workers::Engines;
 use pontoon::protocol::internal::frame::{Heartbeat, Kind};
 
-use super::Happening;
 use super::scheduler::{Choice, Task};
+use super::{Happening, is_power_cut};
 use crate::tiering::stores::Caller;
 use crate::world::World;
 
@@ -237,6 +237,12 @@ impl World {
             NodeAction::Spool(job) => {
                 let took = self.random.within(50, 2_000 + self.members[node].sync_extra_us);
                 self.send_to(node, took, Happening::SpoolWork(job));
+            }
+            NodeAction::SavePoison { shard, record } => {
+                let saved = self.running(node).home.poison_files().save(shard, &record);
+                if let Some(error) = saved.err().map(|error| error.to_string()).filter(|error| is_power_cut(error)) {
+                    self.died(node, &error);
+                }
             }
             NodeAction::Meet(_) => self.link_up(node),
             NodeAction::Failed(error) => self.died(node, &error.to_string()),

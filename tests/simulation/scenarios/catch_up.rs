@@ -316,7 +316,7 @@ fn entries_that_travel_in_pieces_arrive_although_their_links_break() {
         let leader = story.world.leader(story.shard).expect("nothing has failed");
         let is_long = |it: &Story| {
             let group = it.replica(leader).group();
-            group.unapplied().any(|entry| entry.data.len() > it.value_bytes)
+            group.entries_after(group.applied().index).any(|entry| entry.data.len() > it.value_bytes)
         };
         story.until("a long entry is on its way", 5, is_long);
         story.world.reconnect(leader, (leader + follower) % 3);

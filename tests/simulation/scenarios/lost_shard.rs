@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use pontoon::backup::Skips;
 use pontoon::backup::recovery::{Decision, Salvage, Salvaged, check_moves};
 use pontoon::keyspace::Keyspace;
 use pontoon::node::migration::failpoints;
@@ -171,8 +172,11 @@ fn salvage(world: &World, lost: ShardId) -> Option<Salvaged> {
     let pieces = survivor.keyspace().unwrap().freeze().pieces(1 << 20).map(Ok::<_, WorkError>);
     let entry = |index| Some(survivor.group().logged_entry(LogIndex(index))?.data.to_vec());
     let tail = Vec::from_iter((survivor.applied().0 + 1..).map_while(entry));
-    salvage.add_survivor(lost, workspace.load(pieces).unwrap().unwrap(), &tail, &mut workspace).unwrap();
-    let (mut salvaged, used) = (salvage.finish(&world.catalog, &[lost], wall(world).get()).unwrap(), used_slots());
+    let state = (workspace.load(pieces).unwrap().unwrap(), survivor.applied());
+    let skips = &mut Skips::default();
+    salvage.add_survivor(lost, state, &tail, &mut workspace, skips).unwrap();
+    let (mut salvaged, used) =
+        (salvage.finish(&world.catalog, &[lost], wall(world).get(), skips).unwrap(), used_slots());
     salvaged.slots.retain(|it| used.contains(&it.slot));
     salvaged.slots.iter().all(|it| it.epoch() > Epoch(0)).then_some(salvaged)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::backup::{BackupError, BackupKey, times};
+use crate::backup::{BackupError, BackupKey, SkipTarget, Skips, times};
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::flags::store::StoreFlags;
 use crate::import::args::{ProxyAddress, ProxyLogin, proxy};
@@ -18,6 +18,7 @@ use crate::workspace::WorkFlags;
 
 /// `pontoon backup`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("skip", |arg| arg.help("With --check: skip this log entry, which cannot be applied")))]
 pub struct BackupArgs {
     /// Backup destination: a directory, or s3://BUCKET/PREFIX
     #[arg(env = "PONTOON_BACKUP_URL")]
@@ -55,6 +56,8 @@ pub struct BackupArgs {
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
     #[command(flatten)]
+    pub skip: SkipFlags,
+    #[command(flatten)]
     pub work: WorkFlags,
     #[command(flatten)]
     pub files: ClusterFiles,
@@ -74,6 +77,8 @@ pub struct RestoreArgs {
     /// Point in time to restore, like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400 [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = times::moment)]
     pub at: Option<u64>,
+    #[command(flatten)]
+    pub skip: SkipFlags,
     #[command(flatten)]
     pub key: KeyFlag,
     #[command(flatten)]
@@ -120,7 +125,7 @@ pub struct RecoverArgs {
     /// Write a backup for a new cluster here: a directory, or s3://BUCKET/PREFIX. It must not hold a backup yet
     #[arg(value_name = "DIR", required_unless_present = "in_place", conflicts_with = "in_place")]
     pub url: Option<String>,
-    /// Replace the lost shards while the others keep serving
+    /// Replace the lost or stopped shards while the others keep serving
     #[arg(long)]
     pub in_place: bool,
     /// With --in-place: do not ask for confirmation
@@ -136,6 +141,8 @@ pub struct RecoverArgs {
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
     #[command(flatten)]
+    pub skip: SkipFlags,
+    #[command(flatten)]
     pub key: KeyFlag,
     #[command(flatten)]
     pub work: WorkFlags,
@@ -145,6 +152,23 @@ pub struct RecoverArgs {
     pub store: StoreFlags,
     #[command(flatten)]
     pub output: OutputFlag,
+}
+
+/// The flags of the commands that replay logs.
+#[derive(Clone, Debug, Args)]
+pub struct SkipFlags {
+    /// Skip this log entry, which cannot be applied; `pontoon status` or the error without this flag names it
+    #[arg(long, value_name = "SHARD:INDEX.PART")]
+    pub skip: Vec<SkipTarget>,
+    /// With --skip: accept that a cross-shard transaction takes effect on only some of its shards
+    #[arg(long, requires = "skip")]
+    partial: bool,
+}
+
+impl SkipFlags {
+    pub fn skips(&self) -> Skips {
+        Skips::new(&self.skip, self.partial)
+    }
 }
 
 /// The `--key-file` flag.

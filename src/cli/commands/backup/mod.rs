@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use tokio_util::sync::CancellationToken;
 
 use self::args::BackupArgs;
@@ -26,6 +26,7 @@ use crate::status::gather::{catalog_of, gather};
 use crate::workspace::{WorkFlags, Workspace};
 
 pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
+    ensure!(args.check || args.skip.skip.is_empty(), "--skip needs --check: a backup always stores every entry");
     if args.retire { retire::run(args).await } else { use_store(args).await }
 }
 
@@ -96,14 +97,18 @@ fn print_config(archive: &Archive, args: &BackupArgs) -> anyhow::Result<()> {
 }
 
 fn check(archive: &Archive, args: &BackupArgs) -> anyhow::Result<()> {
-    let found = backup::check(archive, &mut workspace(&args.work)?).with_context(|| args.url.clone())?;
+    let mut skips = args.skip.skips();
+    let _watchdog = skips.watch();
+    let found = backup::check(archive, &mut workspace(&args.work)?, &mut skips).with_context(|| args.url.clone())?;
     let keys = found.keys.map_or_else(String::new, |keys| format!(": {keys} keys at its latest restore point"));
     let damaged: String = found.damaged.iter().map(|(object, what)| format!("\n{object}: {what}")).collect();
     let lost = found.lost.keys().next().map_or_else(String::new, |first| {
         let objects = count_of(found.lost.len(), "object");
         format!("\nlost earlier, and not needed for these times: {objects}, starting with {first}")
     });
-    let text = format!("backup of cluster {}{keys}\n{}{lost}{damaged}", found.cluster, span_lines(&found.spans));
+    let skipped: String = skips.lines().iter().map(|line| format!("\n{line}")).collect();
+    let text =
+        format!("backup of cluster {}{keys}\n{}{lost}{damaged}{skipped}", found.cluster, span_lines(&found.spans));
     args.output.show(&found, &text)?;
     match found.damaged.len() {
         0 if found.spans.is_empty() => bail!("{}: the backup has no full copy yet", args.url),

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::args::{LiveFlags, RestoreArgs};
 use super::{restore, workspace};
-use crate::backup::{Archive, BackupStore, Manifest};
+use crate::backup::{Archive, BackupStore, Manifest, SkippedEntry};
 use crate::cli::commands::import::{EXIT_LEFT_OUT, watch};
 use crate::cli::process::logging::Log;
 use crate::import::account::LeftOutGroup;
@@ -29,6 +29,8 @@ struct PutBackOutcome {
     #[serde(flatten)]
     counts: PutBackCounts,
     left_out: Vec<LeftOutGroup>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<SkippedEntry>,
 }
 
 pub async fn run(args: &RestoreArgs, proxy: &ProxyAddress, log: &Log) -> Result<ExitCode> {
@@ -39,12 +41,13 @@ pub async fn run(args: &RestoreArgs, proxy: &ProxyAddress, log: &Log) -> Result<
     let job = Arc::new(ImportJob::new(ImportArgs { pattern, db, replace, bytes_per_second, ..merging }, false)?);
     let mut workspace = workspace(&args.work)?;
     log.say(&format!("replaying {}", args.url));
-    let restored = restore::replay((&archive, &args.url), &manifest, args.at, &mut workspace)?;
+    let (restored, skipped) = restore::replay_as_asked(args, &archive, &manifest, &mut workspace, log)?;
     log.say(&format!("reading the keys of {}", date(restored.at_ms)));
     let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
     let state = Keyspace::of_slots(manifest.seed, slots, job.clock.wall()).freeze();
     let counts = watch(&job, move |job| put_back::run(job, &state, manifest.spread, dry_run)).await?;
-    let outcome = PutBackOutcome { at_ms: restored.at_ms, dry_run, counts, left_out: lock(&job.account).groups() };
+    let outcome =
+        PutBackOutcome { at_ms: restored.at_ms, dry_run, counts, left_out: lock(&job.account).groups(), skipped };
     args.output.show(&outcome, &outcome.text())?;
     Ok(if outcome.left_out.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_LEFT_OUT) })
 }

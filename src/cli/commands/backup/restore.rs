@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::args::RestoreArgs;
 use super::{put_back, settings, workspace};
 use crate::admin_client::operator::{Operator, Target};
-use crate::backup::{self, Archive, BackupError, BackupStore, Manifest, RestoredCluster, times};
+use crate::backup::{self, Archive, BackupError, BackupStore, Manifest, RestoredCluster, SkippedEntry, Skips, times};
 use crate::cli::commands::init;
 use crate::cli::print;
 use crate::cli::process::logging::Log;
@@ -39,6 +39,8 @@ struct Restored {
     shards: usize,
     /// The users and settings of the old cluster that the new one lacks.
     warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<SkippedEntry>,
 }
 
 pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<ExitCode> {
@@ -60,7 +62,7 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
         bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
     }
     let mut workspace = workspace(&args.work)?;
-    let mut restored = replay((&archive, &args.url), &manifest, args.at, &mut workspace)?;
+    let (mut restored, skipped) = replay_as_asked(args, &archive, &manifest, &mut workspace, log)?;
     for slot in &mut restored.slots {
         slot.skip_versions(LATER_RECOVERIES_MAX * VERSIONS_SKIPPED);
     }
@@ -80,7 +82,23 @@ async fn create_cluster(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     let (cluster, shards) = (catalog.cluster, config.shard_count());
     let (at, bytes) = (date(at_ms), size(bytes));
     let text = format!("created cluster {cluster} with the data of {at}: {keys} keys, {bytes}, {shards} shards");
-    args.output.show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings }, &text)
+    args.output
+        .show(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards, warnings, skipped }, &text)
+}
+
+/// Replays the backup up to `--at`, and says what `--skip` loses before anything is written.
+pub(super) fn replay_as_asked(
+    args: &RestoreArgs,
+    archive: &Archive,
+    manifest: &Manifest,
+    workspace: &mut Workspace,
+    log: &Log,
+) -> anyhow::Result<(RestoredCluster, Vec<SkippedEntry>)> {
+    let mut skips = args.skip.skips();
+    let _watchdog = skips.watch();
+    let restored = replay((archive, &args.url), manifest, args.at, workspace, &mut skips)?;
+    skips.lines().iter().for_each(|line| log.say(line));
+    Ok((restored, skips.entries()))
 }
 
 /// [`backup::restore`], with advice in its errors.
@@ -89,8 +107,9 @@ pub(super) fn replay(
     manifest: &Manifest,
     at_ms: Option<u64>,
     workspace: &mut Workspace,
+    skips: &mut Skips,
 ) -> anyhow::Result<RestoredCluster> {
-    backup::restore(archive, manifest, at_ms, workspace).map_err(|error| match error {
+    backup::restore(archive, manifest, at_ms, workspace, skips).map_err(|error| match error {
         BackupError::Refused(_) => anyhow::anyhow!("{url}: {error}\n{}", times::span_lines(&manifest.times())),
         BackupError::Damaged { .. } => {
             anyhow::anyhow!("{url}: {error}; `pontoon backup --check` shows what can still be restored")

@@ -41,6 +41,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         spool_bytes: args.spool_bytes.unwrap_or(defaults.spool_bytes),
         memory_bytes_max: args.max_memory.unwrap_or(0),
         clock_off_max: Duration::from_millis(args.clock_off_max_ms),
+        apply_time_max: args.apply_timeout_ms.map_or(defaults.apply_time_max, Duration::from_millis),
         moves: args.moves.options(),
         reads: ReadOptions {
             max_staleness: Duration::from_millis(args.reads.max_staleness_ms),

@@ -6,6 +6,7 @@
 mod autopilot;
 mod backup;
 mod engines;
+mod poison;
 mod processes;
 mod requests;
 mod settings;
@@ -59,6 +60,7 @@ impl ClusterFacts<'_> {
     /// All problems, most severe first.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut all = shards::all(self);
+        all.extend(poison::all(self));
         all.extend(processes::all(self));
         all.extend(engines::all(self));
         all.extend(requests::all(self));

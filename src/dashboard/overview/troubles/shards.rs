@@ -131,6 +131,7 @@ fn leaderless(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
         let start = |count| format!("start {}, with the old disk", some_of(count, &shard.away));
         let cure = match shard.lacking() {
             _ if !facts.is_leaderless(shard) || shard.is_unrecoverable => return None,
+            _ if shard.away.is_empty() && !facts.poisoned(shard).is_empty() => return None,
             0 => {
                 let cures = (!shard.away.is_empty()).then(|| start(1)).into_iter().chain(hindrance(facts, shard));
                 let wait = || {
@@ -186,7 +187,7 @@ fn without_spare(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
 
 fn differing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let kind = TroubleKind::ReplicasDiffer;
-    let stopped = facts.status.stopped.iter().map(move |replica| {
+    let stopped = facts.status.stopped.iter().filter(|replica| replica.poison.is_none()).map(move |replica| {
         if replica.damaged {
             let advice = format!(
                 "check the disk of {}, and stop no other node: the replica is rebuilt automatically if a healthy one is left",

@@ -164,7 +164,7 @@ pub fn record_slot(args: Args<'_>, selection: Selection) -> Option<Slot> {
     resolve(args).ok()?.slots(args, selection).next()
 }
 
-fn part_of(identity: Identity, ordinal: u32) -> Identity {
+pub(in crate::keyspace) fn part_of(identity: Identity, ordinal: u32) -> Identity {
     let WriteId { session, sequence } = identity.id;
     Identity { id: WriteId { session, sequence: sequence + u64::from(ordinal) }, ..identity }
 }

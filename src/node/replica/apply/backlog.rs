@@ -20,6 +20,7 @@ use crate::keyspace::{SlowLimit, unpack};
 use crate::net::Moment;
 use crate::node::limits::script_pace::ScriptPace;
 use crate::planted::{self, Bug};
+use crate::protocol::reports::poison::EntryPlace;
 use crate::topology::{LogIndex, Term};
 
 /// A replica with more than this behind the first entry of its backlog accepts no more entries.
@@ -37,6 +38,8 @@ pub struct Backlog {
     /// The index and part of the first entry, while it is being applied on a fork.
     on_fork: Option<(LogIndex, u32)>,
     is_behind_scripts: bool,
+    /// Whether entries behind the first were dropped, so that only a snapshot can end the backlog.
+    is_cut: bool,
     /// Since when the backlog has existed, if it has waited for the disk.
     cold_since: Option<Moment>,
     /// The last index and part whose keys have been fetched ahead.
@@ -136,6 +139,17 @@ impl Backlog {
         self.entries.append(committed);
     }
 
+    /// Drops all entries but the first, which marks how far the state got.
+    pub(in crate::node::replica) fn cut(&mut self) {
+        self.entries.truncate(1);
+        self.bytes = bytes_of(&self.entries);
+        self.is_cut = true;
+    }
+
+    pub(in crate::node::replica) const fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
     /// Whether all committed entries have been applied.
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -167,6 +181,15 @@ impl Backlog {
         self.entries.first().map(|entry| (entry.index, entry.term))
     }
 
+    pub(in crate::node::replica) fn first_entry(&self) -> Option<&Committed> {
+        self.entries.first()
+    }
+
+    /// The first part that is not applied.
+    pub(in crate::node::replica) fn next_place(&self) -> Option<EntryPlace> {
+        self.entries.first().map(|entry| EntryPlace { index: entry.index, part: self.parts_applied as u32 })
+    }
+
     /// Orders the node's replicas by when they last ran a script. Higher is more recent.
     pub const fn ran_at(&self) -> u64 {
         self.ran_at.get()
@@ -188,6 +211,7 @@ impl Backlog {
         committed: &mut Vec<Committed>,
         last: Option<LogIndex>,
     ) -> Run {
+        debug_assert!(!self.is_cut, "entries are applied without a gap");
         let had_backlog = !self.is_empty();
         if had_backlog {
             self.append(committed);

@@ -1,6 +1,8 @@
 //! The apply loop: it applies committed entries and snapshots to the log's state machine, and passes their outcomes to the other parts.
 
 pub(super) mod backlog;
+mod poison;
+pub(super) mod quarantine;
 pub(super) mod stops;
 
 use super::{Context, Replica, Turn, timing};
@@ -48,6 +50,8 @@ enum Cause {
     Slow,
     /// It needs keys from disk.
     Cold,
+    /// It has panicked.
+    Panicked,
 }
 
 impl Replica {
@@ -66,11 +70,23 @@ impl Replica {
             self.log.backlog_mut().append(committed);
             return self.log.backlog_mut().note_cold(turn.now);
         }
+        let mut last = self.stops.first();
+        if self.log.quarantine().limits_apply() {
+            if self.holds_for_poison(committed, turn) {
+                return;
+            }
+            last = last.into_iter().chain(self.log.quarantine().last_safe_index()).min();
+        }
         self.log.begin_applying(turn);
-        let run = self.log.backlog_mut().begin_run(committed, self.stops.first());
+        let run = self.log.backlog_mut().begin_run(committed, last);
+        self.watch.begin_run(self.shard(), self.id(), self.reads.is_starting());
         let stop =
             self.apply_parts(committed[..run.entries].iter().flat_map(Part::all_of).skip(run.parts_applied), turn);
+        self.watch.end_run();
         self.log.backlog_mut().end_run(&run, stop.as_ref().map(|stop| stop.place), committed);
+        if let Some(panic) = self.log.take_panic() {
+            return self.stop_after_panic(&panic, turn);
+        }
         self.end_applying(turn);
         self.share.note_evicted(&mut self.log, &mut self.counts);
         let cause = stop.map(|stop| stop.cause);
@@ -78,7 +94,7 @@ impl Replica {
             Some(Cause::Waits) => !self.log.backlog().may_run_scripts(),
             // Long scripts alternate between a fork and a spent budget.
             Some(Cause::Slow) => self.log.backlog().is_behind_scripts(),
-            Some(Cause::Cold) | None => false,
+            Some(Cause::Cold | Cause::Panicked) | None => false,
         };
         self.log.backlog_mut().set_behind_scripts(is_behind_scripts);
         match cause {
@@ -87,7 +103,7 @@ impl Replica {
                 self.log.backlog_mut().note_cold(turn.now);
                 self.fetch_for_backlog();
             }
-            Some(Cause::Waits) | None => {}
+            Some(Cause::Waits | Cause::Panicked) | None => {}
         }
     }
 
@@ -104,11 +120,13 @@ impl Replica {
     /// Replaces the state with a fork that has applied the first part of the backlog, and answers that part. The next turn applies the
     /// rest. `write` is left with the old state.
     pub(super) fn finish_forked(&mut self, write: &mut WriteResult, turn: &mut Turn<'_>) {
-        if !self.log.backlog_mut().end_fork(write.place) {
+        if !self.log.backlog_mut().end_fork(write.place) || self.log.quarantine().is_sealed() {
             return;
         }
-        if matches!(write.outcome, Err(MachineError::Read(_))) {
-            return self.tier.pause_apply();
+        match &write.outcome {
+            Err(MachineError::Read(_)) => return self.tier.pause_apply(),
+            Err(MachineError::Panic(panic)) => return self.stop_after_panic(panic, turn),
+            _ => {}
         }
         self.follow_policy();
         self.log.begin_applying(turn);
@@ -187,8 +205,9 @@ impl Replica {
             && (!self.reads.slow().has_queue() || !self.writes.up_to(index).any(|it| self.reads.slow().is_queued(it)))
     }
 
-    /// Returns why the part cannot be applied here and now, if so. It then has no effect.
+    /// Returns why the part cannot be applied here and now, if so. It then has no effect, unless it has panicked.
     fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) -> Option<Cause> {
+        self.watch.begin_part(part.index, part.number);
         turn.scratch.clear();
         self.log.take_read_nothing();
         let outcome = match &part.data {
@@ -201,6 +220,7 @@ impl Replica {
         match outcome {
             EntryOutcome::Slow => return Some(Cause::Slow),
             EntryOutcome::Cold => return Some(Cause::Cold),
+            EntryOutcome::Panicked => return Some(Cause::Panicked),
             _ => self.conclude(part, outcome, turn),
         }
         None
@@ -239,7 +259,7 @@ impl Replica {
         let audited = audit::before(self.log.machine(), data);
         let outcome = match self.log.apply(data, part, &mut self.counts, turn) {
             EntryOutcome::Mark(id) => self.marked_at(id, part, turn),
-            outcome @ (EntryOutcome::Slow | EntryOutcome::Cold) => return outcome,
+            outcome @ (EntryOutcome::Slow | EntryOutcome::Cold | EntryOutcome::Panicked) => return outcome,
             outcome => outcome,
         };
         self.note_applied(data, part, outcome, audited, turn);

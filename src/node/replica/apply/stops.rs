@@ -39,10 +39,13 @@ impl Replica {
     /// Makes the calls that are due. Returns whether there were any, so that apply can continue.
     #[inline]
     pub(in crate::node) fn pass_stops(&mut self, actions: &mut Vec<EngineAction>) -> bool {
-        if self.stops.first().is_none_or(|first| first > self.applied()) {
+        let Some(first) = self.stops.first() else { return false };
+        // A replica that has stopped may never get any further.
+        let is_stopped = self.log.quarantine().is_stopped() || self.log.has_failed();
+        let applied = if is_stopped { LogIndex(u64::MAX) } else { self.applied() };
+        if first > applied {
             return false;
         }
-        let applied = self.applied();
         for (_, call) in Vec::from_iter(self.stops.0.extract_if(.., |(index, _)| *index <= applied)) {
             call(self, actions);
         }

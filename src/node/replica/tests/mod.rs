@@ -8,6 +8,8 @@ mod members;
 mod memory;
 mod packs;
 mod pinned;
+#[cfg(debug_assertions)]
+mod poison;
 mod proposers;
 mod restart;
 mod scripts;

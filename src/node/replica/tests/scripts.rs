@@ -44,7 +44,7 @@ impl Trio {
         keyspace.apply(&entry, &mut Vec::new()).unwrap();
     }
 
-    fn carry_states(&mut self, from: usize) {
+    pub(super) fn carry_states(&mut self, from: usize) {
         for action in node_actions(&mut self.engines[from]) {
             let NodeAction::SendSnapshot { to, node, message, state, .. } = action else { continue };
             let receiver = &mut self.engines[(0..3).find(|other| name(*other) == node).unwrap()];

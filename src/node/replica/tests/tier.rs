@@ -297,3 +297,19 @@ fn records_are_dropped_between_writes_on_forks() {
     assert!(story.run_one(is_fork) && story.replica().log().backlog().is_on_fork());
     assert_eq!(story.stats().cache.cold_keys, 1);
 }
+
+#[test]
+#[cfg(debug_assertions)]
+fn x1_a_checkpoint_that_outlives_a_panic_does_not_keep_the_repair_out() {
+    let mut story = Story::new(LEADER, SLOW_STEPS, "old");
+    story.write(&[&["SET", "other", "1"]]);
+    story.ask_for_checkpoint();
+    crate::keyspace::failpoint::fail_next_entry(true);
+    story.write(&[&["SET", "k", "new"]]);
+    assert!(story.replica().log().has_lost_state());
+    story.run_all();
+    assert_eq!(story.stored().1, 2, "the checkpoint has the state before the panic");
+    story.trio.ticks(120);
+    story.trio.carry_states(FOLLOWER);
+    assert!(story.replica().log().is_readable() && story.replica().poison_report().is_none());
+}

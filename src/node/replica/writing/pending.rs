@@ -75,6 +75,7 @@ impl WaitingWrite {
             | EntryOutcome::Mark(_)
             | EntryOutcome::Slow
             | EntryOutcome::Cold => cx.turn.answers.reply(ticket, self.index, b""),
+            EntryOutcome::Panicked => cx.refuse(ticket, RefusalReason::Unknown),
         }
         true
     }

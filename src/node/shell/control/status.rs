@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::keyspace::request_panics;
 use crate::net::{Moment, cgroup};
 use crate::node::engine::ReplicaSummary;
 use crate::node::limits::disk_room::Room;
@@ -54,6 +55,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry) -> NodeReport {
         own_limits: Some(node.supervisor().memory().own_limits()),
         store: telemetry.store_report(node),
         evicted_keys: node.supervisor().memory().report().evicted_keys,
+        request_panics: request_panics(),
         cpu: Some(cpu::report(node.supervisor())),
         disk: DiskReport {
             free_bytes: node.supervisor().disks().free_bytes(),
@@ -110,7 +112,10 @@ fn of_replica(
     const QUEUES_MAX: usize = 1000;
     const DIFFERS: &str = "scripts ran differently there than on the leader, so it is receiving the leader's snapshot";
     const DAMAGED: &str = "its data on disk is damaged, so it needs a snapshot from a healthy replica";
-    let (status, is_damaged) = (replica.status(now, wall), replica.log().is_damaged());
+    let (status, is_damaged) = (replica.status(now, wall), replica.log().has_damaged_store());
+    let poison = replica.poison_report();
+    let poisoned = poison.as_ref().and_then(|report| report.reason(replica.shard()));
+    let stateless = ActivityReport { is_damaged, poison, ..ActivityReport::default() };
     let record = catalog.and_then(|c| c.shard(replica.shard()));
     let (usage, members) = (replica.machine().usage(), replica.group().members());
     let types = usage.by_type.iter().filter(|(_, held)| held.keys > 0);
@@ -128,7 +133,7 @@ fn of_replica(
         bytes: usage.bytes,
         types: types.collect(),
         databases: replica.machine().databases(),
-        activity: replica.keyspace().map_or_else(ActivityReport::default, |keyspace| ActivityReport {
+        activity: replica.keyspace().map_or(stateless.clone(), |keyspace| ActivityReport {
             clients_blocked: keyspace.attached_count() + replica.txn().listeners.count() as u64,
             clients_detached: keyspace.detached_count(),
             locks: keyspace.ledger().report(status.log_time),
@@ -136,13 +141,13 @@ fn of_replica(
             queues: replica.queue_reports(now, wall, QUEUES_MAX),
             scripts: keyspace.scripts_report(),
             backup_until_ms,
-            is_damaged,
             catch_up: record.and_then(|record| replica.catch_up_report(record)),
             cpu: Some(ReplicaCpu {
                 cpu_percent: 0,
                 slow_reads: replica.counts().slow_reads,
                 slow_writes: replica.counts().slow_writes,
             }),
+            ..stateless
         }),
         slots: replica.machine().slots(),
         readable: status.readable,
@@ -152,9 +157,8 @@ fn of_replica(
             outgoing => vec![members.voters.clone(), outgoing.to_vec()],
         },
         change: catalog.and_then(|c| members::describe_change(replica.shard(), replica.group(), c)),
-        failed: replica
-            .failure()
-            .map(str::to_owned)
+        failed: poisoned
+            .or_else(|| replica.failure().map(str::to_owned))
             .or_else(|| replica.log().has_diverged().then(|| if is_damaged { DAMAGED } else { DIFFERS }.to_owned())),
         orphan: status.orphan,
         moves: catalog.map_or_else(Vec::new, |catalog| replica.moves(catalog, now)),

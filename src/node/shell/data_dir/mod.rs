@@ -6,6 +6,7 @@
 
 mod births;
 mod orphans;
+mod poison;
 mod removal;
 mod snapshots;
 mod stores;
@@ -39,6 +40,7 @@ use stores::StoreDir;
 
 pub use births::{BirthWriter, Newborn};
 pub(super) use orphans::OrphanResults;
+pub use poison::PoisonFiles;
 pub use snapshots::{ReceiveError, Receiver, SnapshotDir};
 
 const CATALOG_DOCUMENT: &str = "catalog";
@@ -130,6 +132,7 @@ pub struct NodeData {
     /// The length of a segment of the log.
     segment_bytes: u64,
     stores: Arc<StoreDir>,
+    poison: PoisonFiles,
     /// The memory limit that was set for this node alone, or zero.
     own_limit_bytes: u64,
     boot_nonce: u64,
@@ -203,6 +206,7 @@ impl NodeData {
                 dir,
                 segment_bytes,
                 stores: StoreDir::new(Arc::new(LsmFactory::default()), path.join(STORES_DIR)),
+                poison: PoisonFiles::new(disk.clone(), path.to_path_buf()),
                 own_limit_bytes: 0,
                 boot_nonce,
                 keeps_leases: false,
@@ -283,6 +287,10 @@ impl NodeData {
         let (disk, dir) = (self.dir.disk().clone(), self.dir.snapshot_dir());
         let (stores, naming_dirs) = (Arc::clone(&self.stores), [self.births_dir(), dir.clone()]);
         SnapshotDir { disk, dir, segment_bytes: self.segment_bytes, stores, naming_dirs, birth_of: None }
+    }
+
+    pub const fn poison_files(&self) -> &PoisonFiles {
+        &self.poison
     }
 
     /// The spools, for another thread.
@@ -427,6 +435,9 @@ impl NodeData {
         })?;
         let mut replica = Replica::new(shard, id, group, machine, snapshot_bytes);
         replica.tier_mut().set_files(Arc::new(self.snapshots()));
+        if let Some(record) = self.poison.read(shard, id)? {
+            replica.log_mut().restore_quarantine(record);
+        }
         if needs_reset {
             replica.log_mut().require_reset();
         }

@@ -30,6 +30,7 @@ impl NodeData {
     /// Completes the removal of a shard's replica, once its log is durably forgotten and its
     /// [snapshots are gone](super::SnapshotDir::remove_all). Can be retried after a disk error.
     pub fn end_removal(&mut self, shard: ShardId) -> Result<(), NodeDataError> {
+        self.poison.remove(shard)?;
         self.dir.unmark_bootstrapped(shard)?;
         self.unclaimed.remove(&shard.0);
         self.of_others.remove(&shard);

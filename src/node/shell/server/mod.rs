@@ -4,6 +4,7 @@ pub mod cgroup_limit;
 mod cpu_pressure;
 pub mod run;
 mod spool;
+mod watchdog;
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -136,6 +137,12 @@ impl Server {
             }
             NodeAction::Spool(job) => spool::start(node, &self.node, job),
             NodeAction::Marked { shard, marked } => self.control.keep_mark(shard, *marked, now),
+            NodeAction::SavePoison { shard, record } => {
+                // Without the record, the next start only meets the entry unprepared.
+                if let Err(error) = node.data().poison_files().save(shard, &record) {
+                    tracing::warn!(%shard, "the record of a poison entry cannot be updated: {error}");
+                }
+            }
             NodeAction::Meet(_) => node.request_reconciliation(),
             NodeAction::LogForgotten(shard) => self.control.finish_removal(node, shard),
             NodeAction::Failed(error) => node.fail(format!("{error}{}", error.advice())),

@@ -12,8 +12,8 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::{LocalSet, spawn_local};
 
-use super::Server;
 use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
+use super::{Server, watchdog};
 use crate::admin_client::reload::Reload;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::net::tls::Keyring;
@@ -191,6 +191,7 @@ async fn run(
     };
     let shared = Rc::clone(&server.node);
     let signals = shared.borrow().signals();
+    let _watchdog = watchdog::start(&shared.borrow());
     let address = listener.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
     if !address.ip().is_loopback() && options.keyring.load().admits_link(None) {
         tracing::warn!(%address, "open: anyone who can reach this node is trusted as a proxy until `links = \"secret\"` is set");

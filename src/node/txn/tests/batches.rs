@@ -23,7 +23,7 @@ impl Pair {
         TxnRequest::new(identity, ticket, came, came + Duration::from_secs(3), start)
     }
 
-    fn send_batch(&mut self, id: u64, lines: &[&str]) {
+    pub(super) fn send_batch(&mut self, id: u64, lines: &[&str]) {
         let request = self.batch(id, lines);
         self.a.txn.coordinate(request);
     }

@@ -3,6 +3,8 @@
 mod batches;
 mod forks;
 mod groups;
+#[cfg(debug_assertions)]
+mod panics;
 
 use super::*;
 use crate::keyspace::{Applied, Entry, ExecutionStart, Read, ReadAt};

@@ -57,6 +57,8 @@ wire_enum! {
         NoRoom = 6,
         /// With this operation or an earlier one, the lock's operations have exceeded a limit. Requires feature level 4.
         Exceeds { limit: Excess } = 7,
+        /// This operation or an earlier one has panicked. Requires feature level 4.
+        Failed = 8,
         /// A page of [`ScannedKey`]s in cursor order, and the cursor at which it ends: `u64::MAX` after the last slot.
         Scanned { next: u64, keys: &'a [u8] } = 16,
     }
@@ -75,6 +77,18 @@ wire_struct! {
 }
 
 impl<'a> Operation<'a> {
+    /// The command that the operation executes.
+    pub const fn request(&self) -> Option<&'a [u8]> {
+        match *self {
+            Self::Command { request, .. }
+            | Self::Probe { request, .. }
+            | Self::Host { request, .. }
+            | Self::Survey { request, .. }
+            | Self::Scan { request, .. } => Some(request),
+            _ => None,
+        }
+    }
+
     /// The key that the operation changes or raises an event for.
     pub const fn key(&self) -> Option<(Database, &'a [u8])> {
         match *self {

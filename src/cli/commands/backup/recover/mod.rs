@@ -11,9 +11,10 @@ use tokio::time::sleep;
 use self::report::RecoveryReport;
 use super::args::RecoverArgs;
 use super::{restore, workspace};
+use crate::admin_client::feasibility::is_lost;
 use crate::admin_client::operator::Operator;
-use crate::backup::recovery::{Recovery, Rescue, Salvage, Salvaged, lost_shards};
-use crate::backup::{Archive, BackupError, BackupStore, Manifest};
+use crate::backup::recovery::{Recovery, Rescue, Salvage, Salvaged, Survivors, is_stopped, lost_shards};
+use crate::backup::{Archive, BackupError, BackupStore, Manifest, Skips};
 use crate::cli::process::logging::Log;
 use crate::cli::{confirm, print};
 use crate::keyspace::Keyspace;
@@ -51,14 +52,30 @@ struct Run<'a> {
 pub async fn run(args: &RecoverArgs, log: &Log) -> Result<()> {
     let run = Run::survey(args, log).await?;
     let backup = args.from.as_deref().map(|url| run.open_backup(url).with_context(|| url.to_owned())).transpose()?;
+    let mut skips = args.skip.skips();
+    let _watchdog = skips.watch();
     match &args.url {
-        Some(url) => run.write_backup(url, backup).await,
-        None => run.replace_shards(backup).await,
+        Some(url) => run.write_backup(url, backup, &mut skips).await,
+        None => run.replace_shards(backup, &mut skips).await,
     }
+}
+
+/// What a run has read, and what may be lost.
+struct Findings {
+    salvaged: Salvaged,
+    survivors: BTreeMap<ShardId, Survivors>,
+    report: RecoveryReport,
 }
 
 fn find_lost(catalog: &Catalog, gathered: &Gathered) -> Result<Vec<ShardId>, BackupError> {
     lost_shards(catalog, &Vec::from_iter(gathered.reports().cloned()))
+}
+
+/// The shards that have a majority of their disks, and a replica that a poison entry has stopped.
+fn find_stopped(catalog: &Catalog, gathered: &Gathered) -> Vec<ShardId> {
+    let reports = Vec::from_iter(gathered.reports().cloned());
+    let stopped = catalog.shards.iter().filter(|shard| is_stopped(shard.id, &reports) && !is_lost(shard, &reports));
+    stopped.map(|shard| shard.id).collect()
 }
 
 impl<'a> Run<'a> {
@@ -72,7 +89,9 @@ impl<'a> Run<'a> {
             if args.in_place && gathered.reports().any(|report| has_other_incarnation(catalog, report)) {
                 patience = NEWS_MAX;
             }
-            if find_lost(catalog, &gathered).is_ok() || clock.now().since(began) >= patience {
+            // The other replicas of a stopped one may be about to elect a leader.
+            let is_clear = find_lost(catalog, &gathered).is_ok() && find_stopped(catalog, &gathered).is_empty();
+            if is_clear || clock.now().since(began) >= patience {
                 break catalog.clone();
             }
             sleep(POLL_INTERVAL).await;
@@ -113,14 +132,15 @@ impl<'a> Run<'a> {
         backup: Option<(Archive, Manifest)>,
         wanted: &[ShardId],
         workspace: &mut Workspace,
-    ) -> Result<(Salvaged, RecoveryReport)> {
-        let survivors = recovery.copy_survivors(&mut salvage, workspace, |text| self.log.say(text)).await?;
+        skips: &mut Skips,
+    ) -> Result<Findings> {
+        let survivors = recovery.copy_survivors(&mut salvage, workspace, skips, |text| self.log.say(text)).await?;
         if let Some(((archive, manifest), url)) = backup.zip(self.args.from.as_deref()) {
             self.log.say(&format!("replaying {url}"));
-            salvage.add_backup(restore::replay((&archive, url), &manifest, None, workspace)?);
+            salvage.add_backup(restore::replay((&archive, url), &manifest, None, workspace, skips)?);
         }
-        let salvaged = salvage.finish(&self.catalog, wanted, self.now_ms())?;
-        let report = RecoveryReport::new(&self.catalog, wanted, &survivors, &salvaged);
+        let salvaged = salvage.finish(&self.catalog, wanted, self.now_ms(), skips)?;
+        let report = RecoveryReport::new(&self.catalog, wanted, &survivors, &salvaged, skips);
         if self.args.output.json {
             self.log.say(&report.text())
         } else {
@@ -139,10 +159,10 @@ impl<'a> Run<'a> {
             "no copy of {} was found: {first}--from URL takes them from a backup, and --empty gives up their keys",
             count_of(missing as usize, "slot")
         );
-        Ok((salvaged, report))
+        Ok(Findings { salvaged, survivors, report })
     }
 
-    async fn write_backup(&self, url: &str, backup: Option<(Archive, Manifest)>) -> Result<()> {
+    async fn write_backup(&self, url: &str, backup: Option<(Archive, Manifest)>, skips: &mut Skips) -> Result<()> {
         let rescue = Rescue::claim(self.archive(url)?, &self.catalog).with_context(|| url.to_owned())?;
         let all = Vec::from_iter(self.catalog.data_shards().iter().map(|shard| shard.id));
         let (healthy, lost): (Vec<_>, _) = all.iter().partition(|shard| self.gathered.leader(**shard).is_some());
@@ -150,8 +170,9 @@ impl<'a> Run<'a> {
         if !healthy.is_empty() {
             self.log.say(&format!("reading {}", count_of(healthy.len(), "healthy shard")));
         }
-        let salvage = recovery.copy_healthy(&mut workspace).await?;
-        let (salvaged, report) = self.salvage((&recovery, salvage), backup, &all, &mut workspace).await?;
+        let salvage = recovery.copy_healthy(&mut workspace, skips).await?;
+        let Findings { salvaged, report, .. } =
+            self.salvage((&recovery, salvage), backup, &all, &mut workspace, skips).await?;
         let mut shown = 0;
         let progress = |bytes: u64| {
             if std::mem::replace(&mut shown, bytes / SHOWN_BYTES) < bytes / SHOWN_BYTES {
@@ -164,7 +185,7 @@ impl<'a> Run<'a> {
         self.args.output.show(&report, &text)
     }
 
-    async fn replace_shards(&self, backup: Option<(Archive, Manifest)>) -> Result<()> {
+    async fn replace_shards(&self, backup: Option<(Archive, Manifest)>, skips: &mut Skips) -> Result<()> {
         let Self { args, log, operator, config, gathered, catalog, .. } = self;
         let is_loading = |it: &ShardRecord| {
             let is_up = it.replicas.iter().all(|replica| gathered.report(&replica.node).is_some());
@@ -177,6 +198,15 @@ impl<'a> Run<'a> {
             );
         }
         let lost = find_lost(catalog, gathered)?;
+        let stopped = find_stopped(catalog, gathered);
+        if let Some(shard) =
+            stopped.iter().find(|shard| !lost.contains(shard) && skips.named().any(|it| it.shard == **shard))
+        {
+            bail!(
+                "shard {} has a leader, so nothing is skipped: `pontoon status` says what to do",
+                catalog.label_of(*shard)
+            );
+        }
         if lost.is_empty() {
             return args.output.show(&RecoveryReport::default(), "no shard is lost");
         }
@@ -191,13 +221,16 @@ impl<'a> Run<'a> {
         for (shard, summary) in &summaries {
             salvage.add_summary(*shard, summary);
         }
-        let (salvaged, report) = self.salvage((&recovery, salvage), backup, &lost, &mut workspace).await?;
+        let Findings { salvaged, mut survivors, report } =
+            self.salvage((&recovery, salvage), backup, &lost, &mut workspace, skips).await?;
         let run = RecoveryRun(Entropy::system().next());
         let ([begin, replace], after) = catalog.plan_recovery(run, &lost);
         let states = restore::states(&after, salvaged.slots, LogTime(self.now_ms()));
         restore::check_memory(&after, &states, gathered)?;
         self.check_space(&after, &states)?;
         self.ask_operator(&lost)?;
+        survivors.retain(|shard, _| stopped.contains(shard));
+        recovery.seal(&survivors).await.context(UNCHANGED)?;
         let bytes = states.values().map(|state| state.usage().bytes).sum();
         gathered.commit(operator, &ControlRequest::Recover { step: begin }, UNCHANGED).await?;
         self.await_nodes(run, &lost).await?;

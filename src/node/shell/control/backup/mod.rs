@@ -140,6 +140,7 @@ impl Conversation {
                     recovery::finish(shared, (shard, coordinator), lock, &std::mem::take(&mut self.work));
                 }
             }
+            BackupRequest::Seal { shard } => recovery::seal(shared, shard).await?,
             BackupRequest::End { checksum } => self.arriving.take().ok_or(NO_BIRTH)?.end(checksum).await?,
         }
         Ok(BackupAnswer::Done.encoded())
@@ -167,7 +168,7 @@ impl Conversation {
 
     async fn freeze(&mut self, shared: &SharedNode, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {
         let freeze = move |replica: &Replica| {
-            let (keyspace, index) = (replica.log().trusted_state()?, replica.applied());
+            let (keyspace, index) = (replica.log().intact_state()?, replica.applied());
             if index < at_least || replica.log().backlog().is_within_entry() {
                 return Err(BEHIND);
             }

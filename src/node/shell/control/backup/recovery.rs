@@ -13,10 +13,14 @@ use crate::topology::{Catalog, LogIndex, ReplicaId, ShardId, ShardRecord};
 
 pub fn read_tail(replica: &Replica, index: LogIndex, skip: u64) -> Result<Vec<u8>, &'static str> {
     const GONE: &str = "its log has changed";
-    replica.log().trusted_state()?;
+    const COMPACTED: &str = "an entry is no longer in memory: restart the node";
+    // The log is intact even if a poison entry has destroyed the state.
+    if !replica.log().quarantine().is_active() {
+        replica.log().trusted_state()?;
+    }
     let group = replica.group();
     let last = EntryId { index: group.last_index(), term: group.term_at(group.last_index()).ok_or(GONE)? };
-    let data = if index <= last.index { group.logged_entry(index).ok_or(GONE)?.data } else { Default::default() };
+    let data = if index <= last.index { group.logged_entry(index).ok_or(COMPACTED)?.data } else { Default::default() };
     let rest = data.get(skip as usize..).ok_or(GONE)?;
     let (bytes, more) = rest.split_at(rest.len().min(ANSWERED_BYTES));
     Ok(BackupAnswer::Logged { last, has_more: !more.is_empty(), bytes }.encoded())
@@ -31,6 +35,13 @@ pub async fn summarize(shared: &SharedNode, shard: ShardId, lost: Vec<ShardId>) 
     };
     let (age, summary) = with_replica(shared, shard, summarize).await?;
     Ok([BackupAnswer::Summarized { age }.encoded(), serde_json::to_vec(&summary).expect("it is plain data")])
+}
+
+pub async fn seal(shared: &SharedNode, shard: ShardId) -> Result<(), String> {
+    let record = with_replica(shared, shard, |replica, _| replica.seal()).await?;
+    let files = shared.borrow().data().poison_files().clone();
+    let saved = spawn_blocking(move || files.save(shard, &record)).await.map_err(|error| error.to_string())?;
+    saved.map_err(|error| error.to_string())
 }
 
 /// Passes a commit decision on, as if its lost coordinator had sent it.

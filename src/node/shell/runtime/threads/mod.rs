@@ -13,6 +13,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinHandle, spawn_local};
 
 pub use self::yields::Yields;
+use super::background;
 use super::log_thread::LogWriter;
 use crate::net::Clock;
 use crate::node::actions::Job;
@@ -109,7 +110,12 @@ impl Threads {
     }
 
     pub fn run(&self, job: Job, engines: &Engines) {
+        let (engines, clock) = (engines.clone(), self.clock.clone());
         let pool = match &job {
+            // It may loop until the process ends, so it must not compete with requests.
+            Job::Fork(fork) if fork.is_retry() => {
+                return drop(background::spawn("retry", move || job.run(&engines, || clock.now())));
+            }
             Job::Fork(fork) if fork.is_read() => &self.reads,
             Job::Tier(job) => match job.pool() {
                 Pool::Fetches => &self.fetches,
@@ -119,7 +125,6 @@ impl Threads {
             },
             _ => &self.jobs,
         };
-        let (engines, clock) = (engines.clone(), self.clock.clone());
         drop(pool.spawn_blocking(move || job.run(&engines, || clock.now())));
     }
 }

@@ -26,7 +26,7 @@ use super::readiness::NodeReadiness;
 use super::survey::Survey;
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource, Refreshing};
 use crate::cluster_view::{security, upgrade};
-use crate::keyspace::Holdings;
+use crate::keyspace::{Holdings, request_panics};
 use crate::net::tls::Keyring;
 use crate::node::engine::ReplicaSummary;
 use crate::node::replica::TransferCounts;
@@ -37,6 +37,7 @@ use crate::node::workers::Scope;
 use crate::protocol::internal::control::DatabaseReport;
 use crate::protocol::reports::autopilot::RoundReport;
 use crate::protocol::reports::backups::BackupSummary;
+use crate::protocol::reports::poison::{EntrySummary, PoisonEntry};
 use crate::topology::ShardId;
 use rows::{
     AUTOPILOT_GAUGES, BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS,
@@ -104,6 +105,8 @@ struct PublishedReplica {
     load: ReplicaLoad,
     held: Holdings,
     databases: Vec<DatabaseReport>,
+    /// The entry that keeps it from applying its log.
+    poison: Option<PoisonEntry>,
 }
 
 /// A metric's name, help text and value.
@@ -198,9 +201,17 @@ impl PublishedReplica {
                 load: ReplicaLoad::default(),
                 held: of.usage.by_type,
                 databases: replica.machine().databases(),
+                poison: replica.poison_report().and_then(|report| report.blocking_entry().cloned()),
             }
         });
         replicas.collect()
+    }
+
+    fn poison_gauge(&self) -> Option<(Metric, Labels)> {
+        let entry = self.poison.as_ref()?;
+        let command = entry.summary.as_ref().map(EntrySummary::subject).unwrap_or_default();
+        let labels = vec![("shard", self.shard.clone()), ("entry", entry.place.label(self.id)), ("command", command)];
+        Some((("poison_index", "Log index of an entry that the replica cannot apply", entry.place.index.0), labels))
     }
 
     /// For a replica whose engine does not answer. What its summary lacks keeps the value of the previous scrape.
@@ -255,12 +266,15 @@ impl MetricsSource for NodeMetrics {
                 ((given.0, given.1, *count), labels)
             }));
             let labels: Labels = vec![("shard", replica.shard.clone())];
+            gauges.extend(replica.poison_gauge());
             let load = |rows| read(rows, |value: &fn(&ReplicaLoad) -> u64| value(&replica.load));
             gauges.extend(replica.gauges.iter().chain(&load(LOAD_GAUGES)).map(|g| (*g, labels.clone())));
             counters.extend(replica.counters.iter().chain(&load(LOAD_COUNTERS)).map(|c| (*c, labels.clone())));
         }
         families(registry, gauges, set_gauge);
         families(registry, counters, Counter::<u64>::inc_by);
+        let panics = ConstCounter::new(request_panics().map_or(0, |panics| panics.count));
+        registry.register("request_panics", "Reads and prepared requests that have failed because of a panic", panics);
         registry.register(LOST_LINES.0, LOST_LINES.1, ConstCounter::new(self.lost_lines.get()));
         registry.register_collector(Box::new(SyncHistogram(self.sync_times.read())));
         let mut text = String::new();
@@ -384,6 +398,7 @@ mod tests {
                 bytes: None,
                 is_held: false,
             }],
+            poison: None,
         };
         let mut root = Registry::default();
         holdings(root.sub_registry_with_prefix("pontoon_shard"), &[replica]);

@@ -131,6 +131,9 @@ const fn words(kind: TroubleKind) -> (Option<&'static str>, Option<&'static str>
         TroubleKind::ProcessGone => (Some("{} gone"), Some("{} back")),
         // The new leader reports the end.
         TroubleKind::ShardWithoutLeader => (Some("no leader of {}"), None),
+        TroubleKind::PoisonEntry => {
+            (Some("a replica of {} cannot apply an entry"), Some("the poison entry of {} is gone"))
+        }
         TroubleKind::ReplicasDiffer => (Some("replicas of {} differ"), Some("replicas of {} match again")),
         TroubleKind::DiskFills => (Some("the disk of {} is filling up"), Some("the disk of {} has free space again")),
         TroubleKind::MemoryFills => {

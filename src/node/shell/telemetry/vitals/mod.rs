@@ -182,6 +182,7 @@ fn conditions(vitals: &Vitals, node: &Node, now: Moment) -> BTreeMap<NodeConditi
     for replica in supervisor.views().replicas() {
         let of_shard = [
             (TroubleKind::ShardWithoutLeader, replica.status.leader.is_none()),
+            (TroubleKind::PoisonEntry, replica.is_poisoned),
             (TroubleKind::ReplicasDiffer, replica.differs),
             (TroubleKind::StoreDamaged, replica.tier.is_some_and(|tier| tier.is_damaged)),
         ];
