@@ -111,6 +111,14 @@ bugs! {
     SubscribedUnheard,
     /// An invalidation that overtakes the reply to a tracked read is not sent after that reply.
     InvalidationBeforeValue,
+    /// A cross-shard commit leaves the invalidation of other shards' keys to those shards.
+    InvalidatedOnlyAtFinish,
+    /// An invalidation waits for all outstanding replies of its connection.
+    InvalidationBehindReplies,
+    /// Messages and blocking replies do not wait for earlier invalidations.
+    MessagesUnfenced,
+    /// Reads that were sent together at the order limit `all` are delivered although their keys have changed.
+    ReadsUnvalidated,
     /// Reads evaluate expiry by their node's clock.
     ExpiryByOwnClock,
     /// A key is evicted though it was written after it was chosen.

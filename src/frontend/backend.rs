@@ -14,7 +14,7 @@ use super::routing::route::Place;
 use super::stats::load::slow::WaitedFor;
 use super::stats::metrics::WorkerStats;
 use super::transaction::Misplaced;
-use super::{Frontend, ServerStats, Settings};
+use super::{ClientView, Frontend, ServerStats, Settings};
 use crate::cluster_view::readiness::Reach;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::ClientId;
@@ -224,6 +224,9 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
 
     /// Called when a client has read some replies, or its output limit may have grown.
     fn output_sent(_frontend: &mut Frontend<Self>, _client: ClientId) {}
+
+    /// Takes the connections of all workers, which the backend has requested for [`NOBODY`](super::NOBODY).
+    fn views_collected(_frontend: &mut Frontend<Self>, _views: &[ClientView]) {}
 
     /// Called when a client disconnects, after all of its requests are freed.
     fn client_leaves(frontend: &mut Frontend<Self>, client: ClientId);

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
-use super::connection::subscriptions::Redirected;
+use super::connection::subscriptions::{FenceMail, Redirected};
 use super::routing::request::{Request, RequestKey};
 use super::routing::scatter::Cut;
 use super::{Backend, Frontend};
@@ -120,6 +120,12 @@ pub trait PubSub<B: Backend>: Capability {
 
     /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](super::Action::Redirect).
     fn take_redirected(self, frontend: &mut Frontend<B>, redirected: Redirected);
+
+    /// Holds the reply to a blocking command if it must not overtake invalidations. Returns whether it did, and will answer the request.
+    fn holds_for_fence(self, frontend: &mut Frontend<B>, request: RequestKey, reply: &[u8]) -> bool;
+
+    /// Handles what a worker has sent by [`Action::Fence`](super::Action::Fence).
+    fn take_fence_mail(self, frontend: &mut Frontend<B>, mail: FenceMail);
 }
 
 #[rustfmt::skip]
@@ -130,6 +136,8 @@ impl<B: Backend> PubSub<B> for Unsupported {
     fn hold_reply(self, _: &mut Frontend<B>, _: RequestKey, _: Vec<u8>) { match self {} }
     fn track_keys_read(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) { match self {} }
     fn take_redirected(self, _: &mut Frontend<B>, _: Redirected) { match self {} }
+    fn holds_for_fence(self, _: &mut Frontend<B>, _: RequestKey, _: &[u8]) -> bool { match self {} }
+    fn take_fence_mail(self, _: &mut Frontend<B>, _: FenceMail) { match self {} }
 }
 
 /// The shards are Redis servers. They do not check a script's commands against Pontoon's ACL rules. They also tie watches to a

@@ -137,6 +137,8 @@ pub enum Action {
     Unblock(u64, CancelHow),
     /// Forward an invalidation to the recipient's worker, which calls [`Frontend::deliver_redirected`].
     Redirect(connection::subscriptions::Redirected),
+    /// Pass a step of a fence to its worker, which calls [`Frontend::deliver_fence_mail`].
+    Fence(connection::subscriptions::FenceMail),
     /// Make all workers send these lines to their monitors, with [`Frontend::show_monitors`].
     ShowMonitors(Vec<u8>),
     /// Export all data as an RDB file for a client, and deliver it with [`Frontend::take_sync_news`].

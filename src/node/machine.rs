@@ -183,7 +183,7 @@ impl Machine {
     /// Frees a state. After a panic, even that may panic.
     pub fn discard(self) {
         if let Err(panic) = contained(|| drop(self)) {
-            tracing::warn!("a discarded state could not be freed: {panic}");
+            tracing::warn!("a discarded state could not be freed: {panic:#}");
         }
     }
 

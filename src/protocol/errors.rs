@@ -120,6 +120,8 @@ pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle ti
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
 /// CONFIG SET of a setting stored in the catalog timed out.
 pub const CONFIG_TIMEOUT: &str = "TIMEOUT the nodes did not confirm the new setting in time; it may still take effect";
+/// `CLIENT UNBLOCK` or `CLIENT KILL ID` did not find a connection.
+pub const PROXY_TIMEOUT: &str = "TIMEOUT another proxy did not answer in time; the client may be connected to it";
 /// A write while the disks are nearly full. Redis also returns `MISCONF` while it cannot write to its disk.
 pub const DISK_FULL: &str =
     "MISCONF the disks of this shard are nearly full; nothing was changed. Reads and deletions go on";

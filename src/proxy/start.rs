@@ -23,6 +23,7 @@ use crate::cluster_view::follow::Follow;
 use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::security::ServerCertificates;
 use crate::frontend::access::AccessControl;
+use crate::frontend::connection::identity::client_id_base;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::protocols::beanstalk::BeanstalkPort;
 use crate::frontend::routing::masters::{ClusterClients, ClusterPresence};
@@ -107,6 +108,8 @@ pub struct ProxyOptions {
     pub cluster_clients: ClusterClients,
     /// Whether `INFO` and `HELLO` report cluster mode.
     pub cluster_enabled: bool,
+    /// Whether `CLIENT LIST` covers all proxies.
+    pub lists_cluster: bool,
     /// Where metrics are served.
     pub admin_listen: Option<SocketAddr>,
     /// The number of worker threads, at least one.
@@ -146,6 +149,7 @@ impl ProxyOptions {
             announce: None,
             cluster_clients: ClusterClients::Shared,
             cluster_enabled: false,
+            lists_cluster: false,
             admin_listen: None,
             workers: std::thread::available_parallelism().map_or(1, usize::from),
             reads: ReadLevel::default(),
@@ -286,6 +290,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let count = listeners.len();
     let stats: Vec<_> = (0..count).map(|_| Arc::new(WorkerStats::default())).collect();
     let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
+    process.client_id_base = client_id_base(options.entropy.next(), count);
     process.lost_lines = options.lost_lines.clone();
     process.keyring = options.keyring.clone();
     let others = [("memcached", memcached_address), ("beanstalkd", beanstalk_address)];
@@ -309,6 +314,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         parameters: parameters(&options, address, count),
         cluster: cluster_presence(&options, address),
         sentinel_names: options.sentinel_names.clone(),
+        lists_cluster: options.lists_cluster,
         ..ServerState::default()
     });
     let catalog = Arc::new(ArcSwapOption::empty());
@@ -510,6 +516,7 @@ fn server_stats(options: &ProxyOptions, address: SocketAddr) -> ServerStats {
         executable: std::env::current_exe().map(|p| p.display().to_string()).unwrap_or_default(),
         config_file: options.config.display().to_string(),
         clients_max: (options.limits.connections_max * options.workers) as u64,
+        system_bytes: crate::net::cgroup::machine_memory_bytes(),
         ..ServerStats::default()
     }
 }

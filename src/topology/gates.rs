@@ -137,6 +137,14 @@ gates! {
         BITFIELD_BOUNDED_FROM,
         /// The log entries `Ceiling` and `Resume`, with which the memory limit counts real growth.
         CEILINGS_FROM,
+        /// Nodes forward `CLIENT` requests between proxies.
+        CLIENT_QUERIES_FROM,
+        /// The options of `HEXPIRE`, `HGETEX` and `HSETEX` may follow their fields.
+        FIELD_OPTIONS_FROM,
+        /// Scripts in one shard have more steps and memory.
+        HEAVY_SCRIPTS_FROM,
+        /// Scripts have `os.clock`, cjson's marked arrays, and blocking commands that do not wait.
+        LUA_8_8_FROM,
         /// One request has limits on what it adds, on its work and on its reply, and is rolled back beyond them.
         REQUEST_BOUNDS_FROM,
         /// Leases also pause in slots that are locked during an outage.

@@ -10,4 +10,5 @@ mod clients;
 mod disk;
 mod failures;
 mod operations;
+mod proxies;
 mod reshard;

@@ -25,6 +25,7 @@ mod cold {
 mod across;
 mod atomic;
 mod beanstalk;
+mod clients;
 mod compare;
 mod dump;
 mod events;

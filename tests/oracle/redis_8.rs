@@ -273,3 +273,73 @@ fn scripts_client_filters_and_command_logs_answer_as_valkey_does() {
     });
     cluster.end();
 }
+
+#[test]
+fn scripts_have_the_lua_of_redis_8() {
+    let (cluster, redis) = (Cluster::start(1, &[&[1], &[1]], &[]), RedisServer::redis_8(&[]));
+    let (mut ours, mut theirs) = (client(&cluster), redis.client());
+    let json = [
+        "return cjson.encode(cjson.decode('{\"a\":[[],{},[1,[]]]}'))",
+        "local a = cjson.decode('[1,2]') a.x = 1 a[100] = 1 return cjson.encode(a)",
+        "local a = cjson.decode('[]') setmetatable(a, nil) return cjson.encode(a)",
+        "return {pcall(function() getmetatable(cjson.decode('[]')).x = 1 end) and 1 or 0}",
+        "return {getmetatable(cjson.decode('[]')).__is_cjson_array, getmetatable(cjson.decode('{}'))}",
+        "return cjson.encode(setmetatable({}, {__is_cjson_array = false}))",
+        "return cjson.encode(setmetatable({a = 1}, setmetatable({}, {__index = {__is_cjson_array = 1}})))",
+        "local own = cjson.new() return {tostring(own.decode_array_with_array_mt()), own.encode(own.decode('[]'))}",
+        "cjson.decode_array_with_array_mt('off') return cjson.encode(cjson.decode('[]'))",
+        "local start = os.clock() for i = 1, 10000 do end return {type(start), os.clock() > start and 1, os.time}",
+    ];
+    let mut compare = |words: &[&str]| assert_eq!(ours.ask_words(words), theirs.ask_words(words), "{words:?}");
+    json.iter().for_each(|code| compare(&["eval", &format!("cjson.decode_array_with_array_mt(true) {code}"), "0"]));
+    let calls = [
+        "'blpop', a, b, 0",
+        "'brpop', b, a, 0.5",
+        "'blpop', a, -1",
+        "'blmove', a, b, 'left', 'right', 0",
+        "'brpoplpush', b, a, 0",
+        "'bzpopmin', a .. 'z', b .. 'z', 0",
+        "'bzpopmax', b .. 'z', 0",
+        "'xread', 'block', 0, 'streams', a .. 'x', b .. 'x', 0, 0",
+        "'xread', 'block', 0, 'streams', b .. 'x', '$'",
+        "'xreadgroup', 'group', 'g', 'c', 'block', 0, 'streams', b .. 'x', '>'",
+        "'wait', 0, 0",
+        "'waitaof', 0, 0, 0",
+    ];
+    // The second pair of keys is in two shards.
+    for [a, b] in [["{t}a", "{t}b"], ["{a}", "{b}"]] {
+        for line in ["rpush A 1 2 3", "rpush B 4", "zadd Bz 1 m 2 n", "xadd Bx 1 f v", "xgroup create Bx g 0"] {
+            compare(&Vec::from_iter(line.replace('A', a).replace('B', b).split(' ')));
+        }
+        for call in calls.iter().cycle().take(4 * calls.len()) {
+            let code = format!("local a, b = KEYS[1], KEYS[2] local r = redis.pcall({call}) return {{type(r), r}}");
+            compare(&["eval", &code, "2", a, b]);
+        }
+    }
+    cluster.end();
+}
+
+#[test]
+fn options_may_follow_the_fields_of_a_hash() {
+    let (cluster, redis) = (Cluster::start(1, &[&[1]], &[]), RedisServer::redis_8(&[]));
+    let (mut ours, mut theirs) = (client(&cluster), redis.client());
+    for line in [
+        "hsetex h fields 3 a 1 b 2 nx 3 fnx",
+        "hsetex h fields 1 a 5 fnx exat 4000000000",
+        "hsetex h fxx fields 1 a 6 exat 4000000000",
+        "hsetex h fields 1 a 7 keepttl",
+        "hexpireat h 4100000000 fields 2 a b nx",
+        "hexpireat h 4200000000 fields 2 a nx",
+        "hpexpireat h 4150000000000 fields 2 a b gt",
+        "hgetex h fields 1 a persist",
+        "hgetex h fields 2 nx none exat 4300000000",
+    ] {
+        for line in [line, "hexpiretime h fields 3 a b nx", "hmget h a b nx"] {
+            assert_eq!(ours.ask(line), theirs.ask(line), "{line}");
+        }
+    }
+    for wrong in ["hexpire h 9 nx fields 1 a xx", "hgetex h fields 1 a ex", "hsetex h fnx fields 1 a 1 fxx"] {
+        assert!(ours.ask(wrong).starts_with("-ERR") && theirs.ask(wrong).starts_with("-ERR"), "{wrong}");
+    }
+    cluster.end();
+}

@@ -257,6 +257,7 @@ impl World {
             Action::ResumeClient(key) => running.feed(key),
             Action::CatalogLearned(_) => {}
             Action::CollectViews(client) => running.engine.take_views(client, Vec::new()),
+            Action::Fence(mail) => running.engine.deliver_fence_mail(mail),
             Action::Redirect(_) => unreachable!("no client redirects invalidations"),
             Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
             Action::Kill(ids) => running.engine.kill(&ids),

@@ -51,6 +51,18 @@ pub struct ClientFlags {
     /// How Redis clients learn that a shard did not answer in time
     #[arg(long, env = "PONTOON_OUTAGE_ERRORS", value_name = "STYLE", value_enum, default_value_t)]
     outage_errors: OutageErrors,
+    /// Connections that CLIENT LIST shows
+    #[arg(long, env = "PONTOON_CLIENT_LIST", value_name = "SCOPE", value_enum, default_value_t)]
+    client_list: ClientListScope,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+enum ClientListScope {
+    /// Those of this proxy
+    #[default]
+    Proxy,
+    /// Those of all proxies
+    Cluster,
 }
 
 impl ClientFlags {
@@ -88,6 +100,7 @@ impl ClientFlags {
         (options.admin_listen, options.reads) = (self.admin_listen, self.reads);
         options.order = self.order;
         options.outage_errors = self.outage_errors;
+        options.lists_cluster = self.client_list == ClientListScope::Cluster;
         options.sentinel_names.clone_from(&self.sentinel_name);
         options.unix_sockets = self.unix_sockets().collect();
         self.memcached.apply(options);

@@ -14,6 +14,9 @@ pub struct Behind {
     pub eviction: Option<String>,
     /// Their `maxmemory`; `0` means no limit.
     pub memory_limit_bytes: Option<String>,
+    /// The highest `used_memory`, and the lowest `total_system_memory`.
+    pub used_bytes: Option<u64>,
+    pub system_bytes: Option<u64>,
     /// Whether the append-only file (AOF) is enabled.
     pub is_logging: bool,
 }
@@ -45,6 +48,8 @@ impl Behind {
             version: field("redis_version"),
             eviction: field("maxmemory_policy"),
             memory_limit_bytes: field("maxmemory"),
+            used_bytes: field("used_memory").and_then(|bytes| bytes.parse().ok()),
+            system_bytes: field("total_system_memory").and_then(|bytes| bytes.parse().ok()).filter(|bytes| *bytes > 0),
             is_logging: field("aof_enabled").as_deref() == Some("1"),
         }
     }
@@ -57,6 +62,8 @@ impl Behind {
             version: choose(self.version, other.version, lower),
             eviction: choose(self.eviction, other.eviction, |one, _| one != "noeviction"),
             memory_limit_bytes: choose(self.memory_limit_bytes, other.memory_limit_bytes, |one, _| one != "0"),
+            used_bytes: self.used_bytes.max(other.used_bytes),
+            system_bytes: self.system_bytes.into_iter().chain(other.system_bytes).min(),
             is_logging: self.is_logging && other.is_logging,
         }
     }

@@ -23,6 +23,7 @@ pub struct ClientFilter {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Criterion {
+    /// In ascending order.
     Ids(Vec<i64>),
     Subscribes(bool),
     User(Vec<u8>),
@@ -46,7 +47,7 @@ impl Criterion {
             value.unwrap_or_default()
         };
         match self {
-            Self::Ids(ids) => ids.contains(&(client.id as i64)),
+            Self::Ids(ids) => ids.binary_search(&(client.id as i64)).is_ok(),
             Self::Subscribes(wanted) => *wanted == client.is_subscriber,
             Self::User(name) => name == client.user.as_bytes(),
             Self::Ip(ip) => {
@@ -105,8 +106,17 @@ impl ClientFilter {
         !(self.skip_own && client.id == own) && self.criteria.values().all(|criterion| criterion.holds_for(client))
     }
 
+    /// The IDs to which it is restricted, in ascending order. Empty if it is not.
+    pub(in crate::frontend) fn ids(&self) -> &[i64] {
+        if let Some(Criterion::Ids(ids)) = self.criteria.get(&b"id"[..]) { ids } else { &[] }
+    }
+
+    pub(in crate::frontend) fn of_id(id: i64) -> Self {
+        Self { criteria: [(b"id".to_vec(), Criterion::Ids(vec![id]))].into(), skip_own: false }
+    }
+
     /// `CLIENT LIST [option value ...]`.
-    pub(super) fn of_list(args: Args<'_>, users: &Users) -> Result<Self, Refusal> {
+    pub(in crate::frontend) fn of_list(args: Args<'_>, users: &Users) -> Result<Self, Refusal> {
         let begins_with_ids = args.len() > 3 && args.is(2, "id");
         Self::parse(args, users, false).map_err(|refusal| match refusal == error(errors::SYNTAX) && begins_with_ids {
             true => error("ERR Invalid client ID"),
@@ -115,7 +125,7 @@ impl ClientFilter {
     }
 
     /// `CLIENT KILL address`, or `CLIENT KILL option value ...`.
-    pub(super) fn of_kill(args: Args<'_>, users: &Users) -> Result<Self, Refusal> {
+    pub(in crate::frontend) fn of_kill(args: Args<'_>, users: &Users) -> Result<Self, Refusal> {
         if args.len() == 3 {
             let address = (b"addr".to_vec(), Criterion::Field("addr", args.get(2).to_vec()));
             return Ok(Self { criteria: [address].into(), skip_own: false });
@@ -137,7 +147,8 @@ impl ClientFilter {
                     continue;
                 }
                 b"id" => {
-                    let ids: Vec<i64> = args.from(at + 1).map_while(parse_i64).collect();
+                    let mut ids: Vec<i64> = args.from(at + 1).map_while(parse_i64).collect();
+                    ids.sort_unstable();
                     if kills && ids.iter().min().is_none_or(|least| *least < 1) {
                         return Err(error("ERR client-id should be greater than 0"));
                     }

@@ -160,12 +160,22 @@ fn clients(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put(LISTENER_FIELDS[0], server_stats.listeners[0]);
 }
 
+/// `total_system_memory` on a system that does not tell its memory.
+const UNKNOWN_SYSTEM_BYTES: u64 = 1 << 40;
+
 fn memory(lines: &mut Lines, server_stats: &ServerStats) {
-    lines.put_bytes("used_memory", server_stats.accounted_bytes.unwrap_or(server_stats.resident_bytes));
+    let (used_behind, system_behind) =
+        lines.behind.as_ref().map_or((None, None), |it| (it.used_bytes, it.system_bytes));
+    let used_bytes = used_behind.or(server_stats.accounted_bytes).unwrap_or(server_stats.resident_bytes);
+    let peak_bytes = server_stats.resident_bytes_peak.max(server_stats.accounted_bytes_peak).max(used_bytes);
+    // Applications divide by this, so it is never zero.
+    let totals = [system_behind.unwrap_or(0), server_stats.memory.system_bytes(), server_stats.system_bytes];
+    let system_bytes = totals.into_iter().find(|bytes| *bytes > 0).unwrap_or(UNKNOWN_SYSTEM_BYTES);
+    lines.put_bytes("used_memory", used_bytes);
     lines.put_bytes("used_memory_rss", server_stats.resident_bytes);
-    lines.put_bytes("used_memory_peak", server_stats.resident_bytes_peak);
+    lines.put_bytes("used_memory_peak", peak_bytes);
     lines.put("used_memory_dataset", server_stats.data_bytes);
-    lines.put_bytes("total_system_memory", server_stats.system_bytes);
+    lines.put_bytes("total_system_memory", system_bytes);
     if lines.behind.is_none() {
         // No Lua state outlives a script run.
         lines.put_bytes("used_memory_lua", 0);

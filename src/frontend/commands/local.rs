@@ -13,7 +13,7 @@ use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::stats::load::slow::{WaitedFor, log_large, log_slow};
 use crate::frontend::stats::process::Process;
 use crate::frontend::transaction::ReplyPlan;
-use crate::frontend::{Action, Backend, ClientId, ClientRef, ClientView, Frontend, ServerStats};
+use crate::frontend::{Action, Backend, ClientId, ClientRef, ClientView, Frontend, NOBODY, ServerStats};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, lookup};
 use crate::protocol::internal::identity::CancelHow;
@@ -35,7 +35,8 @@ struct ProcessView<'a, B> {
 
 impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
     fn server_stats(&self) -> ServerStats {
-        self.backend.complete(ServerStats { keys: self.keys.clone(), ..self.process.server_stats() })
+        let stats = self.backend.complete(ServerStats { keys: self.keys.clone(), ..self.process.server_stats() });
+        ServerStats { accounted_bytes_peak: self.process.note_accounted(stats.accounted_bytes.unwrap_or(0)), ..stats }
     }
 
     fn replicas_acknowledging(&self) -> usize {
@@ -65,8 +66,11 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
 
 impl<B: Backend> Frontend<B> {
     /// Delivers the other workers' connection lists to the client that requested them.
-    pub fn take_views(&mut self, client: ClientRef, views: Vec<ClientView>) {
-        if self.clients.find(client).is_some() {
+    pub fn take_views(&mut self, client: ClientRef, mut views: Vec<ClientView>) {
+        if client.id == NOBODY {
+            views.extend(self.clients.views(self.env.now));
+            B::views_collected(self, &views);
+        } else if self.clients.find(client).is_some() {
             self.peer_views.insert(client.serial, views);
             self.clients.wake(client);
         }

@@ -73,6 +73,8 @@ pub struct ServerState {
     pub exports: AtomicUsize,
     /// What is advertised to Redis Cluster clients.
     pub cluster: ClusterPresence,
+    /// Whether `CLIENT LIST` covers all proxies.
+    pub lists_cluster: bool,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
     /// What `COMMANDLOG` also reads: the large requests, and those with large replies.

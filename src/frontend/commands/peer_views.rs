@@ -17,6 +17,10 @@ impl PeerViews {
         self.0.insert(serial, views);
     }
 
+    pub fn extend(&mut self, serial: u64, views: Vec<ClientView>) {
+        self.0.entry(serial).or_default().extend(views);
+    }
+
     /// If the other workers' lists are missing for a client, requests them and returns `true`.
     pub fn must_collect(&self, client: ClientRef, env: &Env, actions: &mut Actions) -> bool {
         let is_missing = env.settings.workers > 1 && !self.0.contains_key(&client.serial);

@@ -159,9 +159,11 @@ impl<B: Backend> Frontend<B> {
     pub fn forget_client(&mut self, id: ClientId) {
         self.clients.end_waits(id, &self.env.stats);
         self.forget_batch(id);
+        self.forget_run(id);
         let client = &mut self.clients[id];
         self.guard.forget(client.reference(id));
         self.holds.forget(id);
+        self.peer_views.forget(client.serial);
         self.transactions.release(client);
         let input = std::mem::take(&mut client.input);
         let mut next = client.oldest();

@@ -4,6 +4,7 @@ pub mod backpressure;
 pub mod client;
 mod drain;
 mod hangup;
+pub mod identity;
 pub mod inbox;
 pub(super) mod intake;
 pub(super) mod monitor;

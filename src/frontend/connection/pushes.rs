@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::subscriptions::Redirected;
+use super::subscriptions::{FenceMail, Redirected};
 use crate::frontend::capabilities::{Capability, PubSub};
-use crate::frontend::routing::request::State;
+use crate::frontend::routing::request::{Answer, State};
 use crate::frontend::{Backend, ClientId, Frontend};
 
 /// A subscriber with more unread output is disconnected. This is Redis's default.
@@ -37,6 +37,23 @@ impl<B: Backend> Frontend<B> {
         client.enlist_before_blocked(&mut self.requests, record);
     }
 
+    /// Sends an invalidation without waiting for the client's outstanding replies, which may belong to other callers. It is repeated behind
+    /// them if one may have arrived already, with the old value.
+    pub fn push_ahead(&mut self, id: ClientId, message: &[u8]) {
+        let client = &self.clients[id];
+        let oldest = client.oldest().filter(|key| client.blocked != Some(*key)).map(|key| &self.requests[key]);
+        // A client that has pipelined `HELLO 3` expects no push before its reply.
+        let Some(oldest) = oldest.filter(|oldest| oldest.resp3 && !self.backpressure.is_flooded(client)) else {
+            return self.push_in_order(id, message, None);
+        };
+        let is_split_write = oldest.write && matches!(oldest.answer, Answer::Scatter(_));
+        let has_no_value = client.newest() == client.oldest() && (oldest.state != State::Scattered || is_split_write);
+        self.clients.push(id, message, None, self.env.now);
+        if !has_no_value {
+            self.push_in_order(id, message, None);
+        }
+    }
+
     /// Gives this worker's monitors what a worker has posted by [`Action::ShowMonitors`](crate::frontend::Action::ShowMonitors).
     pub fn show_monitors(&mut self, lines: &Bytes) {
         let monitors = self.monitors.prune(&mut self.clients, &self.env.server_state).to_vec();
@@ -47,6 +64,13 @@ impl<B: Backend> Frontend<B> {
     pub fn deliver_redirected(&mut self, redirected: Redirected) {
         if let Some(pubsub) = B::PubSub::SUPPORT {
             pubsub.take_redirected(self, redirected);
+        }
+    }
+
+    /// Passes on what a worker has sent by [`Action::Fence`](crate::frontend::Action::Fence).
+    pub fn deliver_fence_mail(&mut self, mail: FenceMail) {
+        if let Some(pubsub) = B::PubSub::SUPPORT {
+            pubsub.take_fence_mail(self, mail);
         }
     }
 }

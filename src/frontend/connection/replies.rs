@@ -42,15 +42,16 @@ impl<B: Backend> Frontend<B> {
             Answer::Plain if self.requests[key].delivery.awaited => self.conclude(key, body, large),
             Answer::Plain => self.deliver(key, body, large),
             Answer::Part(whole) => {
-                // `INFO` succeeds without the key counts of a shard.
-                if is_error(body) && !self.requests[whole].scatter_mut().info {
+                if is_error(body) && !self.requests[whole].scatter_mut().tolerates_errors() {
                     self.note_error(key, body);
                 }
                 self.requests[key].keep_reply(body, large);
                 let scatter = self.requests[whole].scatter_mut();
                 scatter.missing -= 1;
-                if scatter.missing == 0 {
-                    B::parts_answered(self, whole);
+                match (scatter.missing, scatter.is_of_round) {
+                    (0, false) => B::parts_answered(self, whole),
+                    (0, true) => self.round_answered(whole),
+                    _ => {}
                 }
             }
             _ => self.answer_specially(key, body, large),
@@ -105,6 +106,9 @@ impl<B: Backend> Frontend<B> {
             }
             Answer::Block => {
                 self.clients.unblock(client_id, &self.env.stats);
+                if B::PubSub::SUPPORT.is_some_and(|pubsub| pubsub.holds_for_fence(self, key, answer)) {
+                    return;
+                }
                 let is_empty =
                     is_null(answer) && by_id(self.requests[key].command.id()).is_some_and(CommandSpec::times_out_empty);
                 return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
@@ -155,6 +159,7 @@ impl<B: Backend> Frontend<B> {
         self.clients[client_id].end_await();
         self.deliver(key, body, large);
         self.continue_batch(client_id);
+        self.continue_run(client_id);
         self.consider_resuming(client_id);
     }
 

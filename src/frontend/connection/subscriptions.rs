@@ -55,6 +55,24 @@ pub struct Redirected {
     pub news: Invalidation,
 }
 
+/// A step of a fence, with which a worker makes sure that the proxy's tracking clients have been sent their invalidations.
+#[derive(Clone, Copy, Debug)]
+pub struct FenceMail {
+    /// The numbers of the two workers, which may be the same.
+    pub from: usize,
+    pub to: usize,
+    /// The fence's number at the worker that has begun it.
+    pub number: u64,
+    pub step: FenceStep,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FenceStep {
+    Ask,
+    /// The sender's shell must write to its clients before it passes this on.
+    Answer,
+}
+
 #[derive(Clone, Debug)]
 pub enum Invalidation {
     /// These keys have changed.

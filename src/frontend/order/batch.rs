@@ -186,11 +186,14 @@ impl<B: Backend> Frontend<B> {
         slots.iter().all(|slot| self.backend.owner(*slot) == self.backend.owner(slots[0]))
     }
 
-    /// Adds an accepted request to the batch that is forming, or starts one with a cross-shard request if it can.
+    /// Adds an accepted request to the batch or run that is forming, or starts a batch with a cross-shard request if it can.
     #[inline(never)]
     pub(in crate::frontend) fn launch_batched(&mut self, key: RequestKey, destination: Destination<B::CrossShard>) {
         let request = &self.requests[key];
         let (id, body) = (request.client, request.body());
+        if self.clients[id].order.stage == Stage::Reading {
+            return self.add_to_run(key);
+        }
         let is_first = !self.clients[id].order.is_batching();
         let is_plain = !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(body));
         let changes_registry = matches!(&request.answer, Answer::Exec(plan) if plan.changes_registry);

@@ -1,17 +1,19 @@
 //! Keeps the order of a pipeline across shards (docs/internals/order.md).
 //!
 //! A request waits, unparsed, until its client's earlier requests are answered, unless all of them use only its slot. It skips the wait if
-//! the pipeline is longer than the client's [`OrderLimit`]. `batch` saves the waits by sending several requests to one coordinator, and
-//! `failure` decides what follows a request that an outage has failed.
+//! the pipeline is longer than the client's [`OrderLimit`]. `batch` saves the waits by sending several requests to one coordinator, `reads`
+//! saves those between reads, and `failure` decides what follows a request that an outage has failed.
 //!
-//! Invariant: unless a wait was skipped, a client's unanswered requests are one request, one batch, or all in one slot.
+//! Invariant: unless a wait was skipped, a client's unanswered requests are one request, one batch, one run of reads, or all in one slot.
 
 mod batch;
 mod failure;
 mod limit;
+mod reads;
 
 use self::batch::{Batch, BatchPacer};
 pub use self::limit::OrderLimit;
+use self::reads::{OrderedReads, READS_MIN};
 use super::capabilities::{Capabilities, Capability};
 use super::connection::client::Client;
 use super::routing::request::{Request, Requests, State};
@@ -40,8 +42,12 @@ enum Stage {
     Waiting,
     /// It waits, and then starts a batch.
     WaitingToBatch,
+    /// It waits, and then starts a run if it is a read, or else a batch.
+    WaitingToRead,
     /// It joins the batch if it can.
     Batching,
+    /// It joins the run of reads if it can.
+    Reading,
     /// It has waited for a request that failed, so the buffered requests are sent together.
     Released,
     /// It is refused, and the connection closes.
@@ -58,13 +64,14 @@ pub struct PipelineOrder {
     failed_shard: Option<ShardIndex>,
     batch: Option<Box<Batch>>,
     pacer: BatchPacer,
+    reads: OrderedReads,
 }
 
 impl PipelineOrder {
-    /// Whether the request that is being accepted joins a batch.
+    /// Whether the request that is being accepted joins a batch or a run of reads.
     #[inline]
-    pub fn is_batching(&self) -> bool {
-        self.stage == Stage::Batching
+    pub const fn is_batching(&self) -> bool {
+        matches!(self.stage, Stage::Batching | Stage::Reading)
     }
 
     #[inline]
@@ -121,19 +128,27 @@ impl<B: Backend> Frontend<B> {
             // It could take an element that no one would receive.
             return Some(self.end_input_at_wait(id));
         }
-        let order = &mut client.order;
-        match order.stage {
+        let stage = client.order.stage;
+        match stage {
             Stage::Unordered => return None,
             Stage::Released | Stage::Aborted => return self.refuse_after_failure(id, spec, args),
-            Stage::WaitingToBatch => self.open_batch(id),
-            Stage::Waiting => order.stage = Stage::Comparing,
-            Stage::Comparing | Stage::Batching => {}
+            Stage::WaitingToRead if self.open_run(id, spec, args) => {}
+            Stage::WaitingToRead | Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
+            Stage::WaitingToRead | Stage::WaitingToBatch | Stage::Waiting => {
+                self.clients[id].order.stage = Stage::Comparing;
+            }
+            Stage::Comparing | Stage::Batching | Stage::Reading => {}
         }
-        if self.clients[id].order.is_batching() && self.joins_batch(id, spec, args) {
+        let joins = match self.clients[id].order.stage {
+            Stage::Batching => self.joins_batch(id, spec, args),
+            Stage::Reading => self.joins_run(id, spec, args),
+            _ => false,
+        };
+        if joins {
             return None;
         }
         let client = &self.clients[id];
-        if client.order.has_batch() {
+        if client.order.has_batch() || client.order.reads.has_run() {
             return self.wait_for_order(id);
         }
         if client.session.order() == OrderLimit::OFF || !self.has_several_shards() {
@@ -232,7 +247,9 @@ impl<B: Backend> Frontend<B> {
             return false;
         }
         let Some(limit) = client.session.order().requests() else {
-            if self.may_batch(id) && self.has_buffered(id, behind, UNBATCHED_MAX, spans, scratch) {
+            if self.may_validate_reads(id) && self.begins_with_reads(id, behind, spans, scratch) {
+                self.clients[id].order.stage = Stage::WaitingToRead;
+            } else if self.may_batch(id) && self.has_buffered(id, behind, UNBATCHED_MAX, spans, scratch) {
                 self.clients[id].order.stage = Stage::WaitingToBatch;
             }
             return false;
@@ -251,6 +268,18 @@ impl<B: Backend> Frontend<B> {
         client.order.has_skipped = true;
         client.draining = false;
         true
+    }
+
+    /// Whether `input` begins with enough reads to form a run with the request that waits.
+    fn begins_with_reads(&self, id: ClientId, mut input: &[u8], spans: &mut Vec<Span>, scratch: &mut Vec<u8>) -> bool {
+        let mut parser = RequestParser::default();
+        (1..READS_MIN).all(|_| {
+            let parsed = parser.parse(input, &self.env.settings.request_limits, spans, scratch);
+            let Ok(Parsed::Request { consumed, form }) = parsed else { return false };
+            let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
+            input = &input[consumed..];
+            self.backend.resolve(args).is_ok_and(|spec| self.is_read_for_run(id, spec, args))
+        })
     }
 
     /// Whether `input` has at least `count` complete requests. A transaction counts as one.
@@ -300,12 +329,14 @@ impl<B: Backend> Frontend<B> {
     pub(super) fn end_ordering(&mut self, id: ClientId, has_accepted: bool) {
         let order = &mut self.clients[id].order;
         match order.stage {
-            Stage::Unordered | Stage::Batching => order.stage = Stage::Comparing,
+            Stage::Unordered | Stage::Batching | Stage::Reading => order.stage = Stage::Comparing,
             Stage::Released if has_accepted => order.stage = Stage::Comparing,
             _ => {}
         }
         if order.has_batch() {
             self.continue_batch(id);
+        } else if order.reads.has_run() {
+            self.continue_run(id);
         }
     }
 }

@@ -37,6 +37,8 @@ pub struct Scatter {
     pub watched: Vec<Box<[u8]>>,
     /// For `SCAN`: the call whose pages the parts are.
     pub scan: Option<Box<Scan>>,
+    /// Whether it belongs to a round of validated reads, which decides whether its replies count.
+    pub is_of_round: bool,
 }
 
 impl Scatter {
@@ -52,7 +54,13 @@ impl Scatter {
             queued_in: None,
             watched: Vec::new(),
             scan: None,
+            is_of_round: false,
         }
+    }
+
+    /// Whether a part may fail without failing a client's request. `INFO` succeeds without the key counts of a shard.
+    pub const fn tolerates_errors(&self) -> bool {
+        self.info || self.is_of_round
     }
 
     /// Registers another outstanding part.

@@ -1,7 +1,9 @@
 //! A proxy's process-wide state, and the `INFO` statistics summed over its workers.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -39,6 +41,9 @@ pub struct Process {
     /// The numbers of those ports, by protocol name.
     pub other_ports: BTreeMap<String, u16>,
     pub is_ending: AtomicBool,
+    /// The number after which its client IDs begin.
+    pub client_id_base: u64,
+    accounted_peak: AtomicU64,
     clock: Clock,
     started: Moment,
     /// The counter values at the last `CONFIG RESETSTAT`.
@@ -84,6 +89,8 @@ impl Process {
             beanstalk: BeanstalkPort::default(),
             other_ports: BTreeMap::new(),
             is_ending: AtomicBool::new(false),
+            client_id_base: 0,
+            accounted_peak: AtomicU64::new(0),
             clock,
             started,
             baseline,
@@ -95,6 +102,17 @@ impl Process {
 
     pub const fn clock(&self) -> &Clock {
         &self.clock
+    }
+
+    /// A range that includes all client IDs that it has issued.
+    pub fn client_ids(&self) -> RangeInclusive<u64> {
+        let issued = self.highest(|worker| &worker.connections_taken) * self.workers.len() as u64;
+        self.client_id_base + 1..=self.client_id_base + issued
+    }
+
+    /// Notes the size of the data that `INFO` reports. Returns the highest so far.
+    pub fn note_accounted(&self, bytes: u64) -> u64 {
+        self.accounted_peak.fetch_max(bytes, Relaxed).max(bytes)
     }
 
     pub fn set_followed(&self, followed: Followed) {

@@ -25,7 +25,7 @@ pub struct ConnectionInfo {
 }
 
 /// A connection as `CLIENT LIST` and `CLIENT KILL` see it; made by [`Session::view`](crate::frontend::Session::view).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct ClientView {
     pub id: u64,
     pub user: String,
@@ -68,11 +68,14 @@ pub struct ServerStats {
     pub data_bytes: u64,
     /// Bytes that count against the memory limit. If `None`, resident memory is reported instead.
     pub accounted_bytes: Option<u64>,
+    /// The highest value of that which this process has reported.
+    pub accounted_bytes_peak: u64,
     /// The limit, the policy, and what was evicted.
     pub memory: MemoryReport,
     /// Resident memory of the process.
     pub resident_bytes: u64,
     pub resident_bytes_peak: u64,
+    /// The memory of this process's machine, or zero if it is unknown.
     pub system_bytes: u64,
     /// Connections since the start.
     pub connections_received: u64,

@@ -9,8 +9,12 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::store::full_key::FullKey;
 
 use crate::keyspace::value::Value;
+use crate::protocol::command::{CommandId, resolve};
 pub use crate::protocol::internal::pubsub::EventClass;
 use crate::protocol::internal::pubsub::{Notice, NoticeKind, notices};
+use crate::protocol::internal::txn::Operation;
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::wire::Wire;
 use crate::topology::{Database, WriteId};
 
 /// A buffer that grew past this is not kept for the next entry.
@@ -36,6 +40,7 @@ pub struct Recorder {
     has_named_writer: bool,
     has_lost_events: bool,
     has_lost_changes: bool,
+    has_flushed: bool,
 }
 
 impl Recorder {
@@ -78,7 +83,43 @@ impl Recorder {
 
     pub fn flushed(&mut self) {
         if self.recording.changes {
+            self.has_flushed = true;
             Notice::Flushed.append(&mut self.batch);
+        }
+    }
+
+    /// Records the keys that another shard's write set names. That shard applies it only after the client has its reply, which is too late
+    /// for the client's cache.
+    #[cold]
+    pub fn foreign_changes(&mut self, write_set: &[u8]) {
+        let mut spans = Vec::new();
+        for operation in Operation::all_in(write_set) {
+            match operation {
+                Operation::Command { selection, request, .. } if parse_array(request, &mut spans).is_ok() => {
+                    self.foreign_command(selection.database, Args::new(request, &spans));
+                }
+                Operation::Put { database, key, .. } | Operation::Remove { database, key } => {
+                    self.record_change(FullKey::new(database, key), None);
+                }
+                Operation::Flush { .. } | Operation::PutDatabase { .. } => self.foreign_flush(),
+                _ => {}
+            }
+        }
+    }
+
+    fn foreign_command(&mut self, database: Database, args: Args<'_>) {
+        let Some(spec) = resolve(args).ok().filter(|spec| spec.is_write()) else { return };
+        if matches!(spec.id, CommandId::FlushDb | CommandId::FlushAll | CommandId::SwapDb) {
+            return self.foreign_flush();
+        }
+        for at in spec.key_positions(args) {
+            self.record_change(FullKey::new(database, args.get(at)), None);
+        }
+    }
+
+    fn foreign_flush(&mut self) {
+        if !self.has_flushed {
+            self.flushed();
         }
     }
 
@@ -117,6 +158,7 @@ impl Recorder {
         self.batch.truncate(length);
         self.batch.shrink_to(KEPT_BYTES_MAX);
         (self.has_named_writer, self.has_lost_events, self.has_lost_changes) = (false, false, false);
+        self.has_flushed = false;
     }
 }
 

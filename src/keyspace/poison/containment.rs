@@ -88,12 +88,13 @@ impl Panic {
         let count = panics.as_ref().map_or(0, |panics| panics.count) + 1;
         let is_new = panics.as_ref().is_none_or(|panics| panics.command != command);
         if count.is_power_of_two() || is_new && count <= EARLY_PANICS {
-            tracing::error!(command, count, "{step} has failed because of a bug; please report it: {self}");
+            tracing::error!(command, count, "{step} has failed because of a bug; please report it: {self:#}");
         }
         *panics = Some(RequestPanics { count, command });
     }
 }
 
+/// The alternate form, for logs, adds the backtrace if one was captured.
 impl fmt::Display for Panic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Origin { location, message, backtrace } = &*self.0;
@@ -101,7 +102,7 @@ impl fmt::Display for Panic {
         if let Some(message) = message {
             write!(f, ": {message}")?;
         }
-        if backtrace.status() == BacktraceStatus::Captured {
+        if f.alternate() && backtrace.status() == BacktraceStatus::Captured {
             write!(f, "\n{backtrace}")?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised};
 use crate::protocol::redis_version;
 use crate::protocol::script::Sha;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::gates::{LUA_8_8_FROM, REDIS_8_FROM};
 
 /// Longer `redis.log` lines are truncated.
 const LOG_BYTES_MAX: usize = 1024;
@@ -69,23 +69,29 @@ pub enum Dialect {
     Redis7,
     /// A newer version number, and Valkey's `server` as a second name for `redis`. Nil is never a table key.
     Redis8,
+    /// Also `os.clock`, and cjson's marked arrays.
+    Redis8_8,
 }
 
 impl Dialect {
     pub fn at(level: Level) -> Self {
-        if level >= REDIS_8_FROM { Self::Redis8 } else { Self::Redis7 }
+        match level {
+            _ if level >= LUA_8_8_FROM => Self::Redis8_8,
+            _ if level >= REDIS_8_FROM => Self::Redis8,
+            _ => Self::Redis7,
+        }
     }
 
     /// The names of the table.
     pub const fn names(self) -> &'static [&'static str] {
         match self {
             Self::Redis7 => &["redis"],
-            Self::Redis8 => &["redis", "server"],
+            Self::Redis8 | Self::Redis8_8 => &["redis", "server"],
         }
     }
 
     fn version(self) -> &'static str {
-        redis_version(if self == Self::Redis8 { REDIS_8_FROM } else { Level::FIRST })
+        redis_version(if self >= Self::Redis8 { REDIS_8_FROM } else { Level::FIRST })
     }
 }
 
@@ -101,7 +107,8 @@ pub struct LibraryTables {
 
 /// Installs the script globals in a new interpreter.
 pub fn install(lua: &mut Lua, dialect: Dialect) -> LuaResult<LibraryTables> {
-    for absent in ["os", "setfenv", "getfenv"] {
+    let os = (dialect < Dialect::Redis8_8).then_some("os");
+    for absent in os.into_iter().chain(["setfenv", "getfenv"]) {
         lua.set_global(absent, LuaValue::Nil)?;
     }
     let of_scripts = table_for(lua, Viewer::Script, dialect)?;

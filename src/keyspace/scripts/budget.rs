@@ -2,15 +2,37 @@
 //!
 //! From feature level 2 on, loading code does not count against the step limit, so a large library leaves its functions the whole limit.
 //! But a replica that has not cached the code must still finish in time. So loading and running together may take at most
-//! [`SCRIPT_STEPS_MAX`], and loading is counted whether or not this replica has to do it.
+//! [`SCRIPT_STEPS_MAX`], and loading is counted whether or not this replica has to do it. Under [`StepLimit::OnFork`],
+//! only the loading has that limit, because it is not moved to a fork.
 
 use std::collections::BTreeSet;
 
 use super::ScriptStop;
 use crate::keyspace::apply::bounds::RequestCost;
 use crate::keyspace::stored::WorkingSet;
-use crate::protocol::script::Sha;
-use crate::topology::config::SCRIPT_STEPS_MAX;
+use crate::protocol::script::{CallHead, Sha};
+use crate::topology::Level;
+use crate::topology::config::{SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};
+use crate::topology::gates::HEAVY_SCRIPTS_FROM;
+
+/// The steps that the scripts of a request may run for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum StepLimit {
+    /// So many, which could also run in place without causing an election.
+    InPlace(u64),
+    /// The default in one shard.
+    OnFork,
+}
+
+impl StepLimit {
+    pub(super) fn in_one_shard(head: &CallHead<'_>, level: Level) -> Self {
+        if head.steps_limit.is_none() && level >= HEAVY_SCRIPTS_FROM {
+            Self::OnFork
+        } else {
+            Self::InPlace(head.steps_max())
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct Budget {
@@ -18,6 +40,8 @@ pub struct Budget {
     spent: u64,
     /// The steps of compiling sources and of running the bodies of libraries.
     loading: u64,
+    /// The part of `spent` that has paid for messages.
+    publishing: u64,
     /// The sources whose compilation the transaction has been charged for.
     compiled: BTreeSet<Sha>,
     /// The library of the last call, which every replica still has loaded.
@@ -39,12 +63,22 @@ impl Budget {
     }
 
     /// The steps that remain for running under this limit.
-    pub(super) fn left(&self, limit: u64) -> u64 {
-        limit.saturating_sub(self.spent).min(self.left_for_loading())
+    pub(super) fn left(&self, limit: StepLimit) -> u64 {
+        match limit {
+            StepLimit::InPlace(steps) => steps.saturating_sub(self.spent).min(self.left_for_loading(limit)),
+            StepLimit::OnFork => SCRIPT_STEPS_ON_FORK.saturating_sub(self.spent),
+        }
     }
 
-    pub(super) const fn left_for_loading(&self) -> u64 {
-        SCRIPT_STEPS_MAX.saturating_sub(self.spent + self.loading)
+    pub(super) const fn left_for_loading(&self, limit: StepLimit) -> u64 {
+        let running = if matches!(limit, StepLimit::OnFork) { 0 } else { self.spent };
+        SCRIPT_STEPS_MAX.saturating_sub(running + self.loading)
+    }
+
+    /// Notes the price of a message. Returns whether the request may publish it: a fork allows more steps, but not more messages.
+    pub(super) const fn admits_message(&mut self, steps: u64) -> bool {
+        self.publishing += steps;
+        self.publishing <= SCRIPT_STEPS_MAX
     }
 
     pub(super) const fn spend(&mut self, steps: u64) {

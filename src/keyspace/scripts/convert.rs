@@ -141,6 +141,8 @@ pub fn error_of(lua: &mut Lua, raised: LuaValue) -> LuaResult<ScriptError> {
 pub struct ResultWriter<'a> {
     pub lua: &'a mut Lua,
     pub out: &'a mut Vec<u8>,
+    /// Once `out` is longer, the script runs out of steps.
+    pub end: usize,
     pub resp3: bool,
     /// Whether the script selected RESP3 with `redis.setresp(3)`.
     pub has_booleans: bool,
@@ -149,7 +151,7 @@ pub struct ResultWriter<'a> {
 impl ResultWriter<'_> {
     /// Appends a value at nesting depth `depth`.
     pub fn value(&mut self, value: LuaValue, depth: usize) -> LuaResult<()> {
-        self.lua.charge(ITEM_STEPS)?;
+        self.lua.charge(if self.out.len() > self.end { self.lua.steps_left() + 1 } else { ITEM_STEPS })?;
         let mut reply = ReplyWriter::new(self.out, self.resp3);
         match value {
             _ if depth == DEPTH_MAX => reply.error("ERR reached lua stack limit"),

@@ -12,7 +12,7 @@ use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
 use super::convert::{error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
-use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
+use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX, MEMORY_BYTES_ON_FORK};
 use super::work::{self, CommandPrices, PricedCommand};
 use crate::keyspace::stored::{Depth, Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace};
@@ -27,7 +27,9 @@ use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
 use crate::protocol::{errors, glob, redis_version};
 use crate::random::Random;
-use crate::topology::gates::{ALL_KEYS_FROM, GLOB_BOUNDED_FROM, SCRIPT_HELP_FROM, SCRIPTS_FROM};
+use crate::topology::gates::{
+    ALL_KEYS_FROM, GLOB_BOUNDED_FROM, HEAVY_SCRIPTS_FROM, LUA_8_8_FROM, SCRIPT_HELP_FROM, SCRIPTS_FROM,
+};
 use crate::topology::{Level, Selection};
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
@@ -207,6 +209,10 @@ impl<'a> ScriptHost<'a> {
         self.keyspace().level().max(SCRIPTS_FROM)
     }
 
+    pub fn memory_bytes_max(&self) -> usize {
+        if self.level() >= HEAVY_SCRIPTS_FROM && !self.is_remote() { MEMORY_BYTES_ON_FORK } else { MEMORY_BYTES_MAX }
+    }
+
     /// The output limit that was in force before the script started.
     pub const fn reply_end(&self) -> usize {
         match &self.state {
@@ -296,18 +302,11 @@ impl<'a> ScriptHost<'a> {
             }
             Err(_) => return Err(UNKNOWN_COMMAND.into()),
         };
-        let reads_streams = spec.group == CommandGroup::Stream;
-        if reads_streams && spec.may_wait(args) {
-            return Err(ScriptError::quoting(
-                "ERR ",
-                args.name(),
-                " command is not allowed with BLOCK option from scripts",
-            ));
+        let never_waits = self.level() >= LUA_8_8_FROM;
+        if !never_waits {
+            refuse_blocking(spec, args)?;
         }
-        // As in Redis 7.0. `BLMPOP` and `BZMPOP` are allowed there, and do not wait.
-        let may_try = matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop) || spec.is_of_queues();
-        let waits = spec.is_blocking() && !reads_streams && !may_try;
-        if waits || spec.flags.has(Flag::NoScript) {
+        if spec.flags.has(Flag::NoScript) && !(never_waits && spec.id == CommandId::WaitAof) {
             return Err(NOT_ALLOWED.into());
         }
         self.check_rights(spec, args)?;
@@ -336,8 +335,12 @@ impl<'a> ScriptHost<'a> {
 
     /// Publishes a message. Replicas cannot agree on the subscriber count, so the script always gets zero.
     fn publish(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
-        lua.charge(prices::of_message(args.bytes().len() as u64))?;
+        let steps = prices::of_message(args.bytes().len() as u64);
+        lua.charge(steps)?;
         if let StateAccess::Logged(apply) = &mut self.state {
+            if !apply.entry.budget.admits_message(steps) {
+                return Err(self.halt(lua, ScriptStop::Steps));
+            }
             apply.state.recorder.publish(spec.id == CommandId::SPublish, args.get(1), args.get(2));
         }
         ReplyWriter::new(out, self.resp3).integer(0);
@@ -373,6 +376,9 @@ impl<'a> ScriptHost<'a> {
             }
             (CommandId::XGroup, _) if self.level() >= SCRIPT_HELP_FROM => write_help(args.name(), XGROUP, &mut reply),
             (CommandId::XInfo, _) if self.level() >= SCRIPT_HELP_FROM => write_help(args.name(), XINFO, &mut reply),
+            (CommandId::Wait | CommandId::WaitAof, _) if self.level() >= LUA_8_8_FROM => {
+                answer_wait(spec, args, &mut reply)
+            }
             _ => reply.error(NOT_ALLOWED),
         }
     }
@@ -461,16 +467,11 @@ impl<'a> ScriptHost<'a> {
 
     fn carry_out(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
+        let reply_end = self.memory_bytes_max();
         let foreign = match &mut self.state {
             StateAccess::Logged(apply) => {
                 let caller = Caller { is_script: true, ..apply.scope.caller };
-                let scope = Scope {
-                    selection: at.selection,
-                    caller,
-                    reply_end: MEMORY_BYTES_MAX,
-                    reply_spare: 0,
-                    ..apply.scope
-                };
+                let scope = Scope { selection: at.selection, caller, reply_end, reply_spare: 0, ..apply.scope };
                 apply.entry.journal.keep_parts_for(&apply.state.store, at.selection.database, spec, args);
                 let applied = apply.with(scope).apply_command(spec, args, self.seeds.next(), at.resp3, out);
                 apply.entry.journal.end_command();
@@ -478,7 +479,7 @@ impl<'a> ScriptHost<'a> {
             }
             StateAccess::Remote(..) => return Err(ScriptStop::Fault),
             reading @ (StateAccess::Reading(_) | StateAccess::Fetching(_)) => {
-                match reading.keyspace().read_command(spec, args, at, true, MEMORY_BYTES_MAX, out) {
+                match reading.keyspace().read_command(spec, args, at, true, reply_end, out) {
                     Read::NotOwner(slot) => Some(slot),
                     Read::Unsettled => return Err(ScriptStop::Unsettled),
                     Read::Missed => return Err(ScriptStop::Missed),
@@ -500,4 +501,30 @@ impl<'a> ScriptHost<'a> {
         self.stop = Some(stop);
         lua.stop()
     }
+}
+
+/// Refuses the commands that may block, as Redis 7.0 does. `BLMPOP` and `BZMPOP` are allowed there, and do not wait.
+fn refuse_blocking(spec: &CommandSpec, args: Args<'_>) -> Result<(), ScriptError> {
+    let reads_streams = spec.group == CommandGroup::Stream;
+    if reads_streams && spec.may_wait(args) {
+        return Err(ScriptError::quoting(
+            "ERR ",
+            args.name(),
+            " command is not allowed with BLOCK option from scripts",
+        ));
+    }
+    let may_try = matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop) || spec.is_of_queues();
+    if spec.is_blocking() && !reads_streams && !may_try { Err(NOT_ALLOWED.into()) } else { Ok(()) }
+}
+
+/// Answers `WAIT` or `WAITAOF`. A script's writes are not acknowledged before it ends, so the counts are zero.
+fn answer_wait(spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) {
+    if args.from(1).any(|number| parse_i64(number).is_none()) {
+        return reply.error(errors::NOT_AN_INTEGER);
+    }
+    if spec.id == CommandId::WaitAof {
+        reply.array(2);
+        reply.integer(0);
+    }
+    reply.integer(0);
 }

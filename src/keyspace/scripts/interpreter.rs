@@ -13,7 +13,7 @@ use super::fault::caught;
 use super::host::ScriptHost;
 use super::library::run_body;
 use super::loaded::with_library;
-use super::prices::MEMORY_BYTES_MAX;
+use super::prices::{MEMORY_BYTES_MAX, RESULT_BYTES_MAX};
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
@@ -22,13 +22,27 @@ use crate::topology::gates::WORK_PRICED_FROM;
 
 thread_local! {
     /// By dialect.
-    static INTERPRETERS: RefCell<[Option<(Lua, LibraryTables)>; 2]> = RefCell::default();
+    static INTERPRETERS: RefCell<[Option<(Lua, LibraryTables)>; 3]> = RefCell::default();
+}
+
+#[derive(Clone, Copy)]
+struct RunSetup {
+    seed: u64,
+    memory_bytes: usize,
+}
+
+impl RunSetup {
+    /// For the body of a library.
+    const LOADING: Self = Self { seed: 0, memory_bytes: MEMORY_BYTES_MAX };
 }
 
 pub fn interpreter(dialect: Dialect) -> (Lua, LibraryTables) {
     let mut lua = Lua::new();
     if dialect == Dialect::Redis7 {
         lua.tolerate_nil_keys();
+    }
+    if dialect >= Dialect::Redis8_8 {
+        lua.add_json_arrays().expect("no limits hold before the first run");
     }
     let tables = api::install(&mut lua, dialect).expect("no limits hold before the first run");
     lua.seal();
@@ -43,12 +57,12 @@ pub fn drop_interpreters() {
 fn with_run<R>(
     dialect: Dialect,
     steps_left: &mut u64,
-    seed: u64,
+    setup: RunSetup,
     run: impl FnOnce(&mut Lua, LibraryTables) -> R,
 ) -> Result<R, ScriptStop> {
     INTERPRETERS.with_borrow_mut(|all| {
         let (lua, tables) = all[dialect as usize].get_or_insert_with(|| interpreter(dialect));
-        let result = run_in(lua, steps_left, seed, |lua| run(lua, *tables));
+        let result = run_in(lua, steps_left, setup, |lua| run(lua, *tables));
         if result.is_none() {
             all[dialect as usize] = None;
         }
@@ -57,10 +71,10 @@ fn with_run<R>(
 }
 
 /// Returns `None` after a panic, when the interpreter must be replaced.
-fn run_in<R>(lua: &mut Lua, steps_left: &mut u64, seed: u64, run: impl FnOnce(&mut Lua) -> R) -> Option<R> {
+fn run_in<R>(lua: &mut Lua, steps_left: &mut u64, setup: RunSetup, run: impl FnOnce(&mut Lua) -> R) -> Option<R> {
     let steps = std::mem::take(steps_left);
     caught(|| {
-        lua.begin(LuaLimits { steps, memory_bytes: MEMORY_BYTES_MAX }, seed as i32);
+        lua.begin(LuaLimits { steps, memory_bytes: setup.memory_bytes }, setup.seed as i32);
         let result = run(lua);
         let left = lua.steps_left();
         lua.end();
@@ -77,17 +91,17 @@ pub fn run_call(
     steps_left: &mut u64,
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
-    let (seed, head) = (host.seeds.next(), host.head);
+    let (setup, head) = (RunSetup { seed: host.seeds.next(), memory_bytes: host.memory_bytes_max() }, host.head);
     let dialect = Dialect::at(host.keyspace().level());
     if !head.function.is_empty() && host.keyspace().level() >= WORK_PRICED_FROM {
         return with_library((head.sha, dialect), code, |lua, callbacks| {
-            run_in(lua, steps_left, seed, |lua| {
+            run_in(lua, steps_left, setup, |lua| {
                 let result = call_function(lua, host, callbacks.get(head.function).copied(), args);
                 write_result(lua, host, result, out)
             })
         })?;
     }
-    with_run(dialect, steps_left, seed, |lua, tables| {
+    with_run(dialect, steps_left, setup, |lua, tables| {
         let result = result_of(lua, tables, host, code, args);
         write_result(lua, host, result, out)
     })?
@@ -100,7 +114,10 @@ fn write_result(
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
     let written = match result {
-        Ok(value) => ResultWriter { lua, out, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0),
+        Ok(value) => {
+            let end = out.len() + RESULT_BYTES_MAX;
+            ResultWriter { lua, out, end, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0)
+        }
         Err(LuaFailure::Error { value, place }) => write_error(lua, &host.head, value, place, out),
         Err(failure) => return Err(host.stop.unwrap_or_else(|| stop_of(&failure))),
     };
@@ -171,7 +188,7 @@ pub fn functions_of(
     dialect: Dialect,
     steps_left: &mut u64,
 ) -> Result<Vec<FunctionRecord>, ScriptError> {
-    with_run(dialect, steps_left, 0, |lua, tables| {
+    with_run(dialect, steps_left, RunSetup::LOADING, |lua, tables| {
         let error = match run_body(lua, tables, code) {
             Ok(functions) if functions.is_empty() => return Err("ERR No functions registered".into()),
             Ok(functions) => return Ok(functions.iter().map(|function| function.record(lua)).collect()),
@@ -191,7 +208,10 @@ mod tests {
 
     #[test]
     fn the_run_after_a_panic_has_an_interpreter_as_new() {
-        assert_eq!(with_run::<()>(Dialect::Redis8, &mut 1000, 0, |_, _| panic!("a bug")), Err(ScriptStop::Fault));
+        assert_eq!(
+            with_run::<()>(Dialect::Redis8, &mut 1000, RunSetup::LOADING, |_, _| panic!("a bug")),
+            Err(ScriptStop::Fault)
+        );
         let code = crate::lua::compile(b"redis.register_function('f', function() end)", "test").unwrap();
         assert_eq!(functions_of(&code, Dialect::Redis8, &mut 1000).ok().map(|functions| functions.len()), Some(1));
     }

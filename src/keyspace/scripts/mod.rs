@@ -43,6 +43,7 @@ pub use sources::SourceKind;
 pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
 pub use work::{CommandPrices, PricedCommand, SLOT_SET_STEPS};
 
+use self::budget::StepLimit;
 use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::pins::PinnedSources;
 use self::prices::{RUN_STEPS, STEPS_MAX};
@@ -74,6 +75,8 @@ pub fn reset_interpreters() {
 pub enum ScriptStop {
     Steps,
     Memory,
+    /// It has exceeded the higher memory limit of scripts in one shard.
+    MemoryOnFork,
     /// In a tiered shard, it used more values than may be in memory at once.
     WorkingSet,
     /// Its request has exceeded a limit that also holds without scripts.
@@ -101,6 +104,7 @@ impl ScriptStop {
         match self {
             Self::Steps => super::commands::meter::CUT_SHORT,
             Self::Memory => "ERR Script used more than 64 MiB of memory and was stopped; it has changed nothing",
+            Self::MemoryOnFork => "ERR Script used more than 256 MiB of memory and was stopped; it has changed nothing",
             Self::WorkingSet => {
                 "OOM Script used values that exceed the working set limit and was stopped; it has changed nothing"
             }
@@ -231,7 +235,7 @@ impl Scripts {
         &self,
         head: &CallHead<'_>,
         (source, is_new): (&[u8], bool),
-        level: Level,
+        (level, limit): (Level, StepLimit),
         budget: &mut Budget,
     ) -> Result<Result<Arc<Bytecode>, ScriptStop>, ScriptError> {
         let compiling = if is_new { prices::of_source(source) } else { 0 };
@@ -241,7 +245,7 @@ impl Scripts {
             self.count(|counts| counts.over_budget += u64::from(stop == ScriptStop::Steps));
             Ok(Err(stop))
         };
-        if running > budget.left(head.steps_max()) || running + loading > budget.left_for_loading() {
+        if running > budget.left(limit) || running + loading > budget.left_for_loading(limit) {
             return stopped(ScriptStop::Steps);
         }
         let code = self.code_of(head, source)?;
@@ -249,7 +253,7 @@ impl Scripts {
         budget.spend_on_loading(loading);
         if level >= WORK_PRICED_FROM && kind_of(head) == SourceKind::Library && budget.note_library(head.sha) {
             let key = (head.sha, api::Dialect::at(level));
-            let (was_loaded, left) = (loaded::is_loaded(key), budget.left_for_loading());
+            let (was_loaded, left) = (loaded::is_loaded(key), budget.left_for_loading(limit));
             if planted::is(Bug::CachedLibraryFree) && was_loaded {
                 return Ok(Ok(code));
             }
@@ -334,9 +338,9 @@ impl Keyspace {
         shards: &'a mut RemoteCall<'a>,
         out: &mut Vec<u8>,
     ) -> Result<(), ScriptStop> {
-        let mut budget = Budget::default();
+        let (mut budget, limit) = (Budget::default(), StepLimit::InPlace(head.steps_max()));
         let loaded = if self.level() >= WORK_PRICED_FROM {
-            self.scripts.load(&head, (source, true), self.level(), &mut budget)
+            self.scripts.load(&head, (source, true), (self.level(), limit), &mut budget)
         } else {
             self.scripts.code_of(&head, source).map(Ok)
         };
@@ -344,7 +348,7 @@ impl Keyspace {
         let code = code?;
         let mut host = ScriptHost::new(StateAccess::Remote(self, shards), head, at, seed, self.scripts.buffers.take());
         (host.time_us, host.is_muted) = (Some(date_us), Some(is_muted));
-        let allowed = budget.left(head.steps_max()).min(*steps_left);
+        let allowed = budget.left(limit).min(*steps_left);
         let mut left = allowed;
         let ran = run(host, &code, args, &mut left, None, out);
         *steps_left -= allowed - left;
@@ -357,12 +361,13 @@ fn read_call(mut state: StateAccess<'_>, args: Args<'_>, at: ReadAt, out: &mut V
     let known = if head.source.is_none() { keyspace.source_for(&head) } else { None };
     let Some(source) = head.source.or(known.as_deref()) else { return Ok(Read::NoSource) };
     let (mut budget, start, seed) = (Budget::default(), out.len(), keyspace.draw() ^ at.clock.get());
-    let loaded = keyspace.scripts.load(&head, (source, true), keyspace.level(), &mut budget)?;
+    let limit = StepLimit::in_one_shard(&head, keyspace.level());
+    let loaded = keyspace.scripts.load(&head, (source, true), (keyspace.level(), limit), &mut budget)?;
     let ran = loaded.and_then(|code| {
         let buffers = state.keyspace().scripts.buffers.take();
         let steps_in_place = state.keyspace().script_steps_in_place();
         let host = ScriptHost::new(state.for_read(), head, at, seed, buffers);
-        run(host, &code, args, &mut budget.left(head.steps_max()), steps_in_place, out)
+        run(host, &code, args, &mut budget.left(limit), steps_in_place, out)
     });
     state.keyspace().scripts.keys_read.take().put_before(start, out);
     let Err(stop) = ran else { return Ok(Read::Answered) };
@@ -439,7 +444,7 @@ impl Apply<'_> {
         let carry_out = |apply: &mut Self, out: &mut Vec<u8>| {
             let done = if spec.keys.is_empty() {
                 let mut reply = ReplyWriter::within(out, resp3, apply.scope.reply_limit());
-                let before = apply.entry.budget.left(STEPS_MAX);
+                let before = apply.entry.budget.left(StepLimit::InPlace(STEPS_MAX));
                 let mut left = before;
                 let done = apply.keys().within(Database::HIDDEN).apply_to_registry(spec, args, &mut left, &mut reply);
                 apply.entry.budget.spend(before - left);
@@ -476,16 +481,17 @@ impl Apply<'_> {
         let stored = if head.source.is_none() { state.sources.get(&head.sha).cloned() } else { None };
         let source = head.source.or(stored.as_deref()).ok_or(NO_SCRIPT)?;
         let is_new = !is_queued || budget.note_source(head.sha);
-        let code = match self.state.scripts.load(&head, (source, is_new), self.state.level(), budget)? {
+        let limit = StepLimit::in_one_shard(&head, self.state.level());
+        let code = match self.state.scripts.load(&head, (source, is_new), (self.state.level(), limit), budget)? {
             Ok(code) => code,
             Err(stop) => {
                 budget.stop = Some(stop);
                 return Ok(());
             }
         };
-        let allowed = budget.left(head.steps_max());
+        let allowed = budget.left(limit);
         let mut steps_left = allowed;
-        let steps_in_place = self.state.script_steps_in_place().map(|steps| budget.left(steps));
+        let steps_in_place = self.state.script_steps_in_place().map(|steps| budget.left(StepLimit::InPlace(steps)));
         let (reply_end, buffers) = (self.scope.reply_limit(), self.scripts.buffers.take());
         let host = ScriptHost::new(StateAccess::Logged(self.with(self.scope)), head, at, seed, buffers);
         let ran = run(host, &code, args, &mut steps_left, steps_in_place, out);
@@ -510,6 +516,7 @@ fn run(
     *steps_left -= withheld;
     let ran = match interpreter::run_call(&mut host, code, args, steps_left, out) {
         Err(ScriptStop::Steps) if withheld > 0 => Err(ScriptStop::Missed),
+        Err(ScriptStop::Memory) if host.memory_bytes_max() > prices::MEMORY_BYTES_MAX => Err(ScriptStop::MemoryOnFork),
         ran => ran,
     };
     *steps_left += withheld;
@@ -523,7 +530,11 @@ fn run(
         counts.steps += RUN_STEPS + before - *steps_left;
         counts.over_budget += u64::from(matches!(
             ran,
-            Err(ScriptStop::Steps | ScriptStop::Memory | ScriptStop::WorkingSet | ScriptStop::Exceeds(_))
+            Err(ScriptStop::Steps
+                | ScriptStop::Memory
+                | ScriptStop::MemoryOnFork
+                | ScriptStop::WorkingSet
+                | ScriptStop::Exceeds(_))
         ));
         counts.foreign_keys += u64::from(matches!(ran, Err(ScriptStop::ForeignKey | ScriptStop::AllKeys)));
     });

@@ -21,6 +21,10 @@ use crate::topology::{Database, SLOT_COUNT};
 pub const STEPS_MAX: u64 = crate::topology::config::SCRIPT_STEPS_DEFAULT;
 /// The memory limit of one run.
 pub const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// The same in one shard, from feature level 4.
+pub const MEMORY_BYTES_ON_FORK: usize = 256 << 20;
+/// No result grows beyond what the steps of a script in place can pay for.
+pub const RESULT_BYTES_MAX: usize = crate::topology::config::SCRIPT_STEPS_MAX as usize * 16;
 /// The cost of starting a run.
 pub const RUN_STEPS: u64 = 100;
 /// The base cost of a command.
@@ -45,7 +49,7 @@ pub const fn of_source(source: &[u8]) -> u64 {
     source.len() as u64 * 4
 }
 
-/// The cost of a message, which is buffered and copied for each subscribed worker. This limits an entry to publishing 30 MB.
+/// The cost of a message, which is buffered and copied for each subscribed worker. An entry can publish at most 44 MB.
 pub const fn of_message(bytes: u64) -> u64 {
     bytes / 2
 }

@@ -247,3 +247,52 @@ fn loading_a_library_counts_alike_whether_or_not_it_is_cached() {
         (0..2).for_each(|_| begins(&log(&mut keyspace, &call(CallHead { steps_limit, ..function(&library) })), reply));
     }
 }
+
+fn at_level(level: u8) -> Keyspace {
+    let mut keyspace = at_level_2();
+    keyspace.rise(Level(level));
+    keyspace
+}
+
+#[test]
+fn level_4_gives_scripts_in_one_shard_more_steps_unless_a_limit_is_set() {
+    let (mut keyspace, source) = (at_level(4), costing(70));
+    begins(&eval(&mut at_level(3), &source), TOO_LONG);
+    let heavy = call(head(&source));
+    assert_eq!((log(&mut keyspace, &heavy), shown(&ask(&keyspace, NOW, &heavy).1)), ("$-1".into(), "$-1".into()));
+    begins(&exec(&mut keyspace, &[heavy.clone(), heavy]), "-EXECABORT");
+    begins(&log(&mut keyspace, &call(CallHead { steps_limit: Some(15_000_000), ..head(&costing(16)) })), TOO_LONG);
+}
+
+#[test]
+fn level_4_gives_them_more_memory_but_no_more_messages_or_results() {
+    let holding = |mib: u32| format!("local all = {{}} for i = 1, {mib} do all[i] = string.rep('x', 2 ^ 20) end");
+    begins(&eval(&mut at_level(3), &holding(100)), "-ERR Script used more than 64 MiB");
+    let mut keyspace = at_level(4);
+    assert_eq!(eval(&mut keyspace, &holding(100)), "$-1");
+    begins(&eval(&mut keyspace, &holding(300)), "-ERR Script used more than 256 MiB");
+    let text = "local text = string.rep('x', 2 ^ 20)";
+    for body in [
+        "for i = 1, 50 do redis.call('publish', 'c', text) end",
+        "local all = {} for i = 1, 400 do all[i] = text end return all",
+    ] {
+        begins(&eval(&mut keyspace, &format!("{text} {body}")), TOO_LONG);
+    }
+}
+
+#[test]
+fn the_lua_of_redis_8_8_and_trailing_options_need_level_4() {
+    for source in [
+        "return os.clock() > 0 and 1",
+        "cjson.decode_array_with_array_mt(true) return cjson.encode(cjson.decode('[]')) == '[]' and 1",
+        "return cjson.encode(setmetatable({}, {__is_cjson_array = true})) == '[]' and 1",
+        "return redis.call('blpop', 'none', 0) == false and 1",
+        "return redis.call('xread', 'block', 0, 'streams', 'none', '$') == false and 1",
+        "return redis.call('hsetex', 'h', 'fields', 1, 'f', 'v', 'ex', 100)",
+    ] {
+        assert_ne!(eval(&mut at_level(3), source), ":1", "{source}");
+        assert_eq!(eval(&mut at_level(4), source), ":1", "{source}");
+    }
+    let timed = "local start = os.clock() for i = 1, 1e6 do end return (os.clock() - start) * 1000";
+    assert_eq!(eval(&mut at_level(4), timed), ":20");
+}

@@ -271,6 +271,9 @@ impl Apply<'_> {
         for decision in LockDecision::all_in(decisions) {
             if let LockDecision::There { shard, lock, work } = decision {
                 self.state.ledger.add_decision(shard, lock, work);
+                if self.recording().changes && !planted::is(Bug::InvalidatedOnlyAtFinish) {
+                    self.state.recorder.foreign_changes(work);
+                }
             }
         }
     }

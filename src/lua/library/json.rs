@@ -6,6 +6,7 @@ use Setting::{Integer, Switch};
 
 use super::arguments::{NATIVE_VALUES_MAX, StringBuilder};
 use super::{Functions, json_decode};
+use crate::lua::machine::Metamethod;
 use crate::lua::machine::NativeCode::Leaf;
 use crate::lua::meter::{price, size};
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised, numbers};
@@ -29,6 +30,13 @@ const FUNCTIONS: Functions = &[
     ("new", Leaf(|lua| instance(lua).and_then(|table| lua.give(table)))),
 ];
 
+const ARRAY_FUNCTIONS: Functions =
+    &[("decode_array_with_array_mt", Leaf(|lua| configure(lua, &[Switch(|all| &mut all.marks_arrays, OFF_ON)])))];
+/// A table is encoded as an array if its metatable has this field.
+const ARRAY_MARK: &str = "__is_cjson_array";
+/// The longest chain of `__index` tables in which that field is searched.
+const INHERITANCE_MAX: usize = 100;
+
 /// A switch is stored as the index of its keyword: 0 for off, 1 for on.
 #[derive(Clone, Copy)]
 pub struct JsonSettings {
@@ -42,6 +50,7 @@ pub struct JsonSettings {
     keep_buffer: usize,
     encode_invalid: usize,
     pub decode_invalid: usize,
+    pub marks_arrays: usize,
 }
 
 impl JsonSettings {
@@ -55,6 +64,7 @@ impl JsonSettings {
         keep_buffer: 1,
         encode_invalid: 0,
         decode_invalid: 1,
+        marks_arrays: 0,
     };
 
     /// The settings for the current call of `encode` or `decode`.
@@ -75,9 +85,38 @@ pub fn instance(lua: &mut Lua) -> LuaResult<LuaTable> {
     lua.meter.allocate(size::TABLE)?;
     let table = lua.table(0, 0)?;
     lua.add_functions(table, FUNCTIONS, lua.library.json.len())?;
+    if lua.library.json_array.is_some() {
+        lua.add_functions(table, ARRAY_FUNCTIONS, lua.library.json.len())?;
+    }
     lua.library.json.push(JsonSettings::DEFAULT);
     lua.set_field(table, "null", LuaValue::Null)?;
     lua.add_texts(table, &[("_NAME", "cjson"), ("_VERSION", "2.1.0")]).map(|()| table)
+}
+
+impl Lua {
+    /// Lets cjson mark tables as arrays by a metatable, so that an empty array survives decoding and encoding. Call it before sealing.
+    pub fn add_json_arrays(&mut self) -> LuaResult<()> {
+        let metatable = self.table(0, 1)?;
+        self.set_field(metatable, ARRAY_MARK, true.into())?;
+        self.library.json_array = Some(metatable);
+        let LuaValue::Table(json) = self.field(self.globals(), "cjson") else { unreachable!("cjson is installed") };
+        self.add_functions(json, ARRAY_FUNCTIONS, 0)
+    }
+
+    fn is_json_array(&self, table: LuaTable) -> LuaResult<bool> {
+        let mut next = self.library.json_array.and(self.contents(table).metatable);
+        for _ in 0..INHERITANCE_MAX {
+            let Some(class) = next else { break };
+            self.meter.charge(price::ALLOCATION)?;
+            match self.field(class, ARRAY_MARK) {
+                LuaValue::Nil => {}
+                mark => return Ok(!matches!(mark, LuaValue::Boolean(false))),
+            }
+            let parent = self.metamethod(class.into(), Metamethod::Index);
+            next = if let LuaValue::Table(parent) = parent { Some(parent) } else { None };
+        }
+        Ok(false)
+    }
 }
 
 fn encode_sparse_array(lua: &mut Lua) -> LuaResult<usize> {
@@ -210,6 +249,9 @@ impl Encoder<'_> {
     }
 
     fn array_len(&mut self, table: LuaTable) -> LuaResult<Option<usize>> {
+        if self.lua.is_json_array(table)? {
+            return Ok(Some(self.lua.length(table)));
+        }
         let Some((count, greatest)) = self.lua.count_indexes(table)? else { return Ok(None) };
         let JsonSettings { sparse_as_object, sparse_ratio, sparse_safe, .. } = self.settings;
         let is_sparse = sparse_ratio > 0 && greatest > count * sparse_ratio && greatest > sparse_safe;

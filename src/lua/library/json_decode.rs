@@ -76,6 +76,9 @@ impl Decoder<'_> {
                     .error(format!("Found too many nested data structures ({depth}) at character {}", self.at)));
             }
             let (table, key) = (self.lua.table(0, 0)?, LuaValue::Number(1.0));
+            if bracket == b'[' && self.settings.marks_arrays == 1 {
+                self.lua.tables[table.0 as usize].metatable = self.lua.library.json_array;
+            }
             let (key, first) = match (bracket, self.token()?) {
                 (b'[', Token::Sign(b']')) | (b'{', Token::Sign(b'}')) => return Ok(table.into()),
                 (b'[', first) => (key, first),

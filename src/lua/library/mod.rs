@@ -36,6 +36,8 @@ pub struct LibraryState {
     /// The iterators of `pairs` and `ipairs`.
     pub next_pair: LuaFunction,
     pub next_item: LuaFunction,
+    /// The metatable with which cjson marks arrays, if it can.
+    json_array: Option<LuaTable>,
     // The remaining fields are per run.
     random: math::Rand48,
     /// The settings of `cjson`, and of each instance from `cjson.new`.

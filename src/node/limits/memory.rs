@@ -212,6 +212,7 @@ impl Memory {
             used_bytes: self.used_bytes(),
             own_limit_bytes,
             cgroup,
+            machine_bytes: 0,
             config,
             changed,
             evicted_keys,

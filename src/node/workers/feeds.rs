@@ -27,15 +27,14 @@ pub struct SharedHub {
 /// The hub's view of its connections.
 struct Members<'a> {
     outlets: &'a BTreeMap<ConnectionId, Arc<Outlet>>,
-    /// Called before a frame is sent on a connection.
-    before: &'a mut dyn FnMut(ConnectionId),
+    /// Queues a frame for a connection.
+    queue: &'a mut dyn FnMut(&Outlet, FromHub<'_>),
 }
 
 impl Outlets for Members<'_> {
     fn send(&mut self, key: u32, frame: FromHub<'_>) {
-        (self.before)(key);
         if let Some(outlet) = self.outlets.get(&key).filter(|outlet| frame.is_known_at(outlet.level)) {
-            outlet.send(|out| frame.frame(out));
+            (self.queue)(outlet, frame);
         }
     }
 
@@ -44,15 +43,20 @@ impl Outlets for Members<'_> {
     }
 }
 
+/// Queues a frame behind a connection's other output.
+pub(super) fn queue_frame(outlet: &Outlet, frame: FromHub<'_>) {
+    outlet.send(|out| frame.frame(out));
+}
+
 impl SharedHub {
-    /// Runs `work` on the hub. `before` is called before each frame that it sends.
+    /// Runs `work` on the hub. `queue` gets each frame that it sends.
     pub(super) fn with<R>(
         &self,
-        before: &mut dyn FnMut(ConnectionId),
+        queue: &mut dyn FnMut(&Outlet, FromHub<'_>),
         work: impl FnOnce(&mut Hub, &mut dyn Outlets) -> R,
     ) -> R {
         let (hub, outlets) = &mut *lock(&self.locked);
-        let result = work(hub, &mut Members { outlets, before });
+        let result = work(hub, &mut Members { outlets, queue });
         if hub.recording() != self.recording() {
             self.records_events.store(hub.recording().events, Relaxed);
             self.records_changes.store(hub.recording().changes, Relaxed);
@@ -77,7 +81,7 @@ impl SharedHub {
             lock(&self.locked).1.insert(from.id, Arc::clone(from));
         }
         let changes_topics = matches!(frame, ToHub::Topic { .. });
-        self.with(&mut |_| (), |hub, out| {
+        self.with(&mut queue_frame, |hub, out| {
             hub.start_relay(now, wall);
             hub.take(from.id, frame, now, out)?;
             if changes_topics {
@@ -89,11 +93,11 @@ impl SharedHub {
 
     /// Answers publishers, and discards expired data.
     pub fn turn(&self, now: Moment, wall: LogTime) {
-        self.with(&mut |_| (), |hub, out| hub.turn(now, wall, out));
+        self.with(&mut queue_frame, |hub, out| hub.turn(now, wall, out));
     }
 
     pub fn heartbeat(&self, from: ConnectionId, now: Moment) {
-        self.with(&mut |_| (), |hub, out| hub.heartbeat(from, now, out));
+        self.with(&mut queue_frame, |hub, out| hub.heartbeat(from, now, out));
     }
 
     pub(super) fn leave(&self, id: ConnectionId) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use slab::Slab;
 
-use super::feeds::FeedSteps;
+use super::feeds::{FeedSteps, queue_frame};
 use super::read_budget::ReadBudget;
 use super::refused::Refused;
 use super::{ConnectionId, Dialect, Engines, Outlet};
@@ -198,16 +198,17 @@ impl Replies {
         });
     }
 
-    /// On each connection, what the hub sends follows the responses so far: an invalidation must not overtake the value (C5). Other
-    /// connections are flushed later, so subscribers tend to hear of a write before its client does.
+    /// On each connection, what the hub sends follows the responses so far: an invalidation must not overtake the value (C5). Both
+    /// are queued in one step, so that a writer's invalidation leaves with its reply. Other connections are flushed later.
     fn with_hub(&mut self, now: Moment, work: impl FnOnce(&mut Hub, &mut dyn Outlets)) {
         let Self { engines, lines, index, feeds, .. } = self;
-        let mut flush = |id| {
-            if let Some(line) = index.get(&id).map(|at| &mut lines[*at]).filter(|line| !line.out.is_empty()) {
-                line.outlet.append(&mut line.out, false);
-            }
+        let mut queue = |outlet: &Outlet, frame: FromHub<'_>| {
+            let line = index.get(&outlet.id).map(|at| &mut lines[*at]).filter(|line| !line.out.is_empty());
+            let Some(line) = line else { return queue_frame(outlet, frame) };
+            frame.frame(&mut line.out);
+            outlet.append(&mut line.out, false);
         };
-        engines.hub().with(&mut flush, |hub, out| {
+        engines.hub().with(&mut queue, |hub, out| {
             feeds.pass_to(hub, now, out);
             work(hub, out);
         });

@@ -1,6 +1,7 @@
 //! The internal wire protocol between Pontoon's processes: framing, and the payloads of each mechanism.
 
 pub mod backup;
+pub mod clients;
 pub mod control;
 pub mod coverage;
 pub mod export;

@@ -23,6 +23,9 @@ pub struct MemoryReport {
     /// Its share of its cgroup, if it derives a limit from that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cgroup: Option<CgroupShare>,
+    /// The memory of its machine; zero: unknown.
+    #[serde(default)]
+    pub machine_bytes: u64,
     /// The cluster's limit and policy, as currently applied by the node.
     pub config: MemoryConfig,
     /// The revision of the catalog with which those changed last.
@@ -42,12 +45,18 @@ impl MemoryReport {
         lower_limit(self.own_limit_bytes, of_others)
     }
 
+    /// The memory that the node could use at most, or zero if that is unknown.
+    pub fn system_bytes(&self) -> u64 {
+        lower_limit(self.machine_bytes, self.cgroup.map_or(0, CgroupShare::bytes))
+    }
+
     /// Combines two nodes' reports: the higher usage, the lower limit, the newer settings and the sum of evictions.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         Self {
             used_bytes: self.used_bytes.max(other.used_bytes),
             own_limit_bytes: lower_limit(self.own_limit_bytes, other.own_limit_bytes),
+            machine_bytes: lower_limit(self.machine_bytes, other.machine_bytes),
             cgroup: self.cgroup.into_iter().chain(other.cgroup).min_by_key(|share| share.bytes()),
             evicted_keys: self.evicted_keys.saturating_add(other.evicted_keys),
             store: self.store.into_iter().chain(other.store).reduce(StoreReport::merge),

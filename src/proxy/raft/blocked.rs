@@ -320,6 +320,15 @@ impl Frontend<RaftShards> {
         client.backend.last_take = take.map(|take| Box::new((client.output().position() + reply.len() as u64, take)));
     }
 
+    /// Notes that the reply with a grant is held back (`None`), or is written now with this length. Pushes may have overtaken it.
+    pub(super) fn move_grant(&mut self, key: RequestKey, length: Option<usize>) {
+        let client = &mut self.clients[self.requests[key].client];
+        let position = client.output().position();
+        if let Some(take) = client.backend.last_take.as_mut().filter(|take| take.0 > position) {
+            take.0 = length.map_or(u64::MAX, |length| position + length as u64);
+        }
+    }
+
     /// The cancel to send when a request is abandoned. Without it, the shard would pop elements that no client receives.
     pub(super) fn given_up_wait(&self, key: RequestKey) -> Option<Abandoned> {
         let request = &self.requests[key];

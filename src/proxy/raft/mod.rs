@@ -39,7 +39,7 @@ use crate::cluster_view::readiness::Reach;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{AnswerHook, CrossShard, FanOut, PubSub, Subscribers, Supported, Unsupported};
-use crate::frontend::connection::subscriptions::Redirected;
+use crate::frontend::connection::subscriptions::{FenceMail, Redirected};
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::scatter::Cut;
 use crate::frontend::stats::load::slow::WaitedFor;
@@ -84,6 +84,9 @@ pub struct RaftShards {
     catalog_json: Vec<u8>,
     /// The feature level whose commands clients may use.
     offered: Level,
+    /// The step limit of scripts that the catalog sets.
+    script_steps: Option<u32>,
+    other_proxies: nodes::other_proxies::OtherProxies,
     catalog_fetch: nodes::catalog_sync::CatalogFetch,
     last_report: nodes::report::LastReport,
     load: nodes::report::LoadForwarder,
@@ -128,7 +131,7 @@ impl ShardMap for RaftShards {
     }
 
     fn script_steps(&self) -> Option<u32> {
-        self.catalog.as_ref()?.script_steps
+        self.script_steps
     }
 
     fn has_databases(&self) -> Option<bool> {
@@ -149,7 +152,10 @@ impl BackendStats for RaftShards {
     /// If there is a memory limit, also reports the bytes that count against it.
     fn complete(&self, stats: ServerStats) -> ServerStats {
         let memory = nodes::memory::total(self.catalog.as_deref(), &self.links);
-        ServerStats { memory, accounted_bytes: (memory.limit_bytes() > 0).then_some(memory.used_bytes), ..stats }
+        // At the first feature level, nodes are not asked.
+        let accounted_bytes = (!self.level().is_first()).then_some(memory.used_bytes);
+        let data_bytes = memory.store.map_or(memory.used_bytes, |store| store.data_bytes);
+        ServerStats { memory, accounted_bytes, data_bytes, ..stats }
     }
 
     fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
@@ -194,6 +200,8 @@ impl Backend for RaftShards {
             catalog: None,
             offered: Level::FIRST,
             catalog_json: Vec::new(),
+            script_steps: None,
+            other_proxies: nodes::other_proxies::OtherProxies::default(),
             catalog_fetch: nodes::catalog_sync::CatalogFetch::default(),
             last_report: nodes::report::LastReport::default(),
             load: nodes::report::LoadForwarder::default(),
@@ -264,6 +272,7 @@ impl Backend for RaftShards {
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
                 frontend.backend.offers(MESSAGES_FROM).is_none().then(|| frontend.refuse_without_owner(client))
             }
+            CommandId::Client => frontend.await_other_proxies(client, spec, args),
             CommandId::Sync if frontend.backend.offers(SYNC_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
@@ -333,6 +342,11 @@ impl Backend for RaftShards {
         frontend.forget_wait_cross_shard(client);
         frontend.abandon_wait(client);
         frontend.stop_listening(client);
+        frontend.backend.other_proxies.forget(client);
+    }
+
+    fn views_collected(frontend: &mut RaftFrontend, views: &[crate::frontend::ClientView]) {
+        frontend.answer_forwarded(views);
     }
 
     #[inline]
@@ -379,6 +393,7 @@ impl Backend for RaftShards {
             || frontend.backend.links.iter().any(|link| !link.health.is_up());
         match is_waiting {
             true => TickRate::Fast,
+            false if frontend.backend.pubsub.is_fencing() => TickRate::Normal,
             false if frontend.backend.is_idle(&frontend.requests, frontend.env.now()) => TickRate::Idle,
             false => TickRate::Normal,
         }
@@ -469,6 +484,14 @@ impl PubSub<RaftShards> for Supported {
 
     fn take_redirected(self, frontend: &mut RaftFrontend, redirected: Redirected) {
         frontend.take_redirected(redirected);
+    }
+
+    fn holds_for_fence(self, frontend: &mut RaftFrontend, request: RequestKey, reply: &[u8]) -> bool {
+        frontend.holds_reply(request, reply)
+    }
+
+    fn take_fence_mail(self, frontend: &mut RaftFrontend, mail: FenceMail) {
+        frontend.take_fence_mail(mail);
     }
 }
 

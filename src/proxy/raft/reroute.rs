@@ -16,10 +16,10 @@ use super::read_order::Logging;
 use super::request::{PendingKind, RaftRequest};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{Heard, ShardIndex, Standing};
-use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{ClientId, ClientRef, Frontend};
-use crate::protocol::command::{Route, resolve};
+use crate::protocol::command::{CommandId, Route, resolve};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::Refusal;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -274,7 +274,7 @@ impl Frontend<RaftShards> {
             Place::Pieces
         } else if request.write && request.backend.maybe_taken {
             Place::Record(first)
-        } else if self.backend.offers(CROSS_SHARD_FROM) == Some(true) && !matches!(request.answer, Answer::Watch(_)) {
+        } else if self.backend.offers(CROSS_SHARD_FROM) == Some(true) && request.command.id() != CommandId::Watch {
             Place::CrossShard(first)
         } else {
             Place::Parted

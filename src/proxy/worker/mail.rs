@@ -3,7 +3,7 @@
 use std::sync::{Arc, mpsc};
 
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::connection::subscriptions::Redirected;
+use crate::frontend::connection::subscriptions::{FenceMail, Redirected};
 use crate::frontend::{ClientRef, ClientView};
 use crate::net::Moment;
 use crate::net::readiness::Bell;
@@ -32,6 +32,8 @@ pub enum Mail {
     Unblock(u64, CancelHow),
     /// Deliver this redirected invalidation to a client.
     Redirected(Redirected),
+    /// A step of a fence.
+    Fence(FenceMail),
     /// Send these lines to the clients that run `MONITOR`.
     ShowMonitors(bytes::Bytes),
     /// Forward this to a client that runs `SYNC`.

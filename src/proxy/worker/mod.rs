@@ -27,6 +27,7 @@ use arc_swap::ArcSwapOption;
 use super::links::BackendLinks;
 use super::raft::LinkError;
 use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::connection::subscriptions::{FenceMail, FenceStep};
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::{
     Action, ClientId, ClientProtocol as Port, ClientRef, ClientView, Frontend, Settings, Shared, TickRate,
@@ -140,8 +141,8 @@ struct Worker<B: BackendLinks> {
     reads: ReadLevel,
     number: usize,
     peers: Vec<Postbox>,
-    /// Clients that wait for the other workers' connection lists, as (serial number, missing responses, connections so far).
-    collections: Vec<(u64, usize, Vec<ClientView>)>,
+    /// Clients that wait for the other workers' connection lists, as (client, missing responses, connections so far).
+    collections: Vec<(ClientRef, usize, Vec<ClientView>)>,
     /// Set once a graceful shutdown has begun.
     drain: Option<drain::Drain>,
     done: bool,
@@ -185,7 +186,7 @@ impl<B: BackendLinks> Worker<B> {
             listeners: options.listeners,
             exhausted_until: None,
             mail: options.mail,
-            next_client: options.number as u64 + 1,
+            next_client: options.shared.process.client_id_base + options.number as u64 + 1,
             tls: link_tls::WorkerTls::default(),
             next_attempt: 0,
             lingering: LingeringSockets::default(),
@@ -314,11 +315,12 @@ impl<B: BackendLinks> Worker<B> {
                 Action::ResumeClient(id) => self.again.push(Socket::Client(id)),
                 Action::CatalogLearned(catalog) => self.publish(&catalog),
                 Action::CollectViews(client) => self.ask_for_views(client),
-                // Serial numbers are interleaved across the workers, starting at 1.
+                // Serial numbers are interleaved across the workers, after a multiple of their count.
                 Action::Redirect(it) => match (it.to as usize - 1) % self.peers.len() {
                     own if own == self.number => self.engine.deliver_redirected(it),
                     other => _ = self.peers[other].send(Mail::Redirected(it)),
                 },
+                Action::Fence(mail) => self.pass_on_fence(mail),
                 Action::ShowMonitors(lines) => {
                     let lines = bytes::Bytes::from(lines);
                     self.tell_all(|| Mail::ShowMonitors(lines.clone()));
@@ -351,6 +353,7 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Pause(until, writes_only) => self.engine.pause(until, writes_only),
                 Mail::Unblock(id, how) => self.engine.unblock(id, how),
                 Mail::Redirected(it) => self.engine.deliver_redirected(it),
+                Mail::Fence(mail) => self.engine.deliver_fence_mail(mail),
                 Mail::ShowMonitors(lines) => self.engine.show_monitors(&lines),
                 Mail::Sync(route, news) => {
                     if !self.engine.take_sync_news(route.client, news) {
@@ -364,6 +367,17 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
+    fn pass_on_fence(&mut self, mail: FenceMail) {
+        if mail.step == FenceStep::Answer {
+            self.flush_clients();
+        }
+        if mail.to == self.number {
+            self.engine.deliver_fence_mail(mail);
+        } else {
+            self.peers[mail.to].send(Mail::Fence(mail));
+        }
+    }
+
     fn tell_all(&self, letter: impl Fn() -> Mail) {
         // A worker that has stopped can be ignored.
         for peer in &self.peers {
@@ -373,17 +387,17 @@ impl<B: BackendLinks> Worker<B> {
 
     fn ask_for_views(&mut self, client: ClientRef) {
         // A resumed client may ask twice, and the responses to the two requests would be mixed up.
-        if self.collections.iter().any(|(serial, ..)| *serial == client.serial) {
+        if self.collections.iter().any(|(asker, ..)| *asker == client) {
             return;
         }
         let others = self.peers.iter().enumerate().filter(|(number, _)| *number != self.number);
         let asked = others.filter(|(_, peer)| peer.send(Mail::ListViews(self.number, client))).count();
-        self.collections.push((client.serial, asked + 1, Vec::new()));
+        self.collections.push((client, asked + 1, Vec::new()));
         self.collect(client, Vec::new());
     }
 
     fn collect(&mut self, client: ClientRef, views: Vec<ClientView>) {
-        let Some(at) = self.collections.iter().position(|(serial, ..)| *serial == client.serial) else { return };
+        let Some(at) = self.collections.iter().position(|(asker, ..)| *asker == client) else { return };
         self.collections[at].1 -= 1;
         self.collections[at].2.extend(views);
         if self.collections[at].1 == 0 {

@@ -28,7 +28,8 @@ use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::protocol::reports::poison::RequestPanics;
 use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::transactions::TransactionsReport;
-use crate::topology::config::SCRIPT_STEPS_DEFAULT;
+use crate::topology::config::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_ON_FORK};
+use crate::topology::gates::HEAVY_SCRIPTS_FROM;
 use crate::topology::{
     Catalog, CatalogOutcome, ClusterId, Epoch, Level, NodeName, ReplicaRecord, Revision, ShardId, ShardName,
     ShardRecord, ShardsConfig, Slot, Term,
@@ -216,7 +217,7 @@ impl StatusReport {
             catalog: catalog.map(|c| shard(gathered, c, c.catalog_shard())),
             databases: DatabaseStatus::all(gathered),
             queues: super::queues::all(gathered),
-            script_steps: catalog.and_then(|c| c.script_steps),
+            script_steps: catalog.and_then(|c| c.script_limit()),
             changes: catalog.map_or_else(Vec::new, |c| {
                 c.shards.iter().flat_map(|s| MemberInTransit::of(s, &reports(gathered, s))).collect()
             }),
@@ -321,7 +322,11 @@ impl StatusReport {
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
         let steps = self.script_steps;
-        let steps = steps.map(|steps| format!("script step limit: {steps} (the default is {SCRIPT_STEPS_DEFAULT})"));
+        let in_one_shard =
+            (self.level >= HEAVY_SCRIPTS_FROM).then(|| format!(", and {SCRIPT_STEPS_ON_FORK} in one shard"));
+        let in_one_shard = in_one_shard.unwrap_or_default();
+        let steps = steps
+            .map(|steps| format!("script step limit: {steps} (the default is {SCRIPT_STEPS_DEFAULT}{in_one_shard})"));
         let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
         let cpus = self.nodes.iter().filter_map(|node| Some(node.cpu.as_ref()?.line(&node.name)));
         let slow = cpu::slow_commands(self.shards.iter().filter_map(|shard| Some((&shard.name, shard.cpu?))));

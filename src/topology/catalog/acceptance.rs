@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::topology::assignment::assign_keeping;
+use crate::topology::config::SCRIPT_STEPS_DEFAULT;
 use crate::topology::gates::DATABASES_FROM;
 use crate::topology::placement::FirstMembers;
 use crate::topology::{
@@ -36,6 +37,13 @@ impl Catalog {
             self.targets = assign_keeping(&self.slots, &wanted_shares, &self.homes());
         }
         self.drop_empty_nodes();
+    }
+
+    /// The step limit of scripts, if the accepted file sets one. Catalogs do not store [`SCRIPT_STEPS_DEFAULT`], so this may parse the file.
+    pub fn script_limit(&self) -> Option<u32> {
+        let sets_default =
+            || self.config_text.contains("steps") && self.accepted().is_some_and(|it| it.sets_script_steps);
+        self.script_steps.or_else(|| sets_default().then_some(SCRIPT_STEPS_DEFAULT as u32))
     }
 
     /// The home slots of whole databases. Each may hold more data than all other slots together, so it must not move by chance.

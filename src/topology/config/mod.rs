@@ -37,7 +37,7 @@ pub use placement::PlacementConfig;
 pub use redis::{
     Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun, TlsTarget, listed,
 };
-pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX};
+pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};
 pub use shard::ShardSettings;
 pub use user::{DEFAULT_USER, UserConfig, UserList};
 
@@ -170,8 +170,10 @@ pub struct ShardsConfig {
     pub memory: MemoryConfig,
     pub balance: BalanceConfig,
     pub spread: Spread,
-    /// The step limit of scripts, unless it is the default.
+    /// The step limit of scripts, unless it is [`SCRIPT_STEPS_DEFAULT`].
     pub script_steps: Option<u32>,
+    /// Whether the file sets a step limit, even that one.
+    pub sets_script_steps: bool,
     /// The feature level that a cluster needs to accept the file: that of its newest key.
     pub level: Level,
     /// The first key that this release does not know. Such a file may still [be read](ShardsFile::parse_known) for its addresses, and is

@@ -177,7 +177,8 @@ impl Reader<'_> {
             memory,
             balance,
             spread,
-            script_steps,
+            script_steps: script_steps.filter(|steps| u64::from(*steps) != super::SCRIPT_STEPS_DEFAULT),
+            sets_script_steps: script_steps.is_some(),
             level: self.level,
             beyond: None,
         })

@@ -2,17 +2,20 @@
 
 use super::parse::{Keys, Reader, Section};
 
+/// The default across shards, and everywhere below feature level 4.
 pub const SCRIPT_STEPS_DEFAULT: u64 = 15_000_000;
 /// The highest limit that causes no election. A follower starts one after 600 ms without a heartbeat. When a script starts, the last
 /// heartbeat may be 50 ms old, and other scripts may have run for 80 ms. After the script, the next heartbeat may wait 25 ms for a tick. That
 /// leaves 445 ms, and a step takes 20 ns at worst.
 pub const SCRIPT_STEPS_MAX: u64 = 22_000_000;
+/// The default in one shard, where a long script runs on a fork. At 20 ns each, these steps and the loading of the code take under 3 s.
+pub const SCRIPT_STEPS_ON_FORK: u64 = 120_000_000;
 const SCRIPT_STEPS_MIN: u64 = 100_000;
 
 const SCRIPTS_KEYS: Keys = Keys::of_first_release(&["steps"]);
 
 impl Reader<'_> {
-    /// The step limit, unless it is the default.
+    /// The step limit, if the file sets one.
     pub(super) fn script_steps(&mut self, root: &Section<'_>) -> Option<u32> {
         let value = self.table(root, "scripts", "[scripts]", SCRIPTS_KEYS)?.get("steps")?;
         let steps = self.integer(value, "steps", 0..=i64::MAX.unsigned_abs())?;
@@ -21,7 +24,7 @@ impl Reader<'_> {
             let reason = if steps > SCRIPT_STEPS_MAX { ": a longer script could cause an election" } else { "" };
             self.broken(value.span().start, range + reason);
         }
-        u32::try_from(steps).ok().filter(|_| steps != SCRIPT_STEPS_DEFAULT)
+        u32::try_from(steps).ok()
     }
 }
 
@@ -50,5 +53,13 @@ mod tests {
         assert_eq!(catalog.script_steps, Some(22_000_000));
         assert_eq!(catalog.conflict(&file(2, "").unwrap()).unwrap(), "[scripts] differs");
         assert_eq!(catalog.after(&file(3, "").unwrap()).unwrap().script_steps, None);
+    }
+
+    #[test]
+    fn a_limit_that_equals_the_default_across_shards_still_counts() {
+        let catalog = |scripts| Catalog::found(ClusterId(1), 0, &file(1, scripts).unwrap(), &Default::default());
+        let explicit = catalog("[scripts]\nsteps = 15_000_000");
+        assert_eq!((explicit.script_steps, explicit.script_limit()), (None, Some(15_000_000)));
+        assert_eq!(catalog("# steps").script_limit(), None);
     }
 }

@@ -14,7 +14,9 @@ use crate::world::{Due, World};
 /// The numbers of these clients begin here: a writer at the default limit, one at `all`, and the readers.
 pub const FIRST: usize = 4_500;
 const WRITERS: usize = 2;
-const READERS: usize = 2;
+const READERS: usize = 4;
+/// The readers from this one on read a ring several times in one pipeline, so that their reads are validated.
+const FIRST_READER_AT_ALL: usize = FIRST + WRITERS + 2;
 const COUNTERS: usize = 4;
 const SCRIPT: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}";
 
@@ -123,7 +125,9 @@ impl Pipelines {
                 connection.increment(&mut out, ring, world.random.below(8));
             }
         } else {
-            ring.keys.iter().rev().for_each(|key| connection.ask(&mut out, &["GET", key], None));
+            let times = if client >= FIRST_READER_AT_ALL { 3 } else { 1 };
+            let keys = ring.keys.iter().rev().cycle().take(times * COUNTERS);
+            keys.for_each(|key| connection.ask(&mut out, &["GET", key], None));
         }
         world.tell(|| format!("client {client} sends {}", out.escape_ascii()));
         world.send_bytes(connection.stream, 0, out);
@@ -147,6 +151,9 @@ impl Pipelines {
         let mut out = Vec::new();
         let setting = if is_all { ["CLIENT", "ORDER", "all"] } else { ["CLIENT", "READS", "strong"] };
         connection.ask(&mut out, &setting, Some(Reply::text("OK")));
+        if client >= FIRST_READER_AT_ALL {
+            connection.ask(&mut out, &["CLIENT", "ORDER", "all"], Some(Reply::text("OK")));
+        }
         world.send_bytes(stream, 0, out);
         self.connections.insert(client, connection);
     }
@@ -175,8 +182,9 @@ impl Pipelines {
         if connection.due.is_empty() && !connection.is_covered(world) {
             world.close_end(stream, 0);
             self.connections.remove(&client);
-        } else if connection.counts.len() == COUNTERS {
-            self.rings[connection.ring].observe(&std::mem::take(&mut connection.counts));
+        } else if connection.due.is_empty() && !connection.counts.is_empty() {
+            let counts = std::mem::take(&mut connection.counts);
+            counts.chunks_exact(COUNTERS).for_each(|counts| self.rings[connection.ring].observe(counts));
         } else if client < FIRST + WRITERS && connection.due.is_empty() {
             self.rings[connection.ring].promised = self.rings[connection.ring].sent;
         }

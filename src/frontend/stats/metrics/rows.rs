@@ -58,6 +58,8 @@ worker_stats! {
         unordered_pipelines: "unordered_pipelines", "Times that a pipeline changed slots without waiting, because it exceeded its order limit";
         batches: "batches", "Batches of pipelined requests sent to a coordinator";
         batched_requests: "batched_requests", "Requests that committed in a batch";
+        read_rounds: "read_rounds", "Rounds in which pipelined reads were sent together and validated";
+        validated_reads: "validated_reads", "Reads that such a round answered";
         outage_disconnects: "outage_disconnects", "Connections closed because an outage failed one of their requests";
         logged_reads: "logged_reads", "Reads sent through the log because a conflicting write was pipelined behind them";
         moves_learned: "slot_moves_learned", "Refusals that first revealed a slot's new owner";
@@ -70,6 +72,10 @@ worker_stats! {
         messages: "messages", "Pub/sub messages delivered to clients";
         relayed: "relayed_requests", "PUBLISH, SPUBLISH and PUBSUB requests relayed to nodes";
         invalidations: "invalidations", "Invalidations for clients that track keys";
+        fences: "fences", "Times that messages or blocking replies waited for earlier invalidations";
+        late_fences: "late_fences", "Times that such a wait ended without the answer of a node or a worker";
+        client_queries: "client_queries", "CLIENT requests forwarded to the other proxies";
+        late_client_queries: "late_client_queries", "Those that some proxy did not answer";
         message_gaps: "message_gaps", "Times that subscribers missed more messages than nodes retain";
         listeners_dismissed: "listeners_dismissed",
             "Subscribers disconnected after a gap, or because they stopped reading";

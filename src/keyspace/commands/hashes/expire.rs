@@ -2,7 +2,7 @@
 
 use super::super::keys::{Conditions, ttl_reply};
 use super::super::strings::{GivenTime, TimeUnit};
-use super::options::{FIELD_COUNT, deadline, fields_from, fields_word};
+use super::options::{FIELD_COUNT, FieldList, deadline, fields_from};
 use super::{edit_fields, hash_of, notify_expiry};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::record::ExpireAt;
@@ -31,12 +31,12 @@ const REMOVED: i64 = 2;
 /// HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT.
 fn hexpire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool) -> CommandResult {
     let (args, now_ms) = (call.args, call.now_ms());
-    let word = fields_word(args, 3);
-    let conditions = Conditions::parse(word.into_iter().flat_map(|end| (3..end).map(|at| args.get(at))))?;
-    let first = fields_from(args, word, 1)?;
+    let list = FieldList::find(args, (3, 1), &["nx", "xx", "gt", "lt"], call.keyspace.level());
+    let conditions = Conditions::parse(list.options(args, 3).into_iter().flatten().map(|at| args.get(at)))?;
+    let fields = list.positions(args, 1)?;
     let at = deadline(GivenTime { text: args.get(2), unit, absolute }, call.time, name)?;
     call.collection::<Hash>(args.get(1))?;
-    let any = edit_fields(call, first, |hash, field, reply| {
+    let any = edit_fields(call, fields, |hash, field, reply| {
         let answer = expire_field(hash, field, at, conditions, now_ms);
         reply.integer(answer);
         answer > 0
@@ -69,7 +69,7 @@ fn hpersist(call: &mut WriteCall<'_>) -> CommandResult {
     }
     let first = fields_from(args, Some(2), 1)?;
     call.collection::<Hash>(args.get(1))?;
-    let any = edit_fields(call, first, |hash, name, reply| {
+    let any = edit_fields(call, first..args.len(), |hash, name, reply| {
         let answer = match hash.live(name, now_ms).map(|field| field.expire_at) {
             None => ABSENT,
             Some(None) => WITHOUT_EXPIRY,

@@ -37,17 +37,17 @@ fn notify_expiry(call: &mut WriteCall<'_>, at_ms: Option<u64>) {
     call.notify_removal(EventClass::Hash, event, call.args.get(1));
 }
 
-/// Calls `edit` for each field named from argument `first` on. It writes one element of the reply, and returns whether it changed the hash.
+/// Calls `edit` for the field at each of these positions. It writes one element of the reply, and returns whether it changed the hash.
 /// Returns whether any call did. The caller must have checked the key's type.
 fn edit_fields(
     call: &mut WriteCall<'_>,
-    first: usize,
+    fields: std::ops::Range<usize>,
     mut edit: impl FnMut(&mut Hash, &[u8], &mut ReplyWriter<'_>) -> bool,
 ) -> bool {
     let WriteCall { keyspace, args, reply, .. } = call;
-    reply.array(args.len() - first);
+    reply.array(fields.len());
     keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
-        let any = args.from(first).filter(|name| edit(hash, name, reply)).count() > 0;
+        let any = fields.clone().filter(|at| edit(hash, args.get(*at), reply)).count() > 0;
         (Changed::when(any), any)
     })
 }

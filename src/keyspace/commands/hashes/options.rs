@@ -1,11 +1,15 @@
 //! Arguments of the field expiry commands: a time, conditions, and a counted list of fields.
 
+use std::ops::Range;
+
 use super::super::strings::{Condition, ExpiryOption, GivenTime, TimeUnit};
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
+use crate::topology::Level;
+use crate::topology::gates::FIELD_OPTIONS_FROM;
 
 /// The error for a field count that does not match the fields that follow.
 pub const FIELD_COUNT: &str = "ERR numfields should be greater than 0 and match the provided number of fields";
@@ -13,16 +17,51 @@ pub const FIELD_COUNT: &str = "ERR numfields should be greater than 0 and match 
 /// Validates the count after the FIELDS keyword, which is at `at` if present, and returns the position of the first field. Each field
 /// takes `width` arguments.
 pub fn fields_from(args: Args<'_>, at: Option<usize>, width: usize) -> Result<usize, ErrorReply> {
+    fields_before(args, at, args.len(), width)
+}
+
+fn fields_before(args: Args<'_>, at: Option<usize>, end: usize, width: usize) -> Result<usize, ErrorReply> {
     let at = at.ok_or(FIELD_COUNT)?;
     let count = integer(args, at + 1)?;
     let first = at + 2;
-    let fits =
-        usize::try_from(count).is_ok_and(|count| count > 0 && count.checked_mul(width) == Some(args.len() - first));
+    let fits = usize::try_from(count).is_ok_and(|count| count > 0 && count.checked_mul(width) == Some(end - first));
     if fits { Ok(first) } else { Err(FIELD_COUNT.into()) }
 }
 
+/// The fields of a command that may have options on both sides of them.
+pub struct FieldList {
+    /// The position of the FIELDS keyword.
+    pub word: Option<usize>,
+    /// The position of the first option behind the fields, or the number of arguments.
+    pub end: usize,
+}
+
+impl FieldList {
+    /// Searches from `from`. Surplus arguments count as options if the first is one of `options`, and otherwise as a wrong field count.
+    pub fn find(args: Args<'_>, (from, width): (usize, usize), options: &[&str], level: Level) -> Self {
+        let word = fields_word(args, from);
+        let end_after = |word: usize| {
+            let count = usize::try_from(parse_i64(args.get(word + 1))?).ok()?;
+            count.checked_mul(width)?.checked_add(word + 2)
+        };
+        let is_option = |at: &usize| *at < args.len() && options.iter().any(|option| args.is(*at, option));
+        let end = word.filter(|_| level >= FIELD_OPTIONS_FROM).and_then(end_after).filter(is_option);
+        Self { word, end: end.unwrap_or(args.len()) }
+    }
+
+    /// The positions of the fields, if their count is right.
+    pub fn positions(&self, args: Args<'_>, width: usize) -> Result<Range<usize>, ErrorReply> {
+        Ok(fields_before(args, self.word, self.end, width)?..self.end)
+    }
+
+    /// The positions of the options before the fields, which begin at `from`, and of those behind them.
+    pub fn options(&self, args: Args<'_>, from: usize) -> [Range<usize>; 2] {
+        [from..self.word.unwrap_or(from), self.end..args.len()]
+    }
+}
+
 /// The position of the FIELDS keyword, searching from `from` and excluding the last argument.
-pub fn fields_word(args: Args<'_>, from: usize) -> Option<usize> {
+fn fields_word(args: Args<'_>, from: usize) -> Option<usize> {
     (from..args.len() - 1).find(|&at| args.is(at, "fields"))
 }
 
@@ -47,10 +86,16 @@ pub struct TimedOptions<'a> {
 }
 
 impl<'a> TimedOptions<'a> {
-    /// The options before FIELDS, which is at `end`.
-    pub fn parse(args: Args<'a>, end: usize, sets: bool) -> Result<Self, ErrorReply> {
+    /// The keywords that may follow the fields.
+    pub const WORDS: &'static [&'static str] = &["ex", "px", "exat", "pxat", "keepttl", "persist", "fnx", "fxx"];
+
+    pub fn parse(args: Args<'a>, list: &FieldList, sets: bool) -> Result<Self, ErrorReply> {
+        list.options(args, 2).into_iter().try_fold(Self::default(), |options, range| options.and(args, range, sets))
+    }
+
+    fn and(self, args: Args<'a>, Range { start, end }: Range<usize>, sets: bool) -> Result<Self, ErrorReply> {
         use Condition::{Absent, Present};
-        let (mut options, mut position) = (Self::default(), 2);
+        let (mut options, mut position) = (self, start);
         while position < end {
             let word = Word::of(args.get(position));
             match word.as_slice() {

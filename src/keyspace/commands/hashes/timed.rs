@@ -1,7 +1,7 @@
 //! HSETEX, HGETEX and HGETDEL: set or read fields, and also change their expiry or delete them.
 
 use super::super::strings::{Condition, ExpiryOption};
-use super::options::{TimedOptions, deadline, fields_from, fields_word};
+use super::options::{FieldList, TimedOptions, deadline, fields_from};
 use super::{edit_fields, notify_expiry};
 use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
@@ -15,10 +15,10 @@ pub const COMMANDS: Commands = &[("hgetex", Write(hgetex)), ("hsetex", Write(hse
 
 fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, now_ms, key) = (call.args, call.now_ms(), call.args.get(1));
-    let word = fields_word(args, 2);
-    let options = word.map_or_else(|| Ok(TimedOptions::default()), |end| TimedOptions::parse(args, end, true))?;
-    let first = fields_from(args, word, 2)?;
-    call.check_lengths(first)?;
+    let list = FieldList::find(args, (2, 2), TimedOptions::WORDS, call.keyspace.level());
+    let options = TimedOptions::parse(args, &list, true)?;
+    let fields = list.positions(args, 2)?;
+    call.check_lengths(fields.start)?;
     let hash = call.collection::<Hash>(key)?;
     if !agrees(options.key, hash.is_some()) {
         call.reply.integer(0);
@@ -28,7 +28,7 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
         ExpiryOption::At(given) => Some(deadline(given, call.time, "hsetex")?),
         _ => None,
     };
-    let names = || (first..args.len()).step_by(2).map(|position| args.get(position));
+    let names = || fields.clone().step_by(2).map(|position| args.get(position));
     let is_there = |name: &[u8]| hash.is_some_and(|hash| hash.live(name, now_ms).is_some());
     if !names().all(|name| agrees(options.fields, is_there(name))) {
         call.reply.integer(0);
@@ -45,7 +45,7 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
             let removed = names().filter(|name| hash.remove(name)).count();
             return (Changed::when(removed > 0), ());
         }
-        for position in (first..args.len()).step_by(2) {
+        for position in fields.clone().step_by(2) {
             hash.set(args.get(position), args.get(position + 1), expiry, now_ms, order);
         }
         (Changed::Yes, ())
@@ -71,16 +71,16 @@ fn agrees(condition: Condition, is_there: bool) -> bool {
 
 fn hgetex(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, now_ms, key) = (call.args, call.now_ms(), call.args.get(1));
-    let word = fields_word(args, 2);
-    let options = word.map_or_else(|| Ok(TimedOptions::default()), |end| TimedOptions::parse(args, end, false))?;
-    let first = fields_from(args, word, 1)?;
+    let list = FieldList::find(args, (2, 1), TimedOptions::WORDS, call.keyspace.level());
+    let options = TimedOptions::parse(args, &list, false)?;
+    let fields = list.positions(args, 1)?;
     call.collection::<Hash>(key)?;
     let at = match options.expiry {
         ExpiryOption::At(given) => Some(deadline(given, call.time, "hgetex")?),
         _ => None,
     };
     let persist = matches!(options.expiry, ExpiryOption::Persist);
-    let any = edit_fields(call, first, |hash, name, reply| {
+    let any = edit_fields(call, fields, |hash, name, reply| {
         reply_field(reply, hash, name, now_ms).is_some_and(|had_expiry| match at {
             Some(at) if at <= now_ms => hash.remove(name),
             Some(at) => hash.set_expiry(name, ExpireAt::new(at)),
@@ -100,7 +100,7 @@ fn hgetdel(call: &mut WriteCall<'_>) -> CommandResult {
     }
     let first = fields_from(args, Some(2), 1)?;
     call.collection::<Hash>(key)?;
-    if edit_fields(call, first, |hash, name, reply| {
+    if edit_fields(call, first..args.len(), |hash, name, reply| {
         reply_field(reply, hash, name, now_ms).is_some() && hash.remove(name)
     }) {
         call.notify_removal(EventClass::Hash, "hdel", key);

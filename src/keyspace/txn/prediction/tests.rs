@@ -275,7 +275,7 @@ fn a_member_fails_alone_and_sees_the_writes_of_those_before_it() {
     assert_eq!(executed.replies.iter().filter(|reply| shown(reply) == "*-1").count(), 59);
     assert!(executed.rounds <= 2, "{}", executed.rounds);
     let counts = script("return r('INCR', 'a')", &["a"]);
-    let stopped = script("r('INCR', 'a') r('SET', 'c', 1) return string.rep('x', 100000000)", &["a", "c"]);
+    let stopped = script("r('INCR', 'a') r('SET', 'c', 1) return string.rep('x', 300000000)", &["a", "c"]);
     let executed = pair.group(&[counts.clone(), stopped, counts]);
     assert_eq!(shown(&executed.replies[2]), ":4");
     pair.compare("MGET a b c");
@@ -364,7 +364,7 @@ fn statement(random: &mut Random, depth: usize) -> String {
             return format!("if n(v) % 2 == 0 then {} else {} end", block(random, depth + 1), block(random, depth + 1));
         }
         21 | 22 => return format!("for _ = 1, n(v) % 4 do {} end", block(random, depth + 1)),
-        _ => return "if n(v) % 5 == 1 then string.rep('x', 100000000) end".to_owned(),
+        _ => return "if n(v) % 5 == 1 then string.rep('x', 300000000) end".to_owned(),
     };
     let function = if random.below(12) == 0 { "r" } else { "redis.pcall" };
     format!("v = {function}({arguments}) all[#all + 1] = v")

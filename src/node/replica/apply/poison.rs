@@ -30,7 +30,7 @@ impl Replica {
         let (summary, is_starting) = (self.log.summarize_part(place.part), self.reads.is_starting());
         self.log.quarantine_mut().note_panic(place, summary, is_starting);
         self.counts.poison_entries += 1;
-        tracing::error!(shard = %self.shard(), replica = %self.id(), "replica stopped: {}: {panic}", self.poison_text());
+        tracing::error!(shard = %self.shard(), replica = %self.id(), "replica stopped: {}: {panic:#}", self.poison_text());
     }
 
     fn poison_text(&self) -> String {

@@ -43,6 +43,8 @@ pub type Clients = Frontend<OwnReplicas>;
 pub struct OwnReplicas {
     /// A `ShardIndex` is a position in this catalog.
     catalog: Option<Arc<Catalog>>,
+    /// The step limit of scripts that it sets.
+    script_steps: Option<u32>,
     level: Level,
     cgroup: Option<CgroupShare>,
     /// Clients with requests that may be ready to send.
@@ -101,7 +103,7 @@ impl ShardMap for OwnReplicas {
     }
 
     fn script_steps(&self) -> Option<u32> {
-        self.catalog.as_ref()?.script_steps
+        self.script_steps
     }
 
     fn has_databases(&self) -> Option<bool> {
@@ -294,6 +296,7 @@ impl Clients {
         if backend.catalog.as_ref().map(|known| known.revision) != supervisor.catalog().map(|catalog| catalog.revision)
         {
             backend.catalog = supervisor.catalog().cloned();
+            backend.script_steps = supervisor.catalog().and_then(|catalog| catalog.script_limit());
             if let Some(catalog) = supervisor.catalog() {
                 self.follow_users(catalog.version, || catalog.users());
             }

@@ -20,6 +20,7 @@ pub use sockets::OwnPort;
 use crate::cluster_view::health::HealthTimes;
 use crate::frontend::OrderLimit;
 use crate::frontend::access::AccessControl;
+use crate::frontend::connection::identity::client_id_base;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
@@ -40,10 +41,12 @@ fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Cl
         version: env!("CARGO_PKG_VERSION").to_owned(),
         process: "node".to_owned(),
         process_id: std::process::id(),
+        system_bytes: crate::net::cgroup::machine_memory_bytes(),
         ..ServerStats::default()
     };
     let mut process = Process::new(vec![Arc::clone(&stats)], constant, clock.clone());
     process.access = access;
+    process.client_id_base = client_id_base((session.0 >> 64) as u64, 1);
     let process = Arc::new(process);
     let limits = WorkerLimits {
         pipeline_depth_max: PIPELINE_DEPTH_MAX,

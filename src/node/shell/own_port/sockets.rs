@@ -225,7 +225,7 @@ fn open(own_port: &OwnPort, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> ClientRe
     let clients = &mut port.clients;
     clients.at(clock.now());
     sockets.opened += 1;
-    let serial = sockets.opened;
+    let serial = clients.env.process().client_id_base + sockets.opened;
     let session = Session::new(serial, ReadLevel::default(), clock.now());
     let id = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
     let (stream, go_on) = (Rc::clone(stream), Rc::clone(go_on));
@@ -306,12 +306,13 @@ fn carry_out(clients: &mut Clients, sockets: &mut SocketList, action: Action) {
         Action::Kill(ids) => clients.kill(&ids),
         Action::Pause(until, writes_only) => clients.pause(until, writes_only),
         Action::Unblock(id, how) => clients.unblock(id, how),
-        // Only backends with connections emit the first seven, and only one of several workers emits the last.
+        // Only backends with connections emit these.
         Action::Connect(..)
         | Action::ConnectInTurn(..)
         | Action::Probe(..)
         | Action::Disconnect(_)
         | Action::Redirect(_)
+        | Action::Fence(_)
         | Action::CatalogLearned(_)
         | Action::Export(..)
         | Action::CollectViews(..) => {}

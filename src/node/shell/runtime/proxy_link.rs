@@ -3,12 +3,14 @@
 
 use super::connections::Connections;
 use crate::net::Moment;
+use crate::net::cgroup::machine_memory_bytes;
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::{ConnectionId, Dialect};
 use crate::protocol::internal::control::{Hello, PeerRole, ProxyReport, Welcome};
 use crate::protocol::internal::frame::{
     Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, put_numbered, split_frame, split_numbered,
 };
+use crate::protocol::reports::memory::MemoryReport;
 use crate::topology::{
     Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, MemoryChange, NodeName, Release,
 };
@@ -161,7 +163,7 @@ pub fn handle_memory_request(
 ) -> Result<(), FrameError> {
     let (number, json) = split_numbered(payload)?;
     let change: Option<MemoryChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
-    let report = supervisor.memory_report();
+    let report = MemoryReport { machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
     if let Some(change) = change.filter(|change| change.config != report.config && !supervisor.level().is_first()) {
         let scope = supervisor.catalog_scope(now, wall);
         scope.engine.catalog_commands(&[CatalogCommand::SetMemory { change }], &[], now, wall, scope.answers);

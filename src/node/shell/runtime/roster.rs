@@ -1,11 +1,16 @@
-//! Sends a proxy the list of live proxies that this node knows, for [Redis Cluster clients](crate::protocol::internal::roster).
+//! What proxies learn of each other through this node: the [list of live proxies](crate::protocol::internal::roster), and their
+//! [connections](crate::protocol::internal::clients).
+
+use std::collections::BTreeMap;
 
 use super::connections::{Connection, Connections};
 use crate::net::Moment;
 use crate::node::workers::ConnectionId;
+use crate::protocol::internal::clients::ClientsMessage;
 use crate::protocol::internal::control::ProxyReport;
-use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::internal::roster::RosterEntry;
+use crate::topology::gates::CLIENT_QUERIES_FROM;
 
 /// Sends the roster on the connection `key`.
 pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
@@ -16,4 +21,38 @@ pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
     let roster: Vec<RosterEntry> = connections.proxy_reports().into_iter().filter_map(entry).collect();
     let json = serde_json::to_vec(&roster).expect("a roster is plain data");
     connections.send(key, |out| put_message(out, Kind::Roster, |out| out.extend_from_slice(&json)));
+}
+
+/// Passes on a `CLIENT` request from the connection `key`, or an answer to one.
+pub fn forward(connections: &Connections, key: ConnectionId, payload: &[u8], now: Moment) -> Result<(), FrameError> {
+    let understands = |connection: &Connection| connection.is_proxy() && connection.outlet.level >= CLIENT_QUERIES_FROM;
+    match ClientsMessage::decode(payload)? {
+        ClientsMessage::Ask { number, request } => {
+            let (live, silent): (Vec<_>, Vec<_>) = other_proxies(connections, key)
+                .partition(|it| understands(it) && !it.is_silent(now) && !it.outlet.is_clogged());
+            let asked = ClientsMessage::Asked { number, asked: live.len() as u32, silent: silent.len() as u32 };
+            connections.send(key, |out| asked.frame(out));
+            for connection in live {
+                connection.outlet.send(|out| ClientsMessage::Forward { asker: key, number, request }.frame(out));
+            }
+        }
+        answer @ ClientsMessage::Answer { asker, .. } => {
+            if let Some(connection) = connections.peek(asker).filter(|it| understands(it) && !it.outlet.is_clogged()) {
+                connection.outlet.send(|out| answer.frame(out));
+            }
+        }
+        ClientsMessage::Asked { .. } | ClientsMessage::Forward { .. } => return Err(FrameError::Malformed("clients")),
+    }
+    Ok(())
+}
+
+/// The connection that was heard last, of each proxy process except that of `key`.
+fn other_proxies(connections: &Connections, key: ConnectionId) -> impl Iterator<Item = &Connection> {
+    let own = connections.peek(key).and_then(|it| it.proxy.as_ref()).map(|report| &report.run_id);
+    let mut all = Vec::from_iter(connections.proxies().into_iter().filter_map(|key| connections.peek(key)));
+    all.sort_by_key(|connection| connection.outlet.heard());
+    let mut by_process: BTreeMap<_, _> =
+        all.into_iter().filter_map(|it| Some((&it.proxy.as_ref()?.run_id, it))).collect();
+    by_process.retain(|run_id, _| Some(*run_id) != own);
+    by_process.into_values()
 }

@@ -66,6 +66,8 @@ pub enum Kind {
     /// Proxy to node (feature level 1): a `u64` that is 1 if no other report follows soon, then a JSON
     /// [`LoadReport`](crate::protocol::reports::measures::LoadReport).
     Load = 41,
+    /// Proxy to node and back (feature level 4): a [`CLIENT` request](super::clients) for other proxies, or an answer.
+    Clients = 42,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node, on a dedicated connection: a snapshot chunk. The first chunk describes the snapshot.
@@ -113,6 +115,7 @@ impl Kind {
             39 => Self::Roster,
             40 => Self::Orphan,
             41 => Self::Load,
+            42 => Self::Clients,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,

@@ -74,7 +74,14 @@ pub fn total(catalog: Option<&Catalog>, links: &Links) -> MemoryReport {
     let known = MemoryReport { config: record.config, changed: record.changed, ..MemoryReport::default() };
     let reports = links.iter().map(|link| match link.is_open() {
         true => link.memory.1,
-        false => MemoryReport { used_bytes: 0, own_limit_bytes: 0, cgroup: None, store: None, ..link.memory.1 },
+        false => MemoryReport {
+            used_bytes: 0,
+            own_limit_bytes: 0,
+            machine_bytes: 0,
+            cgroup: None,
+            store: None,
+            ..link.memory.1
+        },
     });
     reports.fold(known, MemoryReport::merge)
 }

@@ -6,6 +6,7 @@ pub(super) mod addresses;
 pub(super) mod catalog_sync;
 pub(super) mod link;
 pub(super) mod memory;
+pub(super) mod other_proxies;
 pub(super) mod report;
 pub(super) mod roster;
 
@@ -116,6 +117,7 @@ impl Frontend<RaftShards> {
         self.backend.catalog_json = catalog.encode();
         let changes = self.backend.routing.adopt(catalog);
         self.backend.catalog = Some(catalog.clone());
+        self.backend.script_steps = catalog.script_limit();
         self.leave_older(catalog.level);
         self.count_new_shards();
         self.follow(changes);
@@ -361,6 +363,7 @@ impl Frontend<RaftShards> {
             }
             Kind::Messages if open => self.take_from_hub(node, payload)?,
             Kind::Orphan if open => self.take_orphan_answer(payload)?,
+            Kind::Clients if open => self.take_clients_message(node, payload)?,
             Kind::Roster if open => {
                 self.backend.links[node].roster.receive(payload, self.env.now())?;
                 self.clients.wake_postponed();

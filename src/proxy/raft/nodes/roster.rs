@@ -36,7 +36,8 @@ impl CachedRoster {
     }
 }
 
-fn source(links: &Links, routing: &RoutingTable) -> Option<NodeIndex> {
+/// The node that all proxies ask about each other.
+pub(super) fn source(links: &Links, routing: &RoutingTable) -> Option<NodeIndex> {
     links.open_nodes().min_by_key(|node| &routing.node(*node).name)
 }
 

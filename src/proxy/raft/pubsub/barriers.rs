@@ -2,7 +2,7 @@
 //!
 //! A subscription changes at once, but `PUBLISH`, scripts and keyspace events travel through nodes. So the change first waits for the client's
 //! earlier replies. A script's messages follow its reply, so before it unsubscribes a client also waits for a `Sync` with all nodes. In RESP2
-//! a subscriber cannot send such requests, and needs no `Sync`.
+//! a subscriber cannot send such requests, and needs no `Sync`, unless messages are held behind a [fence](super::fences).
 //!
 //! Nothing else may delay a change: many clients subscribe, do not wait for the confirmation, and publish on another connection at once.
 
@@ -47,23 +47,27 @@ impl Barriers {
         self.0.remove(&id);
     }
 
-    /// Returns `None` if a command can run now.
+    /// Returns `None` if a command can run now. `is_fenced`: whether the worker holds messages back.
     pub fn check(
         &mut self,
         id: ClientId,
         spec: &CommandSpec,
+        is_fenced: bool,
         clients: &mut Clients,
         requests: &Requests,
     ) -> Option<Wait> {
         let client = &clients[id];
-        let ends_all =
-            matches!(spec.id, CommandId::Reset | CommandId::Quit) && can_receive_own_messages(&client.session);
+        // The fence for which its `Sync` was sent may have ended since.
+        let has_held = is_fenced && client.session.is_subscriber() || self.0.contains_key(&id);
+        let ends_all = matches!(spec.id, CommandId::Reset | CommandId::Quit)
+            && (has_held || can_receive_own_messages(&client.session));
         let unsubscribes = ends_all || UNSUBSCRIBES.contains(&spec.id);
         if !unsubscribes && !SUBSCRIBES.contains(&spec.id) {
             return None;
         }
         // A client without queues has never sent a request to a shard.
-        let needs_sync = unsubscribes && can_receive_own_messages(&client.session) && !client.backend.queues.is_empty();
+        let has_own = can_receive_own_messages(&client.session) && !client.backend.queues.is_empty();
+        let needs_sync = unsubscribes && (has_own || has_held);
         // The change before this one has waited for all that came earlier.
         let pending = client.newest().map(|last| &requests[last]).filter(|it| it.state == State::Scattered);
         let follows = |changes: [CommandId; 3]| pending.is_some_and(|it| changes.contains(&it.command.id()));

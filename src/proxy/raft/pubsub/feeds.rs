@@ -36,6 +36,8 @@ pub struct HubLink {
     position: FeedPosition,
     owes_confirmation: bool,
     synced: u64,
+    /// A `Sync` that the node has not answered in time. Fences do not wait for it until it has.
+    overdue_sync: u64,
 }
 
 impl HubLink {
@@ -206,9 +208,15 @@ impl Feeds {
 
     /// Makes `recipient` wait until each node knows all topics or is disconnected. After a reconnect, a node replays what was missed.
     pub fn start_sync(&mut self, recipient: Recipient, links: &mut Links) {
+        let number = self.send_sync(links);
+        self.syncing.push_back((number, recipient));
+    }
+
+    /// Sends a new `Sync` to all nodes, and returns its number.
+    pub fn send_sync(&mut self, links: &mut Links) -> u64 {
         self.last_sync += 1;
-        self.syncing.push_back((self.last_sync, recipient));
         links.send_to_hubs(ToHub::Sync { number: self.last_sync });
+        self.last_sync
     }
 
     /// Repeats the last `Sync` on a new node connection.
@@ -234,6 +242,19 @@ pub fn synced_by_all(routing: &RoutingTable, links: &Links) -> u64 {
         |link: &Link, is_listed| link.is_open() || is_listed && link.hub.number == 0 && link.health.failures() == 0;
     let links = links.iter().zip(routing.nodes()).filter(|(link, node)| counts(link, node.listed));
     links.map(|(link, _)| link.hub.synced).min().unwrap_or(u64::MAX)
+}
+
+/// The number of the last `Sync` that all connected nodes have answered, except those that are late.
+pub fn synced_by_punctual(links: &Links) -> u64 {
+    let punctual = links.iter().filter(|link| link.is_open() && link.hub.synced >= link.hub.overdue_sync);
+    punctual.map(|link| link.hub.synced).min().unwrap_or(u64::MAX)
+}
+
+/// Marks the nodes that have not answered this `Sync` as late.
+pub fn note_late_nodes(sync: u64, links: &mut Links) {
+    for link in links.iter_mut().filter(|link| link.hub.synced < sync) {
+        link.hub.overdue_sync = sync;
+    }
 }
 
 fn register(node: NodeIndex, after: Option<FeedPosition>, session: SessionId, all: &Subscriptions, links: &mut Links) {

@@ -1,11 +1,13 @@
 //! One worker's pub/sub (docs/internals/messages.md): its clients' topics (`subscriptions`), the feeds that it follows for them (`feeds`),
-//! the messages that they publish (`lanes`), and the keys that they cache (`tracking`).
+//! the messages that they publish (`lanes`), the keys that they cache (`tracking`), and what waits for their invalidations (`fences`).
 //!
 //! Each part owns its state and cannot reach the frontend. This file connects the parts, and passes their results on to clients.
 //! A worker sends no pub/sub frames to nodes until a client first needs them.
 
 mod barriers;
 mod feeds;
+mod fences;
+mod fencing;
 mod lanes;
 mod placeholders;
 mod subscriptions;
@@ -16,6 +18,7 @@ use std::time::Duration;
 use self::barriers::{Barriers, UNSUBSCRIBES, Wait, can_receive_own_messages};
 pub use self::feeds::HubLink;
 use self::feeds::{BatchSource, Feeds};
+use self::fences::{Fences, Held, Questions};
 use self::lanes::{MESSAGE_BYTES_MAX, PublishLane, lane_of, slot_of};
 use self::placeholders::{Placeholders, Recipient, Step};
 use self::subscriptions::{Subscriber, Subscriptions};
@@ -29,6 +32,7 @@ use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::{Action, ClientId, Frontend, Session, Taken};
 use crate::net::Moment;
+use crate::planted::{self, Bug};
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
@@ -38,6 +42,14 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
+/// When a client is sent an invalidation.
+#[derive(Clone, Copy, Debug)]
+enum Timing {
+    /// It reports a write, whose client may be about to use its cache.
+    AtOnce,
+    BehindReplies,
+}
+
 #[derive(Debug, Default)]
 pub struct PubSubState {
     subscriptions: Subscriptions,
@@ -46,6 +58,8 @@ pub struct PubSubState {
     placeholders: Placeholders,
     barriers: Barriers,
     tracked: TrackedKeys,
+    fences: Fences,
+    questions: Questions,
     /// The value of `tracking-table-max-keys`.
     tracked_keys_max: Option<usize>,
     /// The parameters' change count when they were last read.
@@ -61,6 +75,11 @@ impl PubSubState {
         self.placeholders.are_open()
     }
 
+    /// Whether a fence is running that this worker has begun, or has to answer.
+    pub fn is_fencing(&self) -> bool {
+        self.fences.holds_any() || self.questions.oldest().is_some()
+    }
+
     pub fn may_listen(&self, id: ClientId, rights: &Rights) -> bool {
         self.subscriptions.are_allowed(id, rights)
     }
@@ -68,8 +87,8 @@ impl PubSubState {
     /// Whether a subscription change in a transaction must wait for the messages of the commands before it.
     fn must_defer_change(&self, session: &Session, spec: &CommandSpec, reply: &[u8]) -> bool {
         // Only inside `EXEC` is the reply non-empty before the command runs.
-        let may_lose_messages =
-            !reply.is_empty() && UNSUBSCRIBES.contains(&spec.id) && can_receive_own_messages(session);
+        let may_have_messages = can_receive_own_messages(session) || self.fences.holds_any();
+        let may_lose_messages = !reply.is_empty() && UNSUBSCRIBES.contains(&spec.id) && may_have_messages;
         may_lose_messages || self.placeholders.have_pending_effects()
     }
 
@@ -138,7 +157,8 @@ impl Frontend<RaftShards> {
 
     /// Makes a subscription change wait for earlier messages. Returns `None` if the command can run now.
     pub(super) fn await_earlier_messages(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
-        if self.backend.pubsub.barriers.check(id, spec, &mut self.clients, &self.requests)? == Wait::NeedsSync {
+        let PubSubState { barriers, fences, .. } = &mut *self.backend.pubsub;
+        if barriers.check(id, spec, fences.holds_any(), &mut self.clients, &self.requests)? == Wait::NeedsSync {
             self.sync_hubs(Recipient::Barrier(self.clients.reference(id)));
         }
         Some(Taken::Later)
@@ -221,6 +241,15 @@ impl Frontend<RaftShards> {
         }
     }
 
+    /// Like [`Self::fill`], but after the messages that have arrived before the response.
+    fn fill_in_order(&mut self, recipient: Recipient, bytes: &[u8]) {
+        if self.backend.pubsub.fences.holds_any() {
+            self.hold_behind_fence(Held::Response(recipient, bytes.to_vec()));
+        } else {
+            self.fill(recipient, bytes);
+        }
+    }
+
     fn fail(&mut self, recipient: Recipient, error: &str) {
         self.fill(recipient, format!("-{error}\r\n").as_bytes());
     }
@@ -259,12 +288,16 @@ impl Frontend<RaftShards> {
     fn answer_synced(&mut self) {
         let synced = feeds::synced_by_all(&self.backend.routing, &self.backend.links);
         while let Some(recipient) = self.backend.pubsub.feeds.next_synced(synced) {
-            self.fill(recipient, &[]);
+            self.fill_in_order(recipient, &[]);
         }
+        self.answer_fences();
     }
 
     /// Reacts to changes of nodes, leaders and parameters, and fails overdue requests.
     pub(super) fn review_pubsub(&mut self) {
+        if self.backend.pubsub.fences.holds_any() {
+            self.advance_fences();
+        }
         if !self.backend.pubsub.feeds.is_joined() {
             return;
         }
@@ -285,7 +318,7 @@ impl Frontend<RaftShards> {
         let PubSubState { subscriptions, tracked, tracked_keys_max, .. } = &mut *self.backend.pubsub;
         let evicted =
             tracked_keys_max.map(|max| tracked.evict(max, Audience { subscriptions, clients: &self.clients }));
-        self.send_invalidations(evicted.into_iter().flatten());
+        self.send_invalidations(evicted.into_iter().flatten(), Timing::BehindReplies);
     }
 
     fn follow_parameters(&mut self) {
@@ -318,10 +351,10 @@ impl Frontend<RaftShards> {
     fn take_relayed(&mut self, node: NodeIndex, (lane, sequence): (u8, u64), reply: Option<&[u8]>, is_settled: bool) {
         let Some(lane) = self.backend.pubsub.lanes.get_mut(usize::from(lane)) else { return };
         let recipient = lane.acknowledge(node, sequence, reply.is_some(), is_settled, &self.backend.links);
-        recipient.zip(reply).into_iter().for_each(|(recipient, reply)| self.fill(recipient, reply));
+        recipient.zip(reply).into_iter().for_each(|(recipient, reply)| self.fill_in_order(recipient, reply));
     }
 
-    /// Delivers the messages and events of a batch, and then its invalidations.
+    /// Delivers the invalidations of a batch, and then its messages and events.
     fn take_batch(&mut self, source: BatchSource, age: Duration, batch: &[u8]) {
         if !self.backend.pubsub.feeds.advance(source, batch, &mut self.backend.links, self.env.now())
             || batch.is_empty()
@@ -329,31 +362,36 @@ impl Frontend<RaftShards> {
             return;
         }
         self.follow_parameters();
+        let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
+        let outdated =
+            tracked.invalidate(source, batch, Audience { subscriptions, clients: &self.clients }, self.env.now());
+        self.send_invalidations(outdated, Timing::AtOnce);
+        let (node, published) = (source.0, latest_time(age, self.env.now()));
+        if !self.needs_fence() {
+            self.deliver_notices(node, published, batch);
+        } else if self.backend.pubsub.subscriptions.may_receive(batch) {
+            self.hold_behind_fence(Held::Notices(node, published, batch.into()));
+        }
+    }
+
+    /// Delivers the messages and events of a batch to the clients that had subscribed when it was `published`.
+    fn deliver_notices(&mut self, node: NodeIndex, published: Moment, batch: &[u8]) {
         let mut buffers = [self.clients.take_buffer(), self.clients.take_buffer()];
         for notice in notices(batch) {
             match notice {
-                Notice::EventsLost => self.take_gap(Some(source.0), NoticeKind::Events, age),
+                Notice::EventsLost => self.take_gap(Some(node), NoticeKind::Events, self.env.now().since(published)),
                 Notice::Message { .. } | Notice::Event { .. } => {
                     let subscriptions = std::mem::take(&mut self.backend.pubsub.subscriptions);
-                    subscriptions.deliver(
-                        notice,
-                        latest_time(age, self.env.now()),
-                        &mut buffers,
-                        |id, message, shared| {
-                            self.push_in_order(id, message, shared);
-                            self.env.stats().messages.add(1);
-                        },
-                    );
+                    subscriptions.deliver(notice, published, &mut buffers, |id, message, shared| {
+                        self.push_in_order(id, message, shared);
+                        self.env.stats().messages.add(1);
+                    });
                     self.backend.pubsub.subscriptions = subscriptions;
                 }
                 _ => {}
             }
         }
         buffers.into_iter().for_each(|buffer| self.clients.recycle(buffer));
-        let PubSubState { subscriptions, tracked, .. } = &mut *self.backend.pubsub;
-        let outdated =
-            tracked.invalidate(source, batch, Audience { subscriptions, clients: &self.clients }, self.env.now());
-        self.send_invalidations(outdated);
     }
 
     /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are
@@ -371,7 +409,7 @@ impl Frontend<RaftShards> {
             return ids.into_iter().for_each(|id| self.clients.dismiss(id, self.env.stats()));
         }
         let outdated = tracked.invalidate_all(true, subscriptions, self.env.now());
-        self.send_invalidations(outdated);
+        self.send_invalidations(outdated, Timing::AtOnce);
     }
 
     /// Tracks the keys that a request has read, just before its reply goes to the client.
@@ -380,7 +418,7 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let (id, origin) = (request.client, (node, self.backend.routing.shard(request.shard).id));
         let outdated = self.backend.pubsub.tracked.track(request, head, origin, &self.clients);
-        self.send_invalidations(outdated.map(|news| (id, news)));
+        self.send_invalidations(outdated.map(|news| (id, news)), Timing::BehindReplies);
     }
 
     /// Tracks the keys that the scripts of a request have read.
@@ -388,17 +426,21 @@ impl Frontend<RaftShards> {
     pub(super) fn track_keys_read(&mut self, key: RequestKey, list: &[u8]) {
         let (request, id) = (&self.requests[key], self.requests[key].client);
         let outdated = self.backend.pubsub.tracked.track_listed(self.requests.id(key), request, list, &self.clients);
-        self.send_invalidations(outdated.map(|news| (id, news)));
+        self.send_invalidations(outdated.map(|news| (id, news)), Timing::BehindReplies);
     }
 
     /// Sends the result of a change to the tracking table, and updates the gauges.
-    fn send_invalidations(&mut self, invalidations: impl IntoIterator<Item = (ClientId, Invalidation)>) {
+    fn send_invalidations(
+        &mut self,
+        invalidations: impl IntoIterator<Item = (ClientId, Invalidation)>,
+        timing: Timing,
+    ) {
         for (id, news) in invalidations {
             let client = &self.clients[id];
             self.env.stats().invalidations.add(1);
             match client.session.tracking().and_then(|tracking| tracking.redirect) {
                 Some(to) => self.actions.push(Action::Redirect(Redirected { to, from: client.serial, news })),
-                None if client.session.resp3() => self.push_invalidation(id, &news),
+                None if client.session.resp3() => self.push_invalidation(id, &news, timing),
                 None => {}
             }
         }
@@ -417,17 +459,19 @@ impl Frontend<RaftShards> {
                 let session = &mut self.clients[id].session;
                 let Some(tracking) = session.tracking_mut().filter(|it| it.redirect == Some(from)) else { return };
                 tracking.is_broken = true;
-                self.push_invalidation(id, &news);
+                self.push_invalidation(id, &news, Timing::BehindReplies);
             }
-            (Some(id), news) => self.push_invalidation(id, &news),
+            (Some(id), news) => self.push_invalidation(id, &news, Timing::BehindReplies),
         }
     }
 
-    fn push_invalidation(&mut self, id: ClientId, news: &Invalidation) {
+    fn push_invalidation(&mut self, id: ClientId, news: &Invalidation, timing: Timing) {
         let mut bytes = self.clients.take_buffer();
         tracking::write_invalidation(&mut bytes, news, &self.clients[id].session);
-        if !bytes.is_empty() {
-            self.push_in_order(id, &bytes, None);
+        match timing {
+            _ if bytes.is_empty() => {}
+            Timing::AtOnce if !planted::is(Bug::InvalidationBehindReplies) => self.push_ahead(id, &bytes),
+            Timing::AtOnce | Timing::BehindReplies => self.push_in_order(id, &bytes, None),
         }
         self.clients.recycle(bytes);
     }

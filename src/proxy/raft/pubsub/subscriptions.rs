@@ -16,7 +16,7 @@ use crate::frontend::{ClientId, Session};
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::command::CommandSpec;
-use crate::protocol::internal::pubsub::{Notice, NoticeKind, ToHub, TopicKind, Topics, event_messages};
+use crate::protocol::internal::pubsub::{Notice, NoticeKind, ToHub, TopicKind, Topics, event_messages, notices};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::proxy::raft::nodes::link::Links;
@@ -142,6 +142,15 @@ impl Subscriptions {
     pub fn are_allowed(&self, id: ClientId, rights: &Rights) -> bool {
         TopicKind::SUBSCRIBED.into_iter().all(|kind| {
             self.topics.names_of(kind, id).iter().all(|name| rights.allows_channel(name, kind == TopicKind::Pattern))
+        })
+    }
+
+    /// Whether a batch may have a message or an event for a client.
+    pub fn may_receive(&self, batch: &[u8]) -> bool {
+        notices(batch).any(|notice| match notice {
+            Notice::Message { is_sharded, channel, .. } => self.topics.matching(is_sharded, channel).next().is_some(),
+            Notice::Event { .. } | Notice::EventsLost => self.topics.listener_count(TopicKind::Events) > 0,
+            _ => false,
         })
     }
 

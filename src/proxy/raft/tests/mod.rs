@@ -235,11 +235,12 @@ impl World {
             Action::Disconnect(node) => self.nodes[node.at()].input.clear(),
             Action::CloseClient(client) => self.closed.push(client.id),
             Action::ResumeClient(client) => self.resumed.push(client),
-            Action::CollectViews(..) => panic!("there is one worker"),
+            Action::CollectViews(client) => self.engine.take_views(client, Vec::new()),
             Action::Kill(ids) => self.engine.kill(&ids),
             Action::Unblock(id, how) => self.engine.unblock(id, how),
             Action::Pause(until, writes_only) => self.engine.pause(until, writes_only),
             Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
+            Action::Fence(mail) => self.engine.deliver_fence_mail(mail),
             Action::Redirect(_) => panic!("no client redirects invalidations"),
             Action::CatalogLearned(_) => self.nodes.iter_mut().for_each(|n| n.connected = true),
         }

@@ -1,0 +1,173 @@
+//! `CLIENT UNBLOCK`, `KILL ID` and `LIST` across proxies. The client waits while the roster's node forwards its request.
+//!
+//! The other proxies execute the request, and return the connections that it concerns. The client's proxy then answers as if they were
+//! its own. A forwarded request is never forwarded again, and its client's rights are checked only where it arrived.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::roster;
+use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::{Action, ClientId, ClientRef, ClientView, Frontend, NOBODY, Taken};
+use crate::net::Moment;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::errors;
+use crate::protocol::internal::clients::ClientsMessage;
+use crate::protocol::internal::frame::FrameError;
+use crate::protocol::resp::request::Args;
+use crate::proxy::raft::RaftShards;
+use crate::topology::gates::CLIENT_QUERIES_FROM;
+
+/// How long a client waits for the other proxies, plus two round trips.
+const TIMEOUT: Duration = Duration::from_millis(500);
+/// While this many requests of other proxies wait for this one's workers, further ones get no answer.
+const FORWARDED_MAX: usize = 1024;
+
+/// The requests that a worker has sent to other proxies, and those that it has received.
+#[derive(Debug, Default)]
+pub struct OtherProxies {
+    last_number: u64,
+    sent: BTreeMap<ClientId, SentQuery>,
+    /// The received requests for which the workers' connections are being collected.
+    collecting: Vec<ForwardedQuery>,
+    /// Those that came later. They share the next collection.
+    forwarded: Vec<ForwardedQuery>,
+}
+
+#[derive(Debug)]
+struct SentQuery {
+    number: u64,
+    request: Vec<u8>,
+    deadline: Moment,
+    /// How many answers are missing, once the node has said how many will come.
+    missing: Option<u32>,
+    has_left_out: bool,
+    views: BTreeMap<u64, ClientView>,
+}
+
+#[derive(Debug)]
+struct ForwardedQuery {
+    node: NodeIndex,
+    /// The number of the link on which it came. On a later one, `asker` could be another connection.
+    link: u64,
+    asker: u32,
+    number: u64,
+    request: Vec<u8>,
+}
+
+impl OtherProxies {
+    pub fn forget(&mut self, client: ClientId) {
+        self.sent.remove(&client);
+    }
+
+    const fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn sent_as(&mut self, number: u64) -> Option<&mut SentQuery> {
+        self.sent.values_mut().find(|query| query.number == number)
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Makes a `CLIENT` command wait for the other proxies, if it concerns them. Returns `None` if it can be answered now.
+    pub(in crate::proxy::raft) fn await_other_proxies(
+        &mut self,
+        id: ClientId,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        let query = self.query_for_other_proxies(spec, args)?;
+        match self.backend.offers(CLIENT_QUERIES_FROM) {
+            Some(true) => {}
+            Some(false) => return None,
+            None => return self.postpone_within(id, TIMEOUT),
+        }
+        // An earlier request may have been refused while it waited.
+        let sent = self.backend.other_proxies.sent.remove(&id).filter(|sent| sent.request == args.bytes());
+        let sent = sent.unwrap_or_else(|| self.send_query(args));
+        let lacks_any = self.foreign_ids(&query).any(|id| !sent.views.contains_key(&id));
+        let has_found_all = !lacks_any && self.foreign_ids(&query).next().is_some();
+        if !has_found_all && sent.missing != Some(0) && self.env.now() < sent.deadline {
+            self.backend.other_proxies.sent.insert(id, sent);
+            return Some(self.clients.postpone(id));
+        }
+        let is_incomplete = !has_found_all && (sent.missing != Some(0) || sent.has_left_out);
+        self.env.stats().late_client_queries.add(is_incomplete.into());
+        if is_incomplete && query.needs_all() {
+            self.forget_views(id);
+            return Some(self.refuse_known(id, errors::PROXY_TIMEOUT));
+        }
+        self.add_foreign_views(id, sent.views.into_values().collect());
+        None
+    }
+
+    fn send_query(&mut self, args: Args<'_>) -> SentQuery {
+        let RaftShards { other_proxies, links, routing, .. } = &mut self.backend;
+        let (number, mut deadline) = (other_proxies.next_number(), self.env.now());
+        if let Some(node) = roster::source(links, routing) {
+            links.send(node, |out| ClientsMessage::Ask { number, request: args.bytes() }.frame(out));
+            deadline = deadline + TIMEOUT + links.round_trip() * 2;
+        }
+        self.env.stats().client_queries.add(1);
+        SentQuery {
+            number,
+            request: args.bytes().into(),
+            deadline,
+            missing: None,
+            has_left_out: false,
+            views: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn take_clients_message(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
+        let RaftShards { other_proxies, links, .. } = &mut self.backend;
+        match ClientsMessage::decode(payload)? {
+            ClientsMessage::Ask { .. } => return Err(FrameError::Malformed("clients")),
+            ClientsMessage::Asked { number, asked, silent } => {
+                if let Some(sent) = other_proxies.sent_as(number) {
+                    sent.missing = Some(asked);
+                    sent.has_left_out = silent > 0;
+                }
+            }
+            ClientsMessage::Answer { number, clients, .. } => {
+                if let Some(sent) = other_proxies.sent_as(number) {
+                    let views: Vec<ClientView> =
+                        serde_json::from_slice(clients).map_err(|_| FrameError::Malformed("clients"))?;
+                    sent.views.extend(views.into_iter().map(|view| (view.id, view)));
+                    sent.missing = sent.missing.map(|missing| missing.saturating_sub(1));
+                }
+            }
+            ClientsMessage::Forward { .. } if other_proxies.forwarded.len() >= FORWARDED_MAX => {}
+            ClientsMessage::Forward { asker, number, request } => {
+                let link = links[node].hub.number();
+                other_proxies.forwarded.push(ForwardedQuery { node, link, asker, number, request: request.into() });
+                self.collect_for_forwarded();
+            }
+        }
+        self.clients.wake_postponed();
+        Ok(())
+    }
+
+    fn collect_for_forwarded(&mut self) {
+        let OtherProxies { collecting, forwarded, .. } = &mut self.backend.other_proxies;
+        if collecting.is_empty() && !forwarded.is_empty() {
+            std::mem::swap(collecting, forwarded);
+            self.actions.push(Action::CollectViews(ClientRef { id: NOBODY, serial: 0 }));
+        }
+    }
+
+    /// Executes and answers forwarded requests, once the connections of all workers are known.
+    pub(in crate::proxy::raft) fn answer_forwarded(&mut self, views: &[ClientView]) {
+        for query in std::mem::take(&mut self.backend.other_proxies.collecting) {
+            let ForwardedQuery { node, link, asker, number, request } = query;
+            let clients = &serde_json::to_vec(&self.execute_query(&request, views)).expect("views are plain data");
+            let links = &mut self.backend.links;
+            if links[node].is_open() && links[node].hub.number() == link {
+                links.send(node, |out| ClientsMessage::Answer { asker, number, clients }.frame(out));
+            }
+        }
+        self.collect_for_forwarded();
+    }
+}
