@@ -119,6 +119,8 @@ bugs! {
     MessagesUnfenced,
     /// Reads that were sent together at the order limit `all` are delivered although their keys have changed.
     ReadsUnvalidated,
+    /// A cross-shard transaction runs although its `ONCE` has a record.
+    OnceRecordUnread,
     /// Reads evaluate expiry by their node's clock.
     ExpiryByOwnClock,
     /// A key is evicted though it was written after it was chosen.

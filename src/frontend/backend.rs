@@ -9,6 +9,7 @@
 use std::fmt::Debug;
 
 use super::capabilities::{AnswerHook, CrossShard, ExternalServers, FanOut, PubSub, Subscribers};
+use super::routing::masters::Departure;
 use super::routing::request::{Request, RequestKey};
 use super::routing::route::Place;
 use super::stats::load::slow::WaitedFor;
@@ -125,6 +126,11 @@ pub trait BackendStats {
         0
     }
 
+    /// This worker's clients that have subscribed to a channel by its name, if the proxy itself can send them messages.
+    fn channel_subscribers(&self, _channel: &[u8]) -> Vec<ClientId> {
+        Vec::new()
+    }
+
     /// How much of the cluster it can reach now.
     fn reach(&self) -> Reach {
         Reach::All
@@ -224,6 +230,11 @@ pub trait Backend: ShardMap + BackendStats + Sized + Debug + 'static {
 
     /// Called when a client has read some replies, or its output limit may have grown.
     fn output_sent(_frontend: &mut Frontend<Self>, _client: ClientId) {}
+
+    /// The proxies that have left since the last call. They are watched only while that `is_wanted`.
+    fn departed_proxies(_frontend: &mut Frontend<Self>, _is_wanted: bool) -> Vec<Departure> {
+        Vec::new()
+    }
 
     /// Takes the connections of all workers, which the backend has requested for [`NOBODY`](super::NOBODY).
     fn views_collected(_frontend: &mut Frontend<Self>, _views: &[ClientView]) {}

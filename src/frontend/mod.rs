@@ -41,7 +41,7 @@ pub use commands::{
     needs_views,
 };
 pub use connection::client::{ClientId, ClientRef};
-pub use connection::session::Session;
+pub use connection::session::{PortRole, Session};
 pub use env::Env;
 pub use order::OrderLimit;
 pub use protocols::codec::ClientProtocol;
@@ -58,6 +58,7 @@ use self::connection::pause::ClientPause;
 use self::connection::table::ClientTable;
 use self::limits::WorkerLimits;
 use self::protocols::beanstalk::expire_held_jobs;
+use self::protocols::sentinel::SentinelListeners;
 use self::routing::request::Requests;
 use self::stats::load::holds::Holds;
 use self::stats::load::sampling::RequestSampler;
@@ -170,6 +171,7 @@ pub struct Frontend<B: Backend> {
     transactions: TransactionMemory,
     parsing: Parsing,
     monitors: Monitors,
+    sentinel: SentinelListeners,
     peer_views: PeerViews,
     pause: ClientPause,
     guard: Guard,
@@ -196,6 +198,7 @@ impl<B: Backend> Frontend<B> {
             transactions: TransactionMemory::default(),
             parsing: Parsing::default(),
             monitors: Monitors::default(),
+            sentinel: SentinelListeners::default(),
             peer_views: PeerViews::default(),
             holds: Holds::default(),
             offers: scripts::ShareQueue::default(),
@@ -289,6 +292,7 @@ impl<B: Backend> Frontend<B> {
             expire_held_jobs(&mut self.clients, &self.env);
             self.tick_offers();
             self.report();
+            self.tick_sentinel();
         }
         self.clients.tick();
     }

@@ -162,6 +162,20 @@ pub const WATCH_IN_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
 pub const EXEC_WITHOUT_MULTI: &str = "ERR EXEC without MULTI";
 pub const DISCARD_WITHOUT_MULTI: &str = "ERR DISCARD without MULTI";
 pub const NOT_IN_MULTI: &str = "ERR Command not allowed inside a transaction";
+pub const ONCE_MISPLACED: &str = "ERR ONCE must be the first command after MULTI";
+pub const ONCE_TIME: &str = "ERR the time of ONCE must be a number of milliseconds from 1 to 10^15";
+pub const ONCE_REPLY_LOST: &str = "ERR already executed; the reply was too large to keep";
+pub const ONCE_NO_RECORD: &str =
+    "EXECABORT Transaction discarded because of: the key of ONCE holds another value; choose an unused key";
+pub const ONCE_OTHER_PROTOCOL: &str =
+    "EXECABORT Transaction discarded because of: it first ran with another RESP version; retry with that one";
+pub const ONCE_WITH_LOCAL: &str = "EXECABORT Transaction discarded because of: ONCE cannot cover a command that no shard \
+    executes, such as PUBLISH, SELECT or EVALSHA of an unknown script";
+pub const SENTINEL_SUBSCRIPTIONS: &str =
+    "ERR a Sentinel connection may have 64 subscriptions of at most 256 bytes each";
+pub const READ_ONLY_SCRIPT: &str = "ERR Write commands are not allowed from read-only scripts.";
+/// A write on the port of `--replica-listen`.
+pub const READ_ONLY_PORT: &str = "READONLY You can't write against a read only replica.";
 /// EXEC of a transaction of which a command could not be queued.
 pub const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 

@@ -13,6 +13,7 @@ pub mod help;
 pub mod internal;
 pub mod memcached;
 pub mod numbers;
+pub mod once;
 pub mod outage;
 pub mod prose;
 pub mod queue_parts;

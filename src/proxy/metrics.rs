@@ -30,10 +30,7 @@ impl MetricsSource for ProxyMetrics {
     }
 
     fn not_ready(&self) -> Option<String> {
-        if self.0.is_ending.load(std::sync::atomic::Ordering::Relaxed) {
-            return Some("the proxy is shutting down".to_owned());
-        }
-        self.0.workers.iter().find_map(|worker| worker.readiness.reason()).map(str::to_owned)
+        self.0.not_ready().map(str::to_owned)
     }
 }
 

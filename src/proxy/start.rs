@@ -30,13 +30,13 @@ use crate::frontend::routing::masters::{ClusterClients, ClusterPresence};
 use crate::frontend::stats::load::LoadMeter;
 use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::stats::process::Process;
-use crate::frontend::{ClientProtocol, OrderLimit};
+use crate::frontend::{ClientProtocol, OrderLimit, PortRole};
 use crate::frontend::{Parameters, ServerState, ServerStats, Settings, Shared};
 use crate::net::listen::{listen, listen_unix};
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::internal::frame::ReadLevel;
-use crate::protocol::internal::roster::ProxyEndpoint;
+use crate::protocol::internal::roster::{ProxyEndpoint, SENTINEL_PORT};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::prose::os_reason;
 use crate::protocol::resp::request::Limits;
@@ -51,11 +51,13 @@ const DRAIN_LOOK: Duration = Duration::from_millis(5);
 /// and a client that blocks or watches keys needs a second one.
 const RESERVED_MAX: usize = 512;
 
-/// A proxy's ports for protocols other than Redis.
+/// A proxy's ports besides its data port.
 #[derive(Clone, Debug, Default)]
 pub struct OtherPorts {
     pub memcached: Option<MemcachedOptions>,
     pub beanstalk: Option<BeanstalkOptions>,
+    pub sentinel: Option<SocketAddr>,
+    pub replica: Option<SocketAddr>,
 }
 
 #[derive(Clone, Debug)]
@@ -196,6 +198,8 @@ pub struct Proxy {
     address: SocketAddr,
     memcached_address: Option<SocketAddr>,
     beanstalk_address: Option<SocketAddr>,
+    sentinel_address: Option<SocketAddr>,
+    replica_address: Option<SocketAddr>,
     has_beanstalk: bool,
     admin_address: Option<SocketAddr>,
     process: Arc<Process>,
@@ -216,6 +220,12 @@ impl Proxy {
 
     pub const fn beanstalk_address(&self) -> Option<SocketAddr> {
         self.beanstalk_address
+    }
+
+    /// The addresses of its Sentinel port and its replica port, each with its name.
+    pub fn role_addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+        let ports = [("sentinel", self.sentinel_address), ("replica", self.replica_address)];
+        ports.into_iter().filter_map(|(name, address)| Some((name, address?)))
     }
 
     /// Returns a function that stops the proxy from accepting new beanstalkd jobs, if it accepts any.
@@ -280,7 +290,8 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         let clients_max = options.limits.connections_max * options.workers.max(1);
         tracing::info!(clients_max, "the file descriptor limit caps the number of clients");
     }
-    let Listening { address, memcached_address, beanstalk_address, listeners } = Listening::open(&options)?;
+    let Listening { address, memcached_address, beanstalk_address, sentinel_address, replica_address, listeners } =
+        Listening::open(&options)?;
     let admin = options.admin_listen.map(|address| {
         let listener = TcpListener::bind(address).and_then(|l| l.set_nonblocking(true).map(|()| l));
         listener.map_err(|error| refused("--admin-listen", address, &error))
@@ -293,9 +304,14 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     process.client_id_base = client_id_base(options.entropy.next(), count);
     process.lost_lines = options.lost_lines.clone();
     process.keyring = options.keyring.clone();
-    let others = [("memcached", memcached_address), ("beanstalkd", beanstalk_address)];
+    let others = [
+        ("memcached", memcached_address),
+        ("beanstalkd", beanstalk_address),
+        (SENTINEL_PORT, sentinel_address),
+        ("replica", replica_address),
+    ];
     process.other_ports = others.into_iter().filter_map(|(name, at)| Some((name.to_owned(), at?.port()))).collect();
-    let is_exposed = [Some(address), memcached_address, beanstalk_address]
+    let is_exposed = [Some(address), memcached_address, beanstalk_address, replica_address]
         .iter()
         .flatten()
         .any(|address| !address.ip().is_loopback());
@@ -312,7 +328,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let process = Arc::new(process);
     let server_state = Arc::new(ServerState {
         parameters: parameters(&options, address, count),
-        cluster: cluster_presence(&options, address),
+        cluster: ClusterPresence { replica: replica_address, ..cluster_presence(&options, address) },
         sentinel_names: options.sentinel_names.clone(),
         lists_cluster: options.lists_cluster,
         ..ServerState::default()
@@ -347,6 +363,8 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         address,
         memcached_address,
         beanstalk_address,
+        sentinel_address,
+        replica_address,
         has_beanstalk: options.ports.beanstalk.is_some(),
         admin_address,
         process,
@@ -365,37 +383,46 @@ struct Listening {
     address: SocketAddr,
     memcached_address: Option<SocketAddr>,
     beanstalk_address: Option<SocketAddr>,
+    sentinel_address: Option<SocketAddr>,
+    replica_address: Option<SocketAddr>,
     /// By worker.
     listeners: Vec<Vec<Listener>>,
 }
 
 impl Listening {
     fn open(options: &ProxyOptions) -> Result<Self, ProxyError> {
-        let OtherPorts { memcached, beanstalk } = &options.ports;
+        let OtherPorts { memcached, beanstalk, sentinel, replica } = &options.ports;
         match options.file {
             ShardsFile::Redis(_) if memcached.is_some() => return Err(ProxyError::MemcachedOverRedis),
             ShardsFile::Redis(_) if beanstalk.is_some() => return Err(ProxyError::BeanstalkOverRedis),
             _ => {}
         }
         let mut listeners: Vec<Vec<Listener>> = (0..options.workers.max(1)).map(|_| Vec::new()).collect();
-        let mut open = |protocol, flag, wanted| {
+        let mut open = |listener: &dyn Fn(TcpListener) -> Listener, flag, wanted| {
             let (address, all) = listen(wanted, listeners.len()).map_err(|error| refused(flag, wanted, &error))?;
-            listeners.iter_mut().zip(all).for_each(|(own, socket)| own.push(Listener::Tcp(protocol, socket)));
+            listeners.iter_mut().zip(all).for_each(|(own, socket)| own.push(listener(socket)));
             Ok::<_, ProxyError>(address)
         };
-        let address = open(ClientProtocol::Redis, "--listen", options.listen)?;
+        let address = open(&|it| Listener::Tcp(ClientProtocol::Redis, it), "--listen", options.listen)?;
         let memcached = memcached.and_then(|it| it.listen);
-        let memcached_address =
-            memcached.map(|at| open(ClientProtocol::Memcached, "--memcached-listen", at)).transpose()?;
+        let memcached_address = memcached
+            .map(|at| open(&|it| Listener::Tcp(ClientProtocol::Memcached, it), "--memcached-listen", at))
+            .transpose()?;
         let beanstalk = beanstalk.as_ref().and_then(|it| it.listen);
-        let beanstalk_address =
-            beanstalk.map(|at| open(ClientProtocol::Beanstalk, "--beanstalk-listen", at)).transpose()?;
+        let beanstalk_address = beanstalk
+            .map(|at| open(&|it| Listener::Tcp(ClientProtocol::Beanstalk, it), "--beanstalk-listen", at))
+            .transpose()?;
+        let sentinel_address = sentinel
+            .map(|at| open(&|it| Listener::Role(PortRole::Sentinel, it), "--sentinel-listen", at))
+            .transpose()?;
+        let replica_address =
+            replica.map(|at| open(&|it| Listener::Role(PortRole::Replica, it), "--replica-listen", at)).transpose()?;
         for &UnixSocket { protocol, ref path, mode, flag } in &options.unix_sockets {
             let refused = |error| ProxyError::ListenUnix { flag, path: path.clone(), reason: os_reason(&error) };
             let all = listen_unix(path, mode, listeners.len()).map_err(refused)?;
             listeners.iter_mut().zip(all).for_each(|(own, socket)| own.push(Listener::Unix(protocol, socket)));
         }
-        Ok(Self { address, memcached_address, beanstalk_address, listeners })
+        Ok(Self { address, memcached_address, beanstalk_address, sentinel_address, replica_address, listeners })
     }
 }
 
@@ -526,7 +553,7 @@ fn cluster_presence(options: &ProxyOptions, address: SocketAddr) -> ClusterPrese
         Some(announced) => ProxyEndpoint { host: announced.host(), port: announced.port(), is_announced: true },
         None => ProxyEndpoint { host: address.ip().to_string(), port: address.port(), is_announced: false },
     };
-    ClusterPresence { clients: options.cluster_clients, endpoint, says_enabled: options.cluster_enabled }
+    ClusterPresence { clients: options.cluster_clients, endpoint, says_enabled: options.cluster_enabled, replica: None }
 }
 
 fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Parameters {

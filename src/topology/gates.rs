@@ -145,6 +145,10 @@ gates! {
         HEAVY_SCRIPTS_FROM,
         /// Scripts have `os.clock`, cjson's marked arrays, and blocking commands that do not wait.
         LUA_8_8_FROM,
+        /// `ONCE` in transactions.
+        ONCE_FROM,
+        /// Proxies report whether they are ready, and rosters name their Sentinel ports.
+        SENTINEL_PORTS_FROM,
         /// One request has limits on what it adds, on its work and on its reply, and is rolled back beyond them.
         REQUEST_BOUNDS_FROM,
         /// Leases also pause in slots that are locked during an outage.

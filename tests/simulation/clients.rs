@@ -16,6 +16,7 @@ use super::workload::{self, Action, Key, Keys, Mood, Wish, command};
 use super::workloads::consumers::{self, Consumers};
 use super::workloads::cross_shard;
 use super::workloads::housekeepers::{self, Housekeepers};
+use super::workloads::payers::{self, Payers};
 use super::workloads::pipelines::{self, Pipelines};
 use super::workloads::subscribers::{self, Listeners};
 use super::workloads::takers::{self, Takers};
@@ -71,6 +72,7 @@ pub struct Clients {
     pub staff: Staff,
     pub takers: Takers,
     pub pipelines: Pipelines,
+    pub payers: Payers,
     pub housekeepers: Housekeepers,
     /// The unread input of each connection of [`SCRIPTED`].
     pub scripted: BTreeMap<StreamId, Vec<u8>>,
@@ -97,6 +99,7 @@ impl Clients {
             staff: Staff::default(),
             takers: Takers::default(),
             pipelines: Pipelines::default(),
+            payers: Payers::default(),
             housekeepers: Housekeepers::default(),
             scripted: BTreeMap::new(),
             think_max_us,
@@ -126,6 +129,9 @@ impl Clients {
     pub fn act(&mut self, world: &mut World, client: usize) {
         if client >= housekeepers::FIRST {
             return self.housekeepers.act(world, client);
+        }
+        if client >= payers::FIRST {
+            return self.payers.act(world, client, self.stopped);
         }
         if client >= pipelines::FIRST {
             return self.pipelines.act(world, client, self.stopped);
@@ -256,6 +262,9 @@ impl Clients {
         }
         if client >= housekeepers::FIRST {
             return self.housekeepers.hear(world, client, stream, parcel);
+        }
+        if client >= payers::FIRST {
+            return self.payers.hear(world, client, stream, parcel);
         }
         if client >= pipelines::FIRST {
             return self.pipelines.hear(world, client, stream, parcel);

@@ -57,6 +57,7 @@ use self::setting::Setting;
 use self::tiering::TierCounts;
 use self::workload::{ACCOUNTS, Key, Kind, command};
 use self::world::{Due, World};
+use pontoon::topology::gates::ONCE_FROM;
 use pontoon::topology::gates::{DETACHING_FROM, PLACEMENT_FROM};
 
 /// How many seconds faults last, and how long a healed cluster may take until every key accepts writes again.
@@ -140,6 +141,10 @@ fn run(seed: u64, seconds: u64) -> Report {
     if !setting.catalog.level.is_first() && (seed.is_multiple_of(3) || env::var_os("PONTOON_PIPELINES").is_some()) {
         workloads::pipelines::Pipelines::start(&mut world);
     }
+    // An evicted record lets a retry run again.
+    if setting.catalog.level >= ONCE_FROM && !setting.catalog.memory.config.policy.evicts() && seed % 5 < 3 {
+        clients.payers.start(&mut world);
+    }
     world.schedule(500_000, Due::NextFault);
     if let Some(every_us) = setting.transfer_every_us {
         world.schedule(every_us, Due::Transfers);
@@ -197,6 +202,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     clients.consumers.check(|key, words| ask(world, key, words));
     clients.staff.check(world, |words| ask_in(world, 0, words));
     clients.pipelines.check(|words| ask_in(world, 0, words));
+    clients.payers.check(|words| ask_in(world, 0, words));
     let report = report(world, clients);
     if world.catalog.memory.config.policy.evicts() {
         workloads::eviction::squeeze(world, clients);

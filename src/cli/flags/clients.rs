@@ -31,6 +31,12 @@ pub struct ClientFlags {
     /// Master names to list for Sentinel clients that search a list, such as redis-py, separated by commas
     #[arg(long, env = "PONTOON_SENTINEL_NAME", value_name = "NAME", default_value = "mymaster", value_delimiter = ',')]
     sentinel_name: Vec<String>,
+    /// Address to listen on for Sentinel clients, which need no login there [default: disabled]
+    #[arg(long, env = "PONTOON_SENTINEL_LISTEN", value_name = "ADDRESS", value_parser = listen_address)]
+    sentinel_listen: Option<SocketAddr>,
+    /// Address to listen on for clients that read from a replica, and cannot write there [default: disabled]
+    #[arg(long, env = "PONTOON_REPLICA_LISTEN", value_name = "ADDRESS", value_parser = listen_address)]
+    replica_listen: Option<SocketAddr>,
     /// Address to serve metrics and health checks on
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
     admin_listen: Option<SocketAddr>,
@@ -71,6 +77,8 @@ impl ClientFlags {
         let flags = [
             ("--listen", Some(self.listen)),
             ("--admin-listen", self.admin_listen),
+            ("--sentinel-listen", self.sentinel_listen),
+            ("--replica-listen", self.replica_listen),
             ("--memcached-listen", self.memcached.memcached_listen),
             ("--beanstalk-listen", self.beanstalk.beanstalk_listen),
         ];
@@ -102,6 +110,8 @@ impl ClientFlags {
         options.outage_errors = self.outage_errors;
         options.lists_cluster = self.client_list == ClientListScope::Cluster;
         options.sentinel_names.clone_from(&self.sentinel_name);
+        options.ports.sentinel = self.sentinel_listen;
+        options.ports.replica = self.replica_listen;
         options.unix_sockets = self.unix_sockets().collect();
         self.memcached.apply(options);
         self.beanstalk.apply(options);

@@ -7,7 +7,7 @@ use super::{Seat, User, UsersSource};
 use crate::cluster_view::AUDIT;
 use crate::frontend::capabilities::{Capabilities, Capability, Subscribers};
 use crate::frontend::connection::client::Client;
-use crate::frontend::{Backend, ClientId, Frontend, Taken};
+use crate::frontend::{Backend, ClientId, Frontend, PortRole, Taken};
 use crate::net::Moment;
 use crate::protocol::access::Denial;
 use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route};
@@ -32,6 +32,10 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
     ) -> Option<Taken> {
         let client = &mut self.clients[id];
+        let role = client.session.role();
+        if role == PortRole::Sentinel {
+            return Some(self.take_sentinel_request(id, spec, args));
+        }
         let Some(seat) = client.session.seat_mut() else { return self.intercept_anonymous(id, spec, args) };
         if let Some(turn) = seat.waits_until(self.env.now) {
             self.guard.throttle(client.reference(id), turn);
@@ -40,6 +44,9 @@ impl<B: Backend> Frontend<B> {
         match seat.user.rights.check(spec, args) {
             Ok(()) if B::HAS_EXTERNAL_SERVERS && escapes_rules(&seat.user, spec) => {
                 Some(self.deny(id, spec, args, None))
+            }
+            Ok(()) if role == PortRole::Replica && (spec.is_write() || spec.name == "script|flush") => {
+                Some(self.refuse(id, spec, errors::READ_ONLY_PORT))
             }
             Ok(()) => None,
             Err(denial) => Some(self.deny(id, spec, args, Some(denial))),

@@ -10,7 +10,7 @@ use super::{AccessControl, Users, UsersSource};
 use crate::cluster_view::AUDIT;
 use crate::frontend::connection::client::Client;
 use crate::frontend::connection::table::ClientTable;
-use crate::frontend::{Backend, ClientId, ClientRef, Env, Session};
+use crate::frontend::{Backend, ClientId, ClientRef, Env, PortRole, Session};
 use crate::net::Moment;
 use crate::protocol::access::denial_in_script;
 use crate::protocol::command::{CommandSpec, Flag};
@@ -46,7 +46,7 @@ impl Guard {
 
     /// Whether a client has to log in before it may do anything.
     pub fn lacks_login(&self, session: &Session) -> bool {
-        session.seat().is_none() && self.users.needs_login
+        session.seat().is_none() && (self.users.needs_login || session.role() == PortRole::Sentinel)
     }
 
     /// Whether any client is throttled, and so waits for a tick.

@@ -1,6 +1,7 @@
 //! Commands about the connection itself.
 
 use super::{Behind, Call, ConnectionAction};
+use crate::frontend::PortRole;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
@@ -75,10 +76,11 @@ impl<'a> Call<'a, '_> {
             version = Some(number);
         }
         let options = self.hello_options().ok_or(ConnectionAction::None)?;
-        if let Some((user, password)) = options.login {
+        let has_login = self.session.role() != PortRole::Sentinel;
+        if let Some((user, password)) = options.login.filter(|_| has_login) {
             self.log_in(user, password)?;
         }
-        if self.session.seat().is_none() && self.context.users.needs_login {
+        if has_login && self.session.seat().is_none() && self.context.users.needs_login {
             return self.refuse_login(errors::HELLO_NO_AUTH);
         }
         if let Some(name) = options.name {
@@ -104,10 +106,12 @@ impl<'a> Call<'a, '_> {
         self.reply.integer(if resp3 { 3 } else { 2 });
         self.reply.bulk(b"id");
         self.reply.integer(id as i64);
-        self.reply.bulk(b"mode");
-        self.reply.bulk(self.context.server_state.cluster.mode().as_bytes());
-        self.reply.bulk(b"role");
-        self.reply.bulk(b"master");
+        let (mode, role) = match self.session.role() {
+            PortRole::Master => (self.context.server_state.cluster.mode(), "master"),
+            PortRole::Replica => (self.context.server_state.cluster.mode(), "replica"),
+            PortRole::Sentinel => ("sentinel", "sentinel"),
+        };
+        ["mode", mode, "role", role].iter().for_each(|word| self.reply.bulk(word.as_bytes()));
         self.reply.bulk(b"modules");
         self.reply.array(0);
     }

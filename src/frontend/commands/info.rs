@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Behind, Call, ServerStats};
+use crate::frontend::PortRole;
 use crate::frontend::access::audit::REASONS;
 use crate::frontend::connection::subscriptions::LISTENER_FIELDS;
 use crate::frontend::routing::masters::ClusterPresence;
@@ -59,6 +60,8 @@ struct Lines {
     denied: [(&'static str, u64); REASONS.len()],
     scripts: (usize, usize),
     cluster: ClusterPresence,
+    /// On the replica port, the address of the data port.
+    master: Option<(String, u16)>,
     /// The latency percentiles to report, separated by spaces.
     percentiles: String,
     /// `None` if the client is not allowed to see all key names.
@@ -100,6 +103,7 @@ impl Call<'_, '_> {
             level: self.context.process_info.level(),
             scripts: state.scripts.size(),
             cluster: state.cluster.clone(),
+            master: (self.session.role() == PortRole::Replica).then(|| self.own_master()),
             percentiles: if all || asked("latencystats") { self.percentiles() } else { String::new() },
             hot_keys: (asked("hotkeys") && self.may_know_keys()).then(|| state.hot_keys.load_full()),
         };
@@ -238,7 +242,17 @@ fn stats(lines: &mut Lines, server_stats: &ServerStats) {
 }
 
 fn replication(lines: &mut Lines, server_stats: &ServerStats) {
-    lines.put("role", "master");
+    lines.put("role", if lines.master.is_some() { "slave" } else { "master" });
+    if let Some((host, port)) = lines.master.take() {
+        lines.put("master_host", host);
+        lines.put("master_port", port);
+        lines.put("master_link_status", "up");
+        lines.put("master_last_io_seconds_ago", 0);
+        lines.put("master_sync_in_progress", 0);
+        lines.put("slave_repl_offset", 0);
+        lines.put("slave_priority", 100);
+        lines.put("slave_read_only", 1);
+    }
     lines.put("connected_slaves", 0);
     lines.put("master_failover_state", "no-failover");
     lines.put("master_replid", &server_stats.run_id);

@@ -120,6 +120,10 @@ pub trait ProcessInfo {
     fn roster(&self) -> Option<&[RosterEntry]> {
         Some(&[])
     }
+    /// Whether it passes its readiness check.
+    fn is_ready(&self) -> bool {
+        true
+    }
     /// All connections of the process, by id.
     fn clients(&self) -> Vec<ClientView>;
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Behind, Call, ConnectionAction, help};
+use crate::frontend::PortRole;
 use crate::protocol::errors;
 
 impl Call<'_, '_> {
@@ -13,12 +14,32 @@ impl Call<'_, '_> {
         self.reply.bulk((wall_ms % 1000 * 1000).to_string().as_bytes());
     }
 
-    /// Always a master: the process represents the whole cluster, which accepts writes. Its replicas are not exposed to clients.
+    /// The role of the port. The process represents the whole cluster, whose real replicas are not exposed to clients.
     pub(super) fn role(&mut self) {
-        self.reply.array(3);
-        self.reply.bulk(b"master");
-        self.reply.integer(0);
-        self.reply.array(0);
+        match self.session.role() {
+            PortRole::Master => {
+                self.reply.array(3);
+                self.reply.bulk(b"master");
+                self.reply.integer(0);
+                self.reply.array(0);
+            }
+            PortRole::Replica => {
+                let (host, port) = self.own_master();
+                self.reply.array(5);
+                self.reply.bulk(b"slave");
+                self.reply.bulk(host.as_bytes());
+                self.reply.integer(port.into());
+                self.reply.bulk(b"connected");
+                self.reply.integer(0);
+            }
+            PortRole::Sentinel => {
+                let names = &self.context.server_state.sentinel_names;
+                self.reply.array(2);
+                self.reply.bulk(b"sentinel");
+                self.reply.array(names.len());
+                names.iter().for_each(|name| self.reply.bulk(name.as_bytes()));
+            }
+        }
     }
 
     pub(super) fn last_save(&mut self) {

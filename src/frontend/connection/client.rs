@@ -2,7 +2,7 @@
 //!
 //! An idle client owns no buffers. Input and output buffers come from the worker's pool, and return to it when empty.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::backpressure::Backlog;
@@ -145,6 +145,11 @@ impl<B: Backend> Client<B> {
 
     pub fn ip(&self) -> Option<IpAddr> {
         self.address.map(|address| address.ip())
+    }
+
+    /// The address at which it has reached this process.
+    pub fn local_ip(&self) -> IpAddr {
+        self.local_address.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip().to_canonical())
     }
 
     /// Its address as `CLIENT LIST` and the logs show it.

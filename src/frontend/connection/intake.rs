@@ -17,7 +17,7 @@ use crate::frontend::protocols::codec::Codec;
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::stats::load::sampling::count_for_user;
 use crate::frontend::stats::metrics::CommandClass;
-use crate::frontend::{Action, Backend, ClientId, ClientProtocol, Frontend, Session, Taken};
+use crate::frontend::{Action, Backend, ClientId, ClientProtocol, Frontend, PortRole, Session, Taken};
 use crate::protocol::resp::request::{Args, Form, Limits, Parsed, Span};
 
 /// The parser's scratch buffers, shared by all clients.
@@ -136,7 +136,8 @@ impl<B: Backend> Frontend<B> {
     pub(in crate::frontend) fn close_idle_clients(&mut self) {
         let Some(idle_max) = self.env.server_state.parameters.idle_max() else { return };
         for id in self.clients.select(|client| client.is_idle(self.env.now, idle_max)) {
-            if !B::Subscribers::SUPPORT.is_some_and(|it| it.is_subscriber(self, id)) {
+            let is_subscriber = self.clients[id].session.is_subscriber();
+            if !is_subscriber && !B::Subscribers::SUPPORT.is_some_and(|it| it.is_subscriber(self, id)) {
                 self.close_client(id);
             }
         }
@@ -163,6 +164,7 @@ impl<B: Backend> Frontend<B> {
         let client = &mut self.clients[id];
         self.guard.forget(client.reference(id));
         self.holds.forget(id);
+        self.sentinel.forget(id);
         self.peer_views.forget(client.serial);
         self.transactions.release(client);
         let input = std::mem::take(&mut client.input);
@@ -259,7 +261,7 @@ impl<B: Backend> Frontend<B> {
     fn take_requests(&mut self, id: ClientId, buffer: &[u8], shared: Option<&Bytes>) -> usize {
         let Parsing { mut spans, mut scratch } = std::mem::take(&mut self.parsing);
         let limits = self.env.settings.request_limits;
-        let needs_login = self.guard.users().needs_login;
+        let needs_login = self.guard.users().needs_login || self.clients[id].session.role() == PortRole::Sentinel;
         let requests_before = self.env.stats.requests.get();
         let (mut taken, mut is_late) = (0, false);
         B::begin_intake(&mut self.clients[id].backend);

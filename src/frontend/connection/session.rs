@@ -26,15 +26,26 @@ pub struct Session {
     reads_at_start: ReadLevel,
     order: OrderLimit,
     order_at_start: OrderLimit,
+    role: PortRole,
     no_evict: bool,
     no_touch: bool,
     is_monitor: bool,
-    /// Whether its requests need extra checks: it is not authenticated, its user is restricted, or it subscribes or tracks keys.
+    /// Whether its requests need extra checks: it is not authenticated, its user or its port is restricted, or it subscribes or tracks keys.
     is_checked: bool,
     seat: Option<Box<Seat>>,
     labels: Option<Box<Labels>>,
     listening: Option<Box<Listening>>,
     transaction: Option<Box<Transaction>>,
+}
+
+/// What a port for RESP clients presents itself as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortRole {
+    Master,
+    /// It refuses writes.
+    Replica,
+    /// It only tells where the proxies are, and needs no login.
+    Sentinel,
 }
 
 /// What a client has reported about itself.
@@ -69,6 +80,7 @@ impl Session {
             reads_at_start: reads,
             order: OrderLimit::OFF,
             order_at_start: OrderLimit::OFF,
+            role: PortRole::Master,
             no_evict: false,
             no_touch: false,
             is_monitor: false,
@@ -78,6 +90,17 @@ impl Session {
             listening: None,
             transaction: None,
         }
+    }
+
+    /// The same session, on a port with this role.
+    #[must_use]
+    pub fn on_port(self, role: PortRole) -> Self {
+        Self { role, ..self }
+    }
+
+    #[inline]
+    pub const fn role(&self) -> PortRole {
+        self.role
     }
 
     /// Sets whether the reply to the next request is suppressed.
@@ -185,7 +208,8 @@ impl Session {
     }
 
     fn review_checks(&mut self) {
-        self.is_checked = self.listens() || self.seat().is_none_or(|seat| seat.user.is_checked());
+        self.is_checked =
+            self.listens() || self.role != PortRole::Master || self.seat().is_none_or(|seat| seat.user.is_checked());
     }
 
     /// Whether it subscribes or tracks keys.

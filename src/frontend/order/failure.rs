@@ -5,10 +5,10 @@ use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::CommandClass;
-use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend, Taken};
+use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend, PortRole, Taken};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{Category, CommandId, CommandSpec, blocking_timeout, by_id};
-use crate::protocol::errors::Cause;
+use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::{Outage, OutageErrors};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -18,6 +18,11 @@ impl<B: Backend> Frontend<B> {
     /// Inspects the error that a request is about to get. Returns the reply to send instead, if any.
     #[cold]
     pub(in crate::frontend) fn review_error(&mut self, key: RequestKey, error: &[u8]) -> Option<Vec<u8>> {
+        if self.clients[self.requests[key].client].session.role() == PortRole::Replica
+            && let Some(place) = error[1..].strip_prefix(errors::READ_ONLY_SCRIPT.as_bytes())
+        {
+            return Some([b"-", errors::READ_ONLY_PORT.as_bytes(), place].concat());
+        }
         let outage = self.note_error(key, error)?;
         let request = &self.requests[key];
         let is_blocking = request.class == CommandClass::Blocking

@@ -1,5 +1,7 @@
-//! The protocols other than RESP. Their requests are translated into commands, and then routed like any other.
+//! The protocols other than Redis's own. The requests of memcached and beanstalkd are translated into commands, and then routed like any
+//! other. Those of Sentinel never reach a shard.
 
 pub mod beanstalk;
 pub mod codec;
 pub mod memcached;
+pub mod sentinel;

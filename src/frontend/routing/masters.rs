@@ -3,7 +3,7 @@
 //! These slots only balance requests across the proxies. Every proxy serves all keys, so a stale slot map is harmless and clients are never
 //! redirected. They are unrelated to the [slots of shards](crate::topology::Slot).
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
@@ -29,6 +29,15 @@ pub struct ClusterPresence {
     pub endpoint: ProxyEndpoint,
     /// Whether `INFO` and `HELLO` report cluster mode. Some standalone clients refuse to work with a cluster.
     pub says_enabled: bool,
+    /// The address of `--replica-listen`.
+    pub replica: Option<SocketAddr>,
+}
+
+/// A proxy that no roster lists any more, and this proxy, as one node has listed them.
+#[derive(Clone, Debug)]
+pub struct Departure {
+    pub gone: RosterEntry,
+    pub own: RosterEntry,
 }
 
 /// A proxy with its slot range.
@@ -51,6 +60,17 @@ impl ClusterPresence {
     /// The address that other proxies may advertise for this one.
     pub fn shared_endpoint(&self) -> Option<&ProxyEndpoint> {
         (self.clients == ClusterClients::Shared).then_some(&self.endpoint)
+    }
+
+    /// The proxy that has left and this one, for a client that reached this one at `local`. `None` if it was never shown the other.
+    pub fn switch(&self, Departure { gone, own }: &Departure, local: IpAddr) -> Option<[ProxyEndpoint; 2]> {
+        let roster = [gone.clone(), own.clone()];
+        let masters = self.masters(&own.run_id, local, &roster);
+        let endpoint = |entry: &RosterEntry| {
+            let master = masters.iter().find(|master| master.id == entry.run_id)?;
+            Some(ProxyEndpoint { host: master.host.clone(), port: master.port, is_announced: true })
+        };
+        Some([endpoint(gone)?, endpoint(own)?])
     }
 
     /// The masters for a client that reached this proxy, whose id is `own`, at the address `local`. This one is always among them.
@@ -106,7 +126,13 @@ mod tests {
             let words: Vec<&str> = line.trim_end_matches('!').split([' ', ':']).collect();
             let (host, port) = (words[2].to_owned(), words[3].parse().unwrap());
             let endpoint = ProxyEndpoint { host, port, is_announced: line.ends_with('!') };
-            RosterEntry { run_id: words[0].to_owned(), from: words[1].parse().unwrap(), endpoint }
+            RosterEntry {
+                run_id: words[0].to_owned(),
+                from: words[1].parse().unwrap(),
+                endpoint,
+                sentinel_port: None,
+                is_unready: false,
+            }
         };
         lines.iter().map(entry).collect()
     }
@@ -114,7 +140,8 @@ mod tests {
     /// What the first proxy tells a client that reached it at `local`.
     fn told(clients: ClusterClients, local: &str, lines: &[&str]) -> Vec<String> {
         let roster = roster(lines);
-        let view = ClusterPresence { clients, endpoint: roster[0].endpoint.clone(), says_enabled: false };
+        let view =
+            ClusterPresence { clients, endpoint: roster[0].endpoint.clone(), says_enabled: false, replica: None };
         let masters = view.masters(&roster[0].run_id, local.parse().unwrap(), &roster);
         masters.iter().map(|it| format!("{} {}:{} {:?}", it.id, it.host, it.port, it.slots)).collect()
     }
@@ -147,6 +174,7 @@ mod tests {
             clients: ClusterClients::Shared,
             endpoint: roster[0].endpoint.clone(),
             says_enabled: false,
+            replica: None,
         };
         for own in ["a", "b", "not heard yet"] {
             let masters = view.masters(own, roster[0].from, &roster);

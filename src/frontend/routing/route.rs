@@ -116,7 +116,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Refuses most commands from a RESP2 subscriber, which could not distinguish their replies from messages.
     #[inline]
-    fn intercept_subscriber(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
+    pub(in crate::frontend) fn intercept_subscriber(&mut self, id: ClientId, spec: &CommandSpec) -> Option<Taken> {
         let is_refused = self.clients[id].session.only_listens()
             && !matches!(spec.id, CommandId::Ping | CommandId::Quit | CommandId::Reset)
             && !spec.name.ends_with("subscribe");

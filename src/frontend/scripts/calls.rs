@@ -11,7 +11,7 @@ use crate::frontend::capabilities::Capabilities;
 use crate::frontend::connection::subscriptions::TrackingMode;
 use crate::frontend::routing::cross_shard::Destination;
 use crate::frontend::routing::request::{Answer, RequestKey};
-use crate::frontend::{Backend, ClientId, Frontend, Taken};
+use crate::frontend::{Backend, ClientId, Frontend, PortRole, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
@@ -60,8 +60,9 @@ impl<B: Backend> Frontend<B> {
         if must_only_read && flags.has(ScriptFlags::DECLARED) && !flags.has(ScriptFlags::NO_WRITES) {
             return Err("ERR Can not execute a script with write flag using *_ro command.".into());
         }
-        let read_only = must_only_read || flags.has(ScriptFlags::NO_WRITES);
         let client = &self.clients[id];
+        let read_only =
+            must_only_read || flags.has(ScriptFlags::NO_WRITES) || client.session.role() == PortRole::Replica;
         let (database, in_multi) = (self.next_selection(id).database, client.session.in_multi());
         let is_unplaced = key_count == 0 && !database.is_whole();
         // A node's own port pins the sources of its calls, so it needs no feature level.

@@ -104,6 +104,10 @@ impl Process {
         &self.clock
     }
 
+    pub fn uptime(&self) -> Duration {
+        self.clock.now().since(self.started)
+    }
+
     /// A range that includes all client IDs that it has issued.
     pub fn client_ids(&self) -> RangeInclusive<u64> {
         let issued = self.highest(|worker| &worker.connections_taken) * self.workers.len() as u64;
@@ -158,7 +162,7 @@ impl Process {
         let (resident_bytes, resident_bytes_peak) = resident_bytes();
         let (user_seconds, system_seconds) = processor_seconds();
         ServerStats {
-            uptime: self.clock.now().since(self.started),
+            uptime: self.uptime(),
             clients: self.clients(),
             listeners: std::array::from_fn(|at| self.workers.iter().map(|w| w.listeners[at].get()).sum()),
             clients_held: self.sum(|w| &w.paused),
@@ -185,6 +189,14 @@ impl Process {
     /// Resets the counters that `INFO` reports.
     pub fn reset_statistics(&self) {
         *lock(&self.baseline) = self.totals();
+    }
+
+    /// Why clients should use another proxy, if they should.
+    pub fn not_ready(&self) -> Option<&'static str> {
+        if self.is_ending.load(Relaxed) {
+            return Some("the proxy is shutting down");
+        }
+        self.workers.iter().find_map(|worker| worker.readiness.reason())
     }
 
     /// Whether every worker knows a leader that it can reach for every shard.

@@ -58,6 +58,7 @@ fn step_outside(spec: &CommandSpec, session: &mut Session) -> TransactionStep {
         CommandId::Unwatch => session.drop_transaction(),
         CommandId::Watch => return TransactionStep::Watch,
         CommandId::Exec => return TransactionStep::Error(errors::EXEC_WITHOUT_MULTI),
+        CommandId::Once => return TransactionStep::Error(errors::ONCE_MISPLACED),
         _ => return TransactionStep::Error(errors::DISCARD_WITHOUT_MULTI),
     }
     TransactionStep::Ok
@@ -83,6 +84,7 @@ fn step_in_multi(spec: &CommandSpec, session: &mut Session) -> TransactionStep {
                 TransactionStep::Error(error)
             }
         },
+        CommandId::Once if session.transaction_mut().queued() != Some(0) => broken(session, errors::ONCE_MISPLACED),
         // Like any command that is refused up front, it aborts the transaction.
         CommandId::Debug => broken(session, errors::DEBUG_NOT_ALLOWED),
         // The reply to `EXEC` needs one element for each queued command.
@@ -138,6 +140,8 @@ pub struct Transaction {
 struct Queue {
     broken: bool,
     writes: bool,
+    /// Whether it begins with `ONCE`.
+    is_once: bool,
     count: usize,
     requests: Vec<u8>,
     plan: ReplyPlan,
@@ -209,6 +213,9 @@ impl Transaction {
     fn refusal(&self) -> Option<&'static str> {
         if self.queue.as_ref().is_none_or(|queue| queue.broken) {
             return Some(errors::EXEC_ABORT);
+        }
+        if self.queue.as_ref().is_some_and(|queue| queue.is_once && !queue.plan.is_shards_alone()) {
+            return Some(errors::ONCE_WITH_LOCAL);
         }
         self.watch_failed.then_some(errors::EXEC_UNGUARDED)
     }
@@ -318,6 +325,7 @@ impl Transaction {
         if queue.broken {
             return;
         }
+        queue.is_once |= spec.id == CommandId::Once;
         queue.writes |= spec.is_write() || spec.publishes() || is_call(args.bytes());
         self.is_about_all |= spec.is_about_all_slots(selection.database);
         self.may_reach_others |= spec.route == Route::Cursor && !selection.database.is_whole()

@@ -14,10 +14,11 @@ use crate::frontend::routing::request::Answer;
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, Frontend, Session, ShardMap, Taken, Transaction, needs_views};
-use crate::protocol::command::{Category, CommandSpec, Route, resolve, resolve_with_foreign};
+use crate::protocol::command::{Category, CommandId, CommandSpec, Route, resolve, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::selected;
+use crate::protocol::once::Once;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
@@ -38,12 +39,13 @@ impl<B: Backend> Frontend<B> {
             TransactionStep::Ordinary => return None,
             TransactionStep::Ok => self.write_here(id, |reply| reply.ok()),
             TransactionStep::Error(text) => {
-                let aborted = matches!(text, errors::EXEC_ABORT | errors::EXEC_UNGUARDED);
+                let aborted = matches!(text, errors::EXEC_ABORT | errors::EXEC_UNGUARDED | errors::ONCE_WITH_LOCAL);
                 self.env.stats.transactions_aborted.add(u64::from(aborted));
                 self.write_here(id, |reply| reply.error(text))
             }
             TransactionStep::Watch => self.take_watch(id, spec, args),
             TransactionStep::Queue if spec.route == Route::Script => self.take_scripting(id, spec, args),
+            TransactionStep::Queue if spec.id == CommandId::Once => self.take_once(id, spec, args),
             TransactionStep::Queue => self.take_queued(id, spec, args),
             TransactionStep::Exec => self.take_exec(id, spec),
             TransactionStep::Changed => {
@@ -158,6 +160,15 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients[id].session.transaction_mut().queue(spec, args, selection);
         self.write_here(id, |reply| reply.simple("QUEUED"))
+    }
+
+    fn take_once(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        if Once::of(args).is_none() {
+            return self.refuse_queued(id, errors::ONCE_TIME);
+        }
+        let taken = self.take_queued(id, spec, args);
+        self.env.stats.once_transactions.add(u64::from(taken == Taken::Yes));
+        taken
     }
 
     /// Queues a request whose reply is known already.

@@ -1,28 +1,38 @@
 //! Applies a single-shard `MULTI`/`EXEC` transaction.
 //!
-//! For atomicity, it first checks the ownership of every slot involved, then the versions of the watched keys. Only then does it execute
+//! For atomicity, it first checks the ownership of every slot involved, then the record of [`Once`], then the versions of the watched keys. Only then does it execute
 //! the requests, by the same path as standalone ones. As in Redis, an error in one request does not stop the others. All see the same log
 //! time.
 
 use super::Applied;
 use super::bounds::TransactionRisk;
-use super::call::{Commands, Read};
+use super::call::{CommandResult, Commands, Read, Write, WriteCall};
 use super::context::Scope;
 use super::watch::{is_unchanged, watch};
 use crate::keyspace::Apply;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::scripts::{CommandPrices, PricedCommand, ScriptStop, Undoable};
-use crate::protocol::command::{CommandSpec, Route, resolve, resolve_at};
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::value::Value;
+use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
+use crate::protocol::errors;
 use crate::protocol::excess::TRANSACTION_STEPS_MAX;
 use crate::protocol::internal::identity::Identity;
-use crate::protocol::internal::transaction::{EncodedTransaction, split};
+use crate::protocol::internal::transaction::{EncodedTransaction, next_request, split};
+use crate::protocol::once::{Once, write_repeat};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::{Args, Span};
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::random::Random;
 use crate::topology::gates::{PARTS_KEPT_FROM, REQUEST_BOUNDS_FROM};
 use crate::topology::{Selection, Slot};
 
-pub const COMMANDS: Commands = &[("watch", Read(watch))];
+pub const COMMANDS: Commands = &[("watch", Read(watch)), ("once", Write(once))];
+
+/// `ONCE` at its place in a transaction that has no record yet.
+fn once(call: &mut WriteCall<'_>) -> CommandResult {
+    call.reply.ok();
+    Ok(())
+}
 
 impl Apply<'_> {
     /// Applies a transaction exactly once.
@@ -48,14 +58,21 @@ impl Apply<'_> {
         resp3: bool,
         out: &mut Vec<u8>,
     ) -> Applied {
-        let mut has_scripts = false;
+        let (mut has_scripts, mut has_once) = (false, false);
         let mut risk = TransactionRisk::default();
         let classify = |spec: &CommandSpec, args: Args<'_>| {
             has_scripts |= spec.route == Route::Script;
+            has_once |= spec.id == CommandId::Once;
             risk.add(spec, args);
         };
         if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans, classify) {
             return Applied::NotOwner(slot);
+        }
+        let mut once_spans = Vec::new();
+        let first = has_once.then(|| next_request(&mut transaction.requests(), &mut once_spans)).flatten();
+        let once = first.and_then(|first| Once::of(Args::new(first, &once_spans)));
+        if once.is_some_and(|once| self.answers_from_record(once, resp3, out)) {
+            return Applied::Reply;
         }
         for (database, key, _) in transaction.watched() {
             self.keys().within(database).settle_watched(key);
@@ -71,7 +88,7 @@ impl Apply<'_> {
         let is_bounded = self.level() >= REQUEST_BOUNDS_FROM && (has_scripts || risk.needs_bounds());
         let mut apply_all = |apply: &mut Apply<'_>, out: &mut Vec<u8>| {
             let mut seeds = Random::new(seed);
-            let mut prices = CommandPrices::default();
+            let (mut prices, start) = (CommandPrices::default(), out.len());
             ReplyWriter::new(out, resp3).array(transaction.count());
             transaction.find_map(apply.scope.selection, spans, |args, selection| {
                 let mut apply = apply.with(Scope { selection, ..apply.scope });
@@ -89,6 +106,9 @@ impl Apply<'_> {
                 apply.entry.journal.end_command();
                 apply.entry.budget.is_stopped().then_some(())
             });
+            if let Some(once) = once.filter(|_| !apply.entry.budget.is_stopped()) {
+                apply.store_record(once, &out[start..], resp3, spans);
+            }
         };
         let request = Undoable { is_transaction: true, has_scripts };
         if is_bounded {
@@ -101,6 +121,32 @@ impl Apply<'_> {
         }
         apply_all(self, out);
         Applied::Reply
+    }
+
+    /// Appends the reply to a transaction that must not run, because its key exists or could not be written. Returns whether it did.
+    fn answers_from_record(&self, once: Once<'_>, resp3: bool, out: &mut Vec<u8>) -> bool {
+        let key_bytes_max = self.limits().key_bytes_max as usize;
+        if once.key.len() > key_bytes_max {
+            ReplyWriter::new(out, false).error(&errors::exec_abort(&errors::too_large("the key", key_bytes_max)));
+            return true;
+        }
+        let Some(record) = self.live(FullKey::new(self.scope.selection.database, once.key), self.log_time()) else {
+            return false;
+        };
+        match &record.value {
+            Value::String(text) => text.with_bytes(|value| write_repeat(Some(value), resp3, out)),
+            _ => write_repeat(None, resp3, out),
+        }
+        true
+    }
+
+    fn store_record(&mut self, once: Once<'_>, reply: &[u8], resp3: bool, spans: &mut Vec<Span>) {
+        let request = once.store(reply, resp3);
+        parse_array(&request, spans).expect("it was written as a request");
+        let mut stored = Vec::new();
+        self.apply_parsed(Args::new(&request, spans), 0, false, &mut stored);
+        self.entry.journal.end_command();
+        debug_assert_eq!(stored, b"+OK\r\n", "a record can always be stored");
     }
 
     /// Runs one command through `run`, and stops the transaction if it has now exceeded a limit.

@@ -35,7 +35,6 @@ use crate::topology::{Level, Selection};
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
-const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 /// A buffer that grew past this is not kept for the next run.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
@@ -311,7 +310,7 @@ impl<'a> ScriptHost<'a> {
         }
         self.check_rights(spec, args)?;
         if (spec.is_write() || spec.publishes()) && self.head.read_only {
-            return Err(READ_ONLY.into());
+            return Err(errors::READ_ONLY_SCRIPT.into());
         }
         if spec.publishes() && self.level() >= GLOB_BOUNDED_FROM {
             check_channel(args.get(1)).map_err(|error| ScriptError(error.into()))?;

@@ -15,16 +15,18 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::apply::watch::is_unchanged;
 use crate::keyspace::poison::failpoint::{self, Site};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandSpec, Flag, Route, resolve_at};
+use crate::protocol::command::{CommandId, CommandSpec, Flag, Route, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction::{self, next_request, selected};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::once::{Once, write_repeat};
 use crate::protocol::resp::reply::ReplyWriter;
-use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
+use crate::protocol::resp::reply_scan::{bulk, is_null};
+use crate::protocol::resp::request::{Args, Span, parse_array, request_of, write_array};
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
 use crate::random::Random;
-use crate::topology::gates::{ALL_KEYS_FROM, CROSS_SHARD_FROM};
+use crate::topology::gates::{ALL_KEYS_FROM, CROSS_SHARD_FROM, ONCE_FROM};
 use crate::topology::{LogTime, Selection, ShardId, Slot};
 
 /// The step budget of all scripts of a request: one or two seconds. Without prediction, their restarts count too.
@@ -50,6 +52,8 @@ pub(super) enum Interruption {
     Error(String),
     /// A watched key has changed.
     Changed,
+    /// The key of its [`Once`] exists, so it gets this reply.
+    Repeated(Vec<u8>),
 }
 
 impl From<Halt> for Interruption {
@@ -86,6 +90,8 @@ struct SettledCalls {
 pub(super) struct Member {
     start: ExecutionStart,
     pub is_batched: bool,
+    /// Whether its first command is a valid `ONCE`.
+    is_once: bool,
     /// For each watched key, the version queries and the expected version.
     watched: Vec<(Asked, u64)>,
     settled_watches: usize,
@@ -108,6 +114,11 @@ impl ExecutionStart {
     pub(super) fn transaction(&self) -> Option<transaction::EncodedTransaction<'_>> {
         self.is_transaction.then(|| transaction::split(&self.body, &mut Vec::new()).ok()).flatten()
     }
+
+    fn once<'a>(&'a self, spans: &'a mut Vec<Span>) -> Option<Once<'a>> {
+        let first = next_request(&mut self.transaction()?.requests(), spans)?;
+        Once::of(Args::new(first, spans))
+    }
 }
 
 impl Member {
@@ -115,8 +126,10 @@ impl Member {
     pub fn new(start: ExecutionStart, parts: &mut Parts) -> Self {
         let next = start.transaction().map_or(0, |sent| start.body.len() - sent.requests().len());
         let selection = start.selection;
+        let is_once = parts.level >= ONCE_FROM && start.once(&mut Vec::new()).is_some();
         let mut member = Self {
             start,
+            is_once,
             is_batched: false,
             watched: Vec::new(),
             settled_watches: 0,
@@ -166,16 +179,23 @@ impl Member {
             }
             asked?;
         }
+        if self.is_once && self.settled.replies == 0 && !planted::is(Bug::OnceRecordUnread) {
+            self.check_record(run.parts)?;
+        }
         let watches = self.check_watched(run.parts);
         if !matches!(watches, Ok(()) | Err(Interruption::Halt(Halt::Waits))) {
             watches.clone()?;
         }
         let carried_out = self.carry_out(run);
         watches.and(carried_out)?;
+        if self.is_once {
+            self.store_record(run.parts)?;
+        }
         if !run.parts.is_certain() || !run.parts.are_locked() {
             return Err(Halt::Waits.into());
         }
-        let reply = self.write_replies(run.parts)?;
+        let mut reply = self.write_replies(run.parts)?;
+        self.keys_read.put_before(0, &mut reply);
         let shortage = self.begin.and_then(|position| run.parts.shortage_since(position));
         shortage.map_or(Ok(reply), |shortage| Err(Interruption::Error(shortage.error().to_owned())))
     }
@@ -188,6 +208,7 @@ impl Member {
                 ReplyWriter::new(&mut reply, self.start.resp3).null_array();
                 return reply;
             }
+            Interruption::Repeated(reply) => return reply.clone(),
             Interruption::Error(text) => text,
             Interruption::Halt(Halt::TooLong(bytes)) => &errors::too_long_to_travel(*bytes),
             Interruption::Halt(Halt::TooMany) => &errors::too_many_operations(OPERATIONS_MAX),
@@ -198,6 +219,50 @@ impl Member {
         let text = if self.start.is_transaction { &errors::exec_abort(text) } else { text };
         ReplyWriter::new(&mut reply, false).error(text);
         reply
+    }
+
+    /// Asks for the record of its `ONCE`. Until the answer arrives, the run speculates that there is none.
+    fn check_record(&self, parts: &mut Parts) -> Result<(), Interruption> {
+        let mut spans = Vec::new();
+        let once = self.start.once(&mut spans).expect("it has been checked");
+        if once.key.len() > parts.key_bytes_max {
+            return Err(Interruption::Error(errors::too_large("the key", parts.key_bytes_max)));
+        }
+        (parts.adds, parts.guesses) = (false, false);
+        let asked = self.ask_about_record(once, Purpose::Answer, &request_of(&[b"GET", once.key]), parts)?;
+        match parts.reply(asked) {
+            Err(Halt::Waits) => parts.speculate(),
+            Err(halt) => return Err(halt.into()),
+            Ok(found) if is_null(found) => {}
+            Ok(found) => {
+                let mut reply = Vec::new();
+                write_repeat(bulk(found), self.start.resp3, &mut reply);
+                return Err(Interruption::Repeated(reply));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the record to the write set. A speculative run does so with guessed replies, or each member of a group would cost a round:
+    /// the operations of later members follow this one, and see the record.
+    fn store_record(&self, parts: &mut Parts) -> Result<(), Halt> {
+        let mut spans = Vec::new();
+        let once = self.start.once(&mut spans).expect("it has been checked");
+        let request = once.store(&self.write_replies(parts)?, self.start.resp3);
+        parts.adds = true;
+        self.ask_about_record(once, Purpose::Work, &request, parts).map(drop)
+    }
+
+    fn ask_about_record(
+        &self,
+        once: Once<'_>,
+        purpose: Purpose,
+        request: &[u8],
+        parts: &mut Parts,
+    ) -> Result<Asked, Halt> {
+        let selection = self.start.selection;
+        let operation = Operation::Command { selection, resp3: false, seed: 0, request };
+        parts.ask(parts.of(selection.database.slot(once.key)), purpose, operation)
     }
 
     fn ask_versions(&mut self, parts: &mut Parts) -> Result<(), Halt> {
@@ -231,7 +296,6 @@ impl Member {
             reply.write(parts, &mut out)?;
             within_limit(out.len())?;
         }
-        self.keys_read.put_before(0, &mut out);
         Ok(out)
     }
 
@@ -271,6 +335,7 @@ impl Member {
             Ok(spec) if spec.is_beyond_locks(at.selection.database) && run.parts.level < ALL_KEYS_FROM => {
                 return Err(Interruption::Error(errors::every_shard_in_multi(spec.name)));
             }
+            Ok(spec) if spec.id == CommandId::Once => ReplyWriter::new(&mut reply, false).ok(),
             Ok(spec) if spec.route == Route::Script && !spec.keys.is_empty() => {
                 self.run_script(args, at, run, &mut reply)?;
                 at.scripts += 1;
@@ -293,7 +358,7 @@ impl Member {
         if !call.may_begin(owner) {
             return Err(Halt::Waits);
         }
-        (call.parts.adds, call.parts.guesses) = (spec.flags.has(Flag::DenyOom), false);
+        (call.parts.adds, call.parts.guesses) = (spec.flags.has(Flag::DenyOom), self.is_once);
         match call.carry_out(owner) {
             Err(Halt::Waits) if call.parts.predicts() && (self.start.is_transaction || !call.parts.is_certain()) => {
                 call.parts.back_to(position);

@@ -125,6 +125,8 @@ told_apart! {
     Acl Auth Client Cluster Command Config Debug Discard Echo Exec Function Hello Info LastSave Latency Lolwut Memory Module Multi Object
     PfSelfTest Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
     Asking BgRewriteAof BgSave Failover Migrate Monitor PSync ReplConf ReplicaOf SlaveOf Sync WaitAof CommandLog Sentinel
+    // Its place in a transaction matters.
+    Once
     // Special key or timeout arguments.
     BitField BLMove BLMPop BRPopLPush BZMPop DelEx Move Set
     // Proxies count their hits.

@@ -418,6 +418,9 @@ pub struct ProxyReport {
     /// Whether it is shutting down on request, so its disappearance is expected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ending: bool,
+    /// Whether it fails its readiness check. Reported from level 4 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unready: bool,
     /// The feature level whose commands it offers to clients. Reported from level 2 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offered_level: Option<Level>,

@@ -31,4 +31,22 @@ pub struct RosterEntry {
     pub from: IpAddr,
     /// The endpoint that the proxy advertises.
     pub endpoint: ProxyEndpoint,
+    /// The port of its `--sentinel-listen`. Like the next field, it is sent from feature level 4 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sentinel_port: Option<u16>,
+    /// Whether it fails its readiness check.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unready: bool,
 }
+
+impl RosterEntry {
+    /// Whether both are one process, or have one address, as after a restart or behind a load balancer.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let is_machine_implied = self.endpoint.listening().is_some_and(|ip| ip.is_unspecified() || ip.is_loopback());
+        self.run_id == other.run_id
+            || self.endpoint == other.endpoint && (!is_machine_implied || self.from == other.from)
+    }
+}
+
+/// The name of the Sentinel port in a proxy's report.
+pub const SENTINEL_PORT: &str = "sentinel";

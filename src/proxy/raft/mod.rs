@@ -40,6 +40,7 @@ use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::backend::{BackendStats, ShardMap, TickRate};
 use crate::frontend::capabilities::{AnswerHook, CrossShard, FanOut, PubSub, Subscribers, Supported, Unsupported};
 use crate::frontend::connection::subscriptions::{FenceMail, Redirected};
+use crate::frontend::routing::masters::Departure;
 use crate::frontend::routing::request::RequestKey;
 use crate::frontend::routing::scatter::Cut;
 use crate::frontend::stats::load::slow::WaitedFor;
@@ -87,6 +88,8 @@ pub struct RaftShards {
     /// The step limit of scripts that the catalog sets.
     script_steps: Option<u32>,
     other_proxies: nodes::other_proxies::OtherProxies,
+    /// Present while clients listen for proxies that leave.
+    departures: Option<nodes::roster::Departures>,
     catalog_fetch: nodes::catalog_sync::CatalogFetch,
     last_report: nodes::report::LastReport,
     load: nodes::report::LoadForwarder,
@@ -166,6 +169,10 @@ impl BackendStats for RaftShards {
         self.catalog.as_ref().map_or(0, |catalog| self.routing.replicas_acknowledging(catalog))
     }
 
+    fn channel_subscribers(&self, channel: &[u8]) -> Vec<ClientId> {
+        self.pubsub.subscribers_of(channel)
+    }
+
     fn reach(&self) -> Reach {
         self.routing.reach()
     }
@@ -201,6 +208,7 @@ impl Backend for RaftShards {
             offered: Level::FIRST,
             catalog_json: Vec::new(),
             script_steps: None,
+            departures: None,
             other_proxies: nodes::other_proxies::OtherProxies::default(),
             catalog_fetch: nodes::catalog_sync::CatalogFetch::default(),
             last_report: nodes::report::LastReport::default(),
@@ -280,7 +288,8 @@ impl Backend for RaftShards {
             CommandId::SwapDb if frontend.backend.offers(SWAP_FROM).is_none() => {
                 Some(frontend.refuse_without_owner(client))
             }
-            CommandId::Cluster | CommandId::Sentinel => frontend.await_roster(client),
+            CommandId::Cluster => frontend.await_roster(client),
+            CommandId::Sentinel => frontend.await_readiness(client),
             CommandId::Config => frontend.await_memory(client, spec, args),
             CommandId::Info => frontend.await_version(client).or_else(|| frontend.await_memory(client, spec, args)),
             CommandId::Hello => {
@@ -343,6 +352,16 @@ impl Backend for RaftShards {
         frontend.abandon_wait(client);
         frontend.stop_listening(client);
         frontend.backend.other_proxies.forget(client);
+    }
+
+    fn departed_proxies(frontend: &mut RaftFrontend, is_wanted: bool) -> Vec<Departure> {
+        let (RaftShards { departures, links, offered, .. }, process) = (&mut frontend.backend, frontend.env.process());
+        if !is_wanted || *offered < ROSTER_FROM {
+            *departures = None;
+            return Vec::new();
+        }
+        let is_ready = process.not_ready().is_none();
+        departures.get_or_insert_default().watch(&process.constant.run_id, is_ready, links, frontend.env.now())
     }
 
     fn views_collected(frontend: &mut RaftFrontend, views: &[crate::frontend::ClientView]) {

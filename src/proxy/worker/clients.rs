@@ -10,7 +10,7 @@ use super::client_tls::Transport;
 use super::inflow::{Inflow, Inflowing};
 use super::listener::UNIX_ADDRESS;
 use super::{Port, Socket, Worker};
-use crate::frontend::{ClientId, ClientRef, Session};
+use crate::frontend::{ClientId, ClientRef, PortRole, Session};
 use crate::net::descriptors;
 use crate::net::readiness::Ready;
 use crate::protocol::errors;
@@ -43,7 +43,7 @@ impl<B: BackendLinks> Worker<B> {
     pub(super) fn accept(&mut self, index: usize) {
         for _ in 0..ACCEPTED_PER_TURN_MAX {
             let Some(listener) = self.listeners.get(index) else { return };
-            let port = listener.protocol();
+            let port = listener.kind();
             match listener.accept() {
                 Ok((stream, address)) => {
                     self.end_exhaustion();
@@ -88,7 +88,7 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     /// The client of a Unix socket has no address.
-    fn take_client(&mut self, stream: TcpStream, address: Option<SocketAddr>, port: Port) {
+    fn take_client(&mut self, stream: TcpStream, address: Option<SocketAddr>, (port, role): (Port, PortRole)) {
         let set_up = || {
             stream.set_nonblocking(true)?;
             if address.is_none() {
@@ -112,7 +112,7 @@ impl<B: BackendLinks> Worker<B> {
         let serial = self.next_client;
         self.next_client += self.peers.len() as u64;
         let local = if address.is_some() { stream.local_addr().ok() } else { Some(UNIX_ADDRESS) };
-        let session = Session::new(serial, port.read_level(self.reads), self.now);
+        let session = Session::new(serial, port.read_level(self.reads), self.now).on_port(role);
         let id = self.engine.client_opened_with(port, session, address.or(Some(UNIX_ADDRESS)), local);
         if self.clients.len() <= id.index() {
             self.clients.resize_with(id.index() + 1, || None);

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
 
-use crate::frontend::ClientProtocol;
+use crate::frontend::{ClientProtocol, PortRole};
 
 /// Both ends of a Unix socket's connection have this address in `CLIENT LIST` and the logs.
 pub const UNIX_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -15,19 +15,25 @@ pub const UNIX_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Ad
 pub enum Listener {
     Tcp(ClientProtocol, TcpListener),
     Unix(ClientProtocol, UnixListener),
+    /// For RESP clients, with another role than master.
+    Role(PortRole, TcpListener),
 }
 
 impl Listener {
-    pub const fn protocol(&self) -> ClientProtocol {
-        let (Self::Tcp(protocol, _) | Self::Unix(protocol, _)) = self;
-        *protocol
+    pub const fn kind(&self) -> (ClientProtocol, PortRole) {
+        match self {
+            Self::Tcp(protocol, _) | Self::Unix(protocol, _) => (*protocol, PortRole::Master),
+            Self::Role(role, _) => (ClientProtocol::Redis, *role),
+        }
     }
 
     /// Accepts a connection, and returns its peer's address unless it is a Unix socket's. That one is wrapped as a `TcpStream` too, because
     /// reads, writes and shutdowns are the same system calls.
     pub fn accept(&self) -> io::Result<(TcpStream, Option<SocketAddr>)> {
         match self {
-            Self::Tcp(_, listener) => listener.accept().map(|(stream, address)| (stream, Some(address))),
+            Self::Tcp(_, listener) | Self::Role(_, listener) => {
+                listener.accept().map(|(stream, address)| (stream, Some(address)))
+            }
             Self::Unix(_, listener) => listener.accept().map(|(stream, _)| (OwnedFd::from(stream).into(), None)),
         }
     }
@@ -36,7 +42,7 @@ impl Listener {
 impl AsRawFd for Listener {
     fn as_raw_fd(&self) -> RawFd {
         match self {
-            Self::Tcp(_, listener) => listener.as_raw_fd(),
+            Self::Tcp(_, listener) | Self::Role(_, listener) => listener.as_raw_fd(),
             Self::Unix(_, listener) => listener.as_raw_fd(),
         }
     }

@@ -362,6 +362,7 @@ fn what_leaves_or_is_kept_away_is_told() {
         from,
         port: 6379,
         other_ports: BTreeMap::new(),
+        is_unready: false,
         is_exposed: false,
         is_ending: false,
         offered_level: None,

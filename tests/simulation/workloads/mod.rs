@@ -4,6 +4,7 @@ pub mod consumers;
 pub mod cross_shard;
 pub mod eviction;
 pub mod housekeepers;
+pub mod payers;
 pub mod pipelines;
 pub mod subscribers;
 pub mod takers;

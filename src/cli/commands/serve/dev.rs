@@ -239,6 +239,9 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
     if let Some(address) = proxy.beanstalk_address() {
         writeln!(text, "  beanstalk {address}")?;
     }
+    for (name, address) in proxy.role_addresses() {
+        writeln!(text, "  {name:<9} {address}")?;
+    }
     for socket in args.clients.unix_sockets() {
         writeln!(text, "  socket    {}", socket.path.display())?;
     }

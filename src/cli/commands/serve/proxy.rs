@@ -42,6 +42,9 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     if let Some(address) = proxy.beanstalk_address() {
         text += &format!("beanstalk on {address}\n");
     }
+    for (name, address) in proxy.role_addresses() {
+        text += &format!("{name} on {address}\n");
+    }
     for socket in args.clients.unix_sockets() {
         text += &format!("unix socket {}\n", socket.path.display());
     }

@@ -64,6 +64,9 @@ worker_stats! {
         logged_reads: "logged_reads", "Reads sent through the log because a conflicting write was pipelined behind them";
         moves_learned: "slot_moves_learned", "Refusals that first revealed a slot's new owner";
         transactions: "transactions", "Transactions submitted for execution";
+        once_transactions: "once_transactions", "Transactions that began with ONCE, including repeats";
+        sentinel_requests: "sentinel_requests", "Requests on the Sentinel port";
+        sentinel_announcements: "sentinel_announcements", "Messages that told a Sentinel client that another proxy has left";
         transactions_aborted: "transactions_aborted",
             "Transactions aborted because a watched key changed or a command could not be queued";
         leader_changes: "leader_changes", "Leader changes detected in groups of Redis servers";

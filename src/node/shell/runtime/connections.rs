@@ -1,5 +1,6 @@
 //! What the main thread knows of a node's accepted connections. Their tasks have the sockets, so the simulation uses this table too.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -102,10 +103,10 @@ impl Connections {
         self.all.values().any(|connection| connection.incarnation == Some(incarnation) && !connection.is_silent(now))
     }
 
-    /// One report per proxy process, with one of its connections.
+    /// One report per proxy process, with the connection that was heard last.
     pub fn proxy_reports(&self) -> Vec<(&Connection, &ProxyReport)> {
         let mut found: Vec<_> = self.all.values().filter_map(|it| Some((it, it.proxy.as_ref()?))).collect();
-        found.sort_by(|(_, a), (_, b)| (&a.name, &a.run_id).cmp(&(&b.name, &b.run_id)));
+        found.sort_by_cached_key(|(it, report)| (&report.name, &report.run_id, Reverse(it.outlet.heard())));
         found.dedup_by(|(_, later), (_, first)| later.run_id == first.run_id);
         found
     }

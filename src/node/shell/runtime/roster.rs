@@ -1,22 +1,29 @@
 //! What proxies learn of each other through this node: the [list of live proxies](crate::protocol::internal::roster), and their
 //! [connections](crate::protocol::internal::clients).
 
-use std::collections::BTreeMap;
-
 use super::connections::{Connection, Connections};
 use crate::net::Moment;
 use crate::node::workers::ConnectionId;
 use crate::protocol::internal::clients::ClientsMessage;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
-use crate::protocol::internal::roster::RosterEntry;
-use crate::topology::gates::CLIENT_QUERIES_FROM;
+use crate::protocol::internal::roster::{RosterEntry, SENTINEL_PORT};
+use crate::topology::gates::{CLIENT_QUERIES_FROM, SENTINEL_PORTS_FROM};
 
 /// Sends the roster on the connection `key`.
 pub fn tell(connections: &Connections, key: ConnectionId, now: Moment) {
+    let has_sentinels = connections.peek(key).is_some_and(|asker| asker.outlet.level >= SENTINEL_PORTS_FROM);
     let entry = |(connection, report): (&Connection, &ProxyReport)| {
         let from = connection.from.filter(|_| !connection.is_silent(now))?.to_canonical();
-        Some(RosterEntry { run_id: report.run_id.clone(), from, endpoint: report.endpoint.clone()? })
+        let sentinel_port = report.other_ports.get(SENTINEL_PORT).copied().filter(|_| has_sentinels);
+        let is_unready = has_sentinels && (report.is_unready || report.is_ending);
+        Some(RosterEntry {
+            run_id: report.run_id.clone(),
+            from,
+            endpoint: report.endpoint.clone()?,
+            sentinel_port,
+            is_unready,
+        })
     };
     let roster: Vec<RosterEntry> = connections.proxy_reports().into_iter().filter_map(entry).collect();
     let json = serde_json::to_vec(&roster).expect("a roster is plain data");
@@ -46,13 +53,8 @@ pub fn forward(connections: &Connections, key: ConnectionId, payload: &[u8], now
     Ok(())
 }
 
-/// The connection that was heard last, of each proxy process except that of `key`.
+/// One connection of each proxy process except that of `key`.
 fn other_proxies(connections: &Connections, key: ConnectionId) -> impl Iterator<Item = &Connection> {
     let own = connections.peek(key).and_then(|it| it.proxy.as_ref()).map(|report| &report.run_id);
-    let mut all = Vec::from_iter(connections.proxies().into_iter().filter_map(|key| connections.peek(key)));
-    all.sort_by_key(|connection| connection.outlet.heard());
-    let mut by_process: BTreeMap<_, _> =
-        all.into_iter().filter_map(|it| Some((&it.proxy.as_ref()?.run_id, it))).collect();
-    by_process.retain(|run_id, _| Some(*run_id) != own);
-    by_process.into_values()
+    connections.proxy_reports().into_iter().filter(move |(_, report)| Some(&report.run_id) != own).map(|(it, _)| it)
 }

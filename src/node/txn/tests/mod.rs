@@ -4,6 +4,7 @@ mod batches;
 mod forks;
 mod groups;
 #[cfg(debug_assertions)]
+mod once;
 mod panics;
 
 use super::*;

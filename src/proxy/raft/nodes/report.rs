@@ -18,7 +18,7 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
-use crate::topology::gates::{LOAD_REPORTS_FROM, OFFER_REPORTED_FROM};
+use crate::topology::gates::{LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, SENTINEL_PORTS_FROM};
 use crate::topology::{Catalog, Level, Release};
 
 /// How often the proxy recounts its users.
@@ -31,6 +31,7 @@ pub struct LastReport {
     tls: TlsReport,
     listeners: u64,
     is_ending: bool,
+    is_unready: bool,
     offered: Level,
     /// The users, and when they were counted.
     users: (UsersReport, Moment),
@@ -63,6 +64,7 @@ impl Reporter<'_> {
             file_trouble: self.last.file_problem.clone(),
             is_exposed: self.process.access.is_exposed,
             is_ending: self.last.is_ending,
+            is_unready: self.last.is_unready,
             offered_level: Some(self.offered).filter(|level| *level >= OFFER_REPORTED_FROM),
             order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
             outage_errors: Some(self.settings.outage_errors).filter(|style| *style != OutageErrors::default()),
@@ -102,7 +104,10 @@ impl Reporter<'_> {
         let offered = std::mem::replace(&mut self.last.offered, self.offered);
         let is_raised = offered != self.offered && self.offered >= OFFER_REPORTED_FROM;
         let has_new_counts = !level.is_first() && self.recount_users();
-        if has_new_counts || is_raised || problem != self.last.file_problem || tls != self.last.tls {
+        let is_unready = level >= SENTINEL_PORTS_FROM && self.process.not_ready().is_some();
+        let has_new_readiness = std::mem::replace(&mut self.last.is_unready, is_unready) != is_unready;
+        if has_new_counts || has_new_readiness || is_raised || problem != self.last.file_problem || tls != self.last.tls
+        {
             (self.last.file_problem, self.last.tls) = (problem, tls);
             self.broadcast();
         }

@@ -1,12 +1,13 @@
 //! `CLUSTER SLOTS` and related commands. The client waits while the proxy asks a node for the roster of connected proxies.
 //!
 //! All proxies ask the same node if they can, so that their replies agree. Without a roster a proxy lists only itself, which is always
-//! correct because it serves all keys.
+//! correct because it serves all keys. For Sentinel clients, [`Departures`] watches the rosters of all nodes.
 
 use std::time::Duration;
 
 use super::link::Links;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable};
+use crate::frontend::routing::masters::Departure;
 use crate::net::Moment;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::internal::roster::RosterEntry;
@@ -17,6 +18,11 @@ const FRESH: Duration = Duration::from_millis(100);
 pub const TIMEOUT: Duration = Duration::from_millis(500);
 /// A roster older than this may list proxies that are gone.
 const STALE: Duration = Duration::from_secs(2);
+
+/// How often all nodes are asked while clients listen for proxies that leave.
+const WATCH_EVERY: Duration = Duration::from_secs(1);
+/// After this proxy has become ready, the others may need this long to do so too.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
 /// When a node was last asked for its roster, and its last response.
 #[derive(Debug, Default)]
@@ -56,4 +62,45 @@ pub fn refresh(links: &mut Links, routing: &RoutingTable, now: Moment) -> bool {
         links.send(node, |out| put_message(out, Kind::Roster, |_| {}));
     }
     is_fresh
+}
+
+/// Notices the proxies that leave.
+#[derive(Debug, Default)]
+pub struct Departures {
+    /// The other proxies that are ready, each with what to report when it has left.
+    listed: Vec<Departure>,
+    asked: Option<Moment>,
+    /// When this proxy was last seen not to be ready again, after it had listed others.
+    unready_at: Option<Moment>,
+}
+
+impl Departures {
+    /// Asks the nodes if that is due. Returns the proxies that were listed, and that no node lists as ready now.
+    pub fn watch(&mut self, own_id: &str, is_ready: bool, links: &mut Links, now: Moment) -> Vec<Departure> {
+        if self.asked.is_none_or(|at| now.since(at) >= WATCH_EVERY) {
+            self.asked = Some(now);
+            links.broadcast(|out| put_message(out, Kind::Roster, |_| {}));
+        }
+        if !is_ready {
+            self.unready_at = (!self.listed.is_empty()).then_some(now);
+            return Vec::new();
+        }
+        let (mut present, mut is_conclusive): (Vec<Departure>, _) = (Vec::new(), false);
+        for link in links.iter().filter(|link| link.is_open()) {
+            let roster = link.roster.within(STALE, now).unwrap_or_default();
+            let Some(own) = roster.iter().find(|entry| entry.run_id == own_id) else { continue };
+            // The other proxies may not have reconnected yet to a node that has just returned.
+            is_conclusive |= link.hub.is_warm(now);
+            for entry in roster.iter().filter(|entry| !entry.is_unready && !entry.is_same_as(own)) {
+                if present.iter().all(|known| !known.gone.is_same_as(entry)) {
+                    present.push(Departure { gone: entry.clone(), own: own.clone() });
+                }
+            }
+        }
+        self.listed.retain(|known| present.iter().all(|other| !other.gone.is_same_as(&known.gone)));
+        let is_settled = self.unready_at.is_none_or(|at| now.since(at) >= SETTLED_AFTER);
+        let gone = if is_conclusive && is_settled { std::mem::take(&mut self.listed) } else { Vec::new() };
+        self.listed.append(&mut present);
+        gone
+    }
 }

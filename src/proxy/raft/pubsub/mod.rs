@@ -80,6 +80,11 @@ impl PubSubState {
         self.fences.holds_any() || self.questions.oldest().is_some()
     }
 
+    pub fn subscribers_of(&self, channel: &[u8]) -> Vec<ClientId> {
+        let clients = self.subscriptions.topics().listeners(TopicKind::Channel, channel);
+        clients.into_iter().flat_map(|clients| clients.keys().copied()).collect()
+    }
+
     pub fn may_listen(&self, id: ClientId, rights: &Rights) -> bool {
         self.subscriptions.are_allowed(id, rights)
     }

@@ -1,5 +1,8 @@
 //! Several proxies, shards and workers look like one Redis: client IDs, caches, ordered reads, and `INFO memory`.
 
+mod once;
+mod sentinel;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pontoon::topology::Slot;

@@ -1,0 +1,155 @@
+//! The Sentinel port, and the announcements that move Sentinel clients away from a proxy that has left.
+//!
+//! Invariants: the port needs no login, so it answers only the commands listed here, and reveals nothing but the addresses of proxies. Its
+//! subscriptions never reach a node, and receive no application's messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::frontend::connection::subscriptions::write_change;
+use crate::frontend::routing::masters::Departure;
+use crate::frontend::{Backend, ClientId, Frontend, PortRole, Taken};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Args, request_of};
+use crate::protocol::{errors, glob, redis_version};
+
+/// The channel on which Sentinels announce a new master.
+pub const SWITCH_CHANNEL: &[u8] = b"+switch-master";
+/// The limits on the subscriptions of one connection.
+const SUBSCRIPTIONS_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 256;
+
+/// The subscriptions on a worker's Sentinel port.
+#[derive(Debug, Default)]
+pub struct SentinelListeners {
+    /// Each client's channels and patterns.
+    names: BTreeMap<ClientId, [BTreeSet<Vec<u8>>; 2]>,
+    /// Whether the proxy was ready at the last tick.
+    was_ready: bool,
+}
+
+/// A subscription to [`SWITCH_CHANNEL`]: a client, and its pattern if it has used one.
+type Listener = (ClientId, Option<Vec<u8>>);
+
+impl SentinelListeners {
+    pub fn forget(&mut self, id: ClientId) {
+        self.names.remove(&id);
+    }
+
+    fn of_switches(&self) -> impl Iterator<Item = Listener> {
+        self.names.iter().flat_map(|(id, [channels, patterns])| {
+            let matching = patterns.iter().filter(|pattern| glob::matches(pattern, SWITCH_CHANNEL));
+            let direct = channels.contains(SWITCH_CHANNEL).then_some((*id, None));
+            direct.into_iter().chain(matching.map(|pattern| (*id, Some(pattern.clone()))))
+        })
+    }
+}
+
+/// Requests.
+impl<B: Backend> Frontend<B> {
+    /// Answers or refuses a request on the Sentinel port.
+    #[cold]
+    pub(in crate::frontend) fn take_sentinel_request(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Taken {
+        if let Some(taken) = self.intercept_subscriber(id, spec) {
+            return taken;
+        }
+        if spec.id == CommandId::Sentinel
+            && let Some(taken) = B::take_connection(self, id, spec, args)
+        {
+            return taken;
+        }
+        self.env.stats.sentinel_requests.add(1);
+        self.clients[id].session.note(spec, self.env.now);
+        let mut out = self.clients.take_buffer();
+        let mut reply = ReplyWriter::new(&mut out, self.clients[id].session.resp3());
+        match spec.name {
+            "hello" | "ping" | "echo" | "quit" | "role" | "client|id" | "client|setinfo" | "client|setname" => {
+                self.answer_here(id, spec, args);
+            }
+            _ if spec.id == CommandId::Sentinel => self.answer_here(id, spec, args),
+            "auth" => reply.ok(),
+            "info" => reply.verbatim("txt", self.sentinel_info().as_bytes()),
+            "subscribe" | "psubscribe" | "unsubscribe" | "punsubscribe" => {
+                self.change_names(id, spec, args, &mut reply)
+            }
+            _ => CommandError::UnknownCommand.write(args, &mut out),
+        }
+        if !out.is_empty() {
+            self.reply_here(id, |output| output.extend_from_slice(&out));
+        }
+        self.clients.recycle(out);
+        Taken::Yes
+    }
+
+    fn sentinel_info(&self) -> String {
+        let (version, run_id) = (redis_version(self.backend.command_level()), &self.env.process.constant.run_id);
+        let masters =
+            if self.env.process.not_ready().is_none() { self.env.server_state.sentinel_names.len() } else { 0 };
+        format!(
+            "# Server\r\nredis_version:{version}\r\nredis_mode:sentinel\r\nrun_id:{run_id}\r\n\r\n\
+             # Sentinel\r\nsentinel_masters:{masters}\r\nsentinel_tilt:0\r\n"
+        )
+    }
+
+    fn change_names(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) {
+        let (kind, listens) = (usize::from(spec.name.starts_with('p')), !spec.name.contains("unsubscribe"));
+        let names = self.sentinel.names.entry(id).or_default();
+        let count = |names: &[BTreeSet<Vec<u8>>; 2]| names[0].len() + names[1].len();
+        let new = BTreeSet::from_iter(args.from(1).filter(|name| listens && !names[kind].contains(*name)));
+        if count(names) + new.len() > SUBSCRIPTIONS_MAX || new.iter().any(|name| name.len() > NAME_BYTES_MAX) {
+            return reply.error(errors::SENTINEL_SUBSCRIPTIONS);
+        }
+        let all = if args.len() == 1 { Vec::from_iter(names[kind].iter().cloned()) } else { Vec::new() };
+        if args.len() == 1 && all.is_empty() {
+            write_change(reply, spec.name, None, count(names));
+        }
+        for name in args.from(1).chain(all.iter().map(Vec::as_slice)) {
+            if listens {
+                names[kind].insert(name.to_vec());
+            } else {
+                names[kind].remove(name);
+            }
+            write_change(reply, spec.name, Some(name), count(names));
+        }
+        self.clients[id].session.listen(|listening| listening.counts = [names[0].len(), names[1].len(), 0]);
+    }
+}
+
+/// Announcements.
+impl<B: Backend> Frontend<B> {
+    /// Tells this worker's listeners of proxies that have left. When this one stops being ready, closes them, so that they ask again.
+    pub(in crate::frontend) fn tick_sentinel(&mut self) {
+        let is_ready = self.env.process.not_ready().is_none();
+        let was_ready = std::mem::replace(&mut self.sentinel.was_ready, is_ready);
+        let on_data_port = self.backend.channel_subscribers(SWITCH_CHANNEL).into_iter().map(|id| (id, None));
+        let listeners: Vec<Listener> = self.sentinel.of_switches().chain(on_data_port).collect();
+        if was_ready && !is_ready {
+            listeners.iter().for_each(|(id, _)| self.clients.dismiss(*id, &self.env.stats));
+        }
+        for departure in B::departed_proxies(self, !listeners.is_empty()) {
+            listeners.iter().for_each(|listener| self.announce(listener, &departure));
+        }
+    }
+
+    fn announce(&mut self, (id, pattern): &Listener, departure: &Departure) {
+        let (client, state) = (&self.clients[*id], std::sync::Arc::clone(&self.env.server_state));
+        let Some([old, own]) = state.cluster.switch(departure, client.local_ip()) else { return };
+        let may_know =
+            client.session.role() == PortRole::Sentinel || client.session.may_know_proxies(self.guard.users());
+        let old = if may_know { format!("{} {}", old.host, old.port) } else { "0.0.0.0 0".to_owned() };
+        for name in &state.sentinel_names {
+            let body = format!("{name} {old} {} {}", own.host, own.port);
+            let message = match pattern {
+                Some(pattern) => request_of(&[b"pmessage", pattern, SWITCH_CHANNEL, body.as_bytes()]),
+                None => request_of(&[b"message", SWITCH_CHANNEL, body.as_bytes()]),
+            };
+            self.push_in_order(*id, &message, None);
+            self.env.stats.sentinel_announcements.add(1);
+        }
+    }
+}

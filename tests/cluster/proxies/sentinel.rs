@@ -1,0 +1,142 @@
+//! The Sentinel port, the replica port, and announcements of proxies that leave.
+
+use pontoon::protocol::command::all;
+
+use super::client;
+use crate::support::resp::Client;
+use crate::support::{Cluster, PATIENCE, free_ports, until_true};
+
+/// A proxy's further ports.
+#[derive(Clone, Copy)]
+struct Ports {
+    sentinel: u16,
+    replica: u16,
+}
+
+fn start(nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
+    let mut cluster = Cluster::start(nodes, &[&Vec::from_iter(1..=nodes)], &[]);
+    cluster.proxies.clear();
+    let ports = Vec::from_iter(free_ports(2 * proxies).chunks(2).map(|it| Ports { sentinel: it[0], replica: it[1] }));
+    for Ports { sentinel, replica } in &ports {
+        let flags =
+            [format!("--sentinel-listen=127.0.0.1:{sentinel}"), format!("--replica-listen=127.0.0.1:{replica}")];
+        cluster.start_proxy(&[&flags[0], &flags[1], "--workers", "2"]);
+    }
+    (cluster, ports)
+}
+
+fn open(port: u16) -> Client {
+    Client::open(&format!("127.0.0.1:{port}"), PATIENCE).unwrap()
+}
+
+/// A proxy's data port, as an announcement names it.
+fn address(cluster: &Cluster, proxy: usize) -> String {
+    cluster.proxies[proxy].address.replace(':', " ")
+}
+
+#[test]
+fn the_sentinel_port_needs_no_login_and_refuses_every_other_command() {
+    let (cluster, ports) = start(1, 2);
+    let password = cluster.data("password");
+    std::fs::write(&password, "orchard").unwrap();
+    assert!(cluster.run(&["user", "set", "default", "--password-file", password.to_str().unwrap()]).status.success());
+    until_true("a login is needed", || client(&cluster, 0).ask("get k").starts_with("-NOAUTH"));
+    let mut sentinel = open(ports[0].sentinel);
+    assert!(sentinel.ask("hello 3 auth any thing").contains("mode $8 sentinel"));
+    assert_eq!([sentinel.ask("auth wrong"), sentinel.ask("role")], ["+OK", "*2 $8 sentinel *1 $8 mymaster"]);
+    assert!(
+        sentinel
+            .ask("sentinel get-master-addr-by-name x")
+            .ends_with(cluster.proxies[0].address.rsplit(':').next().unwrap())
+    );
+    let other = format!("port $5 {} ", ports[1].sentinel);
+    until_true("the other Sentinel is listed", || sentinel.ask("sentinel sentinels mymaster").contains(&other));
+    assert!(sentinel.ask("info everything").len() < 200);
+
+    let known =
+        ["auth", "hello", "ping", "echo", "quit", "role", "info", "client|id", "client|setinfo", "client|setname"];
+    let rows = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    for spec in rows.filter(|spec| spec.subcommands.is_empty() && !known.contains(&spec.name)) {
+        let is_subscription = ["subscribe", "psubscribe", "unsubscribe", "punsubscribe"].contains(&spec.name);
+        if !is_subscription && !spec.name.starts_with("sentinel") {
+            let name = Vec::from_iter(spec.name.split('|'));
+            let count = (name.len()..).find(|count| spec.accepts(*count)).unwrap();
+            let reply = sentinel.ask_words(&[&name[..], &vec!["1"; count - name.len()]].concat());
+            assert!(
+                reply.starts_with("-ERR unknown") || reply.starts_with("-ERR wrong number"),
+                "{}: {reply}",
+                spec.name
+            );
+        }
+    }
+    let names = Vec::from_iter((0..65).map(|number| number.to_string())).join(" ");
+    assert!(sentinel.ask(&format!("subscribe {names}")).starts_with("-ERR a Sentinel connection may have 64"));
+    assert!(sentinel.ask("psubscribe *").ends_with(":1"));
+    let mut publisher = client(&cluster, 0);
+    publisher.ask("auth orchard");
+    assert_eq!([publisher.ask("publish +switch-master secret"), sentinel.ask("ping")], [":0", "+PONG"]);
+    assert!(sentinel.ask_words(&["echo", &"x".repeat(100_000)]).starts_with("-ERR Protocol error"));
+    cluster.end();
+}
+
+#[test]
+fn the_replica_port_reads_and_refuses_writes() {
+    let (cluster, ports) = start(1, 1);
+    let (mut master, mut replica) = (client(&cluster, 0), open(ports[0].replica));
+    master.ask("set k v");
+    let listed = master.ask("sentinel replicas mymaster");
+    assert!(listed.contains(&format!(" {} ", ports[0].replica)) && listed.contains("flags $5 slave"), "{listed}");
+    assert_eq!([replica.ask("get k"), replica.ask("eval return(redis.call('get','k')) 0")], ["$1 v"; 2]);
+    replica.ask("reset");
+    assert!(replica.ask("role").starts_with("*5 $5 slave") && replica.ask("info replication").contains("role:slave"));
+    for write in
+        ["set k w", "eval return(redis.call('del','k')) 0", "blpop q 0", "flushall", "script flush", "task.put q x"]
+    {
+        assert!(replica.ask(write).starts_with("-READONLY"), "{write}");
+    }
+    let replies = ["multi", "del k", "exec"].map(|line| replica.ask(line));
+    assert!(replies[1].starts_with("-READONLY") && replies[2].starts_with("-EXECABORT"), "{replies:?}");
+    assert_eq!(master.ask("get k"), "$1 v");
+    cluster.end();
+}
+
+#[test]
+fn a_proxy_that_stops_dies_or_hangs_is_announced_and_a_restart_of_a_node_is_not() {
+    let (mut cluster, ports) = start(3, 4);
+    let (mut sentinel, mut on_data_port) = (open(ports[0].sentinel), client(&cluster, 0));
+    until_true("all proxies are listed", || sentinel.ask("sentinel sentinels mymaster").starts_with("*3"));
+    sentinel.ask("psubscribe *");
+    on_data_port.ask("subscribe +switch-master");
+    cluster.nodes.get_mut("n1").unwrap().kill();
+    cluster.start_node("n1");
+    cluster.await_health();
+    for (proxy, signal) in [(1, "TERM"), (2, "KILL"), (3, "STOP")] {
+        cluster.proxies[proxy].signal(signal);
+        let expected = format!(" mymaster {} {}", address(&cluster, proxy), address(&cluster, 0));
+        for listener in [&mut sentinel, &mut on_data_port] {
+            let message = listener.reply();
+            assert!(message.contains("+switch-master") && message.ends_with(&expected), "{signal}: {message}");
+        }
+    }
+    cluster.proxies[3].kill();
+    cluster.proxies.truncate(1);
+    cluster.end();
+}
+
+#[test]
+fn a_proxy_without_nodes_names_no_master_and_closes_its_listeners() {
+    let (mut cluster, ports) = start(1, 1);
+    let (mut sentinel, mut listener) = (open(ports[0].sentinel), open(ports[0].sentinel));
+    assert!(sentinel.ask("sentinel masters").starts_with("*1"));
+    listener.ask("subscribe +switch-master");
+    cluster.nodes.get_mut("n1").unwrap().kill();
+    assert_eq!(listener.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    for mut client in [open(ports[0].sentinel), client(&cluster, 0)] {
+        let replies = ["get-master-addr-by-name m", "masters", "replicas m", "master m"];
+        let replies = replies.map(|line| client.ask(&format!("sentinel {line}")));
+        assert_eq!(replies, ["*-1", "*0", "*0", "-ERR No such master with that name"]);
+    }
+    cluster.start_node("n1");
+    until_true("it names itself again", || sentinel.ask("sentinel masters").starts_with("*1"));
+    cluster.end();
+}

@@ -1,0 +1,92 @@
+//! Clients that make numbered payments with `ONCE`, and resend each through any proxy until they have its reply.
+//!
+//! Each has its own counter, so the reply to payment `n` must be `n` however often it was sent, and the counter ends at the last one.
+
+use std::collections::BTreeMap;
+
+use crate::checkers::history::Reply;
+use crate::replies::{self, Answer};
+use crate::streams::{Host, Parcel, StreamId};
+use crate::workload::{command, tags};
+use crate::world::{Due, World};
+
+/// The numbers of these clients begin here.
+pub const FIRST: usize = 4_800;
+const PAYERS: usize = 3;
+/// Longer than any jump of a clock.
+const KEPT_MS: &str = "100000000000000";
+/// The replies to `MULTI`, the two queued commands, and `EXEC`.
+const REPLIES: usize = 4;
+
+#[derive(Default)]
+struct Payer {
+    counter: String,
+    /// The hash tag of its records. Unless it is that of the counter, a payment may span shards.
+    tag: String,
+    paid: i64,
+    attempt: Option<Attempt>,
+}
+
+struct Attempt {
+    stream: StreamId,
+    input: Vec<u8>,
+    missing: usize,
+}
+
+#[derive(Default)]
+pub struct Payers(BTreeMap<usize, Payer>);
+
+impl Payers {
+    pub fn start(&mut self, world: &mut World) {
+        for client in FIRST..FIRST + PAYERS {
+            let [own, other] = [(); 2].map(|()| tags().nth(world.random.below(tags().count())).expect("one of them").1);
+            let tag = if client == FIRST { own.clone() } else { other };
+            self.0.insert(client, Payer { counter: format!("{{{own}}}:paid{client}"), tag, ..Payer::default() });
+            world.schedule(200_000, Due::Client { client });
+        }
+    }
+
+    /// Sends the next payment on a new connection. It gives up on an attempt that is still running, which may take effect later.
+    pub fn act(&mut self, world: &mut World, client: usize, is_stopped: bool) {
+        let payer = self.0.get_mut(&client).expect("it has started");
+        payer.attempt.take().into_iter().for_each(|attempt| world.close_end(attempt.stream, 0));
+        if is_stopped {
+            return;
+        }
+        let pause_us = if world.random.per_mille(300) { world.random.within(500, 8_000) } else { 150_000 };
+        world.schedule(pause_us, Due::Client { client });
+        let proxy = world.random.below(world.proxies.len());
+        if world.proxies[proxy].running.is_some() {
+            let record = format!("{{{}}}:once{client}:{}", payer.tag, payer.paid + 1);
+            let requests = [&["MULTI"][..], &["ONCE", &record, KEPT_MS], &["INCR", &payer.counter], &["EXEC"]];
+            let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));
+            world.tell(|| format!("client {client} pays {record} at proxy {proxy}"));
+            world.send_bytes(stream, 0, requests.map(command).concat());
+            payer.attempt = Some(Attempt { stream, input: Vec::new(), missing: REPLIES });
+        }
+    }
+
+    pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
+        let payer = self.0.get_mut(&client).expect("it has started");
+        let Some(attempt) = payer.attempt.as_mut().filter(|attempt| attempt.stream == stream) else { return };
+        let Parcel::Bytes(bytes) = parcel else { return payer.attempt = None };
+        attempt.input.extend_from_slice(&bytes);
+        while let Some((answer, used)) = replies::parse(&attempt.input) {
+            attempt.input.drain(..used);
+            attempt.missing -= 1;
+            world.tell(|| format!("client {client} receives {answer:?}"));
+            if let (0, Answer::Value(reply)) = (attempt.missing, answer) {
+                payer.paid += 1;
+                assert_eq!(reply, Reply::List(vec![Reply::text("OK"), Reply::Number(payer.paid)]), "{}", payer.counter);
+            }
+        }
+    }
+
+    /// `ask` reads the final state. The last payment may have taken effect without a reply.
+    pub fn check(&self, ask: impl Fn(&[&str]) -> Reply) {
+        for Payer { counter, paid, .. } in self.0.values() {
+            let count = ask(&["GET", counter]).value().unwrap_or(0) as i64;
+            assert!((*paid..=paid + 1).contains(&count), "{counter} is {count} after {paid} payments");
+        }
+    }
+}
