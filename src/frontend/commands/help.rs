@@ -137,7 +137,7 @@ pub(super) const SENTINEL: Help = &[
     ("MASTER <name>", "Describe this proxy as a master."),
     ("MASTERS", "Describe this proxy as the master of each name in --sentinel-name."),
     ("MYID", "Return the id of this proxy."),
-    ("REPLICAS <name>", "Return the replicas, of which there are none."),
+    ("REPLICAS <name>", "Describe this proxy's --replica-listen port, if it has one."),
     ("SENTINELS <name>", "Describe the other proxies."),
 ];
 

@@ -23,10 +23,13 @@ const NAME_BYTES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct SentinelListeners {
     /// Each client's channels and patterns.
-    names: BTreeMap<ClientId, [BTreeSet<Vec<u8>>; 2]>,
+    names: BTreeMap<ClientId, [Names; 2]>,
     /// Whether the proxy was ready at the last tick.
     was_ready: bool,
 }
+
+/// Channels or patterns, each with whether it matches [`SWITCH_CHANNEL`] as a pattern.
+type Names = BTreeMap<Vec<u8>, bool>;
 
 /// A subscription to [`SWITCH_CHANNEL`]: a client, and its pattern if it has used one.
 type Listener = (ClientId, Option<Vec<u8>>);
@@ -37,11 +40,12 @@ impl SentinelListeners {
     }
 
     fn of_switches(&self) -> impl Iterator<Item = Listener> {
-        self.names.iter().flat_map(|(id, [channels, patterns])| {
-            let matching = patterns.iter().filter(|pattern| glob::matches(pattern, SWITCH_CHANNEL));
-            let direct = channels.contains(SWITCH_CHANNEL).then_some((*id, None));
-            direct.into_iter().chain(matching.map(|pattern| (*id, Some(pattern.clone()))))
-        })
+        let of_client = |(id, [channels, patterns]): (&ClientId, &[Names; 2])| {
+            let direct = channels.contains_key(SWITCH_CHANNEL).then_some((*id, None));
+            let matching = patterns.iter().filter(|(_, matches)| **matches);
+            Vec::from_iter(direct.into_iter().chain(matching.map(|(pattern, _)| (*id, Some(pattern.clone())))))
+        };
+        self.names.iter().flat_map(of_client)
     }
 }
 
@@ -99,18 +103,18 @@ impl<B: Backend> Frontend<B> {
     fn change_names(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) {
         let (kind, listens) = (usize::from(spec.name.starts_with('p')), !spec.name.contains("unsubscribe"));
         let names = self.sentinel.names.entry(id).or_default();
-        let count = |names: &[BTreeSet<Vec<u8>>; 2]| names[0].len() + names[1].len();
-        let new = BTreeSet::from_iter(args.from(1).filter(|name| listens && !names[kind].contains(*name)));
+        let count = |names: &[Names; 2]| names[0].len() + names[1].len();
+        let new = BTreeSet::from_iter(args.from(1).filter(|name| listens && !names[kind].contains_key(*name)));
         if count(names) + new.len() > SUBSCRIPTIONS_MAX || new.iter().any(|name| name.len() > NAME_BYTES_MAX) {
             return reply.error(errors::SENTINEL_SUBSCRIPTIONS);
         }
-        let all = if args.len() == 1 { Vec::from_iter(names[kind].iter().cloned()) } else { Vec::new() };
+        let all = if args.len() == 1 { Vec::from_iter(names[kind].keys().cloned()) } else { Vec::new() };
         if args.len() == 1 && all.is_empty() {
             write_change(reply, spec.name, None, count(names));
         }
         for name in args.from(1).chain(all.iter().map(Vec::as_slice)) {
             if listens {
-                names[kind].insert(name.to_vec());
+                names[kind].entry(name.to_vec()).or_insert_with(|| glob::matches(name, SWITCH_CHANNEL));
             } else {
                 names[kind].remove(name);
             }
@@ -126,12 +130,19 @@ impl<B: Backend> Frontend<B> {
     pub(in crate::frontend) fn tick_sentinel(&mut self) {
         let is_ready = self.env.process.not_ready().is_none();
         let was_ready = std::mem::replace(&mut self.sentinel.was_ready, is_ready);
-        let on_data_port = self.backend.channel_subscribers(SWITCH_CHANNEL).into_iter().map(|id| (id, None));
+        let on_data_port = self.backend.channel_subscribers(SWITCH_CHANNEL);
+        let is_wanted = !on_data_port.is_empty() || !self.sentinel.names.is_empty();
+        let departures = B::departed_proxies(self, is_wanted);
+        let withdraws = was_ready && !is_ready;
+        if departures.is_empty() && !withdraws {
+            return;
+        }
+        let on_data_port = on_data_port.into_iter().map(|id| (id, None));
         let listeners: Vec<Listener> = self.sentinel.of_switches().chain(on_data_port).collect();
-        if was_ready && !is_ready {
+        if withdraws {
             listeners.iter().for_each(|(id, _)| self.clients.dismiss(*id, &self.env.stats));
         }
-        for departure in B::departed_proxies(self, !listeners.is_empty()) {
+        for departure in departures {
             listeners.iter().for_each(|listener| self.announce(listener, &departure));
         }
     }

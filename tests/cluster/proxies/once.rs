@@ -74,8 +74,8 @@ fn once_is_refused_where_it_could_not_keep_its_promise() {
     }
     assert_eq!(exec(&mut client, &["once paid 600000", "incr n"]), "*2 +OK :1");
     client.ask("config set maxmemory 1");
-    assert!(exec(&mut client, &["once k 1000", "del n"]).contains("OOM"));
-    assert_eq!([client.ask("exists k l"), client.ask("get n")], [":0", "$1 1"]);
+    assert!(exec(&mut client, &["once {n}k 1000", "del n"]).contains("OOM"));
+    assert_eq!([client.ask("exists k l {n}k"), client.ask("get n")], [":0", "$1 1"]);
     cluster.end();
 }
 

@@ -16,6 +16,7 @@ struct Ports {
 fn start(nodes: usize, proxies: usize) -> (Cluster, Vec<Ports>) {
     let mut cluster = Cluster::start(nodes, &[&Vec::from_iter(1..=nodes)], &[]);
     cluster.proxies.clear();
+    cluster.await_health();
     let ports = Vec::from_iter(free_ports(2 * proxies).chunks(2).map(|it| Ports { sentinel: it[0], replica: it[1] }));
     for Ports { sentinel, replica } in &ports {
         let flags =
@@ -69,8 +70,9 @@ fn the_sentinel_port_needs_no_login_and_refuses_every_other_command() {
             );
         }
     }
-    let names = Vec::from_iter((0..65).map(|number| number.to_string())).join(" ");
-    assert!(sentinel.ask(&format!("subscribe {names}")).starts_with("-ERR a Sentinel connection may have 64"));
+    let mut greedy = open(ports[0].sentinel);
+    (1..=64).for_each(|number| assert!(greedy.ask(&format!("subscribe {number}")).ends_with(&format!(":{number}"))));
+    assert!(greedy.ask("subscribe more").starts_with("-ERR a Sentinel connection may have 64"));
     assert!(sentinel.ask("psubscribe *").ends_with(":1"));
     let mut publisher = client(&cluster, 0);
     publisher.ask("auth orchard");

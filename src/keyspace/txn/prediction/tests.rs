@@ -61,7 +61,8 @@ fn alone(keyspace: &mut Keyspace, start: &ExecutionStart) -> String {
         Entry::Write { time, seed: 1, resp3: false, identity: None, seen: 0, selection, request: body }
     };
     keyspace.apply(&entry, &mut out).unwrap();
-    shown(&out)
+    // A script has more memory in one shard.
+    shown(&out).replace("more than 256 MiB of memory", "more than 64 MiB of memory")
 }
 
 /// The same data twice: for one shard, and for three.

@@ -3,8 +3,8 @@
 mod batches;
 mod forks;
 mod groups;
-#[cfg(debug_assertions)]
 mod once;
+#[cfg(debug_assertions)]
 mod panics;
 
 use super::*;

@@ -61,8 +61,8 @@ pub(super) const SENTINEL: &[CommandSpec] = &[
         sentinel("sentinel|myid", 2, "Returns the id of this proxy."),
         discovery("sentinel|primaries", 2, "Describes this proxy as the master of each configured name."),
         discovery("sentinel|primary", 3, "Describes this proxy as a master."),
-        discovery("sentinel|replicas", 3, "Returns no replicas."),
+        discovery("sentinel|replicas", 3, "Describes this proxy's replica port."),
         discovery("sentinel|sentinels", 3, "Describes the other proxies."),
-        discovery("sentinel|slaves", 3, "Returns no replicas."),
+        discovery("sentinel|slaves", 3, "Describes this proxy's replica port."),
     ]),
 ];

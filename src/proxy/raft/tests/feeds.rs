@@ -218,8 +218,8 @@ mod invalidations {
         (0..7).for_each(|_| story.publish(&[b'x'; 1 << 20]));
         assert_eq!(story.messages(), 0);
         story.publish(&[b'x'; 1 << 20]);
-        assert_eq!(story.messages(), 8);
-        story.publish(b"fenced again");
-        assert_eq!(story.messages(), 0);
+        assert_eq!(story.messages(), 1, "the others arrived during the first fence, and wait for the next");
+        (0..2).for_each(|_| story.sync(0..3));
+        assert_eq!(story.messages(), 7);
     }
 }
