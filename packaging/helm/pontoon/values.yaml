@@ -45,7 +45,8 @@ placement:
 # The [[user]] tables of shards.toml, by name. Rules contain the SHA-256 hash of a password, never the password.
 users:
   default: {rules: "off"}
-  # shop: {rules: "on #HASH ~shop:* +@all -@admin -@dangerous +info", connections: 200}
+  # Without +config|get, StackExchange.Redis takes the proxies for a Redis Cluster.
+  # shop: {rules: "on #HASH ~shop:* +@all -@admin -@dangerous +info +config|get", connections: 200}
 
 config:
   # The `version` of shards.toml, which must rise with each change. 0 uses the release's revision. With `helm template`
