@@ -140,7 +140,9 @@ impl<B: Backend> Frontend<B> {
         let on_data_port = on_data_port.into_iter().map(|id| (id, None));
         let listeners: Vec<Listener> = self.sentinel.of_switches().chain(on_data_port).collect();
         if withdraws {
-            listeners.iter().for_each(|(id, _)| self.clients.dismiss(*id, &self.env.stats));
+            // node-redis listens to other channels of a Sentinel.
+            let all = BTreeSet::from_iter(listeners.iter().map(|(id, _)| id).chain(self.sentinel.names.keys()));
+            all.into_iter().for_each(|id| self.clients.dismiss(*id, &self.env.stats));
         }
         for departure in departures {
             listeners.iter().for_each(|listener| self.announce(listener, &departure));

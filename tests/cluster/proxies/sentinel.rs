@@ -131,8 +131,12 @@ fn a_proxy_without_nodes_names_no_master_and_closes_its_listeners() {
     let (mut sentinel, mut listener) = (open(ports[0].sentinel), open(ports[0].sentinel));
     assert!(sentinel.ask("sentinel masters").starts_with("*1"));
     listener.ask("subscribe +switch-master");
+    let mut other = open(ports[0].sentinel);
+    other.ask("psubscribe [-+]sdown");
     cluster.nodes.get_mut("n1").unwrap().kill();
-    assert_eq!(listener.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    for mut listener in [listener, other] {
+        assert_eq!(listener.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    }
     for mut client in [open(ports[0].sentinel), client(&cluster, 0)] {
         let replies = ["get-master-addr-by-name m", "masters", "replicas m", "master m"];
         let replies = replies.map(|line| client.ask(&format!("sentinel {line}")));
