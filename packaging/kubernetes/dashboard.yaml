@@ -25,15 +25,19 @@ spec:
       # Service links would add variables that begin with PONTOON_, which are read as flags.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       volumes:
         - name: files
           secret: {secretName: pontoon, defaultMode: 0440}
+        # Temporary data of `recover`, `restore` and `backup --check`. With `disk`, they need up to twice the size of the data.
+        - name: work
+          emptyDir: {}
       containers:
         - name: dashboard
           image: pontoon
@@ -55,3 +59,4 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: files, mountPath: /etc/pontoon, readOnly: true}
+            - {name: work, mountPath: /var/tmp}

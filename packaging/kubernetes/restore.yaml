@@ -18,20 +18,21 @@ spec:
       # Service links would add variables that begin with PONTOON_, which are read as flags.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       volumes:
         - name: files
           secret: {secretName: pontoon, defaultMode: 0440}
-        - name: key
-          secret: {secretName: "pontoon-backup-key", defaultMode: 0440, optional: true}
-        # A backup of a cluster with `disk` needs up to twice the size of its data here. Use a volume claim if the machine has less.
+        # Temporary data of `recover`, `restore` and `backup --check`. With `disk`, they need up to twice the size of the data.
         - name: work
           emptyDir: {}
+        - name: key
+          secret: {secretName: "pontoon-backup-key", defaultMode: 0440, optional: true}
       containers:
         - name: restore
           image: pontoon
@@ -52,5 +53,5 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: files, mountPath: /etc/pontoon, readOnly: true}
-            - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
             - {name: work, mountPath: /var/tmp}
+            - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}

@@ -1,11 +1,28 @@
 # Objects have fixed names, so install one release per namespace. docs/operations/install.md has the steps.
 
+# For a parent chart's `condition: pontoon.enabled`. This chart does not read it.
+enabled: true
+
 image:
   # Where you have pushed the image of packaging/container.
   repository: pontoon
   # The default is the chart's appVersion. After a change, run packaging/kubernetes/update-nodes.
   tag: ""
+  # Pins the image, like sha256:HASH.
+  digest: ""
+  pullPolicy: ""
   pullSecrets: []
+
+# The security context of all pods. The image works with any user ID.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# true leaves the three IDs above to the platform, unless you have changed them. auto does so on OpenShift.
+assignedIds: auto
 
 # The Secret that holds shards.secret. Create it first: an upgrade or a rollback then never changes it.
 clusterSecret: pontoon-secret
@@ -28,11 +45,15 @@ nodes:
   shareMachines: false
   # The zone of each pod's volume, starting with pontoon-0. The cluster spreads replicas over zones only if they are listed.
   zones: []
-  # Flags as variables, like PONTOON_THREADS: 4. The other components accept these four keys too.
+  # Flags as variables, like PONTOON_THREADS: 4. The other components accept these keys too, down to priorityClassName.
   env: {}
   podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
+  priorityClassName: ""
+  # The proxies, the dashboard and the Jobs accept this too.
+  serviceAccountName: ""
 
 # The [placement] table of shards.toml.
 placement:
@@ -64,6 +85,20 @@ proxies:
   workers: 2
   # A Secret with tls.crt and tls.key, such as cert-manager creates.
   tlsSecret: ""
+  # The Service `pontoon`. The default type is ClusterIP.
+  service:
+    type: ""
+    annotations: {}
+  # A port for Sentinel clients, at the Service `pontoon-sentinel`. It needs no login, and returns the addresses of pods.
+  sentinel:
+    enabled: false
+    port: 26379
+    # The master names that the clients use.
+    names: [mymaster]
+  # A second data port that refuses writes, for Sentinel clients that insist on a replica.
+  replicaPort:
+    enabled: false
+    port: 6380
   resources:
     requests: {cpu: 250m, memory: 256Mi}
 
@@ -81,6 +116,8 @@ backup:
 restore:
   # Creates the cluster from a backup. It needs empty volumes.
   enabled: false
+  # Starts no Job: the nodes wait until you run `pontoon restore` in a pod.
+  manual: false
   # Like backup.secret.
   secret: pontoon-restore
   # A point in time, like "2026-03-01T14:30:00Z". The default is the latest.

@@ -4,18 +4,53 @@
 {{- end }}
 
 {{- define "pontoon.image" -}}
-{{ .Values.image.repository }}{{ if not .Values.kustomize }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}
+{{- $image := .Values.image -}}
+{{- $tag := $image.tag | default .Chart.AppVersion -}}
+{{ $image.repository }}
+{{- if not .Values.kustomize }}:{{ kindIs "string" $tag | ternary $tag (toJson $tag) }}{{ end }}
+{{- with $image.digest }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* A container's image and pull policy. */}}
+{{- define "pontoon.containerImage" -}}
+image: {{ include "pontoon.image" . }}
+{{- with .Values.image.pullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/* OpenShift assigns the IDs itself, and rejects the image's. IDs that the values have changed are kept. */}}
+{{- define "pontoon.podSecurityContext" -}}
+{{- $isAssigned := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- if kindIs "bool" .Values.assignedIds }}
+{{- $isAssigned = .Values.assignedIds }}
+{{- end }}
+{{- $wanted := .Values.podSecurityContext | default dict }}
+{{- /* `helm upgrade --reuse-values` keeps the defaults of the installed chart, which may have neither value. */}}
+{{- if not (hasKey .Values "assignedIds") }}
+{{- $defaults := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 "fsGroupChangePolicy" "OnRootMismatch" }}
+{{- $wanted = mergeOverwrite $defaults (dict "seccompProfile" (dict "type" "RuntimeDefault")) $wanted }}
+{{- end }}
+{{- $context := dict }}
+{{- range $key, $value := $wanted }}
+{{- $isImageId := and (has $key (list "runAsUser" "runAsGroup" "fsGroup")) (eq (int64 $value) 10001) }}
+{{- if not (or (kindIs "invalid" $value) (and $isAssigned $isImageId)) }}
+{{- $_ := set $context $key $value }}
+{{- end }}
+{{- end }}
+{{- toYaml $context }}
 {{- end }}
 
 {{/* Takes the component's name and values. */}}
 {{- define "pontoon.podMetadata" -}}
-labels: {{ include "pontoon.labels" (first .) }}
+{{- $labels := include "pontoon.labels" (first .) -}}
+labels: {{ with (last .).podLabels }}{{ merge (fromYaml $labels) . | toJson }}{{ else }}{{ $labels }}{{ end }}
 {{- with (last .).podAnnotations }}
 annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* The start of every pod's spec, up to its first volume. Takes the root, the component's values, and the Secret with shards.toml. */}}
+{{/* The start of every pod's spec, up to its common volumes. Takes the root, the component's values, and the Secret with shards.toml. */}}
 {{- define "pontoon.pod" -}}
 {{- $values := (first .).Values -}}
 {{- $component := index . 1 -}}
@@ -25,8 +60,14 @@ enableServiceLinks: false
 {{- with $values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ quote . }}
+  - name: {{ if kindIs "string" . }}{{ quote . }}{{ else }}{{ quote .name }}{{ end }}
   {{- end }}
+{{- end }}
+{{- with $component.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- with $component.priorityClassName }}
+priorityClassName: {{ quote . }}
 {{- end }}
 {{- with $component.nodeSelector }}
 nodeSelector: {{- toYaml . | nindent 2 }}
@@ -34,13 +75,7 @@ nodeSelector: {{- toYaml . | nindent 2 }}
 {{- with $component.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+securityContext: {{- include "pontoon.podSecurityContext" (first .) | nindent 2 }}
 volumes:
   - name: files
     {{- if $values.kustomize }}
@@ -52,6 +87,9 @@ volumes:
         - secret: {name: {{ last . }}}
         - secret: {name: {{ quote $values.clusterSecret }}}
     {{- end }}
+  # Temporary data of `recover`, `restore` and `backup --check`. With `disk`, they need up to twice the size of the data.
+  - name: work
+    emptyDir: {}
 {{- end }}
 
 {{/* Takes the component's values. */}}
@@ -62,7 +100,7 @@ volumes:
 {{- end }}
 {{- end }}
 
-{{/* The end of every container, up to its first mount. Takes the component's values. */}}
+{{/* The end of every container, up to its common mounts. Takes the component's values. */}}
 {{- define "pontoon.container" -}}
 resources: {{- toYaml .resources | nindent 2 }}
 securityContext:
@@ -71,6 +109,7 @@ securityContext:
   capabilities: {drop: [ALL]}
 volumeMounts:
   - {name: files, mountPath: /etc/pontoon, readOnly: true}
+  - {name: work, mountPath: /var/tmp}
 {{- end }}
 
 {{/* A Job is immutable, so its name changes with its pod template. Takes the root and that template. */}}
@@ -93,6 +132,19 @@ volumeMounts:
 {{- end }}
 {{- if and .Values.restore.enabled .Values.backup.enabled }}
 {{- fail "restore.enabled excludes backup.enabled: finish the restore, then back up to a new destination" }}
+{{- end }}
+{{- if and .Values.restore.manual (not .Values.restore.enabled) }}
+{{- fail "restore.manual needs restore.enabled, or the chart would create an empty cluster" }}
+{{- end }}
+{{- $ports := list 6379 9379 }}
+{{- range $name := list "sentinel" "replicaPort" }}
+{{- $listener := get $.Values.proxies $name | default dict }}
+{{- if $listener.enabled }}
+{{- if has (int $listener.port) $ports }}
+{{- fail (printf "proxies.%s.port is %d, which the proxies already use" $name (int $listener.port)) }}
+{{- end }}
+{{- $ports = append $ports (int $listener.port) }}
+{{- end }}
 {{- end }}
 {{- if eq .Values.clusterSecret "pontoon" }}
 {{- fail "the chart uses the Secret `pontoon` for shards.toml: choose another name for clusterSecret" }}

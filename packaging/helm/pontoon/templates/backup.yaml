@@ -15,18 +15,12 @@ spec:
     spec:
       # After SIGTERM it stores the last writes.
       terminationGracePeriodSeconds: 60
-      {{- with .Values.backup.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
       {{- include "pontoon.pod" (list . .Values.backup "pontoon") | nindent 6 }}
         - name: key
           secret: {secretName: {{ quote .Values.backup.keySecret }}, defaultMode: 0440, optional: true}
-        # With `disk`, `backup --check` needs up to twice the size of the data here. Use a volume claim if the machine has less.
-        - name: work
-          emptyDir: {}
       containers:
         - name: backup
-          image: {{ include "pontoon.image" . }}
+          {{- include "pontoon.containerImage" . | nindent 10 }}
           # No probes: the nodes watch the backup, and `pontoon status` reports its problems.
           args: [backup, --follow]
           env:
@@ -35,5 +29,4 @@ spec:
             - secretRef: {name: {{ quote .Values.backup.secret }}}
           {{- include "pontoon.container" .Values.backup | nindent 10 }}
             - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
-            - {name: work, mountPath: /var/tmp}
 {{- end }}

@@ -27,7 +27,7 @@ spec:
         {{- end }}
       containers:
         - name: dashboard
-          image: {{ include "pontoon.image" . }}
+          {{- include "pontoon.containerImage" . | nindent 10 }}
           args: [dashboard, --listen, "0.0.0.0:7379"]
           env:
             {{- include "pontoon.env" .Values.dashboard | nindent 12 }}

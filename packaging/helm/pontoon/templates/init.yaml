@@ -20,7 +20,7 @@ spec:
       {{- include "pontoon.pod" (list . .Values.jobs "pontoon") | nindent 6 }}
       containers:
         - name: init
-          image: {{ include "pontoon.image" . }}
+          {{- include "pontoon.containerImage" . | nindent 10 }}
           args: [init, --if-new]
           env:
             {{- include "pontoon.env" .Values.jobs | nindent 12 }}

@@ -50,7 +50,7 @@ spec:
             matchLabels: {{ include "pontoon.labels" "node" }}
       containers:
         - name: node
-          image: {{ include "pontoon.image" . }}
+          {{- include "pontoon.containerImage" . | nindent 10 }}
           args: [node, --data, /var/lib/pontoon/data, --listen, "0.0.0.0:7001", --admin-listen, "0.0.0.0:9001"]
           env:
             {{- include "pontoon.env" .Values.nodes | nindent 12 }}

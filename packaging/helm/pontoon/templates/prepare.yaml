@@ -27,16 +27,13 @@ spec:
     spec:
       restartPolicy: Never
       {{- include "pontoon.pod" (list $ $.Values.jobs "pontoon-prepare") | nindent 6 }}
-        # Bash may need temporary files for here-strings.
-        - name: work
-          emptyDir: {}
         {{- if ne $.Values.config.clients "any" }}
         - name: tls
           secret: {secretName: {{ quote $.Values.proxies.tlsSecret }}, defaultMode: 0440}
         {{- end }}
       containers:
         - name: prepare
-          image: {{ include "pontoon.image" $ }}
+          {{- include "pontoon.containerImage" $ | nindent 10 }}
           command: [bash, /etc/pontoon/prepare]
           args: [{{ $action }}, "{{ int $.Values.nodes.count }}"]
           env:
@@ -46,8 +43,9 @@ spec:
             - {name: PONTOON_TLS, value: /etc/pontoon-tls}
             {{- end }}
             - {name: PONTOON_WORKERS, value: "1"}
+            # Bash may need temporary files for here-strings.
+            - {name: TMPDIR, value: /var/tmp}
           {{- include "pontoon.container" $.Values.jobs | nindent 10 }}
-            - {name: work, mountPath: /tmp}
             {{- if ne $.Values.config.clients "any" }}
             - {name: tls, mountPath: /etc/pontoon-tls, readOnly: true}
             {{- end }}

@@ -1,11 +1,35 @@
+{{- $service := .Values.proxies.service | default dict -}}
+{{- $sentinel := .Values.proxies.sentinel | default dict -}}
+{{- $replica := .Values.proxies.replicaPort | default dict -}}
 apiVersion: v1
 kind: Service
 metadata:
   name: pontoon
+  {{- with $service.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  {{- with $service.type }}
+  type: {{ . }}
+  {{- end }}
   selector: {{ include "pontoon.labels" "proxy" }}
   ports:
     - {name: redis, port: 6379}
+    {{- if $replica.enabled }}
+    - {name: replica, port: {{ int $replica.port }}}
+    {{- end }}
+{{- if $sentinel.enabled }}
+---
+# The Sentinel port needs no login, so it does not share a Service that may be a load balancer.
+apiVersion: v1
+kind: Service
+metadata:
+  name: pontoon-sentinel
+spec:
+  selector: {{ include "pontoon.labels" "proxy" }}
+  ports:
+    - {name: sentinel, port: {{ int $sentinel.port }}}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -34,8 +58,10 @@ spec:
             matchLabels: {{ include "pontoon.labels" "proxy" }}
       containers:
         - name: proxy
-          image: {{ include "pontoon.image" . }}
-          args: [proxy, --listen, "0.0.0.0:6379", --admin-listen, "0.0.0.0:9379"]
+          {{- include "pontoon.containerImage" . | nindent 10 }}
+          args: [proxy, --listen, "0.0.0.0:6379", --admin-listen, "0.0.0.0:9379"
+            {{- if $sentinel.enabled }}, --sentinel-listen, "0.0.0.0:{{ int $sentinel.port }}", --sentinel-name, {{ join "," $sentinel.names | quote }}{{ end }}
+            {{- if $replica.enabled }}, --replica-listen, "0.0.0.0:{{ int $replica.port }}"{{ end }}]
           env:
             {{- include "pontoon.env" .Values.proxies | nindent 12 }}
             - name: PONTOON_NAME
@@ -49,6 +75,12 @@ spec:
           ports:
             - {name: redis, containerPort: 6379}
             - {name: admin, containerPort: 9379}
+            {{- if $sentinel.enabled }}
+            - {name: sentinel, containerPort: {{ int $sentinel.port }}}
+            {{- end }}
+            {{- if $replica.enabled }}
+            - {name: replica, containerPort: {{ int $replica.port }}}
+            {{- end }}
           startupProbe:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2

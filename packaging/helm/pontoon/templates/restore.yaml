@@ -1,4 +1,4 @@
-{{- if .Values.restore.enabled -}}
+{{- if and .Values.restore.enabled (not .Values.restore.manual) -}}
 {{- $template := include "pontoon.restorePod" . -}}
 # Creates the cluster from a backup, in place of init.yaml. The backup's location and credentials are the variables in the Secret
 # `{{ .Values.restore.secret }}`.
@@ -23,12 +23,9 @@ spec:
       {{- include "pontoon.pod" (list . .Values.restore "pontoon") | nindent 6 }}
         - name: key
           secret: {secretName: {{ quote .Values.backup.keySecret }}, defaultMode: 0440, optional: true}
-        # A backup of a cluster with `disk` needs up to twice the size of its data here. Use a volume claim if the machine has less.
-        - name: work
-          emptyDir: {}
       containers:
         - name: restore
-          image: {{ include "pontoon.image" . }}
+          {{- include "pontoon.containerImage" . | nindent 10 }}
           # For an earlier point in time: [restore, --at, "2026-03-01T14:30:00Z"]
           args: [restore{{ with .Values.restore.at }}, --at, {{ quote . }}{{ end }}]
           env:
@@ -38,5 +35,4 @@ spec:
           # Unless the old cluster had `disk`, it needs memory for one copy of all the data.
           {{- include "pontoon.container" .Values.restore | nindent 10 }}
             - {name: key, mountPath: /etc/pontoon-backup, readOnly: true}
-            - {name: work, mountPath: /var/tmp}
 {{- end }}
