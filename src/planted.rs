@@ -27,6 +27,16 @@ bugs! {
     LockedLeasesRun,
     /// A leader with damaged data transfers its leadership only to a voter that stays in the group.
     DamagedLeaderStays,
+    /// A replica whose store did not open acts as a full leader once it is elected.
+    RelayServes,
+    /// Such a replica stays leader although no other takes over.
+    RelayStays,
+    /// A replica that a poison entry has stopped may be elected to pass on its log.
+    StoppedReplicaRelays,
+    /// A new replica counts as a voter while its shard still needs the old members.
+    NewcomerVotesEarly,
+    /// A lower `replicas` drops members whether they work or not.
+    WorkingReplicaDropped,
     /// Apply executes writes although the shard has outgrown its ceiling.
     CeilingIgnored,
     /// A new ceiling ends the pause of writes, so that later writes overtake those that were refused.

@@ -296,7 +296,7 @@ groups:
         for: 5m
         labels: { service: pontoon, severity: warning }
         annotations:
-          summary: "Replicas on dead nodes cannot be rebuilt (shards affected: {{ $value }})"
+          summary: "Replicas cannot be rebuilt or moved (shards affected: {{ $value }})"
           page: docs/alerts/repair-blocked.md
 
       # Looks back a minute, so that an election of the catalog does not resolve it.

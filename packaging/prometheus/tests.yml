@@ -467,7 +467,7 @@ tests:
         exp_alerts:
           - exp_labels: { service: pontoon, severity: warning, cluster: x }
             exp_annotations:
-              summary: "Replicas on dead nodes cannot be rebuilt (shards affected: 4)"
+              summary: "Replicas cannot be rebuilt or moved (shards affected: 4)"
               page: docs/alerts/repair-blocked.md
 
   - name: a pause is reported from its second hour until it ends, also during an election of the catalog

@@ -22,10 +22,18 @@ use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::tls::Keyring;
 use crate::topology::config::REDO_ON_ACCEPTED;
 use crate::topology::gates::CONFIRMATIONS_FROM;
-use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig, ShardsFile};
+use crate::topology::{Catalog, CatalogOutcome, ConfigError, NodeConfig, ShardsConfig, ShardsFile};
 
 /// The delay before an undecided proposal is retried.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a proxy checks that its file names a node of the cluster.
+const REACH_INTERVAL: Duration = Duration::from_secs(2);
+/// A proxy that has not found the cluster at this check says so.
+const REACH_CHECKS_MAX: u64 = 5;
+
+/// The advice for a process that reaches none of its file's nodes.
+pub const REPLACED_NODES: &str = "If the cluster has replaced all nodes that the file names, use a current copy of it";
 
 /// How a file relates to the catalog that this process knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,18 +46,73 @@ pub enum FileStanding {
 
 /// Why a process's file differs from the accepted one, shared with the code that reports it.
 #[derive(Clone, Debug, Default)]
-pub struct FileTrouble(Arc<Mutex<Option<(u64, String)>>>);
+pub struct FileTrouble(Arc<Mutex<Troubles>>);
+
+#[derive(Debug, Default)]
+struct Troubles {
+    /// The problem of an edit, with the file version that it applies to.
+    of_edit: Option<(u64, String)>,
+    /// Why the process could not start again with its file.
+    outdated: Option<String>,
+}
 
 impl FileTrouble {
     /// The reason, given the accepted version. A problem with a file that is older than that version no longer matters.
     pub fn reason(&self, accepted: u64) -> Option<String> {
-        let trouble = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        trouble.as_ref().filter(|(version, _)| *version >= accepted).map(|(_, reason)| reason.clone())
+        let troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_edit = troubles.of_edit.as_ref().filter(|(version, _)| *version >= accepted);
+        troubles.outdated.clone().or_else(|| of_edit.map(|(_, reason)| reason.clone()))
     }
 
     /// Sets or clears the problem, with the file version that it applies to.
     pub fn set(&self, trouble: Option<(u64, String)>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).of_edit = trouble;
+    }
+
+    /// Sets the result of [`outdated`]. Returns whether it has changed.
+    fn set_outdated(&self, reason: Option<String>) -> bool {
+        let mut troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = troubles.outdated != reason;
+        troubles.outdated = reason;
+        has_changed
+    }
+}
+
+/// Why a process without a data directory could not find the cluster with this file. An older file does no other harm.
+pub fn outdated(catalog: &Catalog, file: &ShardsConfig) -> Option<String> {
+    let stays = |node: &NodeConfig| {
+        catalog.nodes.get(&node.name).is_some_and(|it| !it.leaving && it.addr == node.addr.to_string())
+    };
+    let is_outdated = file.version < catalog.version && !file.nodes.iter().any(stays);
+    is_outdated
+        .then(|| format!("version {} names no node of the cluster, so the process could not start again", file.version))
+}
+
+/// Runs for ever beside a proxy's [`Reload`], and reports when its file does not lead to the cluster.
+pub async fn watch_reach(
+    path: &Path,
+    file: watch::Receiver<ShardsConfig>,
+    trouble: FileTrouble,
+    catalog: impl Fn() -> Option<Arc<Catalog>>,
+) {
+    let path = path.display();
+    for check in 1u64.. {
+        tokio::time::sleep(REACH_INTERVAL).await;
+        let Some(catalog) = catalog() else {
+            if check == REACH_CHECKS_MAX {
+                tracing::warn!(
+                    "no node in {path} answers for a cluster, so nothing is served: start the nodes, and run `pontoon init` \
+                     if the cluster is new. {REPLACED_NODES}"
+                );
+            }
+            continue;
+        };
+        let reason = outdated(&catalog, &file.borrow());
+        if trouble.set_outdated(reason.clone())
+            && let Some(reason) = reason
+        {
+            tracing::warn!("{path}: {reason}. Replace it with the output of `pontoon reshard show`");
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The backup's access to a shard's replicas: the order in which to try them, and a request-response connection.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,8 @@ use tokio::sync::watch;
 
 use crate::admin_client::feasibility::reports_in;
 use crate::admin_client::operator::{Operator, OperatorConnection, STORE_TIMEOUT, Target};
+use crate::admin_client::reload::outdated;
+use crate::cluster_view::config_file;
 use crate::net::Clock;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
@@ -25,6 +28,8 @@ pub const UNEXPECTED: &str = "a response to a different request";
 pub struct ReadCluster {
     pub operator: Operator,
     pub file: Arc<ShardsConfig>,
+    /// Where a backup would read that file at its next start.
+    pub path: Option<Arc<Path>>,
     /// The newest known catalog.
     pub catalog: watch::Sender<Arc<Catalog>>,
     pub clock: Clock,
@@ -33,7 +38,13 @@ pub struct ReadCluster {
 impl ReadCluster {
     pub fn new(operator: Operator, file: ShardsConfig, catalog: Catalog) -> Self {
         let operator = Operator { cluster: Some(catalog.cluster), ..operator };
-        Self { operator, file: Arc::new(file), catalog: watch::Sender::new(Arc::new(catalog)), clock: Clock::system() }
+        Self {
+            operator,
+            file: Arc::new(file),
+            path: None,
+            catalog: watch::Sender::new(Arc::new(catalog)),
+            clock: Clock::system(),
+        }
     }
 
     pub fn catalog(&self) -> Arc<Catalog> {
@@ -54,6 +65,13 @@ impl ReadCluster {
 
     pub fn nodes(&self) -> Vec<Target> {
         Target::of_catalog(&self.catalog(), &self.file)
+    }
+
+    /// Why the process could not start again with its file, if it could not.
+    pub fn file_trouble(&self) -> Option<String> {
+        let catalog = self.catalog();
+        let at_start = outdated(&catalog, &self.file)?;
+        config_file::load(self.path.as_ref()?).map_or(Some(at_start), |file| outdated(&catalog, &file))
     }
 
     /// Whether the shard existed and has been removed.

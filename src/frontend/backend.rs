@@ -111,6 +111,11 @@ pub trait ShardMap {
 
 /// What a backend contributes to `INFO`, `WAIT`, `CLUSTER` and the metrics.
 pub trait BackendStats {
+    /// The nodes in `INFO room`.
+    fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
+        Vec::new()
+    }
+
     /// Adds the backend's figures to the process statistics.
     fn complete(&self, stats: ServerStats) -> ServerStats {
         stats

@@ -57,7 +57,9 @@ impl EvictionWatch {
         let before = *count;
         count.observe(counter, has_written);
         if *count != before {
-            job.state().save(EVICTIONS_FILE, &*count)?;
+            if job.has_state() {
+                job.state().save(EVICTIONS_FILE, &*count)?;
+            }
             lock(&job.account).set_evicted(count.total);
         }
         if before.total == 0 && count.total > 0 {

@@ -115,6 +115,10 @@ impl ImportJob {
         })
     }
 
+    pub const fn has_state(&self) -> bool {
+        self.state.is_some()
+    }
+
     pub fn state(&self) -> &StateDirectory {
         self.state.as_ref().expect("a run that writes has a state directory")
     }

@@ -16,7 +16,7 @@ use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
 use super::worker::{self, Listener, Mail, Postbox, WorkerOptions, postbox};
 use super::{load_reports, raft, redis};
-use crate::admin_client::reload::Reload;
+use crate::admin_client::reload::{Reload, watch_reach};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::follow::Follow;
@@ -455,7 +455,8 @@ fn follower(
         ShardsFile::Cluster(config) => {
             options.accepted.forget();
             let catalog = catalog.clone();
-            let reload = Reload::start(&options.config, config.clone(), &options.name, move || catalog.load_full());
+            let catalog = move || catalog.load_full();
+            let reload = Reload::start(&options.config, config.clone(), &options.name, catalog.clone());
             let reload = reload.map_err(unwatched)?.with_keyring(options.keyring.clone());
             process.set_file_trouble(reload.trouble());
             let (mut file, workers) = (reload.file(), workers.to_vec());
@@ -468,8 +469,10 @@ fn follower(
                     }
                 }
             };
-            Ok(Box::pin(async {
-                tokio::join!(reload.run(), tell);
+            let path = options.config.clone();
+            Ok(Box::pin(async move {
+                let reach = watch_reach(&path, reload.file(), reload.trouble(), catalog);
+                tokio::join!(reload.run(), tell, reach);
             }))
         }
         ShardsFile::Redis(config) => {

@@ -30,9 +30,9 @@ pub struct AutopilotStatus {
     decided: u64,
     /// The latest decisions, oldest first.
     recent: Vec<Decision>,
-    /// The nodes that are silent now and have automatic replicas.
+    /// The nodes that do not work now and have automatic replicas, each with whether a full disk is the reason.
     #[serde(skip)]
-    missed: Vec<NodeName>,
+    missed: Vec<(NodeName, bool)>,
     /// The planner's time, in Unix milliseconds.
     #[serde(skip)]
     pub now_ms: u64,
@@ -46,17 +46,18 @@ impl AutopilotStatus {
         let round = leader.and_then(|report| report.placement.round.clone());
         let now_ms = leader.into_iter().chain(gathered.reports()).find_map(|it| it.clock.date_ms).unwrap_or(0);
         let is_missed = |node: &&NodeName| {
-            gathered.report(node).is_none_or(|report| report.placement.disk_hangs)
+            gathered.report(node).is_none_or(|report| report.placement.disk_hangs || report.disk.is_full)
                 && catalog
                     .shards
                     .iter()
                     .any(|it| it.settings.automatic_voters.is_some() && it.replica_on(node).is_some())
         };
+        let with_cause = |node: &NodeName| (node.clone(), gathered.report(node).is_some_and(|it| it.disk.is_full));
         Some(Self {
             settings: record.placement?,
             pauses: record.pauses_at(now_ms).cloned().collect(),
             planner: round.as_ref().and(leader).map(|report| report.node.clone()),
-            missed: round.iter().flat_map(|round| round.silent_ms.keys()).filter(is_missed).cloned().collect(),
+            missed: round.iter().flat_map(|round| round.silent_ms.keys()).filter(is_missed).map(with_cause).collect(),
             round: round.unwrap_or_default(),
             decided: record.decided,
             recent: record.log.iter().skip(record.log.len().saturating_sub(RECENT_MAX)).cloned().collect(),
@@ -100,12 +101,13 @@ impl AutopilotStatus {
             .recent
             .iter()
             .map(|it| format!("{} ago: {}", duration(self.now_ms.saturating_sub(it.at_ms)), decision_text(it)));
-        let silent = self.missed.iter().map(|node| {
+        let silent = self.missed.iter().map(|(node, is_full)| {
+            let what = if *is_full { "has had a full disk" } else { "has been silent" };
             let silent_ms = self.round.silent_ms[node];
             let left = repair_after_ms
                 .filter(|ms| *ms > silent_ms)
                 .map(|ms| format!("; repair begins in {}", duration(ms - silent_ms)));
-            format!("{node} has been silent for {}{}", duration(silent_ms), left.unwrap_or_default())
+            format!("{node} {what} for {}{}", duration(silent_ms), left.unwrap_or_default())
         });
         let pauses = self.pauses.iter().map(|pause| self.pause_text(pause));
         let running = at_most(self.round.running.iter().map(|it| format!("moving {}", it.text())), LINES_MAX);
@@ -129,11 +131,7 @@ fn waiting_lines(waiting: &[Waiting]) -> impl Iterator<Item = String> {
 
 /// A dry run from the cluster's present state, as if its catalog were `after`.
 pub fn forecast(gathered: &Gathered, before: &Catalog, after: &Catalog) -> Forecast {
-    let mut facts = Facts::of(before, gathered.reports());
-    if let Some(round) = gathered.reports().find_map(|report| report.placement.round.as_ref()) {
-        facts.count_silence(before, &round.silent_ms);
-    }
-    Forecast::of(before, after, &facts)
+    Forecast::of(before, after, &Facts::as_planned(before, gathered.reports()))
 }
 
 /// The moves of a forecast, all of them or the first few.

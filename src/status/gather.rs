@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::plan::SlotUsages;
 use crate::admin_client::operator::{Operator, OperatorConnection, OperatorError, Target, awaiting_election};
+use crate::admin_client::reload::REPLACED_NODES;
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::{Clock, concurrently};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
@@ -266,7 +267,7 @@ fn newest(one: Option<Catalog>, other: Option<Catalog>) -> Option<Catalog> {
 pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
     match (&gathered.catalog, gathered.first_problem()) {
         (Some(catalog), _) => Ok(catalog),
-        (None, Some(problem)) if gathered.is_silent() => bail!("no node answered: {problem}"),
+        (None, Some(problem)) if gathered.is_silent() => bail!("no node answered: {problem}. {REPLACED_NODES}"),
         (None, _) => bail!("there is no cluster yet: `pontoon init` creates it"),
     }
 }

@@ -2,6 +2,7 @@
 
 use super::gather::Gathered;
 use crate::cluster_view::upgrade::hindrances;
+use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::date;
 use crate::protocol::reports::backups::BackupReport;
 use crate::topology::config::CATALOG_NAME;
@@ -66,22 +67,27 @@ pub fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option
 }
 
 /// Why a shard cannot do without its replica on a node.
-fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Option<Needed> {
+pub(super) fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Option<Needed> {
     let here = shard.any_replica_on(node)?;
     let what =
         if shard.name.as_str() == CATALOG_NAME { "the catalog".to_owned() } else { format!("shard {}", shard.name) };
     let Some((_, leader)) = gathered.leader(shard.id) else {
         return Some(Needed { reason: format!("{what} has no leader"), is_permanent: false });
     };
+    let is_changing = || Needed { reason: format!("{what} is changing its members"), is_permanent: false };
     if !leader.voters.contains(&here.id) {
-        return None;
+        // Until the change is settled, an election may still need the former member.
+        return (shard.leaving.contains(here) && leader.change.is_some()).then(is_changing);
+    }
+    if !leader.joint_voters.is_empty() {
+        return Some(is_changing());
     }
     let is_in_step = |applied: u64| applied + LAG_MAX >= leader.committed.0;
     // A replica on a full disk accepts no writes that add data, even if it is caught up now.
     let reports = gathered.reports().filter(|it| !it.disk.is_full);
     let reports = reports.flat_map(|report| &report.replicas).filter(|replica| replica.shard == shard.id);
     let others = reports.filter(|r| r.replica != here.id && leader.voters.contains(&r.replica) && r.failed.is_none());
-    let in_step = others.filter(|replica| is_in_step(replica.applied.0)).count();
+    let in_step = others.filter(|replica| replica.role != Role::Learner && is_in_step(replica.applied.0)).count();
     let (reason, is_permanent) = match leader.voters.len() {
         voters if in_step * 2 > voters => return None,
         1 | 2 => (format!("{what} has too few replicas to be served without it"), true),

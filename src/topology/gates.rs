@@ -149,6 +149,8 @@ gates! {
         ONCE_FROM,
         /// Proxies report whether they are ready, and rosters name their Sentinel ports.
         SENTINEL_PORTS_FROM,
+        /// A backup reports that its file names no node of the cluster.
+        OUTDATED_FILES_FROM,
         /// One request has limits on what it adds, on its work and on its reply, and is rolled back beyond them.
         REQUEST_BOUNDS_FROM,
         /// Leases also pause in slots that are locked during an outage.

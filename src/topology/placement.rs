@@ -5,11 +5,39 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use typed_index_collections::{TiVec, ti_vec};
+
 use super::config::BalanceConfig;
 use super::{Catalog, NodeName, NodeRecord, ReplicaRecord, ShardName, ShardsConfig};
 
 /// The first members of new automatic shards. The first node of each list leads first.
 pub type FirstMembers = BTreeMap<ShardName, Vec<NodeName>>;
+
+/// A node's position in a [`Layout`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SiteIndex(usize);
+
+impl From<usize> for SiteIndex {
+    fn from(position: usize) -> Self {
+        Self(position)
+    }
+}
+
+impl From<SiteIndex> for usize {
+    fn from(site: SiteIndex) -> Self {
+        site.0
+    }
+}
+
+/// Why a node should not get a new shard, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Avoidance {
+    None,
+    NoHeadroom,
+    Unfit,
+    NoRoom,
+    Silent,
+}
 
 /// A node, as placement sees it.
 #[derive(Clone, Debug)]
@@ -24,10 +52,10 @@ pub struct Site {
     pub replicas: u32,
 }
 
-/// The nodes in the order of their names. Other types refer to them by that index.
+/// The nodes in the order of their names.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    pub sites: Vec<Site>,
+    pub sites: TiVec<SiteIndex, Site>,
 }
 
 /// The most voters of one shard in a zone, and on a host.
@@ -64,9 +92,12 @@ impl Layout {
     fn of_nodes(nodes: &BTreeMap<NodeName, NodeRecord>, balance: &BalanceConfig) -> Self {
         // On one machine, nodes are all that can fail separately.
         let is_one_machine = nodes.values().map(NodeRecord::host).collect::<BTreeSet<_>>().len() == 1;
-        let (mut zones, mut hosts, mut sites) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut zones = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
+        let mut sites = TiVec::new();
         for (name, node) in nodes {
-            let (next_zone, next_host) = (zones.len(), hosts.len());
+            let next_zone = zones.len();
+            let next_host = hosts.len();
             let zone = *zones.entry(&node.zone).or_insert(next_zone);
             let host = if is_one_machine { name.to_string() } else { node.host() };
             sites.push(Site {
@@ -81,24 +112,24 @@ impl Layout {
         Self { sites }
     }
 
-    pub fn site(&self, name: &NodeName) -> Option<usize> {
+    pub fn site(&self, name: &NodeName) -> Option<SiteIndex> {
         self.sites.binary_search_by(|site| site.name.cmp(name)).ok()
     }
 
-    pub fn sites_of(&self, replicas: &[ReplicaRecord]) -> Vec<usize> {
+    pub fn sites_of(&self, replicas: &[ReplicaRecord]) -> Vec<SiteIndex> {
         replicas.iter().filter_map(|replica| self.site(&replica.node)).collect()
     }
 
-    pub fn names(&self, sites: &[usize]) -> Vec<NodeName> {
+    pub fn names(&self, sites: &[SiteIndex]) -> Vec<NodeName> {
         sites.iter().map(|site| self.sites[*site].name.clone()).collect()
     }
 
-    fn count(&mut self, sites: &[usize]) {
+    fn count(&mut self, sites: &[SiteIndex]) {
         sites.iter().for_each(|site| self.sites[*site].replicas += 1);
     }
 
-    pub fn eligible(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.sites.len()).filter(|site| self.sites[*site].capacity > 0)
+    pub fn eligible(&self) -> impl Iterator<Item = SiteIndex> + '_ {
+        self.sites.keys().filter(|site| self.sites[*site].capacity > 0)
     }
 
     /// The lowest limits that the eligible nodes allow, whether they respond or not (A3).
@@ -116,7 +147,7 @@ impl Layout {
     }
 
     /// What a voter on `site` would break, beside the `voters` other than `replaced`.
-    pub fn breach(&self, limits: Limits, voters: &[usize], replaced: Option<usize>, site: usize) -> Breach {
+    pub fn breach(&self, limits: Limits, voters: &[SiteIndex], replaced: Option<SiteIndex>, site: SiteIndex) -> Breach {
         let own = &self.sites[site];
         let others = || voters.iter().filter(|other| Some(**other) != replaced).map(|other| &self.sites[*other]);
         Breach {
@@ -127,11 +158,18 @@ impl Layout {
     }
 
     /// The breach that remains if `site` takes a voter. `None` if that would exceed a limit, or add to an excess (A3).
-    pub fn admits(&self, limits: Limits, voters: &[usize], replaced: Option<usize>, site: usize) -> Option<Breach> {
+    pub fn admits(
+        &self,
+        limits: Limits,
+        voters: &[SiteIndex],
+        replaced: Option<SiteIndex>,
+        site: SiteIndex,
+    ) -> Option<Breach> {
         if voters.contains(&site) {
             return None;
         }
-        let (breach, own) = (self.breach(limits, voters, replaced, site), &self.sites[site]);
+        let breach = self.breach(limits, voters, replaced, site);
+        let own = &self.sites[site];
         let old = replaced.map(|old| &self.sites[old]);
         let keeps_zones = !breach.crowds_zone || old.is_some_and(|old| old.zone == own.zone);
         let keeps_hosts = !breach.crowds_host || old.is_some_and(|old| old.host == own.host);
@@ -139,27 +177,28 @@ impl Layout {
     }
 
     /// Whether a replica that moves between these nodes lowers the sum of replicas² / capacity. So balancing ends (A9).
-    pub fn is_evener(&self, from: usize, to: usize) -> bool {
+    pub fn is_evener(&self, from: SiteIndex, to: SiteIndex) -> bool {
         self.cost(to) < self.relief(from)
     }
 
     /// How much that sum rises with one more replica on an eligible node, in fixed point.
-    pub fn cost(&self, site: usize) -> u64 {
+    pub fn cost(&self, site: SiteIndex) -> u64 {
         self.sites[site].step(self.sites[site].replicas + 1)
     }
 
     /// How much it falls with one replica fewer.
-    pub fn relief(&self, site: usize) -> u64 {
+    pub fn relief(&self, site: SiteIndex) -> u64 {
         self.sites[site].step(self.sites[site].replicas)
     }
 
-    /// The voters of a new group. Nodes that are `avoided` are taken only if the spread needs them.
-    pub fn choose(&self, voters: usize, seed: u64, is_avoided: impl Fn(usize) -> bool) -> Vec<usize> {
-        let (limits, mut chosen) = (self.limits(voters), Vec::new());
+    /// The voters of a new group. Avoided nodes are taken only if the spread needs them.
+    pub fn choose(&self, voters: usize, seed: u64, avoidance: impl Fn(SiteIndex) -> Avoidance) -> Vec<SiteIndex> {
+        let limits = self.limits(voters);
+        let mut chosen = Vec::new();
         for _ in 0..voters {
-            let rank = |site: usize| {
+            let rank = |site: SiteIndex| {
                 let breach = self.admits(limits, &chosen, None, site)?;
-                Some((is_avoided(site), breach, self.cost(site), shuffled(seed, site), site))
+                Some((avoidance(site), breach, self.cost(site), shuffled(seed, site), site))
             };
             let best = self.eligible().filter_map(rank).min();
             chosen.extend(best.map(|(.., site)| site));
@@ -176,16 +215,17 @@ impl Site {
 }
 
 /// Breaks ties differently for each shard. Otherwise the same nodes would share all their shards, and few could take part in a repair.
-pub fn shuffled(seed: u64, site: usize) -> u64 {
+pub fn shuffled(seed: u64, site: SiteIndex) -> u64 {
     let mut hasher = DefaultHasher::new();
     (seed, site).hash(&mut hasher);
     hasher.finish()
 }
 
 impl Catalog {
-    /// Places the automatic shards that a file adds, if possible not on the `silent` nodes.
-    pub fn first_members(&self, file: &ShardsConfig, silent: &BTreeSet<NodeName>) -> FirstMembers {
-        let (mut layout, mut new) = (Layout::of_file(file), Vec::new());
+    /// Places the automatic shards that a file adds. `avoidance` rates a node for a number of them.
+    pub fn first_members(&self, file: &ShardsConfig, avoidance: impl Fn(&NodeName, u32) -> Avoidance) -> FirstMembers {
+        let mut layout = Layout::of_file(file);
+        let mut new = Vec::new();
         for shard in self.wanted_shards(file) {
             let nodes = match (shard.settings.automatic_voters, self.shard_named(&shard.name)) {
                 (None, _) => shard.nodes,
@@ -197,11 +237,16 @@ impl Catalog {
             };
             layout.count(&Vec::from_iter(nodes.iter().filter_map(|node| layout.site(node))));
         }
-        let (mut members, mut led) = (FirstMembers::new(), vec![0; layout.sites.len()]);
+        let mut members = FirstMembers::new();
+        let mut led: TiVec<SiteIndex, u32> = ti_vec![0; layout.sites.len()];
+        let mut taken = led.clone();
         for (seed, (name, voters)) in (self.next_shard.0..).zip(new) {
-            let mut sites = layout.choose(voters, seed, |site| silent.contains(&layout.sites[site].name));
+            let mut sites = layout.choose(voters, seed, |site| avoidance(&layout.sites[site].name, taken[site] + 1));
             sites.sort_by_key(|site| (!layout.sites[*site].is_in_leader_zone, led[*site]));
-            sites.first().into_iter().for_each(|leader| led[*leader] += 1);
+            if let Some(leader) = sites.first() {
+                led[*leader] += 1;
+            }
+            sites.iter().for_each(|site| taken[*site] += 1);
             layout.count(&sites);
             members.insert(name, layout.names(&sites));
         }

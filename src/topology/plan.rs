@@ -111,7 +111,16 @@ pub struct Parting {
 
 impl Plan {
     pub fn of(catalog: &Catalog, file: &ShardsConfig) -> Self {
+        Self::of_outcome(catalog, file, accepting(catalog, file))
+    }
+
+    /// Like [`Self::of`], if `placed` is the catalog with the members that the new automatic shards would really get.
+    pub fn as_placed(catalog: &Catalog, file: &ShardsConfig, placed: Option<&Catalog>) -> Self {
         let (after, outcome) = accepting(catalog, file);
+        Self::of_outcome(catalog, file, (placed.cloned().unwrap_or(after), outcome))
+    }
+
+    fn of_outcome(catalog: &Catalog, file: &ShardsConfig, (after, outcome): (Catalog, CatalogOutcome)) -> Self {
         let mut plan = Self {
             accepted: catalog.version,
             version: file.version,

@@ -40,6 +40,21 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
     let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
     let [old_sizes, new_sizes] = [before, after].map(|catalog| final_sizes(catalog, present, usage));
     let policy = after.memory.config.policy;
+    let limit_of = |node: &NodeName| {
+        own_limits(reports.iter().find(|report| report.node == *node), before).data_limit_bytes(before.memory.config)
+    };
+    let shards_on = |catalog: &Catalog, node: &NodeName| {
+        Vec::from_iter(catalog.data_shards().iter().filter(|it| it.replica_on(node).is_some()).map(|it| it.id))
+    };
+    // A node that takes exactly the shards of an equal one is no fuller than that one was.
+    let is_successor = |node: &NodeName| {
+        let is_predecessor = |old: &NodeName| {
+            shards_on(after, old).is_empty()
+                && shards_on(before, old) == shards_on(after, node)
+                && lower_limit(limit_of(old), limit_of(node)) == limit_of(old)
+        };
+        shards_on(before, node).is_empty() && old_sizes == new_sizes && before.nodes.keys().any(is_predecessor)
+    };
     let excess = |node: &NodeName| {
         let own = own_limits(reports.iter().find(|report| report.node == *node), before);
         let [old_limit, limit_bytes] = [before, after].map(|catalog| own.data_limit_bytes(catalog.memory.config));
@@ -55,7 +70,7 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
         let peak = new + leaving.map(|(shard, _)| present(shard.id)).sum::<u64>();
         let (grows, is_lowered) = (peak > old.max(now), lower_limit(old_limit, limit_bytes) != old_limit);
         let is_transient = new <= limit_bytes;
-        (limit_bytes > 0 && peak > limit_bytes && (grows || is_lowered)).then(|| Excess {
+        (limit_bytes > 0 && peak > limit_bytes && (grows && !is_successor(node) || is_lowered)).then(|| Excess {
             node: node.clone(),
             bytes: if is_transient { peak } else { new },
             limit_bytes,

@@ -12,12 +12,14 @@ use std::time::Duration;
 
 pub use self::lost::is_lost;
 use super::operator::{Operator, Target};
+use crate::cluster_view::autopilot;
 use crate::net::concurrently;
 use crate::protocol::internal::control::{
     ControlReply, ControlRequest, Hindrance, NodeReport, ReplicaReport, SlotUsage,
 };
 use crate::protocol::internal::frame::Role;
 use crate::topology::config::{CATALOG_NAME, Risk};
+use crate::topology::placement::FirstMembers;
 use crate::topology::{Catalog, NodeName, ShardId, ShardName, ShardsConfig};
 
 /// How long a node may take to report. Without its report, sizes are estimated.
@@ -56,13 +58,23 @@ impl Transition<'_> {
 
     /// Asks the nodes that the edit adds for their reports, which `reports` lack.
     pub async fn complete(self, operator: &Operator, reports: &mut Vec<NodeReport>) {
+        let mut automatic = self.after.data_shards().iter().filter(|shard| shard.settings.automatic_voters.is_some());
+        let adds_automatic_shard = automatic.any(|shard| self.before.shard(shard.id).is_none());
         let is_new = |name: &NodeName| {
             !self.before.nodes.contains_key(name)
-                && self.after.replicas_on(name).any(|(shard, _)| shard.id != ShardId::CATALOG)
+                && (adds_automatic_shard || self.after.replicas_on(name).any(|(shard, _)| shard.id != ShardId::CATALOG))
                 && reports.iter().all(|report| report.node != *name)
         };
         let new: Vec<Target> = Target::of_config(self.file).into_iter().filter(|it| is_new(&it.node)).collect();
         reports.extend(ask_reports(operator, &new).await);
+    }
+
+    /// Places the edit's new automatic shards where they fit best, wherever `after` has them. Returns their members, and the catalog
+    /// with those. The `silent` nodes are the last resort.
+    pub fn placed(self, reports: &[NodeReport], silent: &BTreeSet<NodeName>) -> Option<(FirstMembers, Catalog)> {
+        let members = autopilot::first_members((self.before, self.after), self.file, reports, silent);
+        let after = self.before.after_placing(self.file, &members)?;
+        Some((members, after))
     }
 
     /// Asks the shards that give slots away for the sizes of their slots, unless no node has a limit.

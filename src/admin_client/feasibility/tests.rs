@@ -155,3 +155,14 @@ fn a_lost_shard_can_neither_be_emptied_nor_take_over_another() {
         assert_eq!(refusal("a:31 b:123", &reports), None, "other shards can still be repaired");
     }
 }
+
+#[test]
+fn a_node_above_its_limit_can_be_replaced_by_an_equal_one() {
+    let catalog = founded("", "a:1 b:1");
+    let mut reports = reports(&catalog, 1400);
+    let blocked =
+        |reports: &[NodeReport]| judge(&catalog, &file(2, "", "a:2 b:2"), reports, &SlotUsages::new()).hindrances.len();
+    assert_eq!(blocked(&reports), 0);
+    reports[1].own_limits = Some(OwnLimits { set_bytes: 1300, cgroup: None });
+    assert_eq!(blocked(&reports), 1);
+}

@@ -92,7 +92,7 @@ struct Recorder {
 pub async fn record(
     (archive, destination): (Archive, String),
     operator: Operator,
-    (file, catalog): (ShardsConfig, Catalog),
+    (path, file, catalog): (&std::path::Path, ShardsConfig, Catalog),
     options: BackupOptions,
     stop: CancellationToken,
 ) -> Result<Recorded, BackupError> {
@@ -102,7 +102,7 @@ pub async fn record(
             catalog.level
         )));
     }
-    let cluster = ReadCluster::new(operator, file, catalog);
+    let cluster = ReadCluster { path: Some(path.into()), ..ReadCluster::new(operator, file, catalog) };
     record_except(Vec::new(), (archive, Some(destination)), cluster, options, stop).await
 }
 

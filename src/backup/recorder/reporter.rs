@@ -17,7 +17,7 @@ use crate::protocol::internal::backup::BackupProgress;
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::reports::backups::{BackupHealth, BackupState};
 use crate::topology::catalog::backups::{BackupChange, BackupRecord};
-use crate::topology::gates::BACKUP_RECORDS_FROM;
+use crate::topology::gates::{BACKUP_RECORDS_FROM, OUTDATED_FILES_FROM};
 use crate::topology::{CatalogOutcome, LogIndex, ShardId};
 
 /// The maximum interval between reports to the nodes.
@@ -164,7 +164,10 @@ impl Reporter {
         let health = Some(facts.health(&self.options, self.cluster.clock.wall().get()));
         let Facts { backup, stored, next_shard, until_ms, .. } = facts;
         let until_ms = until_ms.filter(|_| self.destination.is_some());
-        let request = ControlRequest::Backup(BackupProgress { backup, stored, next_shard, until_ms, health });
+        let is_reported = self.cluster.catalog().level >= OUTDATED_FILES_FROM;
+        let file_trouble = if is_reported { self.cluster.file_trouble() } else { None };
+        let request =
+            ControlRequest::Backup(BackupProgress { backup, stored, next_shard, until_ms, health, file_trouble });
         self.cluster.operator.ask_all_within(&self.cluster.nodes(), &request, PATIENCE).await;
     }
 

@@ -3,18 +3,39 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use typed_index_collections::TiVec;
+
 use crate::cluster_view::routing::LAG_ENTRIES_MAX;
 use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
+use crate::topology::placement::SiteIndex;
 use crate::topology::{Catalog, NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
+
+/// A group's position among the catalog's shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct GroupIndex(usize);
+
+impl GroupIndex {
+    pub const CATALOG: Self = Self(0);
+}
+
+impl From<usize> for GroupIndex {
+    fn from(position: usize) -> Self {
+        Self(position)
+    }
+}
+
+impl From<GroupIndex> for usize {
+    fn from(group: GroupIndex) -> Self {
+        group.0
+    }
+}
 
 /// A cluster at one moment. It belongs to the catalog that it was made for.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// In the order of the catalog's nodes.
-    pub(super) nodes: Vec<NodeFacts>,
-    /// In the order of the catalog's groups.
-    pub(super) groups: Vec<GroupFacts>,
+    pub(super) nodes: TiVec<SiteIndex, NodeFacts>,
+    pub(super) groups: TiVec<GroupIndex, GroupFacts>,
     pub(super) releases_differ: bool,
 }
 
@@ -24,13 +45,15 @@ pub(super) struct NodeFacts {
     pub responds: bool,
     /// Whether it responds, or a leader of one of its shards hears it.
     pub is_heard: bool,
+    /// If so, its replicas store nothing.
+    pub disk_is_full: bool,
     pub data_bytes: u64,
     /// Zero means no limit.
     pub limit_bytes: u64,
     /// What its disk can take beyond its reserve, if that is known.
     pub disk_room_bytes: Option<u64>,
-    /// The silence that is counted against it (A5).
-    pub silence: Duration,
+    /// For how long it counts as not working (A5).
+    pub downtime: Duration,
     /// Whether a move to it has stalled lately.
     pub has_failed: bool,
 }
@@ -92,10 +115,26 @@ impl Facts {
         }
     }
 
-    /// Takes the silence that the planner has counted, for a dry run.
-    pub fn count_silence(&mut self, catalog: &Catalog, silent_ms: &BTreeMap<NodeName, u64>) {
-        for (name, node) in catalog.nodes.keys().zip(&mut self.nodes) {
-            node.silence = Duration::from_millis(silent_ms.get(name).copied().unwrap_or(0));
+    /// Like [`Self::of`], with the downtime that the planner has counted, for a dry run.
+    pub fn as_planned<'a>(catalog: &Catalog, reports: impl IntoIterator<Item = &'a NodeReport>) -> Self {
+        let reports = Vec::from_iter(reports);
+        let mut facts = Self::of(catalog, reports.iter().copied());
+        let Some(round) = reports.iter().find_map(|report| report.placement.round.as_ref()) else { return facts };
+        for (name, node) in catalog.nodes.keys().zip(&mut facts.nodes) {
+            node.downtime = Duration::from_millis(round.silent_ms.get(name).copied().unwrap_or(0));
+        }
+        facts
+    }
+
+    /// Takes the facts of nodes that have not registered yet from their reports, where there are any.
+    pub(super) fn add_new_nodes(&mut self, catalog: &Catalog, reports: &[NodeReport]) {
+        for ((name, record), node) in catalog.nodes.iter().zip(&mut self.nodes) {
+            if record.incarnation.is_none()
+                && let Some(report) = reports.iter().find(|report| report.node == *name)
+            {
+                let on_host = catalog.nodes.values().filter(|other| other.host() == record.host()).count();
+                *node = NodeFacts::of(report, on_host as u64);
+            }
         }
     }
 
@@ -106,7 +145,7 @@ impl Facts {
         let fresh = NodeFacts { responds: true, is_heard: true, limit_bytes, ..NodeFacts::default() };
         let has_run = |name: &NodeName| before.nodes.get(name).is_some_and(|node| node.incarnation.is_some());
         let node = |name: &NodeName| if has_run(name) { known[name].clone() } else { fresh.clone() };
-        let mut facts = Self { nodes: after.nodes.keys().map(node).collect(), groups: Vec::new(), ..*self };
+        let mut facts = Self { nodes: after.nodes.keys().map(node).collect(), groups: TiVec::new(), ..*self };
         let old: BTreeMap<ShardId, &GroupFacts> = before.shards.iter().map(|it| it.id).zip(&self.groups).collect();
         let is_resharded = before.targets != after.targets;
         let slot_bytes = self.groups.iter().map(|it| it.bytes).sum::<u64>() / crate::topology::SLOT_COUNT as u64;
@@ -136,8 +175,14 @@ impl Facts {
 }
 
 impl NodeFacts {
+    /// Whether its replicas can store writes.
+    pub const fn works(&self) -> bool {
+        self.is_heard && !self.disk_is_full
+    }
+
     fn of(report: &NodeReport, nodes_on_host: u64) -> Self {
-        let (responds, disk) = (!report.placement.disk_hangs, report.disk);
+        let responds = !report.placement.disk_hangs;
+        let disk = report.disk;
         let limit_bytes = match report.data_limit_bytes() {
             0 => report.placement.machine_memory_bytes / nodes_on_host,
             bytes => bytes,
@@ -147,6 +192,7 @@ impl NodeFacts {
         Self {
             responds,
             is_heard: responds,
+            disk_is_full: disk.is_full,
             data_bytes: report.data_bytes(),
             limit_bytes,
             disk_room_bytes,
@@ -186,6 +232,10 @@ impl GroupFacts {
             bytes: if shard.id == ShardId::CATALOG { 0 } else { best.bytes },
             joiners: shard.replicas.iter().filter(|it| !best.voters.contains(&it.id)).map(joiner).collect(),
         }
+    }
+
+    pub fn joiner_on(&self, node: &NodeName) -> Option<&Joiner> {
+        self.joiners.iter().find(|joiner| joiner.replica.node == *node)
     }
 
     pub fn votes(&self, replica: ReplicaId) -> bool {

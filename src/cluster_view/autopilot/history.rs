@@ -1,4 +1,4 @@
-//! What the planner remembers between rounds: how long nodes have been silent, and whether copies advance.
+//! What the planner remembers between rounds: how long nodes have not worked, and whether copies advance.
 //!
 //! It starts empty with each leader of the catalog, and uses that leader's monotonic clock. So after a power cut no node looks dead (A5).
 
@@ -9,7 +9,7 @@ use super::facts::Facts;
 use crate::net::Moment;
 use crate::topology::{Catalog, Incarnation, NodeName, ReplicaId};
 
-/// Only so long without silence clears a node's record, so one that flaps is replaced in the end.
+/// Only so long without a fault clears a node's record, so one that flaps is replaced in the end.
 pub(super) const HEALTHY_FOR: Duration = Duration::from_secs(300);
 /// A copy that gets no further for so long has stalled.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(600);
@@ -28,8 +28,8 @@ pub struct History {
 #[derive(Debug, Default)]
 struct NodeHistory {
     incarnation: Option<Incarnation>,
-    silence: Duration,
-    was_silent: bool,
+    downtime: Duration,
+    was_down: bool,
     healthy_for: Duration,
     failed_at: Option<Moment>,
 }
@@ -54,17 +54,17 @@ impl History {
             if history.incarnation != record.incarnation {
                 *history = NodeHistory { incarnation: record.incarnation, ..NodeHistory::default() };
             }
-            if node.is_heard {
+            if node.works() {
                 history.healthy_for += passed;
             } else {
-                history.silence += if history.was_silent { passed } else { Duration::ZERO };
+                history.downtime += if history.was_down { passed } else { Duration::ZERO };
                 history.healthy_for = Duration::ZERO;
             }
             if history.healthy_for >= HEALTHY_FOR {
-                history.silence = Duration::ZERO;
+                history.downtime = Duration::ZERO;
             }
-            history.was_silent = !node.is_heard;
-            node.silence = history.silence;
+            history.was_down = !node.works();
+            node.downtime = history.downtime;
             node.has_failed = history.failed_at.is_some_and(|at| now.since(at) < FAILED_TARGET_RESTS);
         }
     }
@@ -77,12 +77,15 @@ impl History {
                 let is_nearer = joiner.lag.is_some_and(|lag| copy.lag.is_none_or(|least| lag < least));
                 if is_nearer || joiner.received_bytes > copy.received_bytes {
                     copy.received_bytes = copy.received_bytes.max(joiner.received_bytes);
-                    (copy.lag, copy.idle_for) = (if is_nearer { joiner.lag } else { copy.lag }, Duration::ZERO);
+                    copy.lag = if is_nearer { joiner.lag } else { copy.lag };
+                    copy.idle_for = Duration::ZERO;
                 } else if group.leader.is_some() {
                     copy.idle_for += passed;
                 }
                 joiner.is_stalled = copy.idle_for >= STALLED_AFTER;
-                if let Some(node) = self.nodes.get_mut(&joiner.replica.node).filter(|_| joiner.is_stalled) {
+                if joiner.is_stalled
+                    && let Some(node) = self.nodes.get_mut(&joiner.replica.node)
+                {
                     node.failed_at = Some(now);
                 }
                 self.copies.insert(joiner.replica.id, copy);

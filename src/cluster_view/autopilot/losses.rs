@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::facts::{Facts, GroupFacts};
+use super::facts::{Facts, GroupFacts, GroupIndex};
 use super::planner::Planner;
+use crate::topology::placement::SiteIndex;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardName, ShardRecord};
 
 /// The effect of losing one zone or one host.
@@ -32,24 +33,28 @@ impl Loss {
 
 /// All zones, and then all hosts.
 pub fn losses(catalog: &Catalog, facts: &Facts) -> Vec<Loss> {
-    let mut domains: BTreeMap<(bool, String), Vec<usize>> = BTreeMap::new();
-    for (site, node) in catalog.nodes.values().enumerate() {
-        let zone = node.zone.clone().map(|zone| (false, zone));
-        zone.into_iter().chain([(true, node.host())]).for_each(|domain| domains.entry(domain).or_default().push(site));
+    let mut domains: BTreeMap<(bool, String), Vec<SiteIndex>> = BTreeMap::new();
+    for (site, node) in facts.nodes.keys().zip(catalog.nodes.values()) {
+        if let Some(zone) = &node.zone {
+            domains.entry((false, zone.clone())).or_default().push(site);
+        }
+        domains.entry((true, node.host())).or_default().push(site);
     }
-    let mut groups_on: BTreeMap<&NodeName, Vec<usize>> = BTreeMap::new();
-    for (group, shard) in catalog.shards.iter().enumerate() {
+    let mut groups_on: BTreeMap<&NodeName, Vec<GroupIndex>> = BTreeMap::new();
+    for (group, shard) in facts.groups.keys().zip(&catalog.shards) {
         shard.all_replicas().for_each(|replica| groups_on.entry(&replica.node).or_default().push(group));
     }
     let planner = Planner::new(catalog, facts, None);
-    let names = |groups: BTreeSet<usize>| groups.into_iter().map(|group| catalog.shards[group].name.clone()).collect();
-    let loss = |((is_host, name), sites): ((bool, String), Vec<usize>)| {
+    let names =
+        |groups: BTreeSet<GroupIndex>| groups.into_iter().map(|group| planner.shard(group).name.clone()).collect();
+    let loss = |((is_host, name), sites): ((bool, String), Vec<SiteIndex>)| {
         let lost: BTreeSet<&NodeName> = sites.iter().map(|site| planner.name(*site)).collect();
-        let mut stops: BTreeSet<usize> =
+        let mut stops: BTreeSet<GroupIndex> =
             lost.iter().filter_map(|node| groups_on.get(node)).flatten().copied().collect();
         stops.retain(|group| {
-            let (shard, facts) = (&catalog.shards[*group], &facts.groups[*group]);
-            has_majority(shard, facts, &BTreeSet::new()) && !has_majority(shard, facts, &lost)
+            let survives =
+                |lost: &BTreeSet<&NodeName>| has_majority(planner.shard(*group), &facts.groups[*group], lost);
+            survives(&BTreeSet::new()) && !survives(&lost)
         });
         let without_room = planner.clone().without_room_after_losing(&sites).difference(&stops).copied().collect();
         Loss {

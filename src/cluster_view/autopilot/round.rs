@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::facts::{Facts, GroupFacts};
+use super::admission::{Admission, Verdict};
+use super::facts::{Facts, GroupFacts, GroupIndex};
 use super::losses::{Loss, losses};
 use super::planner::{Move, Obstacle, Plan, Planner};
 use crate::protocol::prose::{count_of, size};
 use crate::protocol::reports::autopilot::{RoundReport, RunningMove, Waiting};
 use crate::topology::catalog::autopilot::{Decision, Motive, Premise};
-use crate::topology::placement::Layout;
+use crate::topology::placement::{Layout, SiteIndex};
 use crate::topology::{Catalog, CatalogCommand, NodeName, ShardId, ShardName, ShardRecord};
 
-/// The snapshots that a node sends at a time. It receives one (A7).
-const SENT_MAX: usize = 2;
 /// A forecast plans again until nothing is left, because a plan may miss moves that its own moves made possible.
 const PLANS_MAX: usize = 8;
 
@@ -38,9 +37,11 @@ impl Waits {
         }
     }
 
-    fn of(catalog: &Catalog, obstacles: Vec<(usize, Motive, Obstacle)>) -> Self {
+    fn of(planner: &Planner<'_>, obstacles: Vec<(GroupIndex, Motive, Obstacle)>) -> Self {
         let mut waits = Self::default();
-        obstacles.into_iter().for_each(|(group, motive, obstacle)| waits.add(&catalog.shards[group], motive, obstacle));
+        for (group, motive, obstacle) in obstacles {
+            waits.add(planner.shard(group), motive, obstacle);
+        }
         waits
     }
 
@@ -55,120 +56,67 @@ impl Waits {
     }
 }
 
-/// The snapshots that are on their way, by node.
-struct Traffic {
-    received: Vec<usize>,
-    sent: Vec<usize>,
-}
-
-impl Traffic {
-    fn of(layout: &Layout, facts: &Facts) -> Self {
-        let mut traffic = Self { received: vec![0; facts.nodes.len()], sent: vec![0; facts.nodes.len()] };
-        for group in &facts.groups {
-            // A copy that cannot advance must not hold up the others.
-            for joiner in group.joiners.iter().filter(|joiner| !joiner.is_stalled) {
-                let sender = group.leader.as_ref().and_then(|leader| layout.site(leader));
-                let receiver = layout.site(&joiner.replica.node).filter(|site| facts.nodes[*site].is_heard);
-                sender.zip(receiver).into_iter().for_each(|(sender, receiver)| traffic.count(sender, receiver));
-            }
-        }
-        traffic
-    }
-
-    fn count(&mut self, sender: usize, receiver: usize) {
-        self.sent[sender] += 1;
-        self.received[receiver] += 1;
-    }
-
-    fn admit(&mut self, sender: usize, receiver: usize) -> bool {
-        let is_free = self.sent[sender] < SENT_MAX && self.received[receiver] == 0;
-        if is_free {
-            self.count(sender, receiver);
-        }
-        is_free
-    }
-}
-
 impl Round {
     pub fn of(catalog: &Catalog, facts: &Facts, now_ms: u64) -> Self {
         let mut planner = Planner::new(catalog, facts, Some(now_ms));
         let Plan { moves, obstacles } = planner.plan();
+        let mut waits = Waits::of(&planner, obstacles);
         // This layout has only the moves that have started.
-        let (mut layout, mut waits) = (Layout::of(catalog), Waits::of(catalog, obstacles));
-        let (mut traffic, mut commands) = (Traffic::of(&layout, facts), Vec::new());
-        let (mut queued, mut is_urgent_queued, mut waiting_groups) = (0, false, vec![false; facts.groups.len()]);
+        let mut layout = Layout::of(catalog);
+        let mut admission = Admission::new(&planner, facts, &layout);
+        let mut commands = Vec::new();
+        let mut queued = 0;
         for planned in &moves {
-            let Move { group, motive, from, to, .. } = *planned;
-            let (shard, is_optional) = (&catalog.shards[group], motive >= Motive::Relieve);
-            let unready =
-                to.filter(|to| motive != Motive::Undo && !planner.is_ready(*to)).map(|to| planner.judge(to).1);
-            let upgrade = (is_optional && facts.releases_differ).then(|| "the nodes run different releases".to_owned());
-            if let Some(reason) = unready.or(upgrade) {
-                waits.add(shard, motive, Obstacle::Passing(reason));
-                waiting_groups[group] = true;
-                continue;
+            let shard = planner.shard(planned.group);
+            match admission.admit(planned, &layout) {
+                Verdict::Starts => {
+                    let decision = decide(&planner, &mut layout, facts, planned, now_ms);
+                    commands.push(CatalogCommand::Place { premise: Premise::of(catalog, shard), decision });
+                }
+                Verdict::Queued => queued += 1,
+                Verdict::Later => {}
+                Verdict::Waits(obstacle) => waits.add(shard, planned.motive, obstacle),
             }
-            // One change for each shard at a time, because its leader pairs any learner with any leaving voter.
-            let is_idle = shard.leaving.is_empty() && facts.groups[group].joiners.is_empty();
-            let is_due = planned.is_first
-                && (is_idle || from.is_some_and(|from| !is_optional && planner.is_joiner(group, from)));
-            if planned.is_first && !is_due && motive <= Motive::Resize && planner.is_stuck(group) {
-                let reason = "an earlier copy has stalled, and no other node can take it. Add one".to_owned();
-                waits.add(shard, motive, Obstacle::Blocked(reason));
-                continue;
-            }
-            let is_useful =
-                motive != Motive::Balance || from.zip(to).is_some_and(|(from, to)| layout.is_evener(from, to));
-            let sender = facts.groups[group].leader.as_ref().and_then(|leader| layout.site(leader));
-            let copy = sender.zip(to).filter(|_| motive != Motive::Undo);
-            if !is_due
-                || !is_useful
-                || is_optional && is_urgent_queued
-                || copy.is_some_and(|(by, to)| !traffic.admit(by, to))
-            {
-                queued += usize::from(is_useful && !waiting_groups[group]);
-                is_urgent_queued |= is_due && !is_optional;
-                continue;
-            }
-            let decision = decide(&planner, &mut layout, shard, &facts.groups[group], planned, now_ms);
-            commands.push(CatalogCommand::Place { premise: Premise::of(catalog, shard), decision });
         }
-        let silent =
-            catalog.nodes.keys().zip(&facts.nodes).filter(|(_, node)| !node.is_heard || !node.silence.is_zero());
-        let report = RoundReport {
-            version: catalog.version,
-            silent_ms: silent.map(|(name, node)| (name.clone(), node.silence.as_millis() as u64)).collect(),
-            running: catalog.shards.iter().zip(&facts.groups).filter_map(|(shard, it)| running(shard, it)).collect(),
-            queued: queued + commands.len(),
-            waiting: waits.into_list(),
-        };
+        let report = report(catalog, facts, queued + commands.len(), waits);
         Self { commands, report }
     }
 }
 
+fn report(catalog: &Catalog, facts: &Facts, queued: usize, waits: Waits) -> RoundReport {
+    let down = catalog.nodes.keys().zip(&facts.nodes).filter(|(_, node)| !node.works() || !node.downtime.is_zero());
+    RoundReport {
+        version: catalog.version,
+        silent_ms: down.map(|(name, node)| (name.clone(), node.downtime.as_millis() as u64)).collect(),
+        running: catalog.shards.iter().zip(&facts.groups).filter_map(|(shard, it)| running(shard, it)).collect(),
+        queued,
+        waiting: waits.into_list(),
+    }
+}
+
 /// Words a move, and counts it in `layout`.
-fn decide(
-    planner: &Planner<'_>,
-    layout: &mut Layout,
-    shard: &ShardRecord,
-    facts: &GroupFacts,
-    planned: &Move,
-    at_ms: u64,
-) -> Decision {
-    let Move { motive, from, to, .. } = *planned;
-    let has = |site: usize| {
+fn decide(planner: &Planner<'_>, layout: &mut Layout, facts: &Facts, planned: &Move, at_ms: u64) -> Decision {
+    let Move { group, motive, from, to, .. } = *planned;
+    let shard = planner.shard(group);
+    let has = |site: SiteIndex| {
         format!("{} has {}", planner.name(site), count_of(layout.sites[site].replicas as usize, "replica"))
     };
-    let copied_to = to.filter(|_| motive != Motive::Undo);
-    let cause = from.filter(|_| motive == Motive::Balance).map_or_else(|| planned.cause.clone(), has);
-    let reason = copied_to.map_or_else(|| cause.clone(), |to| format!("{cause}; {}", has(to)));
+    let cause = match from {
+        Some(from) if motive == Motive::Balance => has(from),
+        _ => planned.cause.clone(),
+    };
+    let reason = planned.copied_to().map_or_else(|| cause.clone(), |to| format!("{cause}; {}", has(to)));
     if shard.id != ShardId::CATALOG && !shard.closing {
-        from.into_iter().for_each(|from| layout.sites[from].replicas = layout.sites[from].replicas.saturating_sub(1));
-        to.into_iter().for_each(|to| layout.sites[to].replicas += 1);
+        if let Some(from) = from {
+            layout.sites[from].replicas = layout.sites[from].replicas.saturating_sub(1);
+        }
+        if let Some(to) = to {
+            layout.sites[to].replicas += 1;
+        }
     }
-    let [from, to] = [from, to].map(|site| site.map(|site| planner.name(site).clone()));
-    let bytes = copied_to.map_or(0, |_| facts.bytes);
-    Decision { at_ms, motive, shard: shard.name.clone(), from, to, bytes, reason }
+    let name = |site| planner.name(site).clone();
+    let bytes = planned.copied_to().map_or(0, |_| facts.groups[group].bytes);
+    Decision { at_ms, motive, shard: shard.name.clone(), from: from.map(name), to: to.map(name), bytes, reason }
 }
 
 fn running(shard: &ShardRecord, facts: &GroupFacts) -> Option<RunningMove> {
@@ -207,28 +155,30 @@ pub struct Forecast {
 
 impl Forecast {
     pub fn of(before: &Catalog, after: &Catalog, facts: &Facts) -> Self {
-        let (mut catalog, mut facts) = (after.clone(), facts.after_edit(before, after));
+        let mut catalog = after.clone();
+        let mut facts = facts.after_edit(before, after);
         catalog.autopilot.pauses.clear();
-        let (mut moves, mut waiting) = (Vec::new(), Vec::new());
+        let mut moves = Vec::new();
+        let mut waiting = Vec::new();
         for _ in 0..PLANS_MAX {
-            let (mut planner, mut layout) = (Planner::new(&catalog, &facts, None), Layout::of(&catalog));
+            let mut planner = Planner::new(&catalog, &facts, None);
+            let mut layout = Layout::of(&catalog);
             let plan = planner.plan();
-            let word =
-                |it: &Move| decide(&planner, &mut layout, &catalog.shards[it.group], &facts.groups[it.group], it, 0);
-            let decisions: Vec<Decision> = plan.moves.iter().map(word).collect();
-            waiting = Waits::of(&catalog, plan.obstacles).into_list();
+            let decisions = Vec::from_iter(plan.moves.iter().map(|it| decide(&planner, &mut layout, &facts, it, 0)));
+            waiting = Waits::of(&planner, plan.obstacles).into_list();
             if decisions.is_empty() {
                 break;
             }
             for (planned, decision) in plan.moves.iter().zip(decisions) {
-                let (premise, bytes) =
-                    (Premise::of(&catalog, &catalog.shards[planned.group]), facts.groups[planned.group].bytes);
+                let premise = Premise::of(&catalog, &catalog.shards[usize::from(planned.group)]);
                 catalog.apply(&CatalogCommand::Place { premise, decision: decision.clone() });
-                planned
-                    .from
-                    .into_iter()
-                    .for_each(|from| facts.nodes[from].data_bytes = facts.nodes[from].data_bytes.saturating_sub(bytes));
-                planned.to.into_iter().for_each(|to| facts.nodes[to].data_bytes += bytes);
+                let bytes = facts.groups[planned.group].bytes;
+                if let Some(from) = planned.from {
+                    facts.nodes[from].data_bytes = facts.nodes[from].data_bytes.saturating_sub(bytes);
+                }
+                if let Some(to) = planned.to {
+                    facts.nodes[to].data_bytes += bytes;
+                }
                 moves.push(decision);
             }
             catalog.shards.iter_mut().for_each(|shard| shard.leaving.clear());

@@ -100,7 +100,7 @@ impl Group {
             let progress = raft.prs().get(id.0)?;
             let (sent, is_active) = (LogIndex(resumes_after(progress)), progress.recent_active);
             let position = if progress.state == ProgressState::Replicate { LogIndex(progress.matched) } else { sent };
-            let is_gone = sent < store.log_start();
+            let is_gone = sent < store.log_start() || self.awaits_new_snapshot(id, progress);
             let stage = match progress.state {
                 ProgressState::Snapshot => LagStage::Snapshot,
                 _ if is_gone => LagStage::NeedsSnapshot,
@@ -129,7 +129,8 @@ impl Group {
             return None;
         }
         let start = self.raw.store().log_start().0;
-        let served = self.raw.raft.prs().iter().map(|(_, it)| it).filter(|it| resumes_after(it) >= start);
+        let with_log = self.raw.raft.prs().iter().filter(|(id, it)| !self.awaits_new_snapshot(ReplicaId(**id), it));
+        let served = with_log.map(|(_, it)| it).filter(|it| resumes_after(it) >= start);
         // What was sent after `matched` may be lost, and a probe may be rejected.
         let has = served.map(|it| if it.state == ProgressState::Snapshot { it.pending_snapshot } else { it.matched });
         Some(LogIndex(has.fold(self.committed().0, u64::min)))

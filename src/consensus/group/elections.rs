@@ -31,6 +31,7 @@ impl Group {
     pub fn tick(&mut self) {
         self.quiet_ticks = self.quiet_ticks.saturating_sub(1);
         self.ask_the_others();
+        self.tick_relay();
         let raft = &self.raw.raft;
         self.succession.tick(self.committed(), raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));
         // Until a snapshot is on disk, raft-rs would look for the entries before it when it campaigns.

@@ -6,6 +6,7 @@ use raft::eraftpb::ConfState;
 use super::super::change::conf_change;
 use super::super::{LeaderView, MemberChange, Members, MembershipStep, Standstill, left_to_do, next_step};
 use super::{Group, ProposeError};
+use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId, Revision};
 
 impl Group {
@@ -82,6 +83,23 @@ impl Group {
         self.knows_members() && self.applied().index > self.members_told_after
     }
 
+    /// Whether it votes, and the group no longer depends on a member that it replaces. Until then, a group of three that has lost that
+    /// member still needs both others.
+    pub fn is_full_voter(&self) -> bool {
+        if planted::is(Bug::NewcomerVotesEarly) {
+            return self.votes();
+        }
+        let is_leaving = self.votes() && !self.members().voters.contains(&ReplicaId(self.raw.raft.id));
+        let is_unsettled = self.is_newcomer && self.applied().index <= self.members_at;
+        is_leaving || self.votes_in_all_quorums() && !is_unsettled
+    }
+
+    fn votes_in_all_quorums(&self) -> bool {
+        let Members { voters, voters_outgoing, .. } = self.members();
+        let me = ReplicaId(self.raw.raft.id);
+        voters.contains(&me) && (voters_outgoing.is_empty() || voters_outgoing.contains(&me))
+    }
+
     fn knows_members(&self) -> bool {
         self.leads_surely() && !self.changes_members()
     }
@@ -96,6 +114,7 @@ impl Group {
 
     pub(super) fn set_members(&mut self, index: u64, applied: raft::Result<ConfState>, by: Revision) {
         self.members_at = LogIndex(index);
+        self.is_newcomer = !self.votes_in_all_quorums();
         self.members_told_after = self.last_index();
         // raft-rs rejects an impossible change (removing the last voter) identically on all replicas.
         if let Ok(conf) = applied {

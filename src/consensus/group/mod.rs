@@ -8,6 +8,7 @@ mod elections;
 mod member_changes;
 mod read_index;
 mod ready;
+mod relay;
 mod succession;
 mod transfer;
 mod voter_time;
@@ -102,6 +103,8 @@ pub struct Group {
     members_at: LogIndex,
     /// The end of the log when that change was applied. A follower that has a later entry knows the membership too.
     members_told_after: LogIndex,
+    /// Whether that change was the promotion of this replica, or ended the joint consensus that promoted it.
+    is_newcomer: bool,
     /// The last term in which this leader began a leadership transfer.
     transferred_in: Option<Term>,
     /// The term of the last election that a leader asked this replica to start.
@@ -119,6 +122,7 @@ pub struct Group {
     /// The last entry that no member needs, according to the leader's last heartbeat.
     told_unneeded: LogIndex,
     damage: damage::Damage,
+    relay: relay::Relay,
     transfers: transfer::Transfers,
     /// A non-member wants the entries after this one.
     kept_after: Option<LogIndex>,
@@ -176,6 +180,7 @@ impl Group {
             installing: None,
             members_at: LogIndex(0),
             members_told_after: LogIndex(0),
+            is_newcomer: false,
             transferred_in: None,
             invited_to: None,
             stands_back: false,
@@ -188,6 +193,7 @@ impl Group {
             terms: DurableTerm::of(hard_state.term),
             told_unneeded: LogIndex(0),
             damage: damage::Damage::default(),
+            relay: relay::Relay::default(),
             transfers: transfer::Transfers::default(),
             kept_after: None,
             read_after: None,
@@ -200,6 +206,8 @@ impl Group {
             // Leaders of the first release send such appends.
             MessageType::MsgAppend => ready::is_misnumbered(&message),
             MessageType::MsgSnapshot => !self.accepts(&message),
+            // A follower whose read is confirmed takes the log's time for recent, but a relay logs no time.
+            MessageType::MsgReadIndex => self.relay.is_on() && self.raw.raft.state == StateRole::Leader,
             // This would start an election immediately, so the restriction in `tick` applies.
             MessageType::MsgTimeoutNow => self.installing.is_some() || self.declines,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.quiet_ticks > 0,
@@ -224,7 +232,10 @@ impl Group {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
             MessageType::MsgRequestVoteResponse => self.voter_times.receive(&message),
             MessageType::MsgHeartbeatResponse => self.drop_snapshot_request(&message),
-            MessageType::MsgTimeoutNow => self.invited_to = Some(Term(message.term + 1)),
+            // A damaged leader may be a relay, which has served nothing.
+            MessageType::MsgTimeoutNow if !self.damage.has(ReplicaId(message.from)) => {
+                self.invited_to = Some(Term(message.term + 1));
+            }
             _ => {}
         }
         let from = ReplicaId(message.from);
@@ -296,7 +307,7 @@ impl Group {
         Some(to)
     }
 
-    /// Whether it leads because the previous leader transferred the leadership to it.
+    /// Whether it leads because the previous leader, which was not damaged, transferred the leadership to it.
     pub fn leads_by_transfer(&self) -> bool {
         self.leads() && self.invited_to == Some(self.term())
     }
@@ -324,6 +335,9 @@ impl Group {
         if self.transfers.is_inherited(replica) {
             return;
         }
+        if self.raw.raft.prs().get(replica.0).is_some_and(|it| it.state == raft::ProgressState::Snapshot) {
+            self.note_outcome(replica, arrived);
+        }
         match arrived {
             true => self.raw.report_snapshot(replica.0, raft::SnapshotStatus::Finish),
             false => self.probe_after_failure(replica),
@@ -332,12 +346,12 @@ impl Group {
 
     /// Whether this replica leads, as far as it knows.
     pub fn leads(&self) -> bool {
-        self.raw.raft.state == StateRole::Leader && self.raw.raft.lead_transferee.is_none()
+        self.raw.raft.state == StateRole::Leader && self.raw.raft.lead_transferee.is_none() && !self.relay.is_on()
     }
 
     /// Whether this replica leads and has committed an entry of its term: only then does it know what is committed.
     pub fn leads_surely(&self) -> bool {
-        self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term()
+        self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term() && !self.relay.is_on()
     }
 
     /// This replica's period of leadership, provided that no other can be elected before the election timeout: no leadership transfer has

@@ -10,11 +10,11 @@
 //! Invariant: an inherited transfer never raises a match index. When the mark disappears, the leader probes at the snapshot's index.
 
 use raft::eraftpb::{Message, MessageType};
-use raft::{INVALID_ID, INVALID_INDEX, ProgressState, SnapshotStatus, StateRole};
+use raft::{INVALID_ID, INVALID_INDEX, Progress, ProgressState, SnapshotStatus, StateRole};
 
 use super::Group;
 use crate::planted::{self, Bug};
-use crate::topology::{LogIndex, ReplicaId};
+use crate::topology::{LogIndex, ReplicaId, Term};
 
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
@@ -24,6 +24,8 @@ pub(super) struct Transfers {
     is_idle: bool,
     /// The followers whose transfers this leader has inherited.
     inherited: Vec<ReplicaId>,
+    /// The followers to which this leader's own transfer has failed, each with the term.
+    failed: Vec<(ReplicaId, Term)>,
 }
 
 fn is_response(message: &Message) -> bool {
@@ -87,6 +89,22 @@ impl Group {
         }
     }
 
+    /// Notes how this leader's own transfer has ended.
+    pub(super) fn note_outcome(&mut self, follower: ReplicaId, has_arrived: bool) {
+        let term = self.term();
+        self.transfers.failed.retain(|(other, failed_in)| *other != follower && *failed_in == term);
+        if !has_arrived {
+            self.transfers.failed.push((follower, term));
+        }
+    }
+
+    /// Whether a follower needs another snapshot, although it is probed at the end of the log.
+    pub(super) fn awaits_new_snapshot(&self, follower: ReplicaId, progress: &Progress) -> bool {
+        progress.matched == 0
+            && progress.state == ProgressState::Probe
+            && self.transfers.failed.contains(&(follower, self.term()))
+    }
+
     pub const fn stop_receiving(&mut self) {
         self.transfers.incoming = None;
     }
@@ -138,6 +156,7 @@ impl Group {
             }
             self.transfers.inherited.retain(|other| *other != from);
             self.transfers.inherited.push(from);
+            self.transfers.failed.retain(|(other, _)| *other != from);
         }
     }
 }

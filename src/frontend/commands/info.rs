@@ -13,6 +13,7 @@ use crate::frontend::connection::subscriptions::LISTENER_FIELDS;
 use crate::frontend::routing::masters::ClusterPresence;
 use crate::protocol::command::lookup;
 use crate::protocol::reports::measures::HotKey;
+use crate::protocol::reports::room::NodeRoom;
 use crate::topology::Level;
 
 struct Section {
@@ -27,7 +28,7 @@ struct Section {
 enum Shown {
     Always,
     WithAll,
-    /// It contains key names, which tools that collect all sections must not receive.
+    /// It contains key names or may be very long, so tools that collect all sections must not receive it.
     Never,
 }
 
@@ -48,6 +49,7 @@ const SECTIONS: &[Section] = &[
     Section { name: "keyspace", heading: "Keyspace", shown: Shown::Always, write: keyspace },
     Section { name: "pontoon", heading: "Pontoon", shown: Shown::Always, write: pontoon },
     Section { name: "hotkeys", heading: "Hotkeys", shown: Shown::Never, write: hot_keys },
+    Section { name: "room", heading: "Room", shown: Shown::Never, write: room },
 ];
 
 /// The reply being built, and the data that its sections need.
@@ -66,6 +68,7 @@ struct Lines {
     percentiles: String,
     /// `None` if the client is not allowed to see all key names.
     hot_keys: Option<Arc<Vec<HotKey>>>,
+    rooms: Vec<NodeRoom>,
 }
 
 impl Lines {
@@ -106,6 +109,7 @@ impl Call<'_, '_> {
             master: (self.session.role() == PortRole::Replica).then(|| self.own_master()),
             percentiles: if all || asked("latencystats") { self.percentiles() } else { String::new() },
             hot_keys: (asked("hotkeys") && self.may_know_keys()).then(|| state.hot_keys.load_full()),
+            rooms: if asked("room") { self.context.process_info.rooms() } else { Vec::new() },
         };
         for section in SECTIONS {
             let shown = all && section.shown != Shown::Never
@@ -314,6 +318,12 @@ fn hot_keys(lines: &mut Lines, _: &ServerStats) {
             &format!("hotkey_{rank}"),
             format_args!("reads_per_second={reads},writes_per_second={writes},db={},key={key}", hot.database),
         );
+    }
+}
+
+fn room(lines: &mut Lines, _: &ServerStats) {
+    for (number, room) in std::mem::take(&mut lines.rooms).iter().enumerate() {
+        lines.put(&format!("node_{number}"), room);
     }
 }
 

@@ -59,6 +59,10 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
         self.backend.roster(self.now)
     }
 
+    fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
+        self.backend.rooms()
+    }
+
     fn is_ready(&self) -> bool {
         self.process.not_ready().is_none()
     }

@@ -120,6 +120,10 @@ pub trait ProcessInfo {
     fn roster(&self) -> Option<&[RosterEntry]> {
         Some(&[])
     }
+    /// The nodes in `INFO room`.
+    fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
+        Vec::new()
+    }
     /// Whether it passes its readiness check.
     fn is_ready(&self) -> bool {
         true

@@ -88,7 +88,13 @@ impl Frozen {
 
 /// The value of a key, as far as `RESTORE` can recreate it.
 pub enum DumpedValue {
-    Live { payload: Vec<u8>, expire_at_ms: Option<u64>, has_flags: bool },
+    /// `bytes` is what the key counts against a limit.
+    Live {
+        payload: Vec<u8>,
+        expire_at_ms: Option<u64>,
+        has_flags: bool,
+        bytes: u64,
+    },
     Expired,
     Queue,
 }
@@ -103,6 +109,7 @@ impl DumpedValue {
                 payload: super::dump(value, time),
                 expire_at_ms: record.expire_at.map(|at| time.date_of(at)),
                 has_flags: matches!(value, Value::String(text) if text.has_flags()),
+                bytes: record.bytes(),
             },
         }
     }

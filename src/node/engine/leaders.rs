@@ -20,6 +20,9 @@ use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 /// After this long without a leader, a shard accepts one on an unsuitable node.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
+/// After this long, it accepts a replica without state as a relay. Any replica with state gets its chance first.
+const RELAY_AFTER: Duration = Duration::from_secs(10);
+
 /// Ticks between two attempts to transfer leadership to a node with a better clock.
 pub(super) const CLOCK_TICKS: u64 = 40;
 
@@ -56,7 +59,10 @@ impl Engine {
             let is_wrong = is_unfit || is_far && replica.shard() != ShardId::CATALOG;
             // After so long without a leader, one on an unsuitable node is acceptable.
             let spares = replica.reads().is_leaderless_for(LEADERLESS_MAX, now) && !replica.log().must_not_lead();
-            replica.group_mut().stand_back((evicted || is_wrong) && !spares);
+            let may_relay = replica.log().may_relay();
+            let relays = may_relay && replica.reads().is_leaderless_for(RELAY_AFTER, now);
+            replica.group_mut().relay_only(may_relay);
+            replica.group_mut().stand_back((evicted || is_wrong) && !spares && !relays);
             // An evicted node still accepts a transfer, since the sender has better information.
             replica.group_mut().decline(is_wrong && !spares);
             if !evicted && !is_unfit {

@@ -96,6 +96,9 @@ impl Snapshots {
 
 /// Sends a snapshot message to a node, together with the state at its `index`.
 pub(super) fn send_snapshot(replica: &mut Replica, node: NodeName, message: Message, index: LogIndex) {
+    if replica.log().has_lost_state() {
+        return replica.group_mut().report_snapshot(ReplicaId(message.to), false);
+    }
     replica.stop_at(index, move |replica, actions| {
         let (shard, to, log) = (replica.shard(), ReplicaId(message.to), replica.log());
         // The state may have passed the index of a message that waited for the disk.

@@ -151,7 +151,7 @@ impl Replica {
     pub fn status(&self, now: Moment, wall: LogTime) -> ReplicaStatus {
         let role = if self.group().leads_surely() {
             Role::Leader
-        } else if self.group().votes() {
+        } else if self.group().is_full_voter() {
             Role::Follower
         } else {
             Role::Learner

@@ -260,6 +260,12 @@ impl AppliedLog {
         self.has_lost_state() || self.quarantine.is_stopped()
     }
 
+    /// Whether it may be elected only to pass on its log, because its store did not open.
+    pub fn may_relay(&self) -> bool {
+        let is_stopped = self.quarantine.is_stopped() && !planted::is(Bug::StoppedReplicaRelays);
+        self.has_lost_state() && !is_stopped && !self.has_failed() && self.group.members().voters.len() > 1
+    }
+
     pub const fn quarantine(&self) -> &Quarantine {
         &self.quarantine
     }

@@ -22,7 +22,8 @@ impl BackupReports {
             self.0.remove(0);
         }
         let (id, until_ms, health) = (progress.backup, progress.until_ms, progress.health.clone());
-        self.0.push((BackupReport { id, ago_ms: 0, until_ms, health }, now));
+        self.0
+            .push((BackupReport { id, ago_ms: 0, until_ms, health, file_trouble: progress.file_trouble.clone() }, now));
     }
 
     fn at(&self, now: Moment) -> Vec<BackupReport> {

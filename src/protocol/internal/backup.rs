@@ -90,6 +90,9 @@ pub struct BackupProgress {
     /// Release 0.2.0 neither sends nor reads this.
     #[serde(default)]
     pub health: Option<BackupHealth>,
+    /// Why it could not start again with its `shards.toml`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_trouble: Option<String>,
 }
 
 /// A position in the log of each shard.

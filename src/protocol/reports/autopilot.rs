@@ -27,7 +27,7 @@ pub struct PlacementReport {
 pub struct RoundReport {
     /// The version of the file that it followed.
     pub version: u64,
-    /// How much silence is counted against each node that is silent, or has been lately.
+    /// How much downtime is counted against each node that is silent or has a full disk, now or lately.
     pub silent_ms: BTreeMap<NodeName, u64>,
     pub running: Vec<RunningMove>,
     /// The moves that start as soon as their nodes and shards are free.
@@ -56,8 +56,9 @@ pub struct Waiting {
 }
 
 impl RoundReport {
-    pub fn blocked_repairs(&self) -> impl Iterator<Item = &Waiting> {
-        self.waiting.iter().filter(|waiting| waiting.is_blocked && waiting.motive == Motive::Repair)
+    /// The moves that raise an alert. A node that cannot give data away has the alert about its memory.
+    pub fn blocked(&self) -> impl Iterator<Item = &Waiting> {
+        self.waiting.iter().filter(|waiting| waiting.is_blocked && !waiting.motive.is_optional())
     }
 }
 

@@ -52,6 +52,9 @@ pub struct BackupReport {
     pub until_ms: Option<u64>,
     /// Release 0.2.0 reports none.
     pub health: Option<BackupHealth>,
+    /// Why it could not start again with its `shards.toml`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_trouble: Option<String>,
 }
 
 impl BackupReport {
@@ -76,6 +79,9 @@ pub struct BackupSummary {
     pub until_ms: Option<u64>,
     /// The age of its last report, if it has reported since the nodes started.
     pub silent_ms: Option<u64>,
+    /// Why it could not start again with its `shards.toml`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_trouble: Option<String>,
 }
 
 impl BackupSummary {
@@ -96,6 +102,7 @@ impl BackupSummary {
                 health,
                 until_ms: report.map_or(record.until_ms, |report| report.until_ms),
                 silent_ms: report.map(|report| report.ago_ms),
+                file_trouble: report.and_then(|report| report.file_trouble.clone()),
             }
         });
         // Any other backup without a record was retired.
@@ -105,6 +112,7 @@ impl BackupSummary {
             health: one_off.clone(),
             until_ms: Some(until_ms),
             silent_ms: None,
+            file_trouble: None,
         });
         recorded.chain(unrecorded).collect()
     }
@@ -132,6 +140,7 @@ mod tests {
             ago_ms,
             until_ms,
             health: Some(BackupHealth { state, reason: None }),
+            file_trouble: None,
         };
         let seen = |catalog: &Catalog, reports: &[BackupReport]| {
             Vec::from_iter(BackupSummary::all(catalog, reports).iter().map(|it| (it.health.state, it.until_ms)))
@@ -155,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_backup_is_outdated_until_it_ends_or_is_upgraded() {
-        let old = |id, ago_ms| BackupReport { id, ago_ms, until_ms: None, health: None };
+        let old = |id, ago_ms| BackupReport { id, ago_ms, until_ms: None, health: None, file_trouble: None };
         let upgraded = BackupReport { health: Some(BackupHealth { state: Running, reason: None }), ..old(2, 10) };
         let reports = [old(1, 60_000), old(2, 900), old(3, OUTDATED_SILENT_MS), old(1, 900), upgraded, old(1, 800)];
         assert_eq!(BackupReport::outdated(&reports), [&old(1, 800)]);

@@ -9,6 +9,7 @@ pub mod measures;
 pub mod memory;
 pub mod poison;
 pub mod queues;
+pub mod room;
 pub mod store;
 pub mod tls;
 pub mod transactions;

@@ -60,7 +60,7 @@ pub enum TroubleKind {
     FileRefused,
     /// Slot migration is stalled.
     MovesStand,
-    /// The replicas of a dead node cannot be rebuilt.
+    /// The replicas of a dead node cannot be rebuilt, or another required move cannot go on.
     RepairBlocked,
     /// Repair has been paused for long.
     AutopilotPaused,

@@ -161,6 +161,10 @@ impl BackendStats for RaftShards {
         ServerStats { memory, accounted_bytes, data_bytes, ..stats }
     }
 
+    fn rooms(&self) -> Vec<crate::protocol::reports::room::NodeRoom> {
+        self.catalog.as_ref().map_or_else(Vec::new, |it| nodes::memory::rooms(it, &self.routing, &self.links))
+    }
+
     fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
         (self.offered >= ROSTER_FROM).then(|| nodes::roster::known(&self.links, &self.routing, now))
     }

@@ -7,7 +7,7 @@ pub mod access;
 mod disk;
 pub mod edit;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -74,6 +74,9 @@ pub struct PlanEstimate {
     /// Whether the cluster's feature level lacks cross-shard transactions.
     #[serde(skip)]
     parting_breaks: bool,
+    /// The nodes that have replicas now.
+    #[serde(skip)]
+    holders: BTreeSet<NodeName>,
 }
 
 /// Keys and their bytes.
@@ -105,6 +108,7 @@ impl PlanEstimate {
             let leaves = shard.replicas_removed.contains(node);
             leaves.then(|| MovingLeader { shard: shard.name.clone(), node: node.clone() })
         });
+        let replicas = gathered.catalog.iter().flat_map(|it| &it.shards).flat_map(|shard| shard.all_replicas());
         Self {
             replica_bytes: changed().map(copied).sum(),
             seconds_min: seconds(&plan, &load, gathered),
@@ -114,6 +118,7 @@ impl PlanEstimate {
             waits: foreseen.ok(),
             stalls: stalls(&plan, gathered),
             parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < CROSS_SHARD_FROM),
+            holders: replicas.map(|replica| replica.node.clone()).collect(),
             users: UsersPlan::default(),
             access: None,
             turns_disk_on: plan.memory.is_some_and(|config| config.has_disk())
@@ -171,7 +176,7 @@ impl PlanEstimate {
             line("nothing moves".to_owned());
         }
         let is_automatic = self.forecast.as_ref().is_some_and(|forecast| !forecast.moves.is_empty());
-        plan.nodes.iter().for_each(|node| line(node_text(node, is_automatic)));
+        plan.nodes.iter().for_each(|node| line(node_text(node, is_automatic, self.holders.contains(&node.name))));
         plan.shards.iter().for_each(|shard| line(shard_text(shard)));
         self.access.iter().flat_map(AccessPlan::lines).for_each(&mut line);
         self.users.lines().into_iter().for_each(&mut line);
@@ -231,12 +236,14 @@ impl Load {
     }
 }
 
-fn node_text(node: &PlannedNode, is_automatic: bool) -> String {
+fn node_text(node: &PlannedNode, is_automatic: bool, has_replicas: bool) -> String {
     let PlannedNode { name, addr, replicas_added, replicas_removed, .. } = node;
     match node.fate {
         Fate::Comes if is_automatic => format!("node {name}: new, at {addr}"),
-        Fate::Goes if !is_automatic && *replicas_removed == 0 => format!("node {name}: removed; it has no replicas"),
-        Fate::Goes if is_automatic => format!("node {name}: removed once its replicas have left"),
+        Fate::Goes if !has_replicas => format!("node {name}: removed; it has no replicas"),
+        Fate::Goes if is_automatic || *replicas_removed == 0 => {
+            format!("node {name}: removed once its replicas have left")
+        }
         Fate::Comes => format!("node {name}: new, at {addr}, with {replicas_added} replicas"),
         Fate::Changes => format!("node {name}: at {addr} from then on, or with another zone, host, weight or capacity"),
         Fate::Goes => format!("node {name}: removed once its {replicas_removed} replicas have left"),
@@ -312,7 +319,14 @@ pub async fn estimate_plan(
     catalog: &Catalog,
     file: &ShardsConfig,
 ) -> PlanEstimate {
-    let plan = Plan::of(catalog, file);
+    let mut reports: Vec<_> = gathered.reports().cloned().collect();
+    let trial = catalog.after(file);
+    let trial = trial.as_ref().map(|after| Transition { file, before: catalog, after });
+    if let Some(trial) = trial {
+        trial.complete(operator, &mut reports).await;
+    }
+    let after = trial.and_then(|trial| trial.placed(&reports, &BTreeSet::new())).map(|(_, after)| after);
+    let plan = Plan::as_placed(catalog, file, after.as_ref());
     let sources: Vec<_> = plan.moves.iter().map(|planned| planned.from_id).collect();
     let usage = gathered.usage(operator, sources.into_iter()).await;
     let foreseen = match plan.outcome {
@@ -323,13 +337,11 @@ pub async fn estimate_plan(
     estimate.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, users::usage(gathered));
     estimate.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
     estimate.crowded_hosts = file.crowded_hosts(&catalog.catalog_nodes(file));
-    let after = catalog.after(file).filter(|_| estimate.plan.is_possible());
+    let after = after.filter(|_| estimate.plan.is_possible());
     estimate.forecast =
         estimate.plan.is_possible().then(|| forecast(gathered, catalog, after.as_ref().unwrap_or(catalog)));
     let transition = after.as_ref().map(|after| Transition { file, before: catalog, after });
     if let Some(transition) = transition.filter(|it| it.needs_check()) {
-        let mut reports: Vec<_> = gathered.reports().cloned().collect();
-        transition.complete(operator, &mut reports).await;
         let found = transition.judge(&reports, &usage);
         if let Some(reason) = found.refusal {
             estimate.plan.outcome = CatalogOutcome::Refused { version: catalog.version, reason };

@@ -453,3 +453,20 @@ fn a_key_is_where_its_slots_owner_is() {
     );
     assert_eq!(serde_json::to_value(&place).unwrap()["addr"], json!("h2:1"));
 }
+
+#[test]
+fn no_node_may_stop_while_a_new_replica_depends_on_the_old_members() {
+    let catalog = catalog();
+    let needed = |third: Role, is_joint: bool| {
+        let roles = [("n1", Role::Leader), ("n2", Role::Follower), ("n3", third)];
+        let mut answers = roles.map(|(node, role)| answered(&catalog, node, role, 3, 90, 90)).to_vec();
+        let leader = &mut answers[0].report.as_mut().unwrap().replicas[0];
+        leader.joint_voters = if is_joint { vec![leader.voters.clone(); 2] } else { Vec::new() };
+        let gathered = Gathered { answers, catalog: Some(catalog.clone()) };
+        crate::status::upgrade::needed_by(&gathered, &catalog.data_shards()[0], &NodeName::new("n2")).is_some()
+    };
+    assert_eq!(
+        [needed(Role::Follower, false), needed(Role::Learner, false), needed(Role::Follower, true)],
+        [false, true, true]
+    );
+}

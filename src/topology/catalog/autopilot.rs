@@ -72,6 +72,26 @@ impl Motive {
         }
     }
 
+    /// Whether it restores a voter, or ends a move that is in the way of that.
+    pub const fn is_urgent(self) -> bool {
+        matches!(self, Self::Undo | Self::Repair | Self::Retry)
+    }
+
+    /// Whether a shard lacks the replicas that the file asks for until it is done.
+    pub const fn is_needed(self) -> bool {
+        self.is_urgent() || self.is_ordered()
+    }
+
+    /// Whether it waits for all other moves, and for the end of an upgrade.
+    pub const fn is_optional(self) -> bool {
+        matches!(self, Self::Relieve | Self::Balance)
+    }
+
+    /// Whether it may go to a node at which a copy has stalled lately, as a last resort.
+    pub const fn may_use_failed_target(self) -> bool {
+        self.is_needed()
+    }
+
     /// Whether the file itself asks for it.
     pub const fn is_ordered(self) -> bool {
         matches!(self, Self::Drain | Self::Resize)

@@ -6,8 +6,6 @@
 //!
 //! The catalog's leader checks external facts, such as whether a node responds, before it proposes a command.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::autopilot::{Decision, Pause, Premise};
@@ -16,7 +14,7 @@ use super::memory::MemoryChange;
 use super::recovery::RecoveryStep;
 use crate::topology::config::{REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
 use crate::topology::gates::CONFIRMATIONS_FROM;
-use crate::topology::placement::FirstMembers;
+use crate::topology::placement::{Avoidance, FirstMembers};
 use crate::topology::{
     Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
 };
@@ -153,7 +151,7 @@ impl Catalog {
 
     /// The catalog after accepting this file, or `None` if the file would not change it.
     pub fn after(&self, wanted: &ShardsConfig) -> Option<Self> {
-        self.after_placing(wanted, &self.first_members(wanted, &BTreeSet::new()))
+        self.after_placing(wanted, &self.first_members(wanted, |_, _| Avoidance::None))
     }
 
     /// Like [`after`](Self::after), with these nodes for its new automatic shards.
@@ -167,7 +165,7 @@ impl Catalog {
     pub fn proposal(&self, text: impl Into<String>, origin: impl Into<String>) -> CatalogCommand {
         let (text, origin) = (text.into(), origin.into());
         let file = ShardsConfig::parse(&text, &origin);
-        let first_members = file.map(|file| self.first_members(&file, &BTreeSet::new())).unwrap_or_default();
+        let first_members = file.map(|file| self.first_members(&file, |_, _| Avoidance::None)).unwrap_or_default();
         CatalogCommand::ProposeConfig { text, origin, level: self.level, first_members }
     }
 

@@ -3,6 +3,7 @@
 use toml_edit::{ArrayOfTables, Item, Table};
 
 use super::edit::{Document, EditError, set};
+use super::placement::{PlacementConfig, REPAIR_AFTER_MS_DEFAULT};
 use super::{CATALOG_NAME, ShardConfig, ShardSettings, ShardsConfig};
 use crate::topology::{Catalog, NodeName, ShardName};
 
@@ -45,7 +46,8 @@ impl Document {
         self.set_placement("shards", file.shard_count() - 1)
     }
 
-    /// Writes down where these groups are now. Without names, it does so for all, and removes `[placement]`.
+    /// Writes down where these groups are now. Without names, it does so for all, and removes the keys of automatic placement
+    /// if `unpin` would restore them.
     pub(super) fn pin(
         &mut self,
         file: &ShardsConfig,
@@ -62,7 +64,7 @@ impl Document {
                 self.set_nodes(name.as_str(), &nodes)?;
             }
         }
-        if names.is_empty() {
+        if names.is_empty() && has_only_defaults(file, known) {
             self.0.remove(PLACEMENT);
             self.tables("node")?.iter_mut().for_each(|node| drop(node.remove("capacity")));
         }
@@ -83,7 +85,9 @@ impl Document {
             return Err(EditError::Missing("shard", name.to_string()));
         }
         let is_named = |name: &str| names.is_empty() || names.iter().any(|other| other.as_str() == name);
-        let replicas = file.placement.map_or_else(|| usual_replicas(file), |placement| placement.replicas);
+        let replicas = file
+            .placement
+            .map_or_else(|| most_usual(file.shards.iter().map(|it| it.nodes.len())), |placement| placement.replicas);
         if file.placement.is_none() {
             let mut table = Table::new();
             // Before all other tables.
@@ -127,8 +131,15 @@ pub(super) fn unlisted<'a>(
     shards.filter(|shard| !shard.closing && file.shard(&shard.name).is_none()).map(|shard| &shard.name)
 }
 
+/// Whether the file's keys of automatic placement say nothing beyond their defaults and the present replicas.
+fn has_only_defaults(file: &ShardsConfig, catalog: &Catalog) -> bool {
+    let replicas = most_usual(catalog.data_shards().iter().filter(|it| !it.closing).map(|it| it.replicas.len()));
+    let is_default =
+        |it: PlacementConfig| it.replicas == replicas && it.repair_after_ms == Some(REPAIR_AFTER_MS_DEFAULT);
+    file.placement.is_none_or(is_default) && file.nodes.iter().all(|node| node.capacity == 1)
+}
+
 /// The number of replicas that most shards have.
-fn usual_replicas(file: &ShardsConfig) -> usize {
-    let counts = || file.shards.iter().map(|shard| shard.nodes.len());
-    counts().max_by_key(|count| (counts().filter(|other| other == count).count(), *count)).unwrap_or(1)
+fn most_usual(counts: impl Iterator<Item = usize> + Clone) -> usize {
+    counts.clone().max_by_key(|count| (counts.clone().filter(|other| other == count).count(), *count)).unwrap_or(1)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::{CATALOG_NAME, NodeConfig, REPLICAS_SAFE, ShardsConfig, check_name};
-use crate::topology::placement::Layout;
+use crate::topology::placement::{Avoidance, Layout};
 use crate::topology::{NodeName, ShardName};
 
 /// The maximum number of shards listed in one warning.
@@ -89,7 +89,7 @@ impl ShardsConfig {
         }
         if let Some(voters) = self.automatic_catalog() {
             let layout = Layout::of_file(self);
-            let mut sites = layout.choose(voters, 0, |_| false);
+            let mut sites = layout.choose(voters, 0, |_| Avoidance::None);
             sites.sort_unstable();
             return layout.names(&sites);
         }

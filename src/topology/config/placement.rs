@@ -6,7 +6,7 @@ use super::parse::{Keys, Reader, Section, shown};
 use super::{NODE_WEIGHT_MAX, NodeConfig, REPLICAS_MAX, REPLICAS_SAFE, SHARDS_MAX, ShardsConfig};
 use crate::topology::flag_values::duration;
 
-const REPAIR_AFTER_MS_DEFAULT: u64 = 600_000;
+pub(super) const REPAIR_AFTER_MS_DEFAULT: u64 = 600_000;
 const REPAIR_AFTER_MS_MIN: u64 = 60_000;
 /// From this many replicas on, an automatic catalog has as many.
 const CATALOG_VOTERS_LARGE: usize = 5;

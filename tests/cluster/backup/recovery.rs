@@ -128,3 +128,51 @@ fn deleted_keys_are_put_back_and_none_is_overwritten_unasked() {
     assert_eq!(client.get("k-brief"), Ok("new".to_owned()));
     cluster.end();
 }
+
+/// Writes 1 MiB under this prefix.
+fn write_mebibyte(client: &mut Connection, prefix: &str) {
+    let value = vec![7u8; 4096];
+    (0..256).for_each(|number| client.set(format!("{prefix}{number}"), &value).unwrap());
+}
+
+#[test]
+fn keys_that_do_not_fit_are_put_back_only_by_force_and_evictions_are_reported() {
+    let (cluster, mut client) = filled(2, &[&[1], &[2]], "[memory]\nlimit = '1700kb'\npolicy = 'allkeys-lru'\n");
+    let backup = cluster.data("backup");
+    write_mebibyte(&mut client, "{tag}old");
+    done(&cluster.run(&["backup", backup.to_str().unwrap()]));
+    let command = ["restore", backup.to_str().unwrap(), "--to", &cluster.proxies[0].address];
+    let restore = |flags: &[&str]| cluster.run(&[&command, flags].concat());
+    done(&restore(&["--replace"]));
+    redis::cmd("FLUSHALL").exec(&mut client).unwrap();
+    write_mebibyte(&mut client, "{tag}new");
+
+    let dry_run = restore(&["--dry-run"]);
+    assert!(dry_run.status.code() == Some(1) && printed(&dry_run).contains("and its limit is 1.7 MiB"), "{dry_run:?}");
+    refused(&restore(&[]), "nothing was written, because the keys do not fit");
+    assert_eq!(redis::cmd("DBSIZE").query(&mut client), Ok(256));
+    assert!(done(&restore(&["--match=k*"])).starts_with("restored 200 keys"));
+    let forced = restore(&["--force"]);
+    assert!(forced.status.code() == Some(3) && printed(&forced).contains("evicted"), "{forced:?}");
+    cluster.end();
+}
+
+#[test]
+fn a_shard_is_not_recovered_onto_a_node_that_its_other_shards_have_filled() {
+    let (mut cluster, mut client) = filled(5, &[&[1, 2, 4], &[3, 4, 5]], "[memory]\nlimit = '1700kb'\n");
+    let tag = |is_first: bool| {
+        let mut tags = (0..).map(|number| format!("{{{number}}}"));
+        tags.find(|tag| (pontoon::topology::Slot::of_key(tag.as_bytes()).index() < 8192) == is_first).unwrap()
+    };
+    write_mebibyte(&mut client, &tag(false));
+    cluster.await_health();
+    lose(&mut cluster, &["n4", "n5"], "`pontoon recover --in-place`");
+    crate::support::await_rebuilt(&cluster, "n4", &["a"]);
+    write_mebibyte(&mut client, &tag(true));
+    let recover = || cluster.run(&["recover", "--in-place", "--yes"]);
+    refused(&recover(), "of its other shards, and its limit is");
+    redis::cmd("CONFIG").arg(&["SET", "maxmemory", "3mb"]).exec(&mut client).unwrap();
+    done(&recover());
+    assert_all_keys(&mut client);
+    cluster.end();
+}

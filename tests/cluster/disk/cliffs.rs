@@ -101,3 +101,27 @@ fn a_shard_with_damage_on_every_replica_serves_its_other_keys_after_an_election(
     });
     cluster.abandon();
 }
+
+#[test]
+fn a_replica_whose_store_does_not_open_passes_on_the_write_that_only_it_has() {
+    let mut cluster = start(3, &[ALL], MEMORY);
+    let client = &mut cluster.connect();
+    sample::write(client, KEYS);
+    await_stored(&cluster, COLD_BYTES);
+    let dead = cluster.leader("a");
+    let [damaged, whole] =
+        <[String; 2]>::try_from(Vec::from_iter(cluster.nodes.keys().filter(|it| **it != dead).cloned())).unwrap();
+    cluster.nodes.get_mut(&whole).unwrap().kill();
+    until_true("the last write", || client.set::<_, _, ()>("last", "write").is_ok());
+    [&damaged, &dead].into_iter().for_each(|node| cluster.nodes.get_mut(node).unwrap().kill());
+    for store in fs::read_dir(cluster.data(&damaged).join("stores")).unwrap() {
+        fs::write(store.unwrap().path().join("current"), "damaged").unwrap();
+    }
+    [&damaged, &whole].into_iter().for_each(|node| cluster.start_node(node));
+    let read = || client.get::<_, String>("last").map_err(|error| error.to_string());
+    let last = crate::support::until_within(std::time::Duration::from_secs(60), "the shard serves", read);
+    assert_eq!(last.unwrap(), "write");
+    cluster.start_node(&dead);
+    until_true("it is rebuilt", || cluster.run(&["verify"]).status.success());
+    cluster.end();
+}

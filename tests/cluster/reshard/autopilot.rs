@@ -157,3 +157,39 @@ fn a_converted_cluster_moves_nothing_and_places_its_new_shards() {
     assert_eq!(says(&cluster, &["autopilot", "log"]), "no decisions so far");
     cluster.end();
 }
+
+#[test]
+fn a_proxy_and_a_backup_whose_file_names_no_node_are_reported_until_it_is_replaced() {
+    let Zoned { mut cluster, mut file } = Zoned::start(placement(1), 3);
+    let copy = cluster.data("copy.toml");
+    fs::copy(cluster.config(), &copy).unwrap();
+    cluster.start_proxy_with(&copy, &["--name", "far"]);
+    let mut command = crate::support::pontoon();
+    command.arg("backup").arg(cluster.data("backup")).args(["--follow", "--config"]).arg(&copy);
+    let backup = crate::support::Process::spawn(command.stderr(std::process::Stdio::null()));
+    await_text(&["running"], || cluster.status()["backups"].to_string());
+    save(&cluster, &mut file, &[1, 2, 3, 4, 5, 6]);
+    ["n4", "n5", "n6"].iter().for_each(|node| cluster.start_node(node));
+    await_text(&["balance"], || decisions(&cluster).join(" "));
+    assert!(!cluster.status().to_string().contains("names no node"));
+
+    save(&cluster, &mut file, &[4, 5, 6]);
+    let troubles = |cluster: &Cluster| cluster.status()["troubles"].to_string();
+    await_text(&["shards.toml of far", "shards.toml of the backup", "names no node"], || troubles(&cluster));
+    fs::copy(cluster.config(), &copy).unwrap();
+    crate::support::until_true("the warnings end", || !troubles(&cluster).contains("names no node"));
+    drop(backup);
+    cluster.abandon();
+}
+
+#[test]
+fn the_preview_does_not_call_a_node_of_a_shard_without_a_leader_empty() {
+    let Zoned { mut cluster, .. } = Zoned::start("catalog.nodes = ['n2']\n".to_owned() + &placement(1), 4);
+    let replicas = cluster.shard("s1")["replicas"].as_array().unwrap().clone();
+    let down = Vec::from_iter(replicas.iter().map(|it| it["node"].as_str().unwrap()).filter(|node| *node != "n2"));
+    down.iter().for_each(|node| cluster.nodes.get_mut(*node).unwrap().kill());
+    crate::support::until_true("it has no leader", || cluster.shard("s1")["leader"].is_null());
+    let preview = crate::support::printed(&cluster.run(&["reshard", "remove-node", down[0], "--dry-run"]));
+    assert!(preview.contains("removed once its replicas have left"), "{preview}");
+    cluster.abandon();
+}

@@ -52,6 +52,8 @@ pub struct S3Bucket {
     dialect: Mutex<Dialect>,
     /// Whether the store has turned out to reject conditional writes.
     lacks_conditions: AtomicBool,
+    /// Whether it has been tested for ignoring them.
+    is_tested: AtomicBool,
     credentials: Credentials,
     transport: Transport,
     /// Drives the connections. `None` only while the bucket is dropped.
@@ -88,10 +90,33 @@ impl S3Bucket {
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             dialect: Mutex::new(Dialect { address, sends_checksum }),
             lacks_conditions: AtomicBool::new(false),
+            is_tested: AtomicBool::new(false),
             credentials,
             transport,
             runtime: Some(runtime.map_err(|error| error.to_string())?),
         })
+    }
+
+    fn give_up_conditions(&self, reason: &str) {
+        self.lacks_conditions.store(true, Relaxed);
+        warn_of_conditions(reason);
+    }
+
+    /// Once, repeats the upload that has just succeeded under conditions that cannot hold. Returns whether the store has ignored one.
+    fn test_conditions(&self, path: &Path, payload: &PutPayload) -> bool {
+        if self.is_tested.swap(true, Relaxed) {
+            return false;
+        }
+        let outdated = UpdateVersion { e_tag: Some(format!("\"{:032}\"", 0)), version: None };
+        let is_accepted = |mode: PutMode| {
+            let put = async |client: AmazonS3| client.put_opts(path, payload.clone(), mode.clone().into()).await;
+            self.block_on(false, put).is_ok()
+        };
+        let ignores = is_accepted(PutMode::Update(outdated)) || is_accepted(PutMode::Create);
+        if ignores {
+            warn_of_conditions("it has ignored the condition of an upload");
+        }
+        ignores
     }
 
     fn path(&self, name: &str) -> Path {
@@ -215,6 +240,10 @@ impl S3Bucket {
     }
 }
 
+fn warn_of_conditions(reason: &str) {
+    tracing::warn!("the store has no conditional writes, so never run two backups to it at once: {reason}");
+}
+
 impl Dialect {
     /// Follows the hint in a refusal. Returns whether that changed anything.
     fn correct(&mut self, failure: &Failure) -> bool {
@@ -262,12 +291,20 @@ impl Place for S3Bucket {
                 Some(PutMode::Update(UpdateVersion { e_tag: Some(tag.clone()), version: None }))
             }
         };
-        let Some(mode) = mode.filter(|_| !self.lacks_conditions.load(Relaxed)) else {
+        if self.lacks_conditions.load(Relaxed) {
             return self.put(name, bytes).map(|()| true);
+        }
+        let Some(mode) = mode else {
+            self.put(name, bytes)?;
+            self.give_up_conditions("it returns no ETag");
+            return Ok(true);
         };
         let (path, payload) = (self.path(name), PutPayload::from(bytes.clone()));
         let put = async |client: AmazonS3| client.put_opts(&path, payload.clone(), mode.clone().into()).await;
-        let Err(failure) = self.block_on(true, put) else { return Ok(true) };
+        let Err(failure) = self.block_on(true, put) else {
+            self.test_conditions(&path, &payload);
+            return Ok(true);
+        };
         if !matches!(failure.remedy, Remedy::Reread | Remedy::TreatAsAbsent | Remedy::ChangeRequest) {
             return Err(BackupError::Unavailable(format!("PUT /{name}: {failure}")));
         } else if self.version(name)? != *version {
@@ -275,8 +312,7 @@ impl Place for S3Bucket {
         }
         // The condition holds, so the store does not understand it.
         self.put(name, bytes)?;
-        self.lacks_conditions.store(true, Relaxed);
-        tracing::warn!("the store has no conditional writes, so never run two backups to it at once: {failure}");
+        self.give_up_conditions(&failure.to_string());
         Ok(true)
     }
 

@@ -112,6 +112,9 @@ pub struct LiveFlags {
     /// Count the keys and write nothing
     #[arg(long, requires = "to")]
     pub dry_run: bool,
+    /// Write the keys even if they do not fit within the nodes' limits
+    #[arg(long, requires = "to", conflicts_with = "dry_run")]
+    pub force: bool,
     /// Rate limit for writes to the cluster, like 16mb
     #[arg(long, value_name = "BYTES", requires = "to", value_parser = rate)]
     pub bytes_per_second: Option<u64>,

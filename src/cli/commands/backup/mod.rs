@@ -62,7 +62,14 @@ async fn use_store(args: &BackupArgs) -> anyhow::Result<()> {
         signals::stop().await;
         stopper.cancel();
     });
-    let recorded = backup::record((archive, destination(&args.url)), operator, (config, catalog), options, stop).await;
+    let recorded = backup::record(
+        (archive, destination(&args.url)),
+        operator,
+        (&args.files.config, config, catalog),
+        options,
+        stop,
+    )
+    .await;
     let recorded = recorded.with_context(|| args.url.clone())?;
     let (cluster, bytes, spans) = (recorded.cluster, size(recorded.bytes), span_lines(&recorded.spans));
     args.output.show(&recorded, &format!("backup of cluster {cluster}: its last full copy has {bytes}\n{spans}"))

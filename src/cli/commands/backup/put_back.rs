@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
 use super::args::{LiveFlags, RestoreArgs};
@@ -14,7 +14,7 @@ use crate::cli::process::logging::Log;
 use crate::import::account::LeftOutGroup;
 use crate::import::args::{ImportArgs, ProxyAddress};
 use crate::import::job::ImportJob;
-use crate::import::put_back::{self, PutBackCounts};
+use crate::import::put_back::{self, PutBackCounts, PutBackMode, Shortfall};
 use crate::keyspace::Keyspace;
 use crate::net::lock;
 use crate::protocol::prose::count_of;
@@ -31,10 +31,12 @@ struct PutBackOutcome {
     left_out: Vec<LeftOutGroup>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     skipped: Vec<SkippedEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lacks_room: Vec<Shortfall>,
 }
 
 pub async fn run(args: &RestoreArgs, proxy: &ProxyAddress, log: &Log) -> Result<ExitCode> {
-    let LiveFlags { pattern, db, replace, dry_run, bytes_per_second, login, .. } = args.live.clone();
+    let LiveFlags { pattern, db, replace, dry_run, force, bytes_per_second, login, .. } = args.live.clone();
     let archive = Archive::new(BackupStore::open(&args.url, args.store.cloud_credentials)?, args.key.read()?);
     let manifest = Manifest::read(&archive).with_context(|| args.url.clone())?;
     let merging = ImportArgs::merging(proxy.clone(), login, args.work.clone());
@@ -45,10 +47,22 @@ pub async fn run(args: &RestoreArgs, proxy: &ProxyAddress, log: &Log) -> Result<
     log.say(&format!("reading the keys of {}", date(restored.at_ms)));
     let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
     let state = Keyspace::of_slots(manifest.seed, slots, job.clock.wall()).freeze();
-    let counts = watch(&job, move |job| put_back::run(job, &state, manifest.spread, dry_run)).await?;
-    let outcome =
-        PutBackOutcome { at_ms: restored.at_ms, dry_run, counts, left_out: lock(&job.account).groups(), skipped };
+    let mode = match (dry_run, force) {
+        (true, _) => PutBackMode::DryRun,
+        (false, false) => PutBackMode::Checked,
+        (false, true) => PutBackMode::Forced,
+    };
+    let (counts, lacks_room) = watch(&job, move |job| put_back::run(job, &state, manifest.spread, mode)).await?;
+    let outcome = PutBackOutcome {
+        at_ms: restored.at_ms,
+        dry_run,
+        counts,
+        left_out: lock(&job.account).groups(),
+        skipped,
+        lacks_room,
+    };
     args.output.show(&outcome, &outcome.text())?;
+    ensure!(outcome.lacks_room.is_empty(), "the restore would be refused, because the keys do not fit");
     Ok(if outcome.left_out.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_LEFT_OUT) })
 }
 
@@ -56,6 +70,7 @@ impl PutBackOutcome {
     fn text(&self) -> String {
         let PutBackCounts { keys, replaced, kept, expired } = self.counts;
         let mut text: String = self.left_out.iter().map(|group| group.line() + "\n").collect();
+        text.extend(self.lacks_room.iter().map(|shortfall| shortfall.text() + "\n"));
         text += if self.dry_run { "would restore " } else { "restored " };
         text += &count_of(keys as usize, "key");
         for (count, one, more) in [

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::topology::catalog::autopilot::Premise;
+use crate::topology::placement::Avoidance;
 
 fn growing() -> (Model, CatalogCommand) {
     let mut model = Model::new(&placement(4, 3), "1 2 3");
@@ -93,7 +94,8 @@ fn fewer_shards_close_those_whose_tables_go_and_then_the_newest() {
 fn new_shards_avoid_silent_nodes_and_need_first_members() {
     let mut model = Model::new(&placement(1, 3), "1 2 3 4");
     let file = parsed(2, &placement(9, 3), "1 2 3 4").unwrap();
-    let members = model.catalog.first_members(&file, &[node(2)].into());
+    let avoidance = |name: &NodeName, _| if *name == node(2) { Avoidance::Silent } else { Avoidance::None };
+    let members = model.catalog.first_members(&file, avoidance);
     assert!(members.len() == 8 && members.values().all(|nodes| nodes.len() == 3 && !nodes.contains(&node(2))));
     let (text, origin, level) = (file.text.to_string(), "f".to_owned(), Level::NEWEST);
     let bare = CatalogCommand::ProposeConfig { text, origin, level, first_members: BTreeMap::new() };

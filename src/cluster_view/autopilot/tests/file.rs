@@ -82,3 +82,17 @@ fn shards_without_a_table_can_be_edited() {
     let open = Vec::from_iter(open.map(|shard| (shard.name.as_str(), shard.settings.automatic_voters)));
     assert_eq!(open, [("s2", Some(2)), ("c", Some(2))]);
 }
+
+#[test]
+fn pinning_and_unpinning_keep_the_settings() {
+    for (setting, nodes) in [("repair_after = 'never'\n", "1 2 3"), ("", "1 2 3*2 4*0")] {
+        let mut model = Model::new(&(placement(2, 3) + setting), nodes);
+        let settings = |model: &Model| (model.catalog.autopilot.placement, model.catalog.nodes.clone());
+        let before = settings(&model);
+        make(&mut model, &Edit::Pin(vec![])).unwrap();
+        assert!(model.catalog.shards.iter().all(|shard| shard.settings.automatic_voters.is_none()));
+        make(&mut model, &Edit::Unpin(vec![])).unwrap();
+        assert!(model.catalog.shards.iter().all(|shard| shard.settings.automatic_voters == Some(3)));
+        assert_eq!(settings(&model), before);
+    }
+}

@@ -31,10 +31,10 @@ fn a_joint_change_needs_both_majorities() {
     model.edit("1a 2a 3b 4c");
     let new = Vec::from_iter(model.catalog.shards[1].replicas.iter().map(|it| it.id));
     let mut facts = model.facts();
-    facts.groups[1].able.extend(&new);
-    facts.groups[1].quorums = vec![new.clone(), old];
+    facts.groups[super::super::facts::GroupIndex::from(1)].able.extend(&new);
+    facts.groups[super::super::facts::GroupIndex::from(1)].quorums = vec![new.clone(), old];
     assert_eq!(stopped(&model, &facts), "zone a: x");
-    facts.groups[1].quorums = vec![new];
+    facts.groups[super::super::facts::GroupIndex::from(1)].quorums = vec![new];
     assert_eq!(stopped(&model, &facts), "");
 }
 

@@ -3,6 +3,7 @@
 mod balance;
 mod catalog;
 mod file;
+mod fitness;
 mod losses;
 mod random;
 mod repair;
@@ -63,8 +64,12 @@ struct Model {
     down: BTreeSet<NodeName>,
     /// The nodes at which no copy arrives.
     stuck: BTreeSet<NodeName>,
+    /// The nodes whose disks are full.
+    full: BTreeSet<NodeName>,
     releases_differ: bool,
     limit_bytes: u64,
+    /// The nodes that have another limit.
+    limits: BTreeMap<NodeName, u64>,
     /// The shards that do not have 1 MiB.
     sizes: BTreeMap<ShardId, u64>,
     voters: BTreeMap<ShardId, Vec<ReplicaId>>,
@@ -79,7 +84,7 @@ impl Model {
         let file = parsed(1, tables, nodes).unwrap();
         let catalog = Catalog { level: Level::NEWEST, ..Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new()) };
         let (history, now_ms, down, stuck, releases_differ, limit_bytes) = Default::default();
-        let (sizes, voters, copied, decisions, report) = Default::default();
+        let (full, limits, sizes, voters, copied, decisions, report) = Default::default();
         let tables = tables.to_owned();
         let mut model = Self {
             catalog,
@@ -88,6 +93,8 @@ impl Model {
             now_ms,
             down,
             stuck,
+            full,
+            limits,
             releases_differ,
             limit_bytes,
             sizes,
@@ -119,6 +126,24 @@ impl Model {
 
     fn stop(&mut self, numbers: &[usize]) {
         self.down = numbers.iter().copied().map(node).collect();
+    }
+
+    fn works(&self, node: &NodeName) -> bool {
+        !self.down.contains(node) && !self.full.contains(node)
+    }
+
+    /// Gives a node an empty disk, unless a shard would lose its majority.
+    fn wipe(&mut self, name: &NodeName) {
+        let survives = |shard: &ShardRecord| {
+            self.live(shard).iter().filter(|it| it.node != *name).count() * 2 > self.voters_of(shard).len()
+        };
+        let old = self.catalog.nodes.get(name).filter(|it| !it.leaving).and_then(|it| it.incarnation);
+        if let Some(old) = old
+            && self.catalog.shards.iter().all(survives)
+        {
+            let new = Incarnation(u128::from(self.catalog.revision.0) + 1000);
+            self.apply(&CatalogCommand::ReplaceNode { name: name.clone(), old, new });
+        }
     }
 
     fn size(&self, shard: ShardId) -> u64 {
@@ -153,7 +178,7 @@ impl Model {
             let is_led = self.leader(&shard).is_some();
             match shard.replicas.iter().find(|it| !voters.contains(&it.id)) {
                 _ if !is_led => {}
-                Some(it) if self.down.contains(&it.node) || self.stuck.contains(&it.node) => {}
+                Some(it) if !self.works(&it.node) || self.stuck.contains(&it.node) => {}
                 Some(it) => {
                     if *self.copied.entry(it.id).and_modify(|rounds| *rounds += 1).or_insert(1) > COPY_ROUNDS {
                         voters.retain(|id| Some(*id) != surplus);
@@ -172,7 +197,7 @@ impl Model {
 
     fn facts(&self) -> Facts {
         let mut data_bytes: BTreeMap<&NodeName, u64> = BTreeMap::new();
-        let mut groups = Vec::new();
+        let mut groups = typed_index_collections::TiVec::new();
         for shard in &self.catalog.shards {
             let (voters, bytes, live) = (self.voters_of(shard), self.size(shard.id), self.live(shard));
             live.iter().for_each(|it| *data_bytes.entry(&it.node).or_default() += bytes);
@@ -185,8 +210,18 @@ impl Model {
         }
         let nodes = self.catalog.nodes.keys().map(|name| {
             let (responds, data_bytes) = (!self.down.contains(name), data_bytes.get(name).copied().unwrap_or(0));
-            let limit_bytes = if responds { self.limit_bytes } else { 0 };
-            NodeFacts { responds, is_heard: responds, data_bytes, limit_bytes, ..NodeFacts::default() }
+            let limit_bytes = if responds { self.limits.get(name).copied().unwrap_or(self.limit_bytes) } else { 0 };
+            let disk_is_full = responds && self.full.contains(name);
+            let disk_room_bytes = disk_is_full.then_some(0);
+            NodeFacts {
+                responds,
+                is_heard: responds,
+                disk_is_full,
+                disk_room_bytes,
+                data_bytes,
+                limit_bytes,
+                ..NodeFacts::default()
+            }
         });
         Facts { nodes: nodes.collect(), groups, releases_differ: self.releases_differ }
     }
@@ -208,16 +243,22 @@ impl Model {
         for command in commands {
             let CatalogCommand::Place { decision, .. } = &command else { panic!("{command:?}") };
             let excess = self.excess(decision);
+            let working = self.working(decision);
             self.apply(&command);
+            assert!(self.working(decision) >= working, "{decision:?} costs a working replica");
             if decision.motive != Motive::Undo {
                 assert!(self.excess(decision) <= excess, "{decision:?} worsens the spread");
-                assert!(
-                    decision.to.iter().all(|to| !self.down.contains(to) && receivers.insert(to.clone())),
-                    "{decision:?}"
-                );
+                assert!(decision.to.iter().all(|to| self.works(to) && receivers.insert(to.clone())), "{decision:?}");
             }
             self.decisions.push(decision.clone());
         }
+    }
+
+    /// The shard's desired replicas on working nodes, up to the number that the file asks for.
+    fn working(&self, decision: &Decision) -> usize {
+        let shard = self.catalog.shards.iter().rfind(|shard| shard.name == decision.shard).unwrap();
+        let working = shard.replicas.iter().filter(|it| self.works(&it.node)).count();
+        working.min(shard.settings.automatic_voters.unwrap())
     }
 
     /// By how many voters the shard exceeds the best spread over zones that the file allows. This does not use `Layout`.

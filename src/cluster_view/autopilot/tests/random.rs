@@ -1,9 +1,34 @@
-//! Random clusters under random edits and faults. Each round checks the spread, and at the end all must be in place, and stay there.
+//! Random clusters under random edits and faults. Each round checks the spread and the working replicas. While the faults last, the planner
+//! must come to rest or raise an alert. Once they have ended, all must be in place, and stay there.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+
+fn missing_replicas(shard: &ShardRecord) -> usize {
+    shard.settings.automatic_voters.map_or(0, |voters| voters.abs_diff(shard.replicas.len()))
+}
+
+/// Changes the tables or the nodes of the last file.
+fn edit(model: &mut Model, files: &mut Vec<(String, String)>, tables: Option<String>, nodes: Option<String>) {
+    let last = files.last().unwrap().clone();
+    model.tables = tables.unwrap_or(last.0);
+    let nodes = nodes.unwrap_or(last.1);
+    model.edit(&nodes);
+    files.push((model.tables.clone(), nodes));
+}
+
+/// An old pause and a shard without a leader have alerts of their own.
+fn assert_rest_or_alert(model: &mut Model) {
+    assert_eq!(model.pass(15), []);
+    let is_paused = model.catalog.autopilot.pauses_at(model.now_ms).next().is_some();
+    let lacks_leader = model.catalog.shards.iter().any(|shard| model.leader(shard).is_none());
+    let report = &model.report;
+    let is_at_rest =
+        report.queued == 0 && report.running.is_empty() && report.waiting.iter().all(|it| it.motive.is_optional());
+    assert!(is_at_rest || report.blocked().next().is_some() || is_paused || lacks_leader, "{report:?}");
+}
 
 fn run(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
@@ -15,16 +40,31 @@ fn run(seed: u64) {
     };
     let all: Vec<String> = (1..=9).map(&mut spec).collect();
     let pinned = if seed.is_multiple_of(3) { "[[shard]]\nname = 'p'\nnodes = ['n1']\n" } else { "" };
-    let mut model =
-        Model::new(&format!("{}repair_after = '2m'\n{pinned}", placement(shards, replicas)), &all[..5].join(" "));
+    let tables = |replicas| format!("{}repair_after = '2m'\n{pinned}", placement(shards, replicas));
+    let mut files = vec![(tables(replicas), all[..5].join(" "))];
+    let mut model = Model::new(&files[0].0, &files[0].1);
     let mut late = Vec::new();
-    for _ in 0..25 {
-        match random.random_range(0..7) {
+    let any_node = |random: &mut StdRng| node(random.random_range(1..=9));
+    for _ in 0..30 {
+        let missing = |model: &Model| Vec::from_iter(model.catalog.shards.iter().map(missing_replicas));
+        match random.random_range(0..14) {
             0 | 1 => {
                 let mut nodes = all.clone();
                 (0..random.random_range(0..=4)).for_each(|_| drop(nodes.remove(random.random_range(1..nodes.len()))));
-                model.edit(&nodes.join(" "));
+                edit(&mut model, &mut files, None, Some(nodes.join(" ")));
             }
+            6 => edit(&mut model, &mut files, Some(tables([1, 3, 5][random.random_range(0..3)])), None),
+            7 => {
+                let (tables, nodes) = files[files.len().saturating_sub(2)].clone();
+                edit(&mut model, &mut files, Some(tables), Some(nodes));
+            }
+            8 | 9 => model.full = (1..=9).filter(|_| random.random_ratio(1, 5)).map(node).collect(),
+            10 => drop(model.limits.insert(any_node(&mut random), random.random_range(1..=6) * MIB)),
+            11 => {
+                let paused = Some(any_node(&mut random)).filter(|it| model.catalog.nodes.contains_key(it));
+                model.pause(paused, random.random_range(1..=200));
+            }
+            12 => model.wipe(&any_node(&mut random)),
             2 | 3 => model.stop(&Vec::from_iter((1..=9).filter(|_| random.random_ratio(1, 8)))),
             4 => model.stuck = [node(random.random_range(1..=9))].into(),
             5 => model.history = History::default(),
@@ -34,13 +74,15 @@ fn run(seed: u64) {
                 }
             }
         }
+        let before = missing(&model);
         model.pass(random.random_range(0..8));
-        let is_whole =
-            |shard: &ShardRecord| shard.settings.automatic_voters.is_none_or(|it| shard.replicas.len() == it);
-        assert!(model.catalog.shards.iter().all(is_whole));
+        assert!(missing(&model).iter().zip(before).all(|(now, before)| *now <= before));
     }
-    (model.down, model.stuck) = Default::default();
-    model.pass(75);
+    model.stuck.clear();
+    model.pass(90);
+    assert_rest_or_alert(&mut model);
+    (model.down, model.full, model.limits) = Default::default();
+    model.pass(120);
     model.settle();
     assert_eq!((model.pass(30), model.waiting()), (vec![], String::new()));
     assert!(model.catalog.nodes.values().all(|node| !node.leaving));

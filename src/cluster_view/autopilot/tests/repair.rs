@@ -30,7 +30,7 @@ fn losing_one_of_three_zones_moves_nothing() {
         let mut model = Model::new(&placement(12, 3), nodes);
         model.stop(lost);
         assert_eq!(model.pass(60), [], "{nodes}");
-        assert!(model.report.blocked_repairs().count() > 0);
+        assert!(model.report.blocked().count() > 0);
         model.stop(&[]);
         assert_eq!(model.pass(60), [], "{nodes}");
     }
@@ -83,7 +83,7 @@ fn repair_waits_for_a_pause_of_its_node_or_of_all_and_may_be_turned_off() {
         model.pause(paused, 60);
         model.stop(&[4]);
         assert_eq!(model.pass(59), []);
-        assert!(model.waiting().contains("is paused") && model.report.blocked_repairs().count() == 0);
+        assert!(model.waiting().contains("is paused") && model.report.blocked().count() == 0);
         assert_eq!(of_data(model.pass(10)).len(), 3);
     }
     let mut model = Model::new(&(placement(4, 3) + "repair_after = 'never'\n"), "1 2 3 4");
@@ -163,7 +163,7 @@ fn a_repair_behind_a_copy_without_a_target_is_reported() {
     let mut model = draining("");
     model.stop(&[2, 4]);
     model.pass(5);
-    assert!(model.report.blocked_repairs().count() > 0 && model.report.queued == 0, "{:?}", model.report);
+    assert!(model.report.blocked().count() > 0 && model.report.queued == 0, "{:?}", model.report);
 }
 
 #[test]

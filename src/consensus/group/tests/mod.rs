@@ -1,6 +1,7 @@
 //! Raft groups without disks or nodes, in event orders that those rarely produce.
 
 mod distance;
+mod relay;
 mod transfer;
 
 use raft::{GetEntriesContext, Storage};
@@ -443,4 +444,25 @@ fn a_follower_keeps_in_memory_what_another_member_lacks_and_little_else() {
         trio.of(2).compact(usize::MAX);
         assert_eq!(trio.of(2).raw.store().bytes(), kept * ENTRY_BYTES);
     }
+}
+
+#[test]
+fn a_newcomer_is_a_full_voter_only_once_the_member_that_it_replaces_is_not_needed() {
+    let members = Members { learners: vec![id(4)], ..SnapshotPoint::birth([1, 2, 3].map(id)).members };
+    let start = SnapshotPoint { members, ..SnapshotPoint::birth([1, 2, 3].map(id)) };
+    let group = |number| {
+        let restored = Restored { start: start.clone(), ..Restored::default() };
+        Group::restore(id(number), options(number, 20 + 4 * number as usize), restored).unwrap()
+    };
+    let mut trio = Trio::of_groups((1..=4).map(group).collect());
+    trio.cut_off = Some(3);
+    trio.tick(ELECTION);
+    for change in [MemberChange::Exchange { add: id(4), remove: id(3) }, MemberChange::LeaveJoint] {
+        trio.of(1).propose_members(change, Revision(1)).unwrap();
+        trio.tick(4);
+        assert!(trio.of(4).votes() && !trio.of(4).is_full_voter() && trio.of(2).is_full_voter(), "{change}");
+    }
+    trio.of(1).settle_members();
+    trio.tick(4);
+    assert!(trio.of(4).is_full_voter());
 }

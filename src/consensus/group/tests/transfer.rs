@@ -179,3 +179,28 @@ fn a_leader_sends_entries_again_when_a_request_for_a_snapshot_is_withdrawn() {
     trio.tick(4);
     assert!(trio.of(1).committed() > index);
 }
+
+#[test]
+fn no_log_is_kept_for_a_follower_that_dies_during_its_first_snapshot() {
+    let (mut trio, _) = transferring();
+    trio.of(3).stop_receiving();
+    // A new leader knows no match index of the third replica, as with a new learner.
+    hand_to(&mut trio, 1, 2);
+    trio.tick(LEASE_TICKS);
+    assert_eq!(offers(&mut trio).len(), 1);
+    trio.cut_off = Some(3);
+    trio.of(2).report_snapshot(id(3), false);
+    let last = write(&mut trio, 2);
+    assert_eq!(trio.of(2).unneeded_by_members(), Some(last));
+
+    trio.cut_off = None;
+    trio.tick(LEASE_TICKS);
+    let snapshot = offers(&mut trio).pop().unwrap();
+    trio.of(2).report_snapshot(id(3), true);
+    trio.cut_off = Some(3);
+    write(&mut trio, 2);
+    assert!(trio.of(2).unneeded_by_members() <= Some(last), "it keeps what follows a snapshot that has arrived");
+    trio.cut_off = None;
+    deliver(&mut trio, snapshot);
+    assert_eq!(trio.of(3).last_index(), trio.of(2).last_index());
+}

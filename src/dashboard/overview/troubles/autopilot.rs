@@ -1,4 +1,4 @@
-//! Problems of automatic placement: repairs that cannot start, and pauses that may have been forgotten.
+//! Problems of automatic placement: moves that cannot go on, and pauses that may have been forgotten.
 
 use super::{CLUSTER, Trouble};
 use crate::dashboard::overview::ClusterFacts;
@@ -9,14 +9,14 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
     let Some(autopilot) = &facts.status.autopilot else { return Vec::new() };
-    let blocked = autopilot.round.blocked_repairs().map(|waiting| {
+    let blocked = autopilot.round.blocked().map(|waiting| {
         let shards = named(&waiting.shards).unwrap_or_default();
-        let says = format!("cannot repair {shards}: {}", waiting.reason);
+        let says = format!("cannot {} {shards}: {}", waiting.motive.name(), waiting.reason);
         Trouble::new(
             TroubleKind::RepairBlocked,
             shards,
             says,
-            "start the dead nodes, or add new ones; `pontoon autopilot` shows more",
+            "start the dead nodes, make room, or add new nodes; `pontoon autopilot` shows more",
         )
     });
     let old = autopilot.pauses.iter().filter(|pause| autopilot.now_ms.saturating_sub(pause.since_ms) > PAUSE_MS_MAX);

@@ -47,11 +47,18 @@ impl Trouble {
 fn files(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let of_nodes = facts.gathered.reports().filter_map(|node| Some((node.node.as_str(), node.file_trouble.clone()?)));
     let of_proxies = facts.status.proxies.iter().filter_map(|proxy| Some((&*proxy.name, proxy.file_trouble.clone()?)));
-    alike(of_nodes.chain(of_proxies)).map(|(names, first, reason)| {
+    let backups = facts.status.backups.iter();
+    let of_backups = backups.filter_map(|it| Some((it.destination.as_deref()?, it.file_trouble.clone()?)));
+    let of_backups = of_backups.map(|(url, reason)| {
+        let says = format!("the shards.toml of the backup in {url} is not the accepted file: {reason}");
+        Trouble::new(TroubleKind::FileRefused, url, says, FILE_ADVICE)
+    });
+    let of_servers = alike(of_nodes.chain(of_proxies)).map(|(names, first, reason)| {
         let says = format!("the shards.toml of {names} is not the accepted file: {reason}");
         Trouble::new(TroubleKind::FileRefused, names, says, FILE_ADVICE)
             .since(facts.onset(TroubleKind::FileRefused, first))
-    })
+    });
+    of_servers.chain(of_backups)
 }
 
 fn key_files<'a>(reports: impl Iterator<Item = (&'a str, &'a TlsReport)>) -> impl Iterator<Item = Trouble> {

@@ -160,3 +160,29 @@ fn a_damaged_leader_yields_to_a_departing_voter_if_no_other_is_left() {
     trio.exchange();
     assert_eq!(trio.reply(write), Some("+OK\r\n"));
 }
+
+#[test]
+#[cfg(debug_assertions)]
+fn only_a_replica_that_no_entry_has_stopped_relays_its_log() {
+    for is_poisoned in [false, true] {
+        let mut trio = Trio::led(second(), true);
+        trio.separate(0, 2);
+        trio.separate(1, 2);
+        let write = trio.write(0, "1");
+        if is_poisoned {
+            crate::keyspace::failpoint::fail_next_entry(true);
+        }
+        trio.exchange();
+        if !is_poisoned {
+            assert_eq!(trio.reply(write), Some("+OK\r\n"));
+            trio.engines[0].replica_mut(SHARD).unwrap().log.discard_state();
+            trio.engines[0].replica_mut(SHARD).unwrap().group_mut().step_down();
+        }
+        assert!(trio.replica(0).log().has_lost_state());
+        trio.cut.clear();
+        trio.separate(0, 1);
+        trio.separate(1, 2);
+        trio.ticks(20_000 / TICK.as_millis() as usize);
+        assert_eq!(trio.leaders(), if is_poisoned { vec![] } else { vec![2] });
+    }
+}

@@ -92,7 +92,7 @@ impl NodeReadiness {
         let has_caught_up = replica.reads().age(now).is_some_and(|age| !has_leader || age <= BEHIND_MAX);
         if replica.failure().is_some() {
             Self::Waits(says("has stopped"))
-        } else if is_connected && has_caught_up && replica.log().is_readable() && replica.group().votes() {
+        } else if is_connected && has_caught_up && replica.log().is_readable() && replica.group().is_full_voter() {
             Self::Ready
         } else if replica.reads().is_leaderless_for(LEADER_HEARD_MAX, now) {
             Self::Waits(says("has no leader"))
@@ -102,7 +102,7 @@ impl NodeReadiness {
             Self::CatchesUp(says("has no data"))
         } else if !has_caught_up {
             Self::CatchesUp(says("is catching up"))
-        } else if !replica.group().votes() && is_to_vote() {
+        } else if !replica.group().is_full_voter() && is_to_vote() {
             Self::CatchesUp(says("does not vote yet"))
         } else {
             Self::Ready

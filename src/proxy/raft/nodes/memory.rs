@@ -3,17 +3,19 @@
 //! `CONFIG SET` returns once all responsive nodes use the new values, so they apply to the client's next write on any node. The command
 //! then runs like any other, and sets the values that are already in effect.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::link::Links;
-use crate::cluster_view::routing::NodeIndex;
+use crate::cluster_view::routing::{NodeIndex, RoutingTable};
 use crate::frontend::MemoryRequest;
 use crate::net::Moment;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_numbered};
 use crate::protocol::reports::memory::MemoryReport;
+use crate::protocol::reports::room::NodeRoom;
 use crate::topology::config::MemoryConfig;
-use crate::topology::{Catalog, MemoryChange};
+use crate::topology::{Catalog, MemoryChange, Slot};
 
 /// How long to wait for a connected node that does not respond, plus a round trip for each exchange.
 pub const TIMEOUT: Duration = Duration::from_millis(500);
@@ -84,6 +86,27 @@ pub fn total(catalog: Option<&Catalog>, links: &Links) -> MemoryReport {
         },
     });
     reports.fold(known, MemoryReport::merge)
+}
+
+/// The room of each connected node, as of its last memory report.
+pub fn rooms(catalog: &Catalog, routing: &RoutingTable, links: &Links) -> Vec<NodeRoom> {
+    let mut rooms = BTreeMap::new();
+    for (node, link) in routing.nodes().iter().zip(links.iter()).filter(|(_, link)| link.is_open()) {
+        let report = link.memory.1;
+        let (used_bytes, limit_bytes) = match report.store {
+            Some(store) => (store.data_bytes, store.data_limit_bytes),
+            None => (report.used_bytes, report.limit_bytes()),
+        };
+        rooms.insert(&node.name, NodeRoom { name: node.name.to_string(), used_bytes, limit_bytes, slots: Vec::new() });
+    }
+    for slot in Slot::all() {
+        for replica in &catalog.owner(slot).replicas {
+            if let Some(room) = rooms.get_mut(&replica.node) {
+                room.add(slot);
+            }
+        }
+    }
+    rooms.into_values().collect()
 }
 
 /// Each connected node's response to this poll or a later one.

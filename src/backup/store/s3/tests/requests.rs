@@ -160,3 +160,16 @@ fn a_store_that_rejects_conditions_gets_plain_writes() {
         assert_eq!(count(&store, |request| request.body == b"third"), 1);
     }
 }
+
+#[test]
+fn a_store_that_ignores_either_condition_is_found_out() {
+    for ignored in ["", "if-match", "if-none-match"] {
+        let store = FakeS3::start(move |it| {
+            (!it.header(ignored).is_empty()).then(|| Response::new(200, "").with("ETag", "\"1\""))
+        });
+        let bucket = open(&store, &[]);
+        bucket.put("manifest", "first".into()).unwrap();
+        assert_eq!(bucket.test_conditions(&bucket.path("manifest"), &"first".into()), !ignored.is_empty());
+        assert_eq!(store.state().objects.len(), 1);
+    }
+}

@@ -227,6 +227,7 @@ impl<'a> Run<'a> {
         let ([begin, replace], after) = catalog.plan_recovery(run, &lost);
         let states = restore::states(&after, salvaged.slots, LogTime(self.now_ms()));
         restore::check_memory(&after, &states, gathered)?;
+        self.check_room(&after, &states)?;
         self.check_space(&after, &states)?;
         self.ask_operator(&lost)?;
         survivors.retain(|shard, _| stopped.contains(shard));
@@ -243,6 +244,34 @@ impl<'a> Run<'a> {
         let line =
             |id: &ShardId| format!("shard {} serves {} slots again", catalog.label_of(*id), catalog.slot_count(*id));
         args.output.show(&report, &Vec::from_iter(lost.iter().map(line)).join("\n"))
+    }
+
+    /// The healthy shards share the nodes' limits. A cache is expected to be full, and gets only a warning.
+    fn check_room(&self, after: &Catalog, states: &BTreeMap<ShardId, Keyspace>) -> Result<()> {
+        let policy = after.memory.config.policy;
+        for report in self.gathered.reports().filter(|report| report.data_limit_bytes() > 0) {
+            let own = after.replicas_on(&report.node).filter_map(|(shard, _)| states.get(&shard.id));
+            let recovered: u64 = own.map(|state| state.usage().bytes).sum();
+            let replaced: u64 =
+                report.replicas.iter().filter(|it| states.contains_key(&it.shard)).map(|it| it.bytes).sum();
+            let others = report.data_bytes().saturating_sub(replaced);
+            if recovered <= replaced || others + recovered <= report.data_limit_bytes() {
+                continue;
+            }
+            let excess = format!(
+                "node `{}` would have {} of recovered data beside {} of its other shards, and its limit is {}",
+                report.node,
+                size(recovered),
+                size(others),
+                size(report.data_limit_bytes())
+            );
+            ensure!(
+                policy.evicts() && !policy.is_volatile(),
+                "{UNCHANGED}: {excess}. Raise the limit, or delete keys of those shards, and run the command again"
+            );
+            tracing::warn!("{excess}, so keys will be evicted");
+        }
+        Ok(())
     }
 
     /// The healthy shards share these disks. Without `disk`, a node writes its replica's snapshot before it removes the uploaded one.

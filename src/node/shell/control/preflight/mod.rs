@@ -30,7 +30,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::gates::CONFIRMATIONS_FROM;
-use crate::topology::placement::FirstMembers;
+use crate::topology::placement::{Avoidance, FirstMembers};
 use crate::topology::{CatalogCommand, CatalogOutcome, Level, NodeName, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
 
@@ -78,6 +78,12 @@ impl Preflight {
     fn fresh(&self, text: &str, now: Moment) -> Option<CatalogOutcome> {
         let waits = self.waits.as_ref().filter(|waits| waits.text == text && now.since(waits.since) < FRESH)?;
         Some(waits.outcome.clone())
+    }
+
+    /// The nodes that have not answered the check of this text.
+    fn silent(&self, text: &str, answers: &FoundNodes) -> BTreeSet<NodeName> {
+        let inquiry = self.inquiries.iter().find(|inquiry| inquiry.text == text);
+        inquiry.map(|inquiry| inquiry.needs.silent(answers).into_keys().collect()).unwrap_or_default()
     }
 
     /// Joins a running check of the same text. Returns the asker if there is none.
@@ -130,7 +136,7 @@ pub fn foresee(preflight: &mut Preflight, node: &mut Node, ticket: Ticket, text:
 /// Queues a check of a file, or joins a running one. Returns the text and the asker if no node needs to be probed.
 fn inquire(preflight: &mut Preflight, node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker)> {
     let asker = preflight.join(&text, asker)?;
-    let Some(needs) = needs(node, &text, &BTreeSet::new()).filter(|needs| !needs.is_empty()) else {
+    let Some(needs) = needs(node, &text, None).filter(|needs| !needs.is_empty()) else {
         return Some((text, asker));
     };
     if preflight.inquiries.len() >= CHECKS_MAX {
@@ -143,12 +149,12 @@ fn inquire(preflight: &mut Preflight, node: &mut Node, text: String, asker: Aske
 }
 
 /// What the file needs. `None` if this node does not lead the catalog, or if the catalog would reject the file.
-/// New automatic shards avoid the `silent` nodes.
-fn needs(node: &Node, text: &str, silent: &BTreeSet<NodeName>) -> Option<Needs> {
+/// New automatic shards are placed by count alone, until the nodes' reports have yielded their `first_members`.
+fn needs(node: &Node, text: &str, first_members: Option<FirstMembers>) -> Option<Needs> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let leads = node.supervisor().catalog_replica().is_some_and(|replica| replica.group().leads_surely());
     let catalog = node.supervisor().catalog().filter(|_| leads)?;
-    let first_members = catalog.first_members(&config, silent);
+    let first_members = first_members.unwrap_or_else(|| catalog.first_members(&config, |_, _| Avoidance::None));
     let after = catalog.after_placing(&config, &first_members)?;
     let mut needs = Needs::of(catalog, &after);
     if !first_members.is_empty() {
@@ -183,17 +189,19 @@ pub fn start_checks(preflight: &Rc<RefCell<Preflight>>, node: &Node, shared: &Sh
             );
             let reports = reports_in(reports);
             let replicas: Vec<_> = reports.iter().flat_map(|report| report.replicas.clone()).collect();
-            let feasibility = if checks_data { feasibility(&shared, &text, reports).await } else { None };
+            let known = shared.borrow().supervisor().catalog().cloned();
+            let found = targets.into_iter().zip(answers);
+            let found = found.map(|(target, answer)| ((target.node, target.addr), Found::of(known.as_deref(), answer)));
+            let answers: FoundNodes = found.collect();
+            let silent = preflight.borrow().silent(&text, &answers);
+            let assessed = if checks_data { assess(&shared, &text, reports, &silent).await } else { None };
+            let (first_members, feasibility) = assessed.unzip();
             let (node, preflight) = (&mut *shared.borrow_mut(), &mut *preflight.borrow_mut());
             let catalog = node.supervisor().catalog().map(AsRef::as_ref);
-            let found = targets.into_iter().zip(answers);
-            let found = found.map(|(target, answer)| ((target.node, target.addr), Found::of(catalog, answer)));
-            let answers: FoundNodes = found.collect();
             if let Some(at) = preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
                 let mut inquiry = preflight.inquiries.swap_remove(at);
                 if !inquiry.needs.first_members.is_empty() {
-                    let silent = inquiry.needs.silent(&answers).into_keys().collect();
-                    inquiry.needs = needs(node, &text, &silent).unwrap_or(inquiry.needs);
+                    inquiry.needs = needs(node, &text, first_members).unwrap_or(inquiry.needs);
                 }
                 let mut hindrances = inquiry.needs.hindrances(&answers);
                 hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
@@ -205,15 +213,22 @@ pub fn start_checks(preflight: &Rc<RefCell<Preflight>>, node: &Node, shared: &Sh
     }
 }
 
-/// Whether the cluster's data allows the edit. `None` if the catalog would reject it by now.
-async fn feasibility(shared: &SharedNode, text: &str, mut reports: Vec<NodeReport>) -> Option<Feasibility> {
+/// Where the edit's new shards go, and whether the cluster's data allows it. `None` if the catalog would reject it by now.
+async fn assess(
+    shared: &SharedNode,
+    text: &str,
+    mut reports: Vec<NodeReport>,
+    silent: &BTreeSet<NodeName>,
+) -> Option<(FirstMembers, Feasibility)> {
     let file = ShardsConfig::parse(text, "shards.toml").ok()?;
     let before = shared.borrow().supervisor().catalog().cloned()?;
     let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
-    let transition = Transition { file: &file, before: &before, after: &before.after(&file)? };
-    transition.complete(&operator, &mut reports).await;
+    let trial = Transition { file: &file, before: &before, after: &before.after(&file)? };
+    trial.complete(&operator, &mut reports).await;
+    let (first_members, after) = trial.placed(&reports, silent)?;
+    let transition = Transition { after: &after, ..trial };
     let usage = transition.usage(&operator, &targets, &reports).await;
-    Some(transition.judge(&reports, &usage))
+    Some((first_members, transition.judge(&reports, &usage)))
 }
 
 /// The file's nodes, and their proxies, that a stricter `[access]` would lock out.

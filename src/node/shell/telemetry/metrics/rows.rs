@@ -163,8 +163,8 @@ pub const AUTOPILOT_GAUGES: &[AutopilotRow] = &[
     ("autopilot_moves_queued", "Moves that start once their nodes and shards are free", |of| of.round.queued as u64),
     ("autopilot_moves_waiting", "Moves that cannot start for another reason",
         |of| of.round.waiting.iter().map(|it| it.shards.len() as u64).sum()),
-    ("autopilot_repairs_blocked", "Shards whose repair needs an operator, or a node that returns",
-        |of| of.round.blocked_repairs().map(|it| it.shards.len() as u64).sum()),
+    ("autopilot_repairs_blocked", "Shards whose repair or other required move needs an operator, or a node that returns",
+        |of| of.round.blocked().map(|it| it.shards.len() as u64).sum()),
     ("autopilot_paused_seconds", "Age of the oldest pause", |of| of.paused_ms / 1000),
 ];
 
