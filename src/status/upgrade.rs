@@ -79,7 +79,9 @@ pub(super) fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeNam
         // Until the change is settled, an election may still need the former member.
         return (shard.leaving.contains(here) && leader.change.is_some()).then(is_changing);
     }
-    if !leader.joint_voters.is_empty() {
+    let has_new_voters =
+        leader.voters.len() == shard.replicas.len() && shard.replicas.iter().all(|it| leader.voters.contains(&it.id));
+    if !leader.joint_voters.is_empty() || has_new_voters && leader.change.is_some() {
         return Some(is_changing());
     }
     let is_in_step = |applied: u64| applied + LAG_MAX >= leader.committed.0;

@@ -1,7 +1,7 @@
 //! A node's data directory: its owner, and the few facts that must be durable before anything else.
 //!
 //! Invariants: only one process has it open (the lock ends with the process). The incarnation is generated once, when the
-//! directory is created, and never changes. The cluster is set once. A "bootstrapped" mark is removed only when the cluster has
+//! directory is created or [given up](DataDir::give_up), and never changes otherwise. The cluster is set once. A "bootstrapped" mark is removed only when the cluster has
 //! permanently removed its replica. A directory that holds other files, or another node's data, is rejected and left unchanged.
 
 use std::collections::BTreeSet;
@@ -22,6 +22,10 @@ const FORMAT_FIRST: u32 = 1;
 const FORMAT_LEVELS: u32 = 2;
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
+/// The identity of a directory that is being emptied for a new incarnation.
+const FORMER_FILE: &str = "former-identity";
+/// The start of the name of a folder with a former incarnation's files.
+const FORMER_PREFIX: &str = "removed-";
 
 /// A node's data directory, locked for as long as this lives.
 #[derive(Debug)]
@@ -68,6 +72,7 @@ impl DataDir {
         let identity = match inspect(disk, path, node)? {
             Some(identity) => identity,
             None => {
+                move_former_aside(disk, path)?;
                 let identity = DirectoryIdentity {
                     format: FORMAT_FIRST,
                     node: node.clone(),
@@ -80,7 +85,18 @@ impl DataDir {
                 identity
             }
         };
+        // With this file left, a lost identity would look like a directory that was given up.
+        if read_document::<Format>(disk, &path.join(FORMER_FILE))?.is_some() {
+            disk.remove(&path.join(FORMER_FILE))?;
+            disk.sync_dir(path)?;
+        }
         Ok(Self { disk: disk.clone(), path: path.to_path_buf(), identity, _lock: lock })
+    }
+
+    /// Makes the next `open` move all files into a folder, and begin a new incarnation. Nothing is deleted.
+    pub fn give_up(self) -> Result<(), StorageError> {
+        self.disk.rename(&self.path.join(IDENTITY_FILE), &self.path.join(FORMER_FILE))?;
+        self.disk.sync_dir(&self.path)
     }
 
     pub fn identity(&self) -> &DirectoryIdentity {
@@ -165,12 +181,29 @@ impl DataDir {
     }
 }
 
+/// Empties a directory that was given up. It can be repeated after a crash.
+fn move_former_aside(disk: &Disk, path: &Path) -> Result<(), StorageError> {
+    let Some(former): Option<DirectoryIdentity> = read_document(disk, &path.join(FORMER_FILE))? else { return Ok(()) };
+    let aside = path.join(format!("{FORMER_PREFIX}{}", former.incarnation));
+    disk.create_dir(&aside)?;
+    for name in disk.list_dir(path)?.unwrap_or_default() {
+        if ![LOCK_FILE, FORMER_FILE].contains(&name.as_str()) && !name.starts_with(FORMER_PREFIX) {
+            disk.rename(&path.join(&name), &aside.join(&name))?;
+        }
+    }
+    disk.sync_dir(&aside)?;
+    disk.sync_dir(path)
+}
+
 /// Reads a directory's identity and checks that it is this node's. `None` if the directory is unclaimed.
 fn inspect(disk: &Disk, path: &Path, node: &NodeName) -> Result<Option<DirectoryIdentity>, StorageError> {
     let foreign = |why: String| Err(StorageError::Foreign { path: path.to_path_buf(), why });
     let names = disk.list_dir(path)?.unwrap_or_default();
     let document = path.join(IDENTITY_FILE);
     if !names.iter().any(|name| name == IDENTITY_FILE) {
+        if names.iter().any(|name| name == FORMER_FILE) {
+            return Ok(None);
+        }
         // Allow what a crash during initialization leaves behind.
         let unfinished = temporary_path(Path::new(IDENTITY_FILE));
         let ours = |name: &String| name == LOCK_FILE || unfinished == Path::new(name);

@@ -159,6 +159,8 @@ gates! {
         PANIC_ERRORS_FROM,
         /// Replicas record poison entries on disk, and can be sealed.
         POISON_RECORDS_FROM,
+        /// A replica whose store did not open passes on its log, and marks its transfer of leadership.
+        RELAYS_FROM,
     }
 }
 

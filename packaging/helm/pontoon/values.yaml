@@ -39,7 +39,7 @@ nodes:
     # Kubernetes does not let you change the size or the class later.
     size: 10Gi
     className: ""
-    # Delete removes the volumes of drained nodes, which cannot be reused. A scale-down without a drain then destroys data.
+    # Delete removes the volumes of drained nodes. A scale-down without a drain then destroys data.
     whenScaled: Retain
   # Lets nodes share a machine, only for trying Pontoon.
   shareMachines: false

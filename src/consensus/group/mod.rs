@@ -232,10 +232,8 @@ impl Group {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
             MessageType::MsgRequestVoteResponse => self.voter_times.receive(&message),
             MessageType::MsgHeartbeatResponse => self.drop_snapshot_request(&message),
-            // A damaged leader may be a relay, which has served nothing.
-            MessageType::MsgTimeoutNow if !self.damage.has(ReplicaId(message.from)) => {
-                self.invited_to = Some(Term(message.term + 1));
-            }
+            // A relay marks its transfer, because it has served nothing.
+            MessageType::MsgTimeoutNow if !message.reject => self.invited_to = Some(Term(message.term + 1)),
             _ => {}
         }
         let from = ReplicaId(message.from);
@@ -307,7 +305,7 @@ impl Group {
         Some(to)
     }
 
-    /// Whether it leads because the previous leader, which was not damaged, transferred the leadership to it.
+    /// Whether it leads because the previous leader, which was no relay, transferred the leadership to it.
     pub fn leads_by_transfer(&self) -> bool {
         self.leads() && self.invited_to == Some(self.term())
     }

@@ -312,6 +312,7 @@ impl Group {
         match message.get_msg_type() {
             MessageType::MsgHeartbeat => message.index = self.unneeded_by_members().map_or(0, |index| index.0),
             MessageType::MsgRequestVoteResponse => self.voter_times.attach(message),
+            MessageType::MsgTimeoutNow => message.reject = self.relay.is_on(),
             _ => {}
         }
     }

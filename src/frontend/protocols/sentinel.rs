@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::frontend::connection::subscriptions::write_change;
 use crate::frontend::routing::masters::Departure;
 use crate::frontend::{Backend, ClientId, Frontend, PortRole, Taken};
-use crate::protocol::command::{CommandError, CommandId, CommandSpec};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, resolve};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::{errors, glob, redis_version};
@@ -24,8 +24,8 @@ const NAME_BYTES_MAX: usize = 256;
 pub struct SentinelListeners {
     /// Each client's channels and patterns.
     names: BTreeMap<ClientId, [Names; 2]>,
-    /// Whether the proxy was ready at the last tick.
-    was_ready: bool,
+    /// Whether the proxy and this worker were ready at the last tick. The proxy may have been ready only between two ticks.
+    were_ready: [bool; 2],
 }
 
 /// Channels or patterns, each with whether it matches [`SWITCH_CHANNEL`] as a pattern.
@@ -90,6 +90,13 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
+    /// Whether this is `SENTINEL` on the Sentinel port. A starting proxy must not call it unknown before it knows the feature level.
+    #[cold]
+    pub(in crate::frontend) fn is_discovery(&self, id: ClientId, args: Args<'_>) -> bool {
+        self.clients[id].session.role() == PortRole::Sentinel
+            && resolve(args).is_ok_and(|spec| spec.id == CommandId::Sentinel)
+    }
+
     fn sentinel_info(&self) -> String {
         let (version, run_id) = (redis_version(self.backend.command_level()), &self.env.process.constant.run_id);
         let masters =
@@ -128,12 +135,12 @@ impl<B: Backend> Frontend<B> {
 impl<B: Backend> Frontend<B> {
     /// Tells this worker's listeners of proxies that have left. When this one stops being ready, closes them, so that they ask again.
     pub(in crate::frontend) fn tick_sentinel(&mut self) {
-        let is_ready = self.env.process.not_ready().is_none();
-        let was_ready = std::mem::replace(&mut self.sentinel.was_ready, is_ready);
+        let are_ready = [self.env.process.not_ready().is_none(), self.env.stats.readiness.reason().is_none()];
+        let were_ready = std::mem::replace(&mut self.sentinel.were_ready, are_ready);
         let on_data_port = self.backend.channel_subscribers(SWITCH_CHANNEL);
         let is_wanted = !on_data_port.is_empty() || !self.sentinel.names.is_empty();
         let departures = B::departed_proxies(self, is_wanted);
-        let withdraws = was_ready && !is_ready;
+        let withdraws = were_ready.into_iter().zip(are_ready).any(|(was_ready, is_ready)| was_ready && !is_ready);
         if departures.is_empty() && !withdraws {
             return;
         }

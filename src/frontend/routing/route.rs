@@ -46,7 +46,7 @@ impl<B: Backend> Frontend<B> {
         let spec = match self.backend.resolve(args) {
             Ok(spec) => spec,
             // Never query a server about a command on behalf of an unauthenticated client.
-            Err(error) if self.guard.lacks_login(&self.clients[id].session) => {
+            Err(error) if self.guard.lacks_login(&self.clients[id].session) && !self.is_discovery(id, args) => {
                 return self.refuse_unresolved(id, args, error);
             }
             Err(error) => match B::take_unresolved(self, id, args, error) {

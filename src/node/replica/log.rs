@@ -17,7 +17,7 @@ use crate::node::pubsub::LogProgress;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::FeedPosition;
 use crate::protocol::reports::poison::{EntrySummary, PoisonRecord, PoisonStage};
-use crate::topology::gates::DAMAGE_ANNOUNCED_FROM;
+use crate::topology::gates::{DAMAGE_ANNOUNCED_FROM, RELAYS_FROM};
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
 
 /// A Raft group with its state machine. All other parts of a replica read it.
@@ -263,7 +263,8 @@ impl AppliedLog {
     /// Whether it may be elected only to pass on its log, because its store did not open.
     pub fn may_relay(&self) -> bool {
         let is_stopped = self.quarantine.is_stopped() && !planted::is(Bug::StoppedReplicaRelays);
-        self.has_lost_state() && !is_stopped && !self.has_failed() && self.group.members().voters.len() > 1
+        let has_peers = self.group.members().voters.len() > 1;
+        self.has_lost_state() && !is_stopped && !self.has_failed() && has_peers && self.entry_level() >= RELAYS_FROM
     }
 
     pub const fn quarantine(&self) -> &Quarantine {

@@ -418,7 +418,7 @@ pub struct ProxyReport {
     /// Whether it is shutting down on request, so its disappearance is expected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ending: bool,
-    /// Whether it fails its readiness check. Reported from level 4 on.
+    /// Whether it fails its readiness check. Below level 4, this is reported only until it first passes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unready: bool,
     /// The feature level whose commands it offers to clients. Reported from level 2 on.

@@ -167,12 +167,13 @@ fn a_shard_is_not_recovered_onto_a_node_that_its_other_shards_have_filled() {
     write_mebibyte(&mut client, &tag(false));
     cluster.await_health();
     lose(&mut cluster, &["n4", "n5"], "`pontoon recover --in-place`");
-    crate::support::await_rebuilt(&cluster, "n4", &["a"]);
     write_mebibyte(&mut client, &tag(true));
+    until_true("n4 has the other shard", || cluster.status()["nodes"][3]["memory_bytes"].as_u64() > Some(1 << 20));
     let recover = || cluster.run(&["recover", "--in-place", "--yes"]);
     refused(&recover(), "of its other shards, and its limit is");
     redis::cmd("CONFIG").arg(&["SET", "maxmemory", "3mb"]).exec(&mut client).unwrap();
     done(&recover());
+    cluster.await_health();
     assert_all_keys(&mut client);
     cluster.end();
 }

@@ -124,7 +124,7 @@ fn commands_that_only_look_find_it_from_the_same_directory() {
         assert!(is_shown && text.contains(&format!("no node of shards.toml answers: {notice}")), "{args:?}: {text}");
     }
     let json = pontoon().args(["status", "--json"]).current_dir(&dir).output().unwrap().stdout;
-    assert_eq!(serde_json::from_slice::<serde_json::Value>(&json).unwrap()["shards"][1]["name"], "b");
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&json).unwrap()["shards"][1]["name"], "s2");
     // Not for a file that was named, and not for a command that checks or changes something.
     for args in
         [&["status", "--config", "shards.toml"][..], &["verify"], &["evict-leaders", "n1", "--timeout-ms", "100"]]

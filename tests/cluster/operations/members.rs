@@ -63,13 +63,13 @@ fn a_node_is_replaced_and_leaves_the_cluster_with_nothing_in_its_hands() {
     let log = cluster.log("n1");
     assert!(log.contains("node `n1` was removed from the cluster"), "{log}");
     assert_eq!(states(&cluster, "n1"), [""; 0]);
-    // Its name comes back, first with the old directory, then with an empty one.
+    // Its name comes back, with the old directory.
     file.nodes = vec![1, 2, 3, 4];
     file.save(&cluster);
-    let Err(error) = cluster.try_start_node("n1") else { panic!("a directory that was given up acts again") };
-    assert!(error.contains("was removed from the cluster"), "{error}");
-    fs::remove_dir_all(cluster.data("n1")).unwrap();
     cluster.start_node("n1");
+    let names =
+        fs::read_dir(cluster.data("n1")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    assert_eq!(names.filter(|name| name.starts_with("removed-") || name.starts_with("former")).count(), 1);
     file.shards = vec![("a", vec![1, 2, 3]), ("b", vec![2, 3, 1])];
     file.save(&cluster);
     file.await_done(&cluster);

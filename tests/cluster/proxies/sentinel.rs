@@ -109,10 +109,13 @@ fn a_proxy_that_stops_dies_or_hangs_is_announced_and_a_restart_of_a_node_is_not(
     until_true("all proxies are listed", || sentinel.ask("sentinel sentinels mymaster").starts_with("*3"));
     sentinel.ask("psubscribe *");
     on_data_port.ask("subscribe +switch-master");
-    cluster.nodes.get_mut("n1").unwrap().kill();
-    cluster.start_node("n1");
-    cluster.await_health();
-    for (proxy, signal) in [(1, "TERM"), (2, "KILL"), (3, "STOP")] {
+    // The hang comes first, because the listeners' workers need a moment to learn of the other proxies.
+    for (proxy, signal) in [(3, "STOP"), (1, "TERM"), (2, "KILL")] {
+        if signal == "TERM" {
+            cluster.nodes.get_mut("n1").unwrap().kill();
+            cluster.start_node("n1");
+            cluster.await_health();
+        }
         cluster.proxies[proxy].signal(signal);
         let expected = format!(" mymaster {} {}", address(&cluster, proxy), address(&cluster, 0));
         for listener in [&mut sentinel, &mut on_data_port] {

@@ -160,7 +160,7 @@ fn a_converted_cluster_moves_nothing_and_places_its_new_shards() {
 
 #[test]
 fn a_proxy_and_a_backup_whose_file_names_no_node_are_reported_until_it_is_replaced() {
-    let Zoned { mut cluster, mut file } = Zoned::start(placement(1), 3);
+    let Zoned { mut cluster, mut file } = Zoned::start(placement(2), 3);
     let copy = cluster.data("copy.toml");
     fs::copy(cluster.config(), &copy).unwrap();
     cluster.start_proxy_with(&copy, &["--name", "far"]);

@@ -274,11 +274,7 @@ fn a_development_cluster_follows_its_file() {
     fill(&mut c, "key", 1_000, 0);
     let file = data.join("shards.toml");
     let text = std::fs::read_to_string(&file).unwrap();
-    let nodes: Vec<&str> = text.lines().filter(|line| line.starts_with("nodes = ")).take(1).collect();
-    put(
-        &file,
-        &(text.replace("version = 1", "version = 2") + &format!("\n[[shard]]\nname = \"extra\"\n{}\n", nodes[0])),
-    );
+    put(&file, &text.replace("version = 1", "version = 2").replace("shards = 2", "shards = 3"));
     let settled = pontoon()
         .args(["status", "--watch", "--until-settled", "--interval-ms", "100", "--config", file.to_str().unwrap()])
         .output()

@@ -99,3 +99,15 @@ fn bad_values_are_refused_by_name() {
         assert!(!output.status.success() && printed(&output).contains(words), "{values}: {}", printed(&output));
     }
 }
+
+#[test]
+fn the_chart_fits_as_a_dependency_with_assigned_ids_and_has_a_sentinel_port() {
+    let rendered = |values: &str| Value::from(render(values)).to_string();
+    assert!(rendered("enabled=true").contains("runAsUser"));
+    let assigned = rendered(&format!("{LARGER},assignedIds=true"));
+    assert!(["\"runAsUser\"", "\"runAsGroup\"", "\"fsGroup\""].iter().all(|key| !assigned.contains(key)), "{assigned}");
+    let objects = render("proxies.sentinel.enabled=true");
+    find(&objects, "Service", "pontoon-sentinel");
+    assert!(Value::from(objects).to_string().contains("--sentinel-listen"));
+    assert!(printed(&helm(&["template", "pontoon"], "restore.manual=true")).contains("needs restore.enabled"));
+}

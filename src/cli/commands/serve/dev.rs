@@ -115,12 +115,17 @@ fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
     Ok((lock, config))
 }
 
-/// Generates a `shards.toml` with nodes on free ports. Each shard's list starts at a different node, to spread the leaders.
+/// Generates a `shards.toml` with nodes on free ports. The cluster places the shards.
 fn new_config(args: &DevArgs) -> Result<String> {
     let mut text = String::from(
         "# Written by `pontoon dev`, and watched: an edit takes effect when it is saved. Raise the version with every edit.\n\
          version = 1\n",
     );
+    write!(
+        text,
+        "\n[placement]\nshards = {} # change this number to reshard\nreplicas = {}\n",
+        args.shards, args.replicas
+    )?;
     if args.max_memory_policy.is_some() || args.disk.is_some() {
         text.push_str("\n[memory]\n");
     }
@@ -135,20 +140,7 @@ fn new_config(args: &DevArgs) -> Result<String> {
     for (name, port) in names.iter().zip(ports) {
         write!(text, "\n[[node]]\nname = \"{name}\"\naddr = \"127.0.0.1:{port}\"\n")?;
     }
-    for shard in 0..usize::from(args.shards) {
-        let nodes = (0..names.len()).map(|place| format!("\"{}\"", names[(shard + place) % names.len()]));
-        let nodes: Vec<_> = nodes.collect();
-        write!(text, "\n[[shard]]\nname = \"{}\"\nnodes = [{}]\n", shard_name(shard), nodes.join(", "))?;
-    }
     Ok(text)
-}
-
-/// `a` to `z`, then `s26` and so on.
-fn shard_name(number: usize) -> String {
-    match u8::try_from(number) {
-        Ok(letter) if letter < 26 => char::from(b'a' + letter).to_string(),
-        _ => format!("s{number}"),
-    }
 }
 
 /// Finds free ports from a random offset, so that clusters created at different times are unlikely to collide later.

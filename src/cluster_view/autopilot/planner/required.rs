@@ -280,8 +280,8 @@ impl Planner<'_> {
         if let Some(site) = best_first().find(|site| self.has_room(*site, group, motive, from)) {
             return Ok(site);
         }
-        let is_replacement = from.is_some_and(|from| !self.is_eligible(from) || self.is_dead(from));
-        let successors = if is_replacement { self.successors() } else { Vec::new() };
+        let is_replacement = from.is_some_and(|from| self.is_departing(from));
+        let successors = if is_replacement { self.successors(&Vec::from_iter(best_first())) } else { Vec::new() };
         let successor = best_first().find(|site| successors.contains(site) && self.has_room_as_successor(*site, group));
         successor.ok_or_else(|| self.no_room(group, best_first()))
     }

@@ -1,7 +1,7 @@
 //! Whether a node has room for a replica.
 //!
 //! A node that gains data keeps some headroom, with one exception: the *successor* of a node may become as full as that node was.
-//! Successors are recognized by the age of their replicas, so that a replacement survives a change of the planner.
+//! Successors are recognized by their replicas and the logged decisions, so that a replacement survives a change of the planner.
 
 use std::cmp::Reverse;
 
@@ -9,14 +9,15 @@ use super::super::facts::{GroupIndex, NodeFacts};
 use super::{Fitness, Planner};
 use crate::planted::{self, Bug};
 use crate::topology::catalog::autopilot::Motive;
+use crate::topology::config::CATALOG_NAME;
 use crate::topology::placement::{Avoidance, SiteIndex};
-use crate::topology::{ReplicaId, ShardId};
+use crate::topology::{NodeName, ReplicaId, ShardId};
 
 /// A node that gains data stays below this part of its limit.
 const FILLED_PERCENT_MAX: u64 = 80;
 /// The same for a repair. A node above it gives replicas away.
 pub(super) const FULL_PERCENT: u64 = 90;
-/// The same for a successor. A node at its limit holds a little more than that.
+/// The same for a successor. A node at its limit holds a little more than that, and equal nodes are not exactly equally full.
 const SUCCESSOR_PERCENT_MAX: u64 = 110;
 /// A successor has at least this part of its predecessor's limit. Equal machines report slightly different amounts of memory.
 const EQUAL_PERCENT_MIN: u64 = 99;
@@ -36,6 +37,8 @@ pub(super) struct NodeSpace {
     /// Its oldest replica of a data shard. A shard's first replicas count as older than all others.
     oldest: Option<ReplicaId>,
     newest: Option<ReplicaId>,
+    /// How many the catalog lists.
+    replicas: usize,
 }
 
 impl NodeSpace {
@@ -48,6 +51,7 @@ impl NodeSpace {
             limit_bytes: node.limit_bytes,
             oldest: None,
             newest: None,
+            replicas: 0,
         }
     }
 
@@ -94,6 +98,7 @@ impl Planner<'_> {
                 let age = if shard.birth.contains(replica) { ReplicaId(0) } else { replica.id };
                 let space = &mut self.spaces[site];
                 space.assigned_bytes += group.bytes;
+                space.replicas += 1;
                 space.oldest = Some(space.oldest.map_or(age, |oldest| oldest.min(age)));
                 space.newest = space.newest.max(Some(age));
             }
@@ -130,10 +135,11 @@ impl Planner<'_> {
     }
 
     /// The nodes that replace the removed and dead ones, one for one. Each is as large as those, and has only replicas that are newer
-    /// than theirs. Together they can hold all that those have left. Empty if the cluster shrinks instead.
-    pub(super) fn successors(&self) -> Vec<SiteIndex> {
-        let is_departing = |site: &SiteIndex| !self.is_eligible(*site) || self.is_dead(*site);
-        let (mut departing, mut staying): (Vec<_>, Vec<_>) = self.spaces.keys().partition(is_departing);
+    /// than theirs. Together they can hold all that those have left. Empty if the cluster shrinks instead. The `targets` of
+    /// the move at hand are considered first.
+    pub(super) fn successors(&self, targets: &[SiteIndex]) -> Vec<SiteIndex> {
+        let (mut departing, mut staying): (Vec<_>, Vec<_>) =
+            self.spaces.keys().partition(|site| self.is_departing(*site));
         departing.retain(|site| self.spaces[*site].newest.is_some() && !self.is_pinned_only(*site));
         // The limit of a silent node is unknown.
         let usual_limit = staying.iter().map(|site| &self.spaces[*site]).filter(|it| it.newest.is_some());
@@ -148,11 +154,36 @@ impl Planner<'_> {
             let space = &self.spaces[*site];
             space.limit_bytes >= limit_needed && space.oldest.is_none_or(|oldest| Some(oldest) > newest)
         });
-        staying.sort_by_key(|site| (self.fitness[*site], self.spaces[*site].oldest.map(Reverse)));
+        staying
+            .sort_by_key(|site| (!targets.contains(site), self.fitness[*site], self.spaces[*site].oldest.map(Reverse)));
         staying.truncate(departing.len());
         let bytes: u64 = staying.iter().chain(&departing).map(|site| self.spaces[*site].assigned_bytes).sum();
         let limit_bytes = staying.iter().map(|site| self.spaces[*site].limit_bytes).sum();
-        if bytes <= part(limit_bytes, SUCCESSOR_PERCENT_MAX) { staying } else { Vec::new() }
+        let percent = if staying.iter().all(|site| self.has_only_inherited(*site)) {
+            100
+        } else {
+            self.fullest_percent(&staying)
+        };
+        if bytes <= part(part(limit_bytes, percent), SUCCESSOR_PERCENT_MAX) { staying } else { Vec::new() }
+    }
+
+    /// Whether the logged decisions show that the node has got all its replicas because their nodes are departing.
+    fn has_only_inherited(&self, site: SiteIndex) -> bool {
+        let is_departing = |node: &NodeName| self.layout.site(node).is_some_and(|from| self.is_departing(from));
+        let to_site = self.catalog.autopilot.log.iter().filter(|it| it.to.as_ref() == Some(self.name(site)));
+        let of_data = to_site.filter(|it| it.shard.as_str() != CATALOG_NAME && it.motive.is_needed());
+        of_data.filter(|it| it.from.as_ref().is_some_and(is_departing)).count() >= self.spaces[site].replicas
+    }
+
+    /// How full the fullest other node is, up to 100.
+    fn fullest_percent(&self, except: &[SiteIndex]) -> u64 {
+        let others = self.spaces.iter_enumerated().filter(|(site, _)| !except.contains(site));
+        let percents = others.filter_map(|(_, space)| (space.assigned_bytes * 100).checked_div(space.limit_bytes));
+        percents.max().unwrap_or(0).min(100)
+    }
+
+    pub(super) fn is_departing(&self, site: SiteIndex) -> bool {
+        !self.is_eligible(site) || self.is_dead(site)
     }
 
     /// Whether the cluster may move none of the node's replicas.

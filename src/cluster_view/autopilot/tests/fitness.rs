@@ -33,9 +33,13 @@ fn fewer_replicas_keep_those_that_work() {
 #[test]
 fn a_node_at_its_limit_is_replaced_by_an_equal_one_whatever_the_policy() {
     for policy in ["noeviction", "volatile-lru", "allkeys-lru"] {
-        for (before, after, down) in
-            [("1 2 3", "1 3 4", &[][..]), ("1 2 3", "1 3 4", &[2]), ("1 2 3", "1 2 3 4", &[2]), ("1 2 3", "1 4 5", &[])]
-        {
+        for (before, after, down) in [
+            ("1 2 3", "1 3 4", &[][..]),
+            ("1 2 3", "1 3 4", &[2]),
+            ("1 2 3", "1 2 3 4", &[2]),
+            ("1 2 3", "1 4 5", &[]),
+            ("1 2 3", "1*0 4 5 6", &[]),
+        ] {
             let mut model = Model::new(&format!("{}[memory]\npolicy = '{policy}'\n", placement(6, 3)), before);
             model.limit_bytes = 6 * MIB - 1000;
             model.stop(down);
@@ -70,6 +74,23 @@ fn a_smaller_node_and_a_shrinking_cluster_keep_their_headroom_and_raise_the_aler
     model.pass(30);
     assert_eq!(model.counts(), [6, 10, 10, 10]);
     assert!(model.report.blocked().next().is_some());
+}
+
+#[test]
+fn a_node_that_got_its_replicas_by_balancing_succeeds_no_other_but_an_empty_one_does() {
+    let mut model = Model::new(&placement(10, 1), "1");
+    model.limit_bytes = 10 * MIB;
+    model.edit("1 2");
+    model.settle();
+    model.edit("2");
+    model.pass(30);
+    assert_eq!(model.counts(), [2, 8], "{}", model.waiting());
+
+    let mut model = Model::new(&placement(10, 1), "1 9*0");
+    model.limit_bytes = 10 * MIB;
+    model.edit("2 9*0");
+    model.pass(30);
+    assert_eq!(model.counts(), [10, 0], "{}", model.waiting());
 }
 
 #[test]

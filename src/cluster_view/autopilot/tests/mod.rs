@@ -176,9 +176,10 @@ impl Model {
             let mut voters = self.voters_of(&shard);
             let surplus = voters.iter().copied().find(|id| shard.replica(*id).is_none());
             let is_led = self.leader(&shard).is_some();
-            match shard.replicas.iter().find(|it| !voters.contains(&it.id)) {
+            let is_held_up = |it: &ReplicaRecord| !self.works(&it.node) || self.stuck.contains(&it.node);
+            match shard.replicas.iter().filter(|it| !voters.contains(&it.id)).min_by_key(|it| is_held_up(it)) {
                 _ if !is_led => {}
-                Some(it) if !self.works(&it.node) || self.stuck.contains(&it.node) => {}
+                Some(it) if is_held_up(it) => {}
                 Some(it) => {
                     if *self.copied.entry(it.id).and_modify(|rounds| *rounds += 1).or_insert(1) > COPY_ROUNDS {
                         voters.retain(|id| Some(*id) != surplus);

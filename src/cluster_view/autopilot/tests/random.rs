@@ -62,7 +62,7 @@ fn run(seed: u64) {
             10 => drop(model.limits.insert(any_node(&mut random), random.random_range(1..=6) * MIB)),
             11 => {
                 let paused = Some(any_node(&mut random)).filter(|it| model.catalog.nodes.contains_key(it));
-                model.pause(paused, random.random_range(1..=200));
+                model.pause(paused, [5, 60, 10_000][random.random_range(0..3)]);
             }
             12 => model.wipe(&any_node(&mut random)),
             2 | 3 => model.stop(&Vec::from_iter((1..=9).filter(|_| random.random_ratio(1, 8)))),
@@ -82,7 +82,8 @@ fn run(seed: u64) {
     model.pass(90);
     assert_rest_or_alert(&mut model);
     (model.down, model.full, model.limits) = Default::default();
-    model.pass(120);
+    model.catalog.autopilot.pauses.clear();
+    model.pass(75);
     model.settle();
     assert_eq!((model.pass(30), model.waiting()), (vec![], String::new()));
     assert!(model.catalog.nodes.values().all(|node| !node.leaving));
@@ -100,7 +101,6 @@ fn run(seed: u64) {
 #[test]
 fn every_cluster_ends_spread_and_at_rest() {
     let seeds = std::env::var("PONTOON_SEEDS").map_or(12, |count| count.parse().unwrap());
-    for seed in 0..seeds {
-        assert!(std::panic::catch_unwind(|| run(seed)).is_ok(), "seed {seed}");
-    }
+    let failed = Vec::from_iter((0..seeds).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err()));
+    assert!(failed.is_empty(), "seeds {failed:?}");
 }

@@ -166,6 +166,7 @@ fn a_damaged_leader_yields_to_a_departing_voter_if_no_other_is_left() {
 fn only_a_replica_that_no_entry_has_stopped_relays_its_log() {
     for is_poisoned in [false, true] {
         let mut trio = Trio::led(second(), true);
+        trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
         trio.separate(0, 2);
         trio.separate(1, 2);
         let write = trio.write(0, "1");

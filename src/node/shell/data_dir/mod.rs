@@ -32,7 +32,7 @@ use crate::storage::{
 };
 use crate::topology::{
     Catalog, ClusterId, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardRecord,
-    Slot, Term,
+    ShardsConfig, Slot, Term,
 };
 
 use snapshots::Loaded;
@@ -74,7 +74,7 @@ pub enum NodeDataError {
     /// The node was removed from the accepted `shards.toml`, and holds no more cluster data.
     #[error(
         "{dir}: node `{node}` was removed from the cluster, and this data directory (incarnation {incarnation}) holds none of its \
-         data and cannot be used again; if the node is added back, start it with an empty directory"
+         data; to add the node back, start it with a newer shards.toml that lists it"
     )]
     Removed { dir: PathBuf, node: NodeName, incarnation: Incarnation },
     /// Another data directory has taken over the node's name.
@@ -314,6 +314,18 @@ impl NodeData {
             true => NodeDataError::Retired { dir, node, incarnation },
             false => NodeDataError::Removed { dir, node, incarnation },
         })
+    }
+
+    /// Whether the cluster has removed this directory's node, and a newer file adds it again. The directory then holds no data of the cluster.
+    pub fn is_added_again(&self, file: &ShardsConfig) -> Result<bool, NodeDataError> {
+        let Some(catalog) = self.dir.read_document::<Catalog>(CATALOG_DOCUMENT)? else { return Ok(false) };
+        let is_removed = matches!(self.check_not_retired(&catalog), Err(NodeDataError::Removed { .. }));
+        Ok(is_removed && file.version > catalog.version && file.node(&self.dir.identity().node).is_some())
+    }
+
+    /// See [`DataDir::give_up`].
+    pub fn give_up(self) -> Result<(), NodeDataError> {
+        Ok(self.dir.give_up()?)
     }
 
     /// Marks the directory as a stale copy, so that it is never used again. Returns the error to report.

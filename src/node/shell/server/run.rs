@@ -256,7 +256,15 @@ async fn open(
     let name = &options.name;
     let addr = address_of(name, &options.config, &options.data).ok_or_else(|| NodeError::UnknownName(name.clone()))?;
     let (clock, entropy) = (Clock::system(), Entropy::system());
-    let (mut data, log) = open_data(options, &entropy).await?;
+    let (mut data, mut log) = open_data(options, &entropy).await?;
+    if data.is_added_again(&options.config)? {
+        tracing::warn!(
+            "this node was removed and is added again: it starts empty, and its old files move to a folder `removed-...`"
+        );
+        drop(log);
+        data.give_up()?;
+        (data, log) = open_data(options, &entropy).await?;
+    }
     data.limit_memory(options.engine.memory_bytes_max);
     let catalog = data.catalog()?;
     check_access(options, catalog.as_ref())?;

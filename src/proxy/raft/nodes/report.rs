@@ -31,7 +31,8 @@ pub struct LastReport {
     tls: TlsReport,
     listeners: u64,
     is_ending: bool,
-    is_unready: bool,
+    /// It is false from the first report on. Otherwise a starting proxy would be listed, and then seem to leave.
+    is_ready: bool,
     offered: Level,
     /// The users, and when they were counted.
     users: (UsersReport, Moment),
@@ -64,7 +65,7 @@ impl Reporter<'_> {
             file_trouble: self.last.file_problem.clone(),
             is_exposed: self.process.access.is_exposed,
             is_ending: self.last.is_ending,
-            is_unready: self.last.is_unready,
+            is_unready: !self.last.is_ready,
             offered_level: Some(self.offered).filter(|level| *level >= OFFER_REPORTED_FROM),
             order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
             outage_errors: Some(self.settings.outage_errors).filter(|style| *style != OutageErrors::default()),
@@ -104,8 +105,8 @@ impl Reporter<'_> {
         let offered = std::mem::replace(&mut self.last.offered, self.offered);
         let is_raised = offered != self.offered && self.offered >= OFFER_REPORTED_FROM;
         let has_new_counts = !level.is_first() && self.recount_users();
-        let is_unready = level >= SENTINEL_PORTS_FROM && self.process.not_ready().is_some();
-        let has_new_readiness = std::mem::replace(&mut self.last.is_unready, is_unready) != is_unready;
+        let is_ready = self.process.not_ready().is_none() || self.last.is_ready && level < SENTINEL_PORTS_FROM;
+        let has_new_readiness = std::mem::replace(&mut self.last.is_ready, is_ready) != is_ready;
         if has_new_counts || has_new_readiness || is_raised || problem != self.last.file_problem || tls != self.last.tls
         {
             (self.last.file_problem, self.last.tls) = (problem, tls);

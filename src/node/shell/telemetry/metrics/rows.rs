@@ -186,7 +186,7 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("apply_lag", "Committed entries not yet applied",
         |of| of.status.committed.0.saturating_sub(of.status.applied.0)),
     ("votes", "Whether the replica is a voter; 0 while it is being rebuilt",
-        |of| u64::from(of.replica.group().votes())),
+        |of| u64::from(of.replica.group().is_full_voter())),
     ("voters", "Voters of the shard; 0 unless the replica leads", |of| of.voters().len() as u64),
     ("voters_in_step", "Voters that are responsive and caught up", |of| of.voters_in_step()),
     ("replicas_wanted", "Replicas that the shard should have", |of| of.record.map_or(0, |it| it.replicas.len() as u64)),
