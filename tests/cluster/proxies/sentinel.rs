@@ -107,6 +107,7 @@ fn a_proxy_that_stops_dies_or_hangs_is_announced_and_a_restart_of_a_node_is_not(
     let (mut cluster, ports) = start(3, 4);
     let (mut sentinel, mut on_data_port) = (open(ports[0].sentinel), client(&cluster, 0));
     until_true("all proxies are listed", || sentinel.ask("sentinel sentinels mymaster").starts_with("*3"));
+    until_true("all proxies are ready", || !cluster.status()["proxies"].to_string().contains("is_unready"));
     sentinel.ask("psubscribe *");
     on_data_port.ask("subscribe +switch-master");
     // The hang comes first, because the listeners' workers need a moment to learn of the other proxies.

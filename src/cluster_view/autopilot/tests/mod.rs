@@ -245,8 +245,12 @@ impl Model {
             let CatalogCommand::Place { decision, .. } = &command else { panic!("{command:?}") };
             let excess = self.excess(decision);
             let working = self.working(decision);
+            let ends_stuck_copy = self.ends_stuck_copy(decision);
             self.apply(&command);
-            assert!(self.working(decision) >= working, "{decision:?} costs a working replica");
+            assert!(
+                self.working(decision) + usize::from(ends_stuck_copy) >= working,
+                "{decision:?} costs a working replica"
+            );
             if decision.motive != Motive::Undo {
                 assert!(self.excess(decision) <= excess, "{decision:?} worsens the spread");
                 assert!(decision.to.iter().all(|to| self.works(to) && receivers.insert(to.clone())), "{decision:?}");
@@ -260,6 +264,13 @@ impl Model {
         let shard = self.catalog.shards.iter().rfind(|shard| shard.name == decision.shard).unwrap();
         let working = shard.replicas.iter().filter(|it| self.works(&it.node)).count();
         working.min(shard.settings.automatic_voters.unwrap())
+    }
+
+    /// Whether it removes a replica that would never have voted.
+    fn ends_stuck_copy(&self, decision: &Decision) -> bool {
+        let shard = self.catalog.shards.iter().rfind(|shard| shard.name == decision.shard).unwrap();
+        let replica = decision.from.as_ref().and_then(|from| shard.replica_on(from));
+        replica.is_some_and(|it| self.stuck.contains(&it.node) && !self.voters_of(shard).contains(&it.id))
     }
 
     /// By how many voters the shard exceeds the best spread over zones that the file allows. This does not use `Layout`.

@@ -101,6 +101,7 @@ fn run(seed: u64) {
 #[test]
 fn every_cluster_ends_spread_and_at_rest() {
     let seeds = std::env::var("PONTOON_SEEDS").map_or(12, |count| count.parse().unwrap());
-    let failed = Vec::from_iter((0..seeds).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err()));
+    let first = std::env::var("PONTOON_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let failed = Vec::from_iter((first..first + seeds).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err()));
     assert!(failed.is_empty(), "seeds {failed:?}");
 }

@@ -108,6 +108,7 @@ impl Link {
         self.revision = Revision(0);
         self.last_status = LastStatus::default();
         self.merged_at = None;
+        self.roster = CachedRoster::default();
         self.input = Vec::new();
         self.cut = None;
     }
