@@ -17,6 +17,10 @@ use super::world::{Block, Due, FAIR, Weather, World};
 /// Something that was broken and will be repaired.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
+    /// A replica that has panicked may still be stopped.
+    Poisoned {
+        node: usize,
+    },
     Down {
         node: usize,
     },
@@ -293,6 +297,8 @@ pub fn undo(world: &mut World, fault: Fault) {
     match fault {
         Fault::Down { node } if world.members[node].running.is_none() => world.start(node),
         Fault::Down { .. } => {}
+        Fault::Poisoned { node } if world.has_stopped_replica(node) => down(world, node, false),
+        Fault::Poisoned { .. } => {}
         Fault::Falls { node } => world.lose_power_shortly(node),
         Fault::Paused { node } => world.resume(node),
         Fault::Stalled { node, task } => world.end_stall(node, task),
@@ -342,6 +348,10 @@ pub fn heal(world: &mut World) {
         }
         undo(world, Fault::TightMemory { node });
         undo(world, Fault::Down { node });
+        // The operator comes at random, but must not come after the run's deadline.
+        if world.has_stopped_replica(node) {
+            world.schedule(3_000_000, Due::Undo(Fault::Poisoned { node }));
+        }
     }
     for proxy in 0..world.proxies.len() {
         undo(world, Fault::ProxyPaused { proxy });

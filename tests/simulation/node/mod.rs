@@ -354,10 +354,14 @@ impl World {
 
     /// The other replicas may be unable to repair one that has panicked. An operator then restarts it, and its retry succeeds.
     fn restart_if_poisoned(&mut self, node: usize) {
-        let is_stopped = |running: &Running| running.replicas().any(|it| it.log().quarantine().is_stopped());
-        if self.members[node].running.as_ref().is_some_and(is_stopped) && self.random.per_mille(15) {
+        if self.has_stopped_replica(node) && self.random.per_mille(15) {
             faults::down(self, node, false);
         }
+    }
+
+    pub fn has_stopped_replica(&self, node: usize) -> bool {
+        let is_stopped = |running: &Running| running.replicas().any(|it| it.log().quarantine().is_stopped());
+        self.members[node].running.as_ref().is_some_and(is_stopped)
     }
 
     /// A disk failure kills the process.

@@ -77,7 +77,7 @@ impl SpoolRule {
         self.keepers.entry((node, replica)).and_modify(|keeper| keeper.origin = keeper.origin.max(index.0));
     }
 
-    /// Exempts a replica whose store is damaged.
+    /// Exempts a replica whose store is damaged, or whose state a panic has destroyed.
     pub fn may_get_snapshots(&mut self, shard: ShardId, replica: ReplicaId) {
         self.logs.entry(shard).or_default().followers.entry(replica).or_default().given_up = u64::MAX;
     }
@@ -85,6 +85,9 @@ impl SpoolRule {
     /// Looks at a replica after its turn.
     pub fn observe(&mut self, node: usize, now_us: u64, replica: &Replica, limits: Limits) {
         let (shard, group) = (replica.shard(), replica.group());
+        if replica.log().quarantine().is_stopped() {
+            self.may_get_snapshots(shard, replica.id());
+        }
         let (log, applied, usage) = (self.logs.entry(shard).or_default(), group.applied().index.0, group.spool_usage());
         let first = Keeper { seen: applied, origin: applied, failures: 0, was_at_first_level: false };
         let keeper = self.keepers.entry((node, replica.id())).or_insert(first);
