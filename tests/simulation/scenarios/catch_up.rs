@@ -123,9 +123,10 @@ impl SpoolRule {
             assert!(
                 !(is_owed && log.fits_after(follower.has, limits)),
                 "node {node} at {now_us} us: replica {} of shard {shard} has the log up to {} of {applied}, the rest fits the spool, \
-                 and it gets a snapshot: {lag:?}",
+                 and it gets a snapshot: {lag:?}, {usage:?}, the leader has kept it from {}",
                 lag.replica,
                 follower.has,
+                keeper.origin,
             );
             let is_kept = lag.stage == LagStage::Snapshot && lag.position.0 >= keeper.origin;
             follower.given_up = follower.given_up.max(if is_kept { lag.position.0 } else { applied });
