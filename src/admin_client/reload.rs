@@ -11,7 +11,7 @@
 //! Invariants: at most one proposal is in flight; a newer edit replaces an undecided one; each problem is logged once.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use super::operator::{Operator, Target};
 use crate::cluster_view::config_file::is_fresh;
 use crate::cluster_view::watcher::{ConfigWatcher, WatchEvent, log_wait};
+use crate::net::lock;
 use crate::net::tls::Keyring;
 use crate::topology::config::REDO_ON_ACCEPTED;
 use crate::topology::gates::CONFIRMATIONS_FROM;
@@ -29,7 +30,7 @@ pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a proxy checks that its file names a node of the cluster.
 const REACH_INTERVAL: Duration = Duration::from_secs(2);
-/// A proxy that has not found the cluster at this check says so.
+/// A proxy that has not found the cluster at this check logs a warning.
 const REACH_CHECKS_MAX: u64 = 5;
 
 /// The advice for a process that reaches none of its file's nodes.
@@ -59,19 +60,19 @@ struct Troubles {
 impl FileTrouble {
     /// The reason, given the accepted version. A problem with a file that is older than that version no longer matters.
     pub fn reason(&self, accepted: u64) -> Option<String> {
-        let troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let troubles = lock(&self.0);
         let of_edit = troubles.of_edit.as_ref().filter(|(version, _)| *version >= accepted);
         troubles.outdated.clone().or_else(|| of_edit.map(|(_, reason)| reason.clone()))
     }
 
     /// Sets or clears the problem, with the file version that it applies to.
     pub fn set(&self, trouble: Option<(u64, String)>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).of_edit = trouble;
+        lock(&self.0).of_edit = trouble;
     }
 
     /// Sets the result of [`outdated`]. Returns whether it has changed.
     fn set_outdated(&self, reason: Option<String>) -> bool {
-        let mut troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut troubles = lock(&self.0);
         let has_changed = troubles.outdated != reason;
         troubles.outdated = reason;
         has_changed

@@ -155,7 +155,7 @@ gates! {
         REQUEST_BOUNDS_FROM,
         /// Leases also pause in slots that are locked during an outage.
         LOCKED_LEASES_PAUSE_FROM,
-        /// A request whose prepare or size check has panicked gets an error that says so, instead of one about memory.
+        /// A request whose prepare or size check has panicked gets an internal error, instead of one about memory.
         PANIC_ERRORS_FROM,
         /// Replicas record poison entries on disk, and can be sealed.
         POISON_RECORDS_FROM,

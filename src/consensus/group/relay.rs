@@ -5,7 +5,7 @@
 //!
 //! Invariant: a relay does not lead as far as any caller can tell. It takes no proposal, changes no member and confirms no read.
 
-use raft::{INVALID_ID, StateRole};
+use raft::StateRole;
 
 use super::Group;
 use crate::planted::{self, Bug};
@@ -44,8 +44,7 @@ impl Group {
         }
         self.relay.ticks += 1;
         if self.relay.ticks > LEASES_MAX * self.lease_ticks && !planted::is(Bug::RelayStays) {
-            self.stands_back = true;
-            self.raw.raft.become_follower(self.raw.raft.term, INVALID_ID);
+            self.step_down();
         } else if let Some(successor) = self.successor_of_relay() {
             self.transfer(successor);
         }

@@ -87,11 +87,6 @@ impl Motive {
         matches!(self, Self::Relieve | Self::Balance)
     }
 
-    /// Whether it may go to a node at which a copy has stalled lately, as a last resort.
-    pub const fn may_use_failed_target(self) -> bool {
-        self.is_needed()
-    }
-
     /// Whether the file itself asks for it.
     pub const fn is_ordered(self) -> bool {
         matches!(self, Self::Drain | Self::Resize)

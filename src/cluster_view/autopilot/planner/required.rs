@@ -313,7 +313,8 @@ impl Planner<'_> {
             });
         }
         sites.retain(|(_, site)| self.fitness[*site] <= worst);
-        sites.retain(|(_, site)| motive.may_use_failed_target() || !self.facts.nodes[*site].has_failed);
+        // Only a move that is needed goes to a failed target, as a last resort.
+        sites.retain(|(_, site)| motive.is_needed() || !self.facts.nodes[*site].has_failed);
         if sites.is_empty() {
             return Err(Obstacle::Passing("its possible targets rest for an hour after a stalled copy".to_owned()));
         }

@@ -317,10 +317,9 @@ impl NodeData {
     }
 
     /// Whether the cluster has removed this directory's node, and a newer file adds it again. The directory then holds no data of the cluster.
-    pub fn is_added_again(&self, file: &ShardsConfig) -> Result<bool, NodeDataError> {
-        let Some(catalog) = self.dir.read_document::<Catalog>(CATALOG_DOCUMENT)? else { return Ok(false) };
-        let is_removed = matches!(self.check_not_retired(&catalog), Err(NodeDataError::Removed { .. }));
-        Ok(is_removed && file.version > catalog.version && file.node(&self.dir.identity().node).is_some())
+    pub fn is_added_again(&self, catalog: &Catalog, file: &ShardsConfig) -> bool {
+        let is_removed = matches!(self.check_not_retired(catalog), Err(NodeDataError::Removed { .. }));
+        is_removed && file.version > catalog.version && file.node(&self.dir.identity().node).is_some()
     }
 
     /// See [`DataDir::give_up`].

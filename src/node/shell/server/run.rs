@@ -257,7 +257,8 @@ async fn open(
     let addr = address_of(name, &options.config, &options.data).ok_or_else(|| NodeError::UnknownName(name.clone()))?;
     let (clock, entropy) = (Clock::system(), Entropy::system());
     let (mut data, mut log) = open_data(options, &entropy).await?;
-    if data.is_added_again(&options.config)? {
+    let mut catalog = data.catalog()?;
+    if catalog.take_if(|catalog| data.is_added_again(catalog, &options.config)).is_some() {
         tracing::warn!(
             "this node was removed and is added again: it starts empty, and its old files move to a folder `removed-...`"
         );
@@ -266,7 +267,6 @@ async fn open(
         (data, log) = open_data(options, &entropy).await?;
     }
     data.limit_memory(options.engine.memory_bytes_max);
-    let catalog = data.catalog()?;
     check_access(options, catalog.as_ref())?;
     let (listener, listens) = match options.listen {
         Some(addr) => (listen(name, &addr.to_string()).await?, None),
