@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -29,14 +28,18 @@ impl Unit {
         let told = UnixDatagram::bind(&socket).unwrap();
         told.set_read_timeout(Some(PATIENCE)).unwrap();
         sh(&format!("chown {user} {socket}; install -d -o {user} /var/lib/{}", one("StateDirectory")));
+        let mut writable = vec![format!("/var/lib/{}", one("StateDirectory"))];
+        for directory in all("RuntimeDirectory") {
+            sh(&format!("install -d -o {user} /run/{directory}"));
+            writable.push(format!("/run/{directory}"));
+        }
         let files = all("EnvironmentFile").filter_map(|path| fs::read_to_string(path.trim_start_matches('-')).ok());
         let files: String = files.collect();
         let variables = all("Environment").chain(files.lines()).map(|line| line.split_once('=').unwrap());
-        let mut words = one("ExecStart").split(' ');
-        let mut command = Command::new(words.next().unwrap());
-        command.args(words).env_clear().envs(variables).env("NOTIFY_SOCKET", socket).current_dir("/");
-        let id = |flag| sh(&format!("id {flag} {user}")).parse().unwrap();
-        let unit = Self { process: Running::start(command.uid(id("-u")).gid(id("-g")).stdout(Stdio::null())), told };
+        assert_eq!(one("ProtectSystem"), "strict");
+        let mut command = protected(user, &writable);
+        command.args(one("ExecStart").split(' ')).envs(variables).env("NOTIFY_SOCKET", socket);
+        let unit = Self { process: Running::start(command.stdout(Stdio::null())), told };
         if one("Type") != "exec" {
             assert_eq!(one("Type"), "notify");
             unit.await_word("READY=1");
@@ -58,6 +61,19 @@ impl Unit {
         self.process.terminate();
         self.await_word("STOPPING=1");
     }
+}
+
+/// Runs its arguments as `user`, with system directories that are read-only except for `writable`, as under `ProtectSystem=strict`.
+fn protected(user: &str, writable: &[String]) -> Command {
+    let script = format!(
+        "for path in {}; do mount --bind $path $path; done
+         for path in /etc /usr /var /run; do mount -o remount,bind,ro $path; done
+         exec setpriv --reuid {user} --regid {user} --clear-groups --pdeathsig keep \"$@\"",
+        writable.join(" ")
+    );
+    let mut command = Command::new("/usr/bin/unshare");
+    command.args(["-m", "/bin/sh", "-ec", &script, "sh"]).env_clear().current_dir("/");
+    command
 }
 
 fn pontoon(line: &str) -> String {
@@ -100,11 +116,13 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         pontoon("secret");
         assert_eq!(sh("stat -c '%a %U %G' /etc/pontoon/*"), "640 root pontoon\n640 root pontoon");
         let mut nodes = ["n1", "n2", "n3"].map(|name| Unit::start(&format!("pontoon-node@{name}"))).map(Some);
+        fs::write("/etc/pontoon/proxy.env", "PONTOON_UNIX_SOCKET=/run/pontoon/redis.sock\n").unwrap();
         let proxy = Unit::start("pontoon-proxy");
         await_unready("127.0.0.1:9001", "/readyz", "no cluster yet");
         pontoon("init");
         let mut client = log_in("127.0.0.1:6379", "shop", &pontoon("user add shop '~shop:*'"));
         redis::cmd("SET").arg("shop:1").arg("kept").exec(&mut client).unwrap();
+        assert!(sh("redis-cli -s /run/pontoon/redis.sock GET shop:1").starts_with("NOAUTH"));
         assert!(pontoon("status").contains("plain links are refused"));
 
         let destination = "/var/lib/pontoon-backup/cluster";

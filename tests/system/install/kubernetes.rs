@@ -382,6 +382,12 @@ fn one_value_grows_the_cluster_and_shrinks_it_before_a_pod_is_deleted() {
             assert!(status.contains("version 3") && !status.contains("pontoon-3.pontoon-nodes"), "{status}");
             nodes.remove(3).process.wait();
             k8s.apply_secret();
+
+            // A rollback would start a pod for the drained node. One with the cluster's nodes is harmless.
+            k8s.set_values(&values(2, 4));
+            assert!(fails(k8s.start_hook("rollback")));
+            k8s.set_values(&values(1, 3));
+            k8s.start_hook("rollback").process.wait();
         });
         assert_eq!(k8s.exec(&proxy, "verify").0, Some(0));
 

@@ -60,3 +60,30 @@ fn a_ready_node_is_evicted_only_while_all_others_are_ready() {
     assert!(printed.contains("waiting: exec is refused") && printed.ends_with("up to date and ready"), "{printed}");
     assert_eq!(fs::read_to_string(dir.path().join("state")).unwrap(), format!("{}\n", states.len()));
 }
+
+/// One outdated pod, whose shards have no other replica.
+const KUBECTL_OF_ONE_NODE: &str = r#"#!/bin/sh
+case "$1 $2" in
+"get statefulset") echo shop,1,7,7,new ;;
+"get pods") echo "pontoon-0,uid0,$(cat revision),True," ;;
+"exec pontoon-0") echo "shard s1 has too few replicas" >&2; exit 1 ;;
+"create --raw") cat >/dev/null; echo new >revision ;;
+esac
+"#;
+
+#[test]
+fn a_single_node_is_evicted_only_if_downtime_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("kubectl"), KUBECTL_OF_ONE_NODE).unwrap();
+    let run = |flags: &str| {
+        sh(&format!(
+            "cd '{}'; install -D kubectl bin/kubectl; echo old >revision
+             PATH=$PWD/bin:$PATH '{PACKAGING}/kubernetes/update-nodes' {flags} 2>&1 || echo failed; cat revision",
+            dir.path().display()
+        ))
+    };
+    let refused = run("");
+    assert!(refused.ends_with("add --accept-downtime.\nfailed\nold"), "{refused}");
+    let accepted = run("--accept-downtime");
+    assert!(accepted.ends_with("up to date and ready\nnew"), "{accepted}");
+}

@@ -123,7 +123,7 @@ fn new_config(args: &DevArgs) -> Result<String> {
     );
     write!(
         text,
-        "\n[placement]\nshards = {} # change this number to reshard\nreplicas = {}\n",
+        "\n[placement]\nshards = {} # to reshard, change this number and raise the version\nreplicas = {}\n",
         args.shards, args.replicas
     )?;
     if args.max_memory_policy.is_some() || args.disk.is_some() {
