@@ -32,6 +32,9 @@ pub const LAG_ENTRIES_MAX: u64 = 5_000;
 /// `strong` reads go to the leader while its node has fewer unanswered requests than this. Each replica sends one ReadIndex request for all
 /// of its waiting reads, and each such request costs the leader work, so a few reads are cheaper in one batch than spread over replicas.
 pub const STRONG_TOGETHER_MAX: u32 = 64;
+/// They also stay there while their shard has fewer than that, and at most this fraction of the node's. The node is then busy with many
+/// shards, and so are the others, whose leaders are spread evenly.
+const SMALL_SHARE_ONE_IN: u32 = 4;
 
 /// A node's index in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -109,6 +112,8 @@ pub struct ShardRoute {
     /// The leader of that term, once known.
     pub leader: Option<ReplicaId>,
     pub replicas: Vec<ReplicaRoute>,
+    /// Requests that its replicas have not answered.
+    in_flight: u32,
 }
 
 /// A shard's status in the known catalog.
@@ -200,6 +205,21 @@ impl RoutingTable {
 
     pub fn shard(&self, shard: ShardIndex) -> &ShardRoute {
         &self.shards[shard.at()]
+    }
+
+    /// Counts a request that was sent to a shard's replica on `node`.
+    #[inline]
+    pub fn note_sent(&mut self, shard: ShardIndex, node: NodeIndex) {
+        self.shards[shard.at()].in_flight += 1;
+        self.nodes[node.at()].in_flight += 1;
+    }
+
+    /// Counts such a request as answered, refused or recalled.
+    #[inline]
+    pub fn note_back(&mut self, shard: ShardIndex, node: NodeIndex) {
+        for count in [&mut self.shards[shard.at()].in_flight, &mut self.nodes[node.at()].in_flight] {
+            *count = count.saturating_sub(1);
+        }
     }
 
     /// The owner of a slot as far as known.
@@ -362,6 +382,7 @@ impl RoutingTable {
                 log_time: LogTime(0),
                 leader: None,
                 replicas: Vec::new(),
+                in_flight: 0,
             });
             ShardIndex(shards.len() as u32 - 1)
         })
@@ -466,7 +487,9 @@ impl RoutingTable {
         if level == ReadLevel::Strong
             && let Some(node) = self.leader_node(shard)
         {
-            let has_time = self.node(node).in_flight < STRONG_TOGETHER_MAX && self.is_near(node);
+            let at_node = self.node(node).in_flight;
+            let is_small = route.in_flight < STRONG_TOGETHER_MAX.min(at_node / SMALL_SHARE_ONE_IN);
+            let has_time = (at_node < STRONG_TOGETHER_MAX || is_small) && self.is_near(node);
             // A follower would need a ReadIndex request to the leader, while a leader with a lease needs no round trip.
             if has_time || leader.is_some_and(|r| r.leases) {
                 return Some(node);

@@ -147,7 +147,10 @@ fn reads_go_where_the_level_can_be_kept() {
     table.merge_status(NodeIndex(1), &says(1, Role::Follower, 3, 4, 49_000));
     table.merge_status(NodeIndex(2), &says(2, Role::Follower, 3, 4, 10));
     assert_eq!(readers(&table, ReadLevel::Strong, 0), [0], "a leader that has time asks one question for all");
-    table.node_mut(NodeIndex(0)).in_flight = STRONG_TOGETHER_MAX;
+    table.node_mut(NodeIndex(0)).in_flight = 10 * STRONG_TOGETHER_MAX;
+    assert_eq!(readers(&table, ReadLevel::Strong, 0), [0], "its node is busy with other shards");
+    table.node_mut(NodeIndex(0)).in_flight = 0;
+    (0..STRONG_TOGETHER_MAX).for_each(|_| table.note_sent(A, NodeIndex(0)));
     table.node_mut(NodeIndex(1)).in_flight = STRONG_TOGETHER_MAX;
     assert_eq!(readers(&table, ReadLevel::Strong, 0), [0, 1], "one that lags far would wait long");
     assert_eq!(readers(&table, ReadLevel::Any, 0), [0, 1, 2]);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::subscriptions::{FenceMail, Redirected};
 use crate::frontend::capabilities::{Capability, PubSub};
-use crate::frontend::routing::request::{Answer, State};
+use crate::frontend::routing::request::{Answer, Deadline, State};
 use crate::frontend::{Backend, ClientId, Frontend};
 
 /// A subscriber with more unread output is disconnected. This is Redis's default.
@@ -29,7 +29,7 @@ impl<B: Backend> Frontend<B> {
             self.clients.push(id, message, shared, self.env.now);
             return;
         }
-        let record = self.requests.claim(id, self.env.now, self.env.now);
+        let record = self.requests.claim(id, self.env.now, Deadline::unused());
         let (push, client) = (&mut self.requests[record], &mut self.clients[id]);
         push.bytes.push(first_byte(message, client.session.resp3()));
         push.bytes.extend_from_slice(&message[1..]);

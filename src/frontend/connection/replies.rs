@@ -10,7 +10,7 @@ use super::monitor::show_trace;
 use super::outbox::COPY_BYTES_MAX;
 use crate::frontend::capabilities::{AnswerHook, Capabilities, Capability, PubSub};
 use crate::frontend::commands::local::wants_key_counts;
-use crate::frontend::routing::request::{Answer, Request, RequestKey, State};
+use crate::frontend::routing::request::{Answer, Deadline, Request, RequestKey, State};
 use crate::frontend::routing::scatter::{PartReply, Scatter, merge_replies};
 use crate::frontend::stats::metrics::CommandClass;
 use crate::frontend::{Backend, ClientId, ClientProtocol, Frontend, Taken};
@@ -259,7 +259,7 @@ impl<B: Backend> Frontend<B> {
             self.clients.output(id, self.env.now).put_with(write);
             return self.clients.mark_dirty(id);
         }
-        let request_key = self.requests.claim(id, self.env.now, self.env.now);
+        let request_key = self.requests.claim(id, self.env.now, Deadline::unused());
         let request = &mut self.requests[request_key];
         write(&mut request.bytes);
         request.state = State::Ready;

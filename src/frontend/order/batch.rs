@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::{OrderLimit, Stage};
 use crate::frontend::capabilities::Capability;
 use crate::frontend::routing::cross_shard::Destination;
-use crate::frontend::routing::request::{Answer, Request, RequestKey, State};
+use crate::frontend::routing::request::{Answer, Deadline, Request, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::scripts::Callee;
 use crate::frontend::stats::metrics::CommandClass;
@@ -281,7 +281,7 @@ impl<B: Backend> Frontend<B> {
         }
         let request = &mut self.requests[key];
         request.state = State::Waiting;
-        request.deadline = request.deadline + self.env.now.since(request.born);
+        request.deadline.discount(self.env.now.since(request.born));
         self.await_answer(key);
         self.launch_alone(key, destination);
     }
@@ -299,7 +299,11 @@ impl<B: Backend> Frontend<B> {
             }
         }
         let Request { selection, resp3, level, .. } = self.requests[batch.items[0].key];
-        let key = self.requests.claim(id, self.env.now, self.env.now + self.env.settings.limits.patience(body.len()));
+        let key = self.requests.claim(
+            id,
+            self.env.now,
+            Deadline::after(self.env.now, self.env.settings.limits.patience(body.len())),
+        );
         batch.carrier = Some(key);
         let carrier = &mut self.requests[key];
         (carrier.selection, carrier.resp3, carrier.level) = (selection, resp3, level);

@@ -79,7 +79,7 @@ impl<B: Backend> Frontend<B> {
             let mut next = self.clients[id].oldest();
             while let Some(request) = next.map(|key| &mut self.requests[key]) {
                 if matches!(request.state, State::Waiting | State::Refused) && request.class != CommandClass::Blocking {
-                    request.deadline = self.env.now;
+                    request.deadline.expire(self.env.now);
                 }
                 next = request.next.some();
             }

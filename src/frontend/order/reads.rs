@@ -227,7 +227,8 @@ impl<B: Backend> Frontend<B> {
         scatter.is_of_round = is_of_round;
         scatter.part_of_key = cut.as_ref().map(|cut| cut.part_of_key.clone()).unwrap_or_default();
         let class = if places.len() == 1 { CommandClass::Read } else { CommandClass::Multi };
-        let step_deadline = self.env.now + self.env.settings.limits.request_deadline / PATIENCE_ONE_IN;
+        let now = self.env.now;
+        let step_timeout = self.env.settings.limits.request_deadline / PATIENCE_ONE_IN;
         self.scatter(whole, spec, places, |at, part| {
             match &cut {
                 Some(cut) => cut.write_part(args, at, &mut part.bytes),
@@ -235,7 +236,7 @@ impl<B: Backend> Frontend<B> {
             }
             part.class = class;
             if is_of_round {
-                part.deadline = step_deadline;
+                part.deadline.restart(now, step_timeout);
             }
         });
         true

@@ -235,7 +235,7 @@ impl<B: Backend> Frontend<B> {
         };
         let request = self.requests.restart(key);
         (request.write, request.class, request.large) = (true, CommandClass::Write, None);
-        request.deadline = request.deadline.max(request.born + self.env.settings.limits.patience(write.len()));
+        request.deadline.allow(request.born, self.env.settings.limits.patience(write.len()));
         request.fill_with(write.to_vec());
         self.launch(key, place);
         true

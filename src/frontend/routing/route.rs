@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::request::{Answer, Request, RequestKey, State};
+use super::request::{Answer, Deadline, Request, RequestKey, State};
 use super::scatter::{Cut, Scatter};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::capabilities::{Capabilities, Capability, ExternalServers, FanOut};
@@ -311,7 +311,7 @@ impl<B: Backend> Frontend<B> {
         let client = &self.clients[id];
         let arrived = client.waits_since().unwrap_or(self.env.now);
         let timeout = self.env.settings.limits.patience(client.in_flight_bytes() + cost_bytes);
-        let request_key = self.requests.claim(id, self.env.now, arrived + timeout);
+        let request_key = self.requests.claim(id, self.env.now, Deadline::after(arrived, timeout));
         let request = &mut self.requests[request_key];
         request.write = spec.is_write();
         request.class = if request.write { CommandClass::Write } else { CommandClass::Read };

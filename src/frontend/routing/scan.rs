@@ -183,7 +183,7 @@ impl<B: CursorRanges> Frontend<B> {
         parts.into_iter().for_each(|part| self.requests.free(part));
         let request = &self.requests[whole];
         match next {
-            Next::Round(pages) if request.delivery.awaited && self.env.now < request.deadline => {
+            Next::Round(pages) if request.delivery.awaited && !request.deadline.has_passed(self.env.now) => {
                 self.request_pages(whole, scan, pages);
             }
             Next::Round(_) | Next::Reply => self.finish_scan(whole, &scan),
@@ -209,13 +209,14 @@ impl<B: CursorRanges> Frontend<B> {
         }
         let (spec, mut deadline) = (scan.spec, self.requests[whole].deadline);
         if scan.pages > 0 {
-            deadline = deadline.min(self.env.now + LATER_PAGE_DEADLINE);
+            deadline.shorten(self.env.now, LATER_PAGE_DEADLINE);
         }
         self.requests[whole].scatter_mut().scan = Some(scan);
         self.scatter(whole, spec, places, |at, part| {
             part.fill(&requests[at], None);
-            (part.deadline, part.class, part.level) =
-                (deadline, CommandClass::Read, B::READ_LEVEL.unwrap_or(part.level));
+            part.deadline.end_with(deadline);
+            part.class = CommandClass::Read;
+            part.level = B::READ_LEVEL.unwrap_or(part.level);
         });
     }
 

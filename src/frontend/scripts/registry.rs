@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::lookup::Freshness;
 use super::{Callee, NotSent, ScriptAnswer};
-use crate::frontend::routing::request::{Answer, Request, RequestKey, State};
+use crate::frontend::routing::request::{Answer, Deadline, Request, RequestKey, State};
 use crate::frontend::{Backend, ClientId, Frontend, NOBODY};
 use crate::protocol::command::{CommandId, CommandSpec, lookup};
 use crate::protocol::errors;
@@ -63,7 +63,7 @@ impl<B: Backend> Frontend<B> {
         }
         let times = (self.env.now, self.env.wall().get());
         let placeholder = || {
-            let key = self.requests.claim(id, self.env.now, self.env.now);
+            let key = self.requests.claim(id, self.env.now, Deadline::unused());
             (self.requests[key].state, self.requests[key].command) = (State::Scattered, spec.row());
             self.clients[id].enlist(&mut self.requests, key);
             self.requests.id(key)

@@ -8,7 +8,7 @@ use super::orphans::waits_for_leader;
 use super::read_order::Logging;
 use super::request::PendingKind;
 use super::straying::Verdict;
-use super::{RaftShards, Request, covering, pacing};
+use super::{RaftShards, Request, covering};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
@@ -69,27 +69,12 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[client_id];
         // Any other hold is on another part of the same request.
         if self.requests[key].backend.holds && client.backend.held == 1 {
-            client.backend.queues.iter_mut().for_each(|queue| queue.pace.progress = self.env.now());
+            client.backend.queues.iter_mut().for_each(|queue| queue.progress().note_reply(self.env.now()));
         }
         let at = client.backend.queue_at(shard);
-        let queue = &mut client.backend.queues[at];
-        queue.remove(&mut self.requests, key);
-        queue.floor = queue.floor.max(head.index);
-        let request = &self.requests[key];
-        if !pacing::is_followed_by_own_part(request, queue, &self.requests) {
-            queue.pace.progress = self.env.now();
-        }
-        if request.write || request.backend.read.strong {
-            queue.confirmed_at = queue.confirmed_at.max(request.backend.handed_at);
-            queue.doubts_floor = false;
-        }
-        // The last request in flight may be a wait that has to be recalled.
-        let go_on = if queue.closed { queue.handed <= 1 } else { queue.handed == 0 && queue.waiting().is_some() };
-        if !queue.closed {
-            queue.pace.refusals = 0;
-        }
+        let may_send = client.backend.queues[at].note_reply(&mut self.requests, key, head.index, self.env.now());
         self.finish(key, body, large);
-        if go_on {
+        if may_send {
             self.reopen_queue(client_id, shard);
         }
     }
@@ -121,7 +106,7 @@ impl Frontend<RaftShards> {
         if planted::is(Bug::FirstReadsWeak) {
             client.doubts_floors = false;
         }
-        client.queues.iter_mut().for_each(|queue| queue.doubts_floor = client.doubts_floors);
+        client.queues.iter_mut().for_each(|queue| queue.doubt_floor(client.doubts_floors));
     }
 
     /// Counts a reply in the metrics of its shard and, for a read, of the node that served it.

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use super::client::RaftClient;
 use super::cross_shard_waits::{CrossShardWait, Next};
-use super::dispatch::REFUSAL_PAUSE_MIN;
+use super::queue::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
 use super::{RaftShards, Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::capabilities::Supported;
-use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{Answer, Deadline, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::frontend::{ClientId, ClientRef, Frontend, NOBODY};
@@ -33,8 +33,6 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
-/// A deadline that is never reached in practice.
-const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// How long to retry the cancel for a disconnected client: as long as the shard might accept the write ID as new.
 const GONE_PATIENCE: Duration = Duration::from_secs(120);
 
@@ -89,9 +87,9 @@ impl RaftClient {
     /// own cancel, can be retried only if it is recalled.
     #[inline]
     pub(super) fn stuck_wait(&self, at: usize, requests: &Requests) -> Option<RequestKey> {
-        let queue = Some(&self.queues[at]).filter(|queue| queue.closed && queue.handed == 1)?;
+        let queue = Some(&self.queues[at]).filter(|queue| queue.is_closed() && queue.in_flight() == 1)?;
         let key = self.wait.as_ref()?.request;
-        (requests[key].state == State::Handed && requests[key].shard == queue.shard).then_some(key)
+        (requests[key].state == State::Handed && requests[key].shard == queue.shard()).then_some(key)
     }
 }
 
@@ -105,7 +103,7 @@ impl Frontend<RaftShards> {
         // Even `XREAD` waits through the log.
         (request.write, request.backend.kind) = (true, PendingKind::Block);
         request.backend.identity = Some(Identity { id, low: id.sequence, born: LogTime(0) });
-        request.deadline = self.env.now() + FOREVER;
+        request.deadline.suspend(self.env.now());
         let client = &mut self.clients[client_id];
         client.backend.wait = Some(Box::new(Wait { request: request_key, cancel: None, ending: None, until }));
         if let Some(until) = until {
@@ -131,7 +129,7 @@ impl Frontend<RaftShards> {
         // A proxy that has stalled first has to notice which of its clients closed meanwhile.
         let client = &mut self.clients[request.client].backend;
         let at = client.queue_at(request.shard);
-        client.queues[at].not_before = client.queues[at].not_before.max(self.env.now() + REFUSAL_PAUSE_MIN);
+        client.queues[at].pause_until(self.env.now() + REFUSAL_PAUSE_MIN);
         match reason {
             // Only a request that was sent before may have been executed.
             RefusalReason::Forgotten if request.backend.hands > 1 => return true,
@@ -186,11 +184,10 @@ impl Frontend<RaftShards> {
     pub(super) fn cancel_wait(&mut self, id: ClientId, how: CancelHow) {
         let Some(wait) = self.clients[id].backend.wait.as_deref().copied() else {
             // A take that is not sent yet may now fail as early as any other request.
-            let deadline = self.env.now() + self.env.settings().limits.request_deadline;
             for part in self.clients[id].backend.wait_cross_shard.iter().flat_map(|wait| wait.parts()) {
                 let part = &mut self.requests[part];
                 if part.state == State::Waiting && !part.backend.maybe_taken {
-                    part.deadline = part.deadline.min(deadline);
+                    part.deadline.shorten(self.env.now(), self.env.settings().limits.request_deadline);
                 }
             }
             return self.update_wait(id, |wait, whole, _| wait.cancel(how, whole));
@@ -207,8 +204,7 @@ impl Frontend<RaftShards> {
             self.count_answer(wait.request, Outcome::Ok);
             return self.finish(wait.request, &reply, None);
         }
-        let deadline = self.env.now() + self.env.settings().limits.request_deadline;
-        self.requests[wait.request].deadline = deadline;
+        self.requests[wait.request].deadline.restart(self.env.now(), self.env.settings().limits.request_deadline);
         // A blocking request always has a key, and gets its write ID before dispatch.
         let (Some(slot), Some(identity)) = (slot, identity) else { return };
         let cancel = self.claim_cancel(id, how, slot, identity);
@@ -219,7 +215,7 @@ impl Frontend<RaftShards> {
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
         let client = &mut self.clients[id].backend;
         let at = client.queue_at(shard);
-        if self.backend.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced {
+        if self.backend.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced() {
             // The cancel is stuck behind the misplaced request, so recall that. The old owner would refuse it, unless it is unhealthy or
             // has regained the slot. The new owner has all of the old owner's state for the wait.
             self.recall_those(
@@ -238,8 +234,8 @@ impl Frontend<RaftShards> {
 
     fn claim_cancel(&mut self, id: ClientId, how: CancelHow, slot: Slot, identity: Identity) -> RequestKey {
         self.clients[id].backend.cancels += 1;
-        let request_key =
-            self.requests.claim(id, self.env.now(), self.env.now() + self.env.settings().limits.request_deadline);
+        let deadline = Deadline::after(self.env.now(), self.env.settings().limits.request_deadline);
+        let request_key = self.requests.claim(id, self.env.now(), deadline);
         let request = &mut self.requests[request_key];
         request.answer = Answer::Backend(Supported);
         (request.write, request.selection) = (true, Selection::DEFAULT);
@@ -305,7 +301,7 @@ impl Frontend<RaftShards> {
     pub(super) fn tell_gone(&mut self, (shard, slot, identity, how): Abandoned) {
         let shard = self.backend.routing.owner(slot).unwrap_or(shard);
         let cancel = self.claim_cancel(NOBODY, how, slot, identity);
-        self.requests[cancel].deadline = self.env.now() + GONE_PATIENCE;
+        self.requests[cancel].deadline.restart(self.env.now(), GONE_PATIENCE);
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
     }
 

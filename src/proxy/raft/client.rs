@@ -63,14 +63,32 @@ impl RaftClient {
     /// Returns the index of its queue for a shard, and creates the queue if needed.
     #[inline]
     pub fn queue_at(&mut self, shard: ShardIndex) -> usize {
-        self.queues.binary_search_by_key(&shard, |queue| queue.shard).unwrap_or_else(|at| self.add_queue(at, shard))
+        self.find_queue(shard).unwrap_or_else(|at| self.add_queue(at, shard))
+    }
+
+    pub fn queue(&self, shard: ShardIndex) -> Option<&RequestQueue> {
+        self.find_queue(shard).ok().map(|at| &self.queues[at])
+    }
+
+    pub fn queue_mut(&mut self, shard: ShardIndex) -> Option<&mut RequestQueue> {
+        self.find_queue(shard).ok().map(|at| &mut self.queues[at])
+    }
+
+    /// The index of the queue, or the index at which it belongs.
+    #[inline]
+    fn find_queue(&self, shard: ShardIndex) -> Result<usize, usize> {
+        // A busy client has used all shards. With hundreds of them, each step of a search is a cache miss.
+        if self.queues.get(shard.at()).is_some_and(|queue| queue.shard() == shard) {
+            return Ok(shard.at());
+        }
+        self.queues.binary_search_by_key(&shard, RequestQueue::shard)
     }
 
     #[cold]
     #[inline(never)]
     fn add_queue(&mut self, at: usize, shard: ShardIndex) -> usize {
         self.queues.insert(at, RequestQueue::new(shard, self.generation, self.born_at));
-        self.queues[at].doubts_floor = self.doubts_floors;
+        self.queues[at].doubt_floor(self.doubts_floors);
         at
     }
 }

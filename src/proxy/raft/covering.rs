@@ -18,7 +18,7 @@ use super::request::PendingKind;
 use super::{Request, Requests};
 use crate::cluster_view::routing::{RoutingTable, ShardIndex};
 use crate::frontend::connection::replies::Merged;
-use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::routing::request::{Answer, Deadline, RequestKey};
 use crate::frontend::routing::route::Place;
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, Merge, lookup};
@@ -40,7 +40,7 @@ pub const COUNT_DEADLINE: Duration = Duration::from_millis(300);
 pub struct Cover {
     spec: &'static CommandSpec,
     request: Vec<u8>,
-    deadline: Moment,
+    deadline: Deadline,
     /// Whether each slot remains to be covered.
     left: Box<[bool]>,
     left_count: usize,
@@ -50,7 +50,7 @@ pub struct Cover {
 
 impl Cover {
     /// A command that has covered no slot yet.
-    pub fn new(spec: &'static CommandSpec, request: &[u8], deadline: Moment) -> Self {
+    pub fn new(spec: &'static CommandSpec, request: &[u8], deadline: Deadline) -> Self {
         let left = vec![true; SLOT_COUNT].into_boxed_slice();
         Self { spec, request: request.to_vec(), deadline, left, left_count: SLOT_COUNT, probes_next: false }
     }
@@ -104,13 +104,15 @@ impl Cover {
 /// What the parts of one round have in common.
 pub struct Round {
     pub spec: &'static CommandSpec,
-    deadline: Moment,
+    deadline: Deadline,
     is_probe: bool,
 }
 
 impl Round {
     pub fn prepare(&self, part: &mut Request, body: Vec<u8>) {
-        (part.deadline, part.backend.probe, part.bytes) = (self.deadline, self.is_probe, body);
+        part.deadline.end_with(self.deadline);
+        part.backend.probe = self.is_probe;
+        part.bytes = body;
         if self.is_probe {
             // A cursor selects a slot only in a spread database.
             (part.level, part.selection) = (ReadLevel::Strong, Selection::DEFAULT);
@@ -140,7 +142,9 @@ pub fn needs_another_round(requests: &Requests, whole: RequestKey, now: Moment) 
     };
     let is_found = |part: &Request| scatter.merge == Merge::AnyOne && !part.backend.probe && !is_null(part.body());
     let mut parts = scatter.parts.iter().map(|part| &requests[*part]);
-    cover.left_count > 0 && now < cover.deadline && !parts.any(|part| is_error(part.body()) || is_found(part))
+    cover.left_count > 0
+        && !cover.deadline.has_passed(now)
+        && !parts.any(|part| is_error(part.body()) || is_found(part))
 }
 
 /// The client's reply. If the command is incomplete, the error says how many slots are left.

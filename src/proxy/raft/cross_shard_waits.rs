@@ -17,7 +17,7 @@ use super::request::PendingKind;
 use super::{Request, Requests};
 use crate::cluster_view::routing::RoutingTable;
 use crate::frontend::capabilities::Supported;
-use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::routing::request::{Answer, Deadline, RequestKey};
 use crate::frontend::routing::route::command_of;
 use crate::frontend::stats::metrics::CommandClass;
 use crate::net::Moment;
@@ -263,7 +263,7 @@ impl CrossShardWait {
         let is_take = !matches!(kind, PendingKind::Command | PendingKind::Listen);
         let timeout = if is_take && spec.is_write() { deadlines::LONGEST - Duration::from_secs(5) } else { timeout };
         let Request { client, selection, resp3, shard, .. } = requests[self.whole];
-        let key = requests.claim(client, now, now + timeout);
+        let key = requests.claim(client, now, Deadline::after(now, timeout));
         let request = &mut requests[key];
         (request.shard, request.slot) = (routing.owner(slot).unwrap_or(shard), Some(slot));
         (request.answer, request.class, request.command) =

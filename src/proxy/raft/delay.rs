@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::dispatch::NODES_LOST_MAX;
+use super::queue::RequestQueue;
 use super::request::PendingKind;
 use super::{RaftClient, Request};
 use crate::cluster_view::routing::RoutingTable;
@@ -86,8 +87,8 @@ pub fn cause_of_slowness(
     routing: &RoutingTable,
     now: Moment,
 ) -> WaitedFor {
-    let delay = client.queues.iter().find(|queue| queue.shard == request.shard).and_then(|queue| queue.delay.as_ref());
-    let is_overdue = now >= request.deadline;
+    let delay = client.queue(request.shard).and_then(RequestQueue::delay);
+    let is_overdue = request.deadline.has_passed(now);
     match delay.and_then(|delay| delay.of(request.born, now)) {
         Some(waited_for) => waited_for,
         None if is_overdue && routing.leader_node(request.shard).is_none() => WaitedFor::Leader,

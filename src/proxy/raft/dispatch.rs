@@ -7,7 +7,7 @@ use super::answer::{failure_text, original_request};
 use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
-use super::{RaftShards, Request, delay, pacing};
+use super::{RaftShards, Request, delay};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;
@@ -25,16 +25,12 @@ use crate::topology::{Epoch, LogTime};
 const ANSWER_GRACE: Duration = Duration::from_millis(250);
 /// A slow read fails once this many nodes have stopped responding while they had it.
 pub const NODES_LOST_MAX: u8 = 2;
-/// The initial backoff after a refusal that another replica cannot fix. It doubles with each further refusal.
-pub const REFUSAL_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The maximum backoff between two attempts.
-const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(32);
 
 impl Frontend<RaftShards> {
     /// Dispatches as many requests from a client's queue as possible.
     pub(super) fn dispatch(&mut self, client_id: ClientId, at: usize) {
         let client = &self.clients[client_id];
-        if client.backend.settled_at == self.backend.routing.changes() && !client.backend.queues[at].has_misplaced {
+        if client.backend.settled_at == self.backend.routing.changes() && !client.backend.queues[at].has_misplaced() {
             return self.send_queued(client_id, at);
         }
         if let Some(at) = self.sort_out(client_id, at) {
@@ -57,7 +53,7 @@ impl Frontend<RaftShards> {
         for (listed, shard) in std::mem::take(&mut self.backend.listed) {
             let Some(client) = self.clients.find(listed) else { continue };
             let at = client.backend.queue_at(shard);
-            client.backend.queues[at].listed = false;
+            client.backend.queues[at].unlist();
             match client.backend.stuck_wait(at, &self.requests) {
                 Some(wait) => self.recall_from(vec![wait], |_| true),
                 None => self.dispatch(listed.id, at),
@@ -101,17 +97,15 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let is_full = refusal.reason == RefusalReason::DiskFull && !request.backend.maybe_taken;
         if refusal.reason == RefusalReason::Backpressure {
-            queue.pace.note_congestion(request.born, self.env.now());
+            queue.progress().note_congestion(request.born, self.env.now());
         }
         if refusal.reason != RefusalReason::Superseded && !goes_on && !is_full {
-            queue.pace.refusals += 1;
-            let pause = pause_after(refusal.reason, queue.pace.refusals, write);
-            queue.not_before = queue.not_before.max(self.env.now() + pause);
+            queue.back_off(refusal.reason, write, self.env.now());
         }
         // If the node is still the leader, it was only too slow to commit.
         let is_slow = refusal.reason == RefusalReason::Unknown && self.backend.routing.leader_node(shard) == Some(node);
         if let Some(waited_for) = if is_slow { Some(WaitedFor::BusyShard) } else { delay::of_refusal(refusal.reason) } {
-            queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.env.now()));
+            queue.note_delay(waited_for, self.requests[key].born, queue.resumes_at(self.env.now()));
         }
         // Another attempt would need as many round trips, and hold its locks for as long again.
         let is_hopeless = refusal.reason == RefusalReason::RoundTrips;
@@ -142,25 +136,18 @@ impl Frontend<RaftShards> {
 
     /// Extends the deadlines of all queued requests.
     pub(super) fn extend_deadlines(&mut self) {
-        let soon = self.env.now() + self.env.settings().limits.request_deadline;
+        let timeout = self.env.settings().limits.request_deadline;
+        let is_soon = |request: &Request| request.deadline.remaining(self.env.now()) < timeout;
         let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::Handed);
-        for key in self.requests.select(|request| request.deadline < soon && is_queued(request)) {
+        for key in self.requests.select(|request| is_soon(request) && is_queued(request)) {
             self.extend_deadline(key);
         }
-    }
-
-    fn extend_deadline(&mut self, key: RequestKey) {
-        self.note_slow_commands(key);
-        let request = &mut self.requests[key];
-        let queues = &mut self.clients[request.client].backend.queues;
-        pacing::extend_deadline(request, queues, &self.backend.links, &self.env.settings().limits, self.env.now());
     }
 
     /// Whether a request that timed out on its node has had its deadline extended since.
     fn has_time_left(&mut self, key: RequestKey) -> bool {
         self.extend_deadline(key);
-        let request = &mut self.requests[key];
-        std::mem::take(&mut request.backend.is_extended) && self.env.now() < request.deadline
+        self.requests[key].deadline.outlasts_refusal(self.env.now())
     }
 
     /// Handles a node that stopped responding. A slow read may be the cause, so a read that has stalled two nodes is not sent to a third.
@@ -264,10 +251,8 @@ impl Frontend<RaftShards> {
         let Some(client) = self.clients.get_mut(client_id) else { return };
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
-        if queue.handed == 0 {
-            queue.pace.slow_start.end_round();
-        }
-        if queue.closed && queue.handed == 0 {
+        queue.end_round();
+        if queue.may_reopen() {
             client.backend.generation += 1;
             let mut bytes = 0;
             let mut next = queue.first();
@@ -277,9 +262,7 @@ impl Frontend<RaftShards> {
             }
             let refused = queue.reopen(&mut self.requests, client.backend.generation);
             self.backpressure.add(&mut client.backlog, refused, bytes);
-        } else if client.backend.stuck_wait(at, &self.requests).is_some()
-            && !std::mem::replace(&mut client.backend.queues[at].listed, true)
-        {
+        } else if client.backend.stuck_wait(at, &self.requests).is_some() && client.backend.queues[at].list() {
             // It is recalled at the next retry, unless its own refusal arrives first.
             self.backend.listed.push((client.reference(client_id), shard));
         }
@@ -293,7 +276,7 @@ impl Frontend<RaftShards> {
         let Some(client) = self.clients.get_mut(client_id) else { return };
         let at = client.backend.queue_at(shard);
         let queue = &client.backend.queues[at];
-        if !queue.closed || queue.handed > 0 {
+        if !queue.may_reopen() {
             return;
         }
         let (mut forgotten, mut given_up, mut next) = (Vec::new(), Vec::new(), queue.first());
@@ -360,8 +343,8 @@ impl Frontend<RaftShards> {
     pub(super) fn expire_requests(&mut self) {
         let (now, grace) = (self.env.now(), ANSWER_GRACE + self.backend.links.round_trip());
         let overdue = self.requests.select(|f| match f.state {
-            State::Waiting | State::Refused => now >= f.deadline,
-            State::Handed => now >= f.deadline + grace,
+            State::Waiting | State::Refused => f.deadline.has_passed(now),
+            State::Handed => f.deadline.with_grace(grace).has_passed(now),
             State::Free | State::Scattered | State::Ready => false,
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
@@ -400,9 +383,10 @@ impl Frontend<RaftShards> {
         if request.state != State::Handed {
             return false;
         }
-        let (link, due) = (&self.backend.links[request.backend.node], request.deadline + ANSWER_GRACE);
-        let is_arriving =
-            |(id, bytes)| id == self.requests.id(key) && self.env.now() < due + deadlines::for_bytes(bytes);
+        let (link, due) = (&self.backend.links[request.backend.node], request.deadline.with_grace(ANSWER_GRACE));
+        let is_arriving = |(id, bytes)| {
+            id == self.requests.id(key) && !due.with_grace(deadlines::for_bytes(bytes)).has_passed(self.env.now())
+        };
         link.flow.may_bring(due, self.env.now()) || link.coming().is_some_and(is_arriving)
     }
 
@@ -414,8 +398,9 @@ impl Frontend<RaftShards> {
     /// Updates the node's in-flight count when a dispatched request comes back.
     pub(super) fn came_back(&mut self, key: RequestKey) {
         let request = &self.requests[key];
-        let node = self.backend.routing.node_mut(request.backend.node);
-        node.in_flight = node.in_flight.saturating_sub(u32::from(!request.is_idle()));
+        if !request.is_idle() {
+            self.backend.routing.note_back(request.shard, request.backend.node);
+        }
     }
 
     /// All requests that a client has sent so far are parsed, or have to wait.
@@ -455,7 +440,7 @@ impl Frontend<RaftShards> {
                 .backend
                 .queues
                 .iter()
-                .all(|queue| queue.shard == shard || queue.first().is_none())
+                .all(|queue| queue.shard() == shard || queue.first().is_none())
     }
 }
 
@@ -467,37 +452,24 @@ pub(super) fn target(
     level: ReadLevel,
     rng: &mut Random,
 ) -> Option<NodeIndex> {
-    if request.write && routing.shard(queue.shard).log_time == LogTime(0) {
+    if request.write && routing.shard(queue.shard()).log_time == LogTime(0) {
         // Without a log time the write has no first-sent time, and the shard would treat it as a very late retry.
         return None;
     }
-    if request.write || queue.handed_writes > 0 {
-        return routing.leader_node(queue.shard);
+    if request.write || queue.has_writes_in_flight() {
+        return routing.leader_node(queue.shard());
     }
     if request.backend.leader_only {
-        let leader = routing.leader_node(queue.shard);
+        let leader = routing.leader_node(queue.shard());
         // Without a leader, another replica may have caught up, or may be acceptable anyway.
         if leader.is_some() || level != ReadLevel::Any {
             return leader;
         }
     }
-    if queue.handed == 0 {
-        return routing.reader(queue.shard, level, queue.floor, rng.next());
-    }
-    // Stay on the node that has the queue's requests. It answers them in order, which keeps reads monotonic.
-    Some(queue.node).filter(|n| routing.node(*n).up)
-}
-
-/// The read level that a read needs. The minimum read index does not cover a slot that moved to the shard later: the client may have
-/// seen the slot on another shard, in an ownership change that this shard's lagging replicas have not applied.
-pub(super) fn level_of(routing: &RoutingTable, queue: &RequestQueue, request: &Request) -> ReadLevel {
-    let came_since = |slot| routing.changed_at(slot) > queue.confirmed_at;
-    let is_sure = queue.confirmed_at >= routing.shard(queue.shard).gained_at
-        || !request.backend.many && !request.slot.is_none_or(came_since);
-    if request.level == ReadLevel::Session && (!is_sure || queue.doubts_floor) {
-        ReadLevel::Strong
-    } else {
-        request.level
+    match queue.node() {
+        None => routing.reader(queue.shard(), level, queue.floor(), rng.next()),
+        // Stay on the node that has the queue's requests. It answers them in order, which keeps reads monotonic.
+        Some(node) => routing.node(node).up.then_some(node),
     }
 }
 
@@ -514,28 +486,16 @@ pub(super) fn head(
 ) -> RequestHead {
     RequestHead {
         id,
-        shard: routing.shard(queue.shard).id,
+        shard: routing.shard(queue.shard()).id,
         client,
-        generation: queue.generation,
+        generation: queue.generation(),
         resp3: request.resp3,
         selection: request.selection,
         level: if request.backend.read.strong { ReadLevel::Strong } else { request.level },
         slot: request.slot,
         epoch: request.slot.map_or(Epoch(0), |s| routing.epoch(s)),
-        remaining_ms: u32::try_from(request.deadline.since(now).as_millis()).unwrap_or(u32::MAX),
-        floor: queue.floor,
+        remaining_ms: u32::try_from(request.deadline.remaining(now).as_millis()).unwrap_or(u32::MAX),
+        floor: queue.floor(),
         kind: request.kind(named),
     }
-}
-
-/// The backoff before the queue is retried. It is zero if the retry goes to another replica.
-fn pause_after(reason: RefusalReason, refusals: u32, write: bool) -> Duration {
-    let cured_elsewhere = matches!(
-        reason,
-        RefusalReason::NotLeader | RefusalReason::Behind | RefusalReason::ExpiryUnsettled | RefusalReason::Dropped
-    );
-    if refusals == 1 && (cured_elsewhere || (!write && reason != RefusalReason::NotOwner)) {
-        return Duration::ZERO;
-    }
-    REFUSAL_PAUSE_MIN.saturating_mul(1 << refusals.min(8)).min(REFUSAL_PAUSE_MAX)
 }

@@ -1,43 +1,18 @@
 //! Backpressure for long pipelines and large values: which requests are held back, and which get more time because they are only queued.
-//!
-//! A deadline limits how long a request waits for its shard. It restarts whenever the request's queue makes progress, so a long pipeline
-//! takes as long as it needs, while all requests for a shard that is down still fail together.
 
 use std::time::Duration;
 
-use super::nodes::link::Links;
 use super::queue::RequestQueue;
 use super::{RaftShards, Request, Requests};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::Frontend;
 use crate::frontend::connection::client::Client;
-use crate::frontend::limits::WorkerLimits;
-use crate::frontend::limits::window::SlowStart;
-use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{Answer, Deadline, RequestKey, State};
 use crate::net::Moment;
 use crate::protocol::deadlines;
 
 /// A connection that has moved no bulk data for this long is not the reason for a delay.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-
-#[derive(Debug, Default)]
-pub struct QueuePace {
-    /// When it last got a reply, or was seen to wait for something other than its shard.
-    pub progress: Moment,
-    /// Refusals since the last reply.
-    pub refusals: u32,
-    /// For requests that a node cannot refuse once it knows how large their replies are.
-    pub slow_start: SlowStart,
-}
-
-impl QueuePace {
-    /// Counts a wait behind other clients' data as progress, for a limited time after the first request arrived at `born`.
-    pub fn note_congestion(&mut self, born: Moment, now: Moment) {
-        if now < born + deadlines::LONGEST {
-            self.progress = now;
-        }
-    }
-}
 
 /// Whether a connection to a node is busy with bulk data, and how far its answers lag.
 #[derive(Debug, Default)]
@@ -81,9 +56,8 @@ impl Flow {
     }
 
     /// Whether a reply that the node sent by `due` may still be queued behind incoming data.
-    pub fn may_bring(&self, due: Moment, now: Moment) -> bool {
-        self.caught_up < due
-            && now < due + deadlines::LONGEST
+    pub fn may_bring(&self, due: Deadline, now: Moment) -> bool {
+        !due.has_passed_for_good(self.caught_up, now)
             && self.received.is_some_and(|received| now.since(received) < STALLED_AFTER)
     }
 }
@@ -103,31 +77,25 @@ pub fn is_followed_by_own_part(answered: &Request, queue: &RequestQueue, request
     queue.first().is_some_and(|next| matches!(requests[next].answer, Answer::Part(other) if other == whole))
 }
 
-/// Restarts a request's deadline from the last progress of its queue.
-pub fn extend_deadline(
-    request: &mut Request,
-    queues: &mut [RequestQueue],
-    links: &Links,
-    limits: &WorkerLimits,
-    now: Moment,
-) {
-    let Ok(at) = queues.binary_search_by_key(&request.shard, |queue| queue.shard) else { return };
-    let pace = &mut queues[at].pace;
-    if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
-        let link = &links[request.backend.node];
-        if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(now) {
-            pace.note_congestion(request.born, now);
-        }
-    }
-    let deadline = pace.progress + limits.patience(request.body().len());
-    if pace.progress > request.born && deadline > request.deadline {
-        (request.deadline, request.backend.is_extended) = (deadline, true);
-    }
-}
-
 impl Frontend<RaftShards> {
+    /// Restarts a request's deadline from the last progress of its queue.
+    pub(super) fn extend_deadline(&mut self, key: RequestKey) {
+        self.note_slow_commands(key);
+        let now = self.env.now();
+        let request = &mut self.requests[key];
+        let Some(queue) = self.clients[request.client].backend.queue_mut(request.shard) else { return };
+        if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
+            let link = &self.backend.links[request.backend.node];
+            if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(now) {
+                queue.progress().note_congestion(request.born, now);
+            }
+        }
+        let timeout = self.env.settings().limits.patience(request.body().len());
+        request.deadline.follow(*queue.progress(), request.born, timeout);
+    }
+
     /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
-    pub(super) fn note_slow_commands(&mut self, key: RequestKey) {
+    fn note_slow_commands(&mut self, key: RequestKey) {
         let (request, routing, now) = (&self.requests[key], &self.backend.routing, self.env.now());
         let handed = Some(request.backend.node).filter(|_| request.state == State::Handed);
         // A new leader takes no requests until it has applied its predecessor's entries.
@@ -136,8 +104,8 @@ impl Frontend<RaftShards> {
         let is_delayed = routing.shard(request.shard).replicas.iter().any(|it| it.delayed && is_awaited(it.node));
         if is_delayed && request.backend.previous_in_queue.some().is_none() {
             let queues = self.clients[request.client].backend.queues.iter_mut();
-            let behind = queues.filter(|queue| queue.shard == request.shard || request.backend.holds);
-            behind.for_each(|queue| queue.pace.note_congestion(request.born, now));
+            let behind = queues.filter(|queue| queue.shard() == request.shard || request.backend.holds);
+            behind.for_each(|queue| queue.progress().note_congestion(request.born, now));
         }
     }
 
@@ -145,10 +113,10 @@ impl Frontend<RaftShards> {
     /// its deadline, so one that a live node has not refused is on a fork.
     pub(super) fn waits_for_slow_read(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
-        let queue = self.clients[request.client].backend.queues.iter().find(|queue| queue.shard == request.shard);
+        let queue = self.clients[request.client].backend.queue(request.shard);
         queue.and_then(RequestQueue::first).map(|first| &self.requests[first]).is_some_and(|first| {
             first.state == State::Handed
-                && self.env.now() < first.deadline + deadlines::LONGEST
+                && !first.deadline.with_grace(deadlines::LONGEST).has_passed(self.env.now())
                 && self.backend.routing.node(first.backend.node).up
                 && first.may_take_long()
         })

@@ -21,55 +21,66 @@
 //! So once the proxy learns that a slot has arrived, the first read of it is `strong`, even at read level `session`. That read raises the
 //! index past everything that anyone had seen when it was sent.
 
+use std::time::Duration;
+
 use super::delay::Delay;
-use super::pacing::QueuePace;
+use super::pacing::is_followed_by_own_part;
 use super::read_order::{SentReads, decide_logging};
-use super::straying::Chain;
+use super::straying::{Chain, Turn, Verdict};
 use super::{Request, Requests};
-use crate::cluster_view::routing::{NodeIndex, ShardIndex};
-use crate::frontend::routing::request::{RequestKey, State};
+use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
+use crate::frontend::limits::window::SlowStart;
+use crate::frontend::routing::request::{QueueProgress, RequestKey, State};
 use crate::frontend::stats::load::slow::WaitedFor;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
 use crate::topology::{Level, LogIndex};
+
+/// The initial backoff after a refusal that another replica cannot fix. It doubles with each further refusal.
+pub const REFUSAL_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The maximum backoff between two attempts.
+const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(32);
 
 /// One client's unanswered requests to one shard.
 #[derive(Debug)]
 pub struct RequestQueue {
-    pub shard: ShardIndex,
+    shard: ShardIndex,
     /// The minimum read index: the highest log index of the shard whose effects the client has seen.
-    pub floor: LogIndex,
+    floor: LogIndex,
     /// The routing table change up to which `floor` covers the shard's slots. A slot that arrived since may have moved on and been written
     /// to, without a lagging replica knowing.
-    pub confirmed_at: u64,
+    confirmed_at: u64,
     /// Whether the client may have learned of this shard's writes through another shard, so that its next read must be `strong`.
-    pub doubts_floor: bool,
+    doubts_floor: bool,
     /// Sent in each request frame, and incremented after a refusal.
-    pub generation: u32,
+    generation: u32,
     /// The node that has the in-flight requests.
-    pub node: NodeIndex,
+    node: NodeIndex,
     /// The number of in-flight requests.
-    pub handed: u32,
+    handed: u32,
     /// The number of in-flight writes.
-    pub handed_writes: u32,
+    handed_writes: u32,
     /// The number of in-flight reads that follow writes.
-    pub handed_after_writes: u32,
+    handed_after_writes: u32,
     /// The number of in-flight `strong` reads.
-    pub handed_strong: u32,
+    handed_strong: u32,
     /// Whether a refusal closed it.
-    pub closed: bool,
+    closed: bool,
     /// Whether a slot of its requests has moved. Dispatch then pauses until the in-flight requests are back and can be rerouted.
-    pub has_misplaced: bool,
+    has_misplaced: bool,
     /// Whether it is on the engine's list of queues to retry.
-    pub listed: bool,
+    listed: bool,
     /// The end of the current backoff.
-    pub not_before: Moment,
+    not_before: Moment,
     /// The most recent delay, if there has been one.
-    pub delay: Option<Box<Delay>>,
-    /// Progress, for deadlines and backoff.
-    pub pace: QueuePace,
-    pub chain: Chain,
+    delay: Option<Box<Delay>>,
+    /// Refusals since the last reply.
+    refusals: u32,
+    progress: QueueProgress,
+    /// For requests that a node cannot refuse once it knows how large their replies are.
+    slow_start: SlowStart,
+    chain: Chain,
     sent_reads: Option<Box<SentReads>>,
     first: RequestKey,
     last: RequestKey,
@@ -94,7 +105,9 @@ impl RequestQueue {
             listed: false,
             not_before: Moment::default(),
             delay: None,
-            pace: QueuePace::default(),
+            refusals: 0,
+            progress: QueueProgress::default(),
+            slow_start: SlowStart::default(),
             chain: Chain::new(),
             sent_reads: None,
             first: RequestKey::NONE,
@@ -103,11 +116,166 @@ impl RequestQueue {
         }
     }
 
+    pub const fn shard(&self) -> ShardIndex {
+        self.shard
+    }
+
+    pub const fn floor(&self) -> LogIndex {
+        self.floor
+    }
+
+    pub const fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    pub const fn in_flight(&self) -> u32 {
+        self.handed
+    }
+
+    pub const fn has_writes_in_flight(&self) -> bool {
+        self.handed_writes > 0
+    }
+
+    /// The node that has the in-flight requests, if there are any.
+    #[inline]
+    pub fn node(&self) -> Option<NodeIndex> {
+        (self.handed > 0).then_some(self.node)
+    }
+
+    pub const fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    /// Whether a refusal has closed it, and all its requests have come back.
+    pub const fn may_reopen(&self) -> bool {
+        self.closed && self.handed == 0
+    }
+
+    pub const fn has_misplaced(&self) -> bool {
+        self.has_misplaced
+    }
+
+    pub const fn set_misplaced(&mut self, has_misplaced: bool) {
+        self.has_misplaced = has_misplaced;
+    }
+
+    /// Marks it as listed for a retry. Returns whether the caller has to add it to the list.
+    pub const fn list(&mut self) -> bool {
+        !std::mem::replace(&mut self.listed, true)
+    }
+
+    pub const fn unlist(&mut self) {
+        self.listed = false;
+    }
+
+    pub const fn progress(&mut self) -> &mut QueueProgress {
+        &mut self.progress
+    }
+
+    pub fn delay(&self) -> Option<&Delay> {
+        self.delay.as_deref()
+    }
+
+    /// Sets whether the next read must be `strong`, because the client may know of writes that the minimum read index does not cover.
+    pub const fn doubt_floor(&mut self, doubts: bool) {
+        self.doubts_floor = doubts;
+    }
+
+    /// The read level that a read needs. The minimum read index does not cover a slot that moved to the shard later: the client may have
+    /// seen the slot on another shard, in an ownership change that this shard's lagging replicas have not applied.
+    #[inline]
+    pub fn level_for(&self, request: &Request, routing: &RoutingTable) -> ReadLevel {
+        let came_since = |slot| routing.changed_at(slot) > self.confirmed_at;
+        let is_sure = || {
+            self.confirmed_at >= routing.shard(self.shard).gained_at
+                || !request.backend.many && !request.slot.is_none_or(came_since)
+        };
+        let is_raised = request.level == ReadLevel::Session && (self.doubts_floor || !is_sure());
+        if is_raised { ReadLevel::Strong } else { request.level }
+    }
+
+    #[inline]
+    pub fn is_backing_off(&self, now: Moment) -> bool {
+        self.not_before > now
+    }
+
+    /// When it may send again.
+    pub fn resumes_at(&self, now: Moment) -> Moment {
+        self.not_before.max(now)
+    }
+
+    pub fn pause_until(&mut self, moment: Moment) {
+        self.not_before = self.not_before.max(moment);
+    }
+
+    /// Starts or extends the backoff after a refusal. There is none if the retry goes to another replica.
+    pub fn back_off(&mut self, reason: RefusalReason, is_write: bool, now: Moment) {
+        use RefusalReason::{Behind, Dropped, ExpiryUnsettled, NotLeader, NotOwner};
+        self.refusals += 1;
+        let is_cured_elsewhere =
+            matches!(reason, NotLeader | Behind | ExpiryUnsettled | Dropped) || !is_write && reason != NotOwner;
+        if self.refusals > 1 || !is_cured_elsewhere {
+            self.pause_until(now + REFUSAL_PAUSE_MIN.saturating_mul(1 << self.refusals.min(8)).min(REFUSAL_PAUSE_MAX));
+        }
+    }
+
+    /// Whether the next request has to wait for the replies of this round. `is_limited` says whether slow start applies to it.
+    #[inline]
+    pub fn waits_for_slow_start(&mut self, is_limited: impl FnOnce() -> bool) -> bool {
+        self.slow_start.holds(self.handed, is_limited)
+    }
+
+    /// Starts the next round of slow start, if nothing is in flight.
+    pub fn end_round(&mut self) {
+        if self.handed == 0 {
+            self.slow_start.end_round();
+        }
+    }
+
+    /// How the next request may be sent, given the script calls ahead of it. A write must already have been checked against the reads in
+    /// flight, which include any plain read that is unproven.
+    #[inline]
+    pub fn turn_of(&self, requests: &Requests, key: RequestKey, level: Level) -> Turn {
+        self.chain.turn_of(requests, key, self.handed, level)
+    }
+
+    /// Checks the reply to a request in a chain. A void one closes the queue.
+    pub fn judge_reply(&mut self, requests: &mut Requests, key: RequestKey, reply: &[u8], now: Moment) -> Verdict {
+        let verdict = self.chain.judge_reply(requests, key, reply);
+        if verdict != Verdict::Valid {
+            self.refuse(requests, key);
+            self.progress.note_reply(now);
+        }
+        verdict
+    }
+
+    /// Removes a request that was answered at the log index `index`. Returns whether the queue may be able to send again.
+    #[inline]
+    pub fn note_reply(&mut self, requests: &mut Requests, key: RequestKey, index: LogIndex, now: Moment) -> bool {
+        debug_assert_eq!(requests[key].state, State::Handed);
+        self.remove(requests, key);
+        self.floor = self.floor.max(index);
+        let request = &requests[key];
+        if !is_followed_by_own_part(request, self, requests) {
+            self.progress.note_reply(now);
+        }
+        if request.write || request.backend.read.strong {
+            self.confirmed_at = self.confirmed_at.max(request.backend.handed_at);
+            self.doubts_floor = false;
+        }
+        if self.closed {
+            // The last request in flight may be a wait that has to be recalled.
+            return self.handed <= 1;
+        }
+        self.refusals = 0;
+        self.handed == 0 && self.waiting().is_some()
+    }
+
     /// Appends a request that comes from another queue.
     pub fn put_rerouted(&mut self, requests: &mut Requests, key: RequestKey) {
         if self.first().is_none() {
             // The request did not wait for the replies that this queue got, so they do not extend its deadline.
-            self.pace.progress = Moment::default();
+            self.progress = QueueProgress::default();
         }
         self.put(requests, key);
     }
@@ -184,6 +352,8 @@ impl RequestQueue {
     /// Records that the next request was dispatched to `node`. `level` applies if it is a read.
     pub fn hand(&mut self, requests: &mut Requests, key: RequestKey, node: NodeIndex, level: ReadLevel) {
         debug_assert_eq!(self.first_waiting, key);
+        debug_assert!(!self.closed, "a closed queue sends nothing");
+        debug_assert!(self.node().is_none_or(|other| other == node), "all requests in flight are at one node");
         let request = &mut requests[key];
         self.first_waiting = request.backend.next_in_queue;
         request.state = State::Handed;
@@ -268,7 +438,7 @@ impl RequestQueue {
 
     /// Reopens a closed queue that has nothing in flight. The refused requests wait again; returns how many there were.
     pub fn reopen(&mut self, requests: &mut Requests, generation: u32) -> usize {
-        debug_assert!(self.closed && self.handed == 0);
+        debug_assert!(self.may_reopen());
         self.closed = false;
         self.chain.note_reopened();
         self.generation = generation;

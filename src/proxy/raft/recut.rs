@@ -68,7 +68,7 @@ impl Frontend<RaftShards> {
     ) {
         let request = &self.requests[key];
         let (client_id, from, cost_bytes) = (request.client, request.shard, piece.body.len());
-        let part_key = self.requests.claim(client_id, request.born, request.deadline);
+        let part_key = self.requests.claim(client_id, request.born, request.deadline.for_part());
         let request = &self.requests[key];
         let (write, resp3, level, identity) = (request.write, request.resp3, request.level, request.backend.identity);
         let (hands, maybe_taken, refused) =

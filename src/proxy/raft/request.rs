@@ -104,8 +104,6 @@ pub struct RaftRequest {
     pub probe: bool,
     /// State that applies only to reads.
     pub read: ReadState,
-    /// Whether its deadline was extended since a node last reported it as passed.
-    pub is_extended: bool,
     /// Whether all other requests of its client wait for its reply.
     pub holds: bool,
     /// Whether it must go to the leader, for example because a follower refused it.
@@ -140,7 +138,6 @@ impl Default for RaftRequest {
             kind: PendingKind::Command,
             probe: false,
             read: ReadState::default(),
-            is_extended: false,
             holds: false,
             leader_only: false,
             is_tracked: false,

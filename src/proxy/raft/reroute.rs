@@ -120,23 +120,23 @@ impl Frontend<RaftShards> {
         client.backend.misplaced.clear();
         let (mut spans, mut slots) = (Vec::new(), Vec::new());
         for queue in &mut client.backend.queues {
-            queue.has_misplaced = false;
-            let is_retired = self.backend.routing.shard(queue.shard).standing == Standing::Retired;
+            let mut has_misplaced = false;
+            let is_retired = self.backend.routing.shard(queue.shard()).standing == Standing::Retired;
             let mut next = queue.first();
             while let Some(request) = next.map(|key| &self.requests[key]) {
                 next = request.backend.next_in_queue.some();
                 request.find_slots(&mut spans, &mut slots);
-                queue.has_misplaced |= is_retired && slots.is_empty();
+                has_misplaced |= is_retired && slots.is_empty();
                 for slot in &slots {
                     let is_handed = request.state == State::Handed;
-                    queue.has_misplaced |=
-                        is_handed && request.backend.handed_at < self.backend.routing.changed_at(*slot);
-                    if self.backend.routing.owner(*slot) != Some(queue.shard) {
-                        queue.has_misplaced = true;
-                        client.backend.misplaced.push((*slot, queue.shard));
+                    has_misplaced |= is_handed && request.backend.handed_at < self.backend.routing.changed_at(*slot);
+                    if self.backend.routing.owner(*slot) != Some(queue.shard()) {
+                        has_misplaced = true;
+                        client.backend.misplaced.push((*slot, queue.shard()));
                     }
                 }
             }
+            queue.set_misplaced(has_misplaced);
         }
         client.backend.misplaced.sort_unstable();
         client.backend.misplaced.dedup();
@@ -153,13 +153,13 @@ impl Frontend<RaftShards> {
             client.backend.queues[at].bring_forward(&mut self.requests);
         }
         let (reference, queue) = (client.reference(client_id), &client.backend.queues[at]);
-        if !queue.has_misplaced {
+        if !queue.has_misplaced() {
             return Some(at);
         }
-        if queue.handed > 0 || queue.closed {
+        if queue.in_flight() > 0 || queue.is_closed() {
             return None;
         }
-        let shard = queue.shard;
+        let shard = queue.shard();
         for shard in self.sort_queue(client_id, shard) {
             let client = self.clients.find(reference)?;
             let at = client.backend.queue_at(shard);
@@ -177,7 +177,7 @@ impl Frontend<RaftShards> {
         client.backend.misplaced.retain(|(_, queue)| *queue != shard || is_held);
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
-        queue.has_misplaced = false;
+        queue.set_misplaced(false);
         let (mut next, mut queues, mut parted, mut waits) = (queue.first(), Vec::new(), Vec::new(), Vec::new());
         while let Some(key) = next.filter(|key| !is_held || self.requests[*key].backend.holds) {
             next = self.requests[key].backend.next_in_queue.some();
@@ -252,9 +252,10 @@ impl Frontend<RaftShards> {
         client.backend.held -= 1;
         client.end_await();
         client.backend.settled_at = u64::MAX;
-        for queue in client.backend.queues.iter_mut().filter(|queue| queue.waiting().is_some() && !queue.listed) {
-            queue.listed = true;
-            self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
+        for queue in client.backend.queues.iter_mut().filter(|queue| queue.waiting().is_some()) {
+            if queue.list() {
+                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
+            }
         }
         self.backend.recheck = true;
     }

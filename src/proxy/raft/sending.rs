@@ -3,7 +3,7 @@
 //! Each passes the same steps: the client's state, whether a read is logged, the choice of a node, pacing, and encoding.
 
 use super::blocked::sender_of_abandoned;
-use super::dispatch::{head, level_of, target};
+use super::dispatch::{head, target};
 use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::straying::Turn;
@@ -28,7 +28,7 @@ impl Frontend<RaftShards> {
         let mut client = &mut self.clients[id];
         loop {
             let queue = &client.backend.queues[at];
-            let Some(key) = queue.waiting().filter(|_| !queue.closed) else { return };
+            let Some(key) = queue.waiting().filter(|_| !queue.is_closed()) else { return };
             let request = &self.requests[key];
             let needs_decision =
                 !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided;
@@ -90,10 +90,10 @@ impl Frontend<RaftShards> {
         }
         let client = &mut self.clients[client_id];
         let queue = &mut client.backend.queues[at];
-        if queue.handed == 0 {
-            queue.pace.progress = self.env.now();
-            if !std::mem::replace(&mut queue.listed, true) {
-                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard));
+        if queue.in_flight() == 0 {
+            queue.progress().note_pacing(self.env.now());
+            if queue.list() {
+                self.backend.listed.push((ClientRef { id: client_id, serial: client.serial }, queue.shard()));
             }
         }
         true
@@ -106,9 +106,8 @@ impl Sender<'_> {
     #[inline(always)]
     fn try_send(&mut self, key: RequestKey, is_ordered: Option<bool>) -> Option<usize> {
         let request = &self.requests[key];
-        let level = level_of(&self.shards.routing, self.queue, request);
-        let is_backing_off = self.queue.not_before > self.env.now();
-        let target = if is_backing_off {
+        let level = self.queue.level_for(request, &self.shards.routing);
+        let target = if self.queue.is_backing_off(self.env.now()) {
             None
         } else {
             target(&self.shards.routing, self.queue, request, level, &mut self.shards.rng)
@@ -118,7 +117,7 @@ impl Sender<'_> {
             return None;
         };
         // All requests in flight are at one node, which keeps their order.
-        if self.queue.handed > 0 && node != self.queue.node
+        if self.queue.node().is_some_and(|other| other != node)
             || request.write && self.is_write_paced(key, node, is_ordered)
         {
             return None;
@@ -144,16 +143,15 @@ impl Sender<'_> {
     fn wait_for_node(&mut self, key: RequestKey, full: Option<NodeIndex>) {
         let (queue, request, now) = (&mut *self.queue, &self.requests[key], self.env.now());
         // A backoff is attributed to the refusal that caused it.
-        if queue.not_before <= now {
+        if !queue.is_backing_off(now) {
             queue.note_delay(if full.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader }, request.born, now);
         }
         if full.is_some_and(|node| self.shards.links[node].flow.is_sending(now)) {
-            queue.pace.note_congestion(request.born, now);
+            queue.progress().note_congestion(request.born, now);
         }
         // The last reply in flight resumes the queue. But the reply to a blocking request may itself wait for this cancel.
-        if (queue.handed == 0 || request.backend.kind.is_blocking()) && !queue.listed {
-            queue.listed = true;
-            self.shards.listed.push((self.client, queue.shard));
+        if (queue.in_flight() == 0 || request.backend.kind.is_blocking()) && queue.list() {
+            self.shards.listed.push((self.client, queue.shard()));
         }
     }
 
@@ -165,7 +163,7 @@ impl Sender<'_> {
             || requests[key].backend.read.logging == Logging::Yes || requests[key].has_unbounded_reply();
         queue.delays_writes(self.shards.links[node].level)
             || is_ordered.is_some_and(|is_ordered| queue.has_conflicting_read(requests, is_ordered))
-            || queue.pace.slow_start.holds(queue.handed, may_have_large_reply)
+            || queue.waits_for_slow_start(may_have_large_reply)
     }
 
     /// Gives a write its ID, and appends the request to the node's output. `after` is the write that it must not overtake.
@@ -180,7 +178,7 @@ impl Sender<'_> {
             request.attach_source_early(self.shards.offered);
         }
         let cost_bytes = request.cost_bytes;
-        let log_time = self.shards.routing.shard(queue.shard).log_time;
+        let log_time = self.shards.routing.shard(queue.shard()).log_time;
         let named = request.name(self.env.settings().session, &mut self.shards.write_ids, log_time, after);
         let sender = if client.id == NOBODY { sender_of_abandoned(request, client.serial) } else { client.serial };
         let head = head(id, sender, request, named, queue, &self.shards.routing, self.env.now());
@@ -188,7 +186,9 @@ impl Sender<'_> {
         let link = self.shards.links.for_output(node);
         link.put_request(&head, &request.bytes, request.large.as_ref());
         request.backend.position = link.outbox.position();
-        self.shards.routing.node_mut(node).in_flight += u32::from(!request.is_idle());
+        if !request.is_idle() {
+            self.shards.routing.note_sent(request.shard, node);
+        }
         cost_bytes
     }
 }

@@ -7,12 +7,10 @@
 //! A stray or a skip closes the queue like a refusal. It then starts again in order, and the call goes to its coordinator alone. Without
 //! guards, below feature level 2, a write waits for the call's reply instead.
 
-use super::queue::RequestQueue;
 use super::request::PendingKind;
 use super::{Request, Requests};
 use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::scripts::ScriptAnswer;
-use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::{NEEDS_LOCKS, SKIPPED, had_no_effect};
 use crate::topology::Level;
@@ -96,23 +94,22 @@ fn ahead_of(requests: &Requests, key: RequestKey) -> impl Iterator<Item = &Reque
     std::iter::successors(previous(&requests[key]), move |request| previous(request))
 }
 
-impl RequestQueue {
-    /// Decides about the next request. A write must already have been checked against the reads in flight, which include any plain read
-    /// that is unproven.
+impl Chain {
+    /// Decides about the next request of a queue that has `in_flight` requests.
     #[inline]
-    pub fn turn_of(&self, requests: &Requests, key: RequestKey, level: Level) -> Turn {
-        if self.chain.handed == 0 && !requests[key].may_stray {
+    pub fn turn_of(&self, requests: &Requests, key: RequestKey, in_flight: u32, level: Level) -> Turn {
+        if self.handed == 0 && !requests[key].may_stray {
             Turn::Free
         } else {
-            self.turn_in_chain(requests, key, level)
+            self.turn_in_chain(requests, key, in_flight, level)
         }
     }
 
     #[inline(never)]
-    fn turn_in_chain(&self, requests: &Requests, key: RequestKey, level: Level) -> Turn {
+    fn turn_in_chain(&self, requests: &Requests, key: RequestKey, in_flight: u32, level: Level) -> Turn {
         let request = &requests[key];
         let Some(previous) = ahead_of(requests, key).next() else { return Turn::Free };
-        if request.is_rerun() || previous.is_rerun() || self.handed >= self.chain.depth {
+        if request.is_rerun() || previous.is_rerun() || in_flight >= self.depth {
             return Turn::Later;
         }
         if !request.write {
@@ -125,25 +122,25 @@ impl RequestQueue {
         write.backend.identity.filter(|_| can_guard).map_or(Turn::Later, |it| Turn::After(it.id.sequence))
     }
 
-    /// Checks the reply to a request in a chain. A void one closes the queue.
-    pub fn judge_reply(&mut self, requests: &mut Requests, key: RequestKey, reply: &[u8], now: Moment) -> Verdict {
+    /// Checks the reply to a request in a chain. After a void one, the queue must close.
+    pub fn judge_reply(&mut self, requests: &Requests, key: RequestKey, reply: &[u8]) -> Verdict {
         let request = &requests[key];
-        let mut is_early = !request.write && ahead_of(requests, key).any(|it| self.chain.is_broken || it.is_chained());
+        let mut is_early = !request.write && ahead_of(requests, key).any(|it| self.is_broken || it.is_chained());
         if planted::is(Bug::ReadPassesStray) {
             is_early = false;
         }
         let has_strayed = !is_early && request.may_stray && reply == NEEDS_LOCKS;
         if !is_early && !has_strayed && reply != SKIPPED {
             if !request.is_rerun() && !had_no_effect(reply) {
-                self.chain.depth = self.chain.depth.saturating_add(1);
+                self.depth = self.depth.saturating_add(1);
                 if let Answer::Script(ScriptAnswer::Call(callee)) = &request.answer {
                     callee.note_staying();
                 }
             }
             return Verdict::Valid;
         }
-        self.refuse(requests, key);
-        (self.chain.is_broken, self.chain.depth, self.pace.progress) = (true, 1, now);
+        self.is_broken = true;
+        self.depth = 1;
         if has_strayed { Verdict::Strayed } else { Verdict::Void }
     }
 }

@@ -6,7 +6,7 @@ use super::covering::{COUNT_DEADLINE, Cover};
 use super::nodes::memory::{self, MemoryPoll};
 use super::nodes::roster::{self};
 use crate::frontend::routing::cross_shard::Destination;
-use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{Answer, Deadline, RequestKey, State};
 use crate::frontend::routing::route::Place;
 use crate::frontend::routing::scan::{CursorRanges, parse_cursor};
 use crate::frontend::routing::scatter::Scatter;
@@ -112,7 +112,8 @@ impl Frontend<RaftShards> {
 
     /// Runs a key-counting command on all shards as a part of another request, with a short deadline.
     pub(super) fn count_keys(&mut self, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        let cover = Cover::new(spec, command, self.env.now() + COUNT_DEADLINE + self.backend.links.round_trip() * 3);
+        let timeout = COUNT_DEADLINE + self.backend.links.round_trip() * 3;
+        let cover = Cover::new(spec, command, Deadline::after(self.env.now(), timeout));
         self.requests[whole].backend.cover = Some(Box::new(cover));
         self.launch_round(whole);
     }

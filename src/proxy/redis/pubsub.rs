@@ -138,7 +138,7 @@ impl Frontend<RedisShards> {
     fn expire_subscribers(&mut self) {
         for shard in self.backend.subscriptions.awaited_groups() {
             while let Some((Some(request), _)) = self.backend.subscriptions.oldest(shard, &self.requests)
-                && self.env.now() >= self.requests[request].deadline
+                && self.requests[request].deadline.has_passed(self.env.now())
             {
                 let error = format!("-{}\r\n", self.backend.not_sent(&self.requests[request]));
                 self.answer_with(request, error.into_bytes());

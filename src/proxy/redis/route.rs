@@ -68,7 +68,7 @@ impl RedisShards {
             let is_next = link.due.front().is_some_and(|next| next.due == AnswerTo::Request(request.id(key)));
             let restarted = link.heard + env.settings().limits.patience(request.body().len());
             link.heard > request.born && env.now() < restarted
-                || is_next && env.now() < request.deadline + deadlines::for_bytes(link.input.len())
+                || is_next && !request.deadline.with_grace(deadlines::for_bytes(link.input.len())).has_passed(env.now())
         })
     }
 
@@ -276,7 +276,7 @@ impl Frontend<RedisShards> {
         let overdue = self.requests.select(|request| {
             let waits = matches!(request.state, State::Waiting | State::Handed);
             let blocks = request.state == State::Handed && matches!(request.answer, Answer::Block);
-            waits && !blocks && self.env.now() >= request.deadline
+            waits && !blocks && request.deadline.has_passed(self.env.now())
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
         for id in overdue {

@@ -37,7 +37,8 @@ pub fn prepare_retry(request: &mut Request, error: &[u8], env: &Env) -> Result<(
         Rest::Same => {}
     }
     // Restart the deadline, because it waits for a leader again.
-    (request.born, request.deadline) = (env.now(), env.now() + env.settings().limits.request_deadline);
+    request.born = env.now();
+    request.deadline.restart(env.now(), env.settings().limits.request_deadline);
     Ok(())
 }
 

@@ -4,10 +4,12 @@
 //! have been written. Records keep their buffers, so the steady state allocates nothing.
 //! Invariant: (key, serial) identifies one use of a record, and is invalid after [`Requests::free`].
 
+mod deadline;
 pub mod key_set;
 
 use bytes::Bytes;
 
+pub use self::deadline::{Deadline, QueueProgress};
 use super::scatter::Scatter;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::connection::outbox::COPY_BYTES_MAX;
@@ -114,7 +116,7 @@ pub struct Request<B: Backend> {
     pub command: CommandRow,
     /// When it arrived.
     pub born: Moment,
-    pub deadline: Moment,
+    pub deadline: Deadline,
     /// The bytes that it counts toward its client's in-flight limit.
     pub cost_bytes: usize,
     /// The request, then the reply.
@@ -145,7 +147,7 @@ impl<B: Backend> Request<B> {
             class: CommandClass::Read,
             command: CommandId::Get.row(),
             born: Moment::default(),
-            deadline: Moment::default(),
+            deadline: Deadline::unused(),
             cost_bytes: 0,
             bytes: Vec::new(),
             large: None,
@@ -226,7 +228,7 @@ impl<B: Backend> Default for Requests<B> {
 impl<B: Backend> Requests<B> {
     /// Allocates a record for a new request.
     #[inline]
-    pub fn claim(&mut self, client: ClientId, born: Moment, deadline: Moment) -> RequestKey {
+    pub fn claim(&mut self, client: ClientId, born: Moment, deadline: Deadline) -> RequestKey {
         let key = match self.free.pop() {
             Some(key) => key,
             None => {

@@ -98,7 +98,12 @@ impl Frontend<RedisShards> {
         for part in scatter.parts.clone() {
             let leader = self.backend.shards[self.requests[part].shard.at()].leader;
             let is_silent = leader.is_none_or(|leader| self.backend.servers[leader].silent);
-            self.requests[part].deadline = if is_silent { self.env.now() } else { self.env.now() + COUNTED_WITHIN };
+            let deadline = &mut self.requests[part].deadline;
+            if is_silent {
+                deadline.expire(self.env.now());
+            } else {
+                deadline.restart(self.env.now(), COUNTED_WITHIN);
+            }
         }
     }
 
