@@ -1,4 +1,4 @@
-//! Keeps the code in order: imports follow the layers, also inside `node/`, folders and files stay small, and the
+//! Keeps the code in order: imports follow the layers, also inside `node/` and `keyspace/`, folders and files stay small, and the
 //! documentation names only paths that exist. `docs/internals/architecture.md` describes the layers.
 
 use std::collections::BTreeSet;
@@ -44,6 +44,10 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["answers"],
     &["limits", "pubsub"],
 ];
+/// The lower half of `keyspace`, from the top. Its other modules are above these, and may import each other.
+const KEYSPACE_LAYERS: &[&str] = &["commands", "call", "store", "value", "collections", "error"];
+/// The one exception: `DUMP` and `RESTORE` call the codec that exports use too.
+const KEYSPACE_CODEC: (&str, &str) = ("keyspace/commands/keys/dump", "rdb");
 /// A folder with more entries needs subfolders.
 const FOLDER_ENTRIES_MAX: usize = 22;
 const FORBIDDEN_NAMES: [&str; 11] =
@@ -263,6 +267,38 @@ fn imports_inside_a_node_go_down_only() {
         for (line, imported) in resolved_paths(module, without_tests(&text)) {
             let Some(other) = node_module(&imported).filter(|other| *other != own && other != "TICK") else { continue };
             if layer(&other).is_none_or(|other| other <= own_layer) {
+                wrong.push(format!("{}:{line}: `{own}` may not import `{other}`", path.display()));
+            }
+        }
+    }
+    complain(&wrong);
+}
+
+/// The module of `keyspace` that a path leads to. `root` is the text of `keyspace/mod.rs`, which re-exports many names.
+fn keyspace_module<'a>(path: &'a str, root: &'a str) -> Option<&'a str> {
+    let name = path.strip_prefix("keyspace/")?.split('/').next()?;
+    let statements = root.split(';').filter_map(|statement| statement.rsplit_once("use ")?.1.split_once("::"));
+    let mut exporters = statements.filter(|(_, rest)| {
+        name.starts_with(char::is_uppercase)
+            && rest.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
+    });
+    Some(exporters.next().map_or(name, |(module, _)| module))
+}
+
+#[test]
+fn imports_in_the_lower_half_of_the_keyspace_go_down_only() {
+    let layer = |module: &str| KEYSPACE_LAYERS.iter().position(|name| *name == module);
+    let root = include_str!("../src/keyspace/mod.rs");
+    assert_eq!(keyspace_module("keyspace/Store", root), Some("store"));
+    assert_eq!(keyspace_module("keyspace/Keyspace", root), Some("state"));
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src/keyspace").into_iter().filter(|(path, _)| !is_test(path)) {
+        let module = path.to_str().unwrap().trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
+        let Some(own) = keyspace_module(module, root) else { continue };
+        let Some(own_layer) = layer(own) else { continue };
+        for (line, imported) in resolved_paths(module, without_tests(&text)) {
+            let Some(other) = keyspace_module(&imported, root) else { continue };
+            if layer(other).is_none_or(|other| other < own_layer) && (module, other) != KEYSPACE_CODEC {
                 wrong.push(format!("{}:{line}: `{own}` may not import `{other}`", path.display()));
             }
         }

@@ -14,7 +14,8 @@
 //! Slot ownership is checked at apply time (judged at apply, R5): a request with a key in a slot that is not owned changes nothing.
 //!
 //! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and the
-//! [`Store`] that holds them) < `commands`, `blocking` < `apply`. `snapshot`, `migration` and `txn` (two-phase commit) also build on `store`.
+//! [`Store`] that holds them) < `call` (what a command receives) < `commands`. These import only downward, which `tests/architecture.rs`
+//! checks. The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
 //! `stored` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
 //! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
 //!
@@ -24,11 +25,11 @@
 mod aof;
 mod apply;
 mod blocking;
+mod call;
 mod collections;
 mod commands;
 mod error;
 mod eviction;
-mod fields;
 mod fork;
 mod migration;
 mod poison;
@@ -45,17 +46,19 @@ mod value;
 
 pub use aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
 pub use apply::entry::{Entry, level_of, put_rejected};
-pub use apply::events::Recording;
 pub use apply::exactly_once::record_slot;
 pub use apply::pack::{Pack, unpack};
 pub use apply::prefetch::PREFETCHED_ENTRIES;
+pub use apply::queue_duties::QueueAttention;
 pub use apply::reach::Reach;
 pub use apply::reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
 pub use apply::{Applied, Read, ReadAt};
 pub use blocking::{Served, WaiterLink};
+pub use call::events::Recording;
+pub use collections::cache_lines::prefetch_whole;
 pub use commands::hyperloglog::test_hyperloglog;
 pub use commands::streams::{ImportedAdd, imported_add};
-pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueAttention, QueueStep};
+pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueStep};
 pub use error::{EntryError, SnapshotError};
 pub use eviction::{ColdReads, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
 pub use fork::{SLOW_STEPS, SlowLimit};
@@ -71,6 +74,8 @@ pub use store::Store;
 pub use store::address::Address;
 pub use store::cache_usage::CacheUsage;
 pub use store::ceiling::Ceiling;
+pub use store::cold::layout::{read_keys, read_root};
+pub use store::cold::{Depth, ReadError, StoredEntry, View};
 pub use store::full_key::{FullKey, OwnedKey};
 pub use store::garbage::Garbage;
 pub use store::holdings::{Holding, Holdings};
@@ -79,8 +84,7 @@ pub use store::slot_set::SlotSet;
 pub use store::slot_time::SlotTime;
 pub use store::totals::Usage;
 pub use stored::{
-    BlockingError, Change, Checkpoint, Commit, Depth, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
-    ReadError, StoredEntry, View, read_keys, read_root,
+    BlockingError, Change, Checkpoint, Commit, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
 };
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, ForkedPrepare, ForkedRun, LockLedger, Prepared,
@@ -89,4 +93,4 @@ pub use txn::{
 pub use value::ValueType;
 
 use apply::context::Apply;
-use apply::keys::KeyWriter;
+use call::keys::KeyWriter;

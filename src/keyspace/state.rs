@@ -5,10 +5,8 @@
 use std::ops::Deref;
 
 use super::apply::context::ApplyBuffers;
-use super::apply::events::Recorder;
 use super::apply::reply_cache::ReplyCache;
 use super::blocking::BlockedClients;
-use super::commands::keys::SlotHolds;
 use super::commands::tasks::QueueNews;
 use super::eviction::Eviction;
 use super::migration::Moves;
@@ -18,6 +16,8 @@ use super::store::garbage::Garbage;
 use super::store::slot_data::SlotData;
 use super::stored::Tiering;
 use super::txn::LockLedger;
+use crate::keyspace::call::events::Recorder;
+use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::DatabaseReport;
 use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};

@@ -7,9 +7,9 @@
 //! The reply to a flush is cached under its first slot and moves with that slot. On a retry, the slot's current owner returns the coverage
 //! of the first execution. A shard that does not own that slot flushes nothing.
 
-use super::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall};
-use super::context::Caller;
 use super::{Applied, REPLY_BYTES_MAX, Read, ReadAt};
+use crate::keyspace::call::scope::Caller;
+use crate::keyspace::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall};
 use crate::keyspace::commands::keys;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::{Apply, Keyspace, Store};

@@ -4,9 +4,9 @@
 //! (`protocol/command/table`), so dispatch is an array lookup. A handler without a row does not compile, and a row without a handler fails
 //! the test below.
 
-use super::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
 use super::transaction;
 use crate::keyspace::blocking;
+use crate::keyspace::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
 use crate::keyspace::commands::{
     bits, geo, groups, hashes, hyperloglog, keys, lists, memcached, sets, sorted_sets, streams, strings, tasks,
 };

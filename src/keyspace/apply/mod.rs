@@ -5,23 +5,18 @@
 //! command refused for ownership changes nothing except log time.
 
 pub(super) mod bounds;
-pub(super) mod call;
 mod ceiling;
 pub(super) mod context;
 mod covering;
 pub(super) mod dispatch;
 pub(super) mod entry;
-pub(super) mod events;
 pub(super) mod exactly_once;
-pub(super) mod keys;
-pub(super) mod origin;
 pub(super) mod pack;
 pub(super) mod prefetch;
+pub(super) mod queue_duties;
 pub(super) mod reach;
-pub(super) mod replace;
 pub(super) mod reply_cache;
 mod transaction;
-pub(super) mod undo;
 pub(super) mod watch;
 
 use super::commands::keys::scan_slot;
@@ -30,7 +25,9 @@ use super::poison::failpoint::{self, Site};
 use super::scripts::Undoable;
 use super::store::full_key::FullKey;
 use super::store::slot_time::ShardClock;
-use super::stored::Depth;
+use crate::keyspace::call::scope::{Caller, Scope};
+use crate::keyspace::call::{ReadCall, WriteCall};
+use crate::keyspace::store::cold::Depth;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
@@ -43,8 +40,6 @@ use crate::random::Random;
 use crate::topology::gates::{DATABASES_FROM, REQUEST_BOUNDS_FROM, TIERED_FROM};
 use crate::topology::{LogTime, Selection, Slot, Spread, WriteId};
 use bounds::{UNMEASURED_REPLY_BYTES_MAX, may_repeat_values};
-use call::{ReadCall, WriteCall};
-use context::{Caller, Scope};
 use entry::Entry;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,8 +4,8 @@
 //! The prediction covers commands that take an offset, and those whose result is at least as large as one of their inputs. Other results
 //! (`SINTERSTORE`, `SORT` with `STORE` and so on) are counted only once they exist.
 
-use super::call::{integer, text_of};
 use crate::keyspace::Store;
+use crate::keyspace::call::{integer, text_of};
 use crate::keyspace::commands::bits;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;

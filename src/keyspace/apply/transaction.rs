@@ -6,10 +6,11 @@
 
 use super::Applied;
 use super::bounds::TransactionRisk;
-use super::call::{CommandResult, Commands, Read, Write, WriteCall};
-use super::context::Scope;
 use super::watch::{is_unchanged, watch};
 use crate::keyspace::Apply;
+use crate::keyspace::call::scope::Scope;
+use crate::keyspace::call::{CommandResult, Commands, Read, Write, WriteCall};
+use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::scripts::{CommandPrices, PricedCommand, ScriptStop, Undoable};
 use crate::keyspace::store::full_key::FullKey;
@@ -95,7 +96,7 @@ impl Apply<'_> {
                 let keeps_parts = apply.entry.journal.is_open() && apply.level() >= PARTS_KEPT_FROM;
                 let spec = if keeps_parts { resolve(args).ok() } else { None };
                 if let Some(spec) = spec {
-                    apply.entry.journal.keep_parts_for(&apply.state.store, selection.database, spec, args);
+                    keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, selection.database, spec, args);
                 }
                 let seed = seeds.next();
                 let run = |apply: &mut Apply<'_>, out: &mut Vec<u8>| _ = apply.apply_parsed(args, seed, resp3, out);

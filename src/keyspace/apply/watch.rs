@@ -8,7 +8,7 @@
 //! A field that expires changes its hash, but the later removal of that field does not. So from feature level 3, the removal keeps the
 //! version, and a hash is watched by a digest of its version and its next field expiry.
 
-use super::call::{CommandResult, ReadCall};
+use crate::keyspace::call::{CommandResult, ReadCall};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Removal;
 use crate::keyspace::value::{Collection, Hash, ValueType};

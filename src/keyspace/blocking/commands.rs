@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::super::value::{End, SortedSet, Value};
-use super::AwaitedType;
-use crate::keyspace::apply::call::{Block, BlockingCommand, CommandResult, Commands, ErrorReply, WriteCall};
 use crate::keyspace::apply::dispatch;
+use crate::keyspace::call::{AwaitedType, Block, BlockingCommand, CommandResult, Commands, ErrorReply, WriteCall};
 use crate::keyspace::commands::lists::end_of;
 use crate::keyspace::commands::lists::pop::{pop_many, pop_one};
 use crate::keyspace::commands::lists::relocate::move_one;

@@ -32,13 +32,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::apply::Applied;
-use super::apply::call::WriteCall;
-use super::apply::context::Scope;
 use super::apply::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::commands::streams::with_fixed_ids;
 use super::error::EntryError;
 use super::store::full_key::{FullKey, OwnedKey};
 use super::value::ValueType;
+use crate::keyspace::call::WriteCall;
+use crate::keyspace::call::scope::Scope;
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, resolve, resolve_at};
@@ -50,11 +50,12 @@ use crate::random::Random;
 use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::{Database, LogTime, Selection, Slot, WriteId};
 
+use crate::keyspace::call::AwaitedType;
 pub use attachment::WaiterLink;
 pub use codec::{BlockedLoader, BlockedPieces};
 use commands::attempt;
 pub use commands::{COMMANDS, execute};
-pub use waiting::{AwaitedType, Waiter};
+pub use waiting::Waiter;
 use waiting::{GroupName, WaitQueues};
 
 /// Below feature level 2: the maximum number of task consumers that one entry serves per queue.

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use super::waiting::{AwaitedType, Waiter};
+use super::waiting::Waiter;
 use super::{BlockedClients, WaiterLink, commands};
 use crate::keyspace::Keyspace;
 use crate::keyspace::apply::reply_cache::{CachedAnswer, Reply};
+use crate::keyspace::call::AwaitedType;
 use crate::keyspace::commands::groups::members_max;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};

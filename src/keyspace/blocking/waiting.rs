@@ -10,6 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::WaiterLink;
+use crate::keyspace::call::AwaitedType;
 use crate::keyspace::store::full_key::FullKey;
 use crate::topology::{Database, Slot, WriteId};
 
@@ -20,19 +21,6 @@ pub const WAITERS_BYTES_MAX: usize = 256 << 20;
 /// The fixed overhead per waiter and, below, per awaited key.
 const WAITER_BYTES: usize = 256;
 const WAITER_KEY_BYTES: usize = 160;
-
-/// The type of value that a client waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AwaitedType {
-    List,
-    SortedSet,
-    Stream,
-    Task,
-    /// A place in a group.
-    Place,
-    /// The next round of a group.
-    Round,
-}
 
 /// A stream reader's consumer group, or `None` for `XREAD`.
 pub type GroupName = Option<Box<[u8]>>;

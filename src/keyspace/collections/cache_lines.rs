@@ -12,6 +12,13 @@ pub fn prefetch<T: ?Sized>(value: &T) {
     (0..lines.min(LINES_MAX)).for_each(|line| prefetch_line(start.wrapping_add(line * LINE_BYTES)));
 }
 
+/// Prefetches all of a value whose fields will be read in no particular order.
+#[inline]
+pub fn prefetch_whole<T>(value: &T) {
+    let start = std::ptr::from_ref(value).cast::<u8>();
+    (0..=size_of::<T>() / LINE_BYTES).for_each(|line| prefetch_line(start.wrapping_add(line * LINE_BYTES)));
+}
+
 /// Prefetches the contents of an `Arc`, and the reference counts before them, which a copy-on-write change checks.
 #[inline]
 pub fn prefetch_shared<T>(contents: &T) {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::keyspace::apply::call::{ErrorReply, integer};
+use crate::keyspace::call::{ErrorReply, integer};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;

@@ -5,8 +5,7 @@
 //! exactly once. As in Redis, a collection with a compact encoding is returned in one reply.
 
 use super::keys::scan_number;
-use crate::keyspace::apply::call::{ErrorReply, Word, integer};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{ErrorReply, Word, integer, meter};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};

@@ -2,6 +2,7 @@
 
 pub(super) mod arguments;
 pub(super) mod bits;
+pub(super) mod changed_bytes;
 pub(super) mod element_scan;
 pub(super) mod geo;
 pub(super) mod groups;
@@ -10,7 +11,6 @@ pub(super) mod hyperloglog;
 pub(super) mod keys;
 pub(super) mod lists;
 pub(super) mod memcached;
-pub(super) mod meter;
 pub(super) mod sets;
 pub(super) mod sorted_sets;
 pub(super) mod streams;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::{Address, Stamp};
+use super::Address;
+use crate::keyspace::store::last_access::Stamp;
 
 /// An address may be in any entry of its bucket.
 const BUCKET_ENTRIES: usize = 8;

@@ -1,13 +1,12 @@
 //! Eviction within one shard: access tracking, victim selection, and the log entry that removes the victims.
 //!
-//! Only the removal is replicated. The leader chooses victims from local information (the policy, [access times](last_access), randomness),
+//! Only the removal is replicated. The leader chooses victims from local information (the policy, access times, randomness),
 //! and logs each with its version. Apply removes a victim only if it still has that version (docs/internals/consistency.md:
 //! pure apply, R6), so a key that was written or lost its expiry in the meantime survives.
 //!
 //! The node decides when and how much to evict (`node/engine/eviction.rs`).
 
 mod cold_reads;
-mod last_access;
 mod reads;
 mod sampling;
 #[cfg(test)]
@@ -15,17 +14,17 @@ mod tests;
 
 use std::cell::RefCell;
 
-use super::apply::events::EventClass;
 use super::store::address::{ADDRESS_BYTES, Address};
 use super::store::full_key::FullKey;
 use super::store::holdings::Holding;
 use super::store::record::Record;
+use crate::keyspace::call::events::EventClass;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy};
 
+use crate::keyspace::store::last_access::Stamp;
 pub use cold_reads::ColdReads;
-pub use last_access::{LastAccess, Stamp};
 pub use sampling::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 
 const VICTIM_BYTES: usize = ADDRESS_BYTES + 8;

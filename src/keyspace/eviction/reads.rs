@@ -2,8 +2,9 @@
 //!
 //! A read is reported as an address and a `u8 counter`, and only if it adds information. So a hot key costs a few bytes per second.
 
-use super::{ADDRESS_BYTES, Address, Eviction, Stamp};
+use super::{ADDRESS_BYTES, Address, Eviction};
 use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::last_access::Stamp;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::{Keyspace, Store};
 use crate::topology::{Database, LogTime};

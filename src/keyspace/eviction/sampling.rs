@@ -4,10 +4,10 @@
 //! stride that spreads evenly and visits each cell once per cycle. So no key appears twice in a sample, and none is skipped for long.
 
 use super::{Address, Eviction, Victim};
+use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Table, at_or_after};
-use crate::keyspace::stored::Depth;
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::random::Random;

@@ -6,8 +6,7 @@ use super::super::value::{Text, Value};
 use super::*;
 use crate::random::Random;
 use crate::topology::EvictionPolicy::*;
-use crate::topology::Slot;
-use crate::topology::{Level, LogTime};
+use crate::topology::{Level, LogTime, Slot};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 

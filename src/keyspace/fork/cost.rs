@@ -4,8 +4,9 @@
 //! afterward, and they charge some quick commands for all of a large key.
 
 use crate::keyspace::Store;
+use crate::keyspace::call::meter;
 use crate::keyspace::commands::arguments::index_range;
-use crate::keyspace::commands::{geo, meter, sorted_sets, streams};
+use crate::keyspace::commands::{geo, sorted_sets, streams};
 use crate::keyspace::scripts::prices::{self, ITEM_STEPS, PLACE_STEPS, SEARCH_STEPS, items};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, List, SortedSet, Stream, Value};

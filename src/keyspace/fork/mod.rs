@@ -13,10 +13,10 @@ mod tests;
 pub(super) use estimate::TurnWork;
 pub use estimate::{SLOW_STEPS, SlowLimit};
 
-use super::apply::events::Recorder;
 use super::commands::tasks::QueueNews;
 use super::store::garbage::Garbage;
 use crate::keyspace::Keyspace;
+use crate::keyspace::call::events::Recorder;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::{Selection, Slot};

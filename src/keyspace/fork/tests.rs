@@ -1,7 +1,7 @@
 //! Tests of forks and of the estimate that decides which commands run on one.
 
 use super::*;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::meter;
 use crate::keyspace::tests::{apply, read, whole};
 use crate::keyspace::{Entry, ReadAt};
 use crate::protocol::command::{Flag, Route, lookup};

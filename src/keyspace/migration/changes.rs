@@ -18,7 +18,8 @@ use std::sync::Arc;
 use super::super::value::Value;
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::{ExpireAt, Key, Record};
+use crate::keyspace::store::record::{Key, Record};
+use crate::keyspace::value::ExpireAt;
 use crate::topology::Database;
 
 /// Smaller values are always sent whole.

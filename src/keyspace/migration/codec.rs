@@ -31,11 +31,11 @@ use super::changes::{Base, Change, Changes};
 use super::export::{Export, ExportPhase, ExportedSlot};
 use super::import::{Import, ImportSlot, PartialKey, PartialValue};
 use super::{Moves, Past};
-use crate::keyspace::fields::{Fault, Fields, put_numbers};
 use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
+use crate::keyspace::store::fields::{Fault, Fields, put_numbers};
 use crate::keyspace::store::full_key::OwnedKey;
-use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::value::ExpireAt;
 use crate::protocol::wire::Wire;
 use crate::topology::{MoveId, Slot, SlotEpoch};
 

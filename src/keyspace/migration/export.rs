@@ -115,7 +115,7 @@ impl Moves {
         for SlotEpoch { slot, .. } in &export.slots {
             if let Some(exported) = self.exported.get_mut(slot) {
                 let sent = std::mem::replace(&mut exported.sent, std::mem::take(&mut exported.changed));
-                garbage.discard_changes([sent]);
+                garbage.add(sent);
             }
         }
         true
@@ -147,7 +147,7 @@ impl Moves {
     fn forget_exported(&mut self, slot: Slot, garbage: &mut Garbage) -> Option<Arc<SlotData>> {
         self.copying.set(slot, false);
         let ExportedSlot { changed, sent, frozen } = self.exported.remove(&slot)?;
-        garbage.discard_changes([changed, sent]);
+        garbage.add([changed, sent]);
         frozen
     }
 

@@ -40,6 +40,7 @@ mod reader;
 mod step;
 #[cfg(test)]
 pub(super) mod tests;
+mod time_jump;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +61,6 @@ use export::ExportedSlot;
 pub use export::{DataSize, Export, ExportPhase};
 pub use import::Import;
 pub use past::Past;
-pub use piece::record_digest;
 pub use reader::{BadCursor, ExportReader, Next, Piece};
 pub use step::{ExportEndHow, KIND_FIRST, KIND_LAST, Step};
 
@@ -219,7 +219,7 @@ impl Keyspace {
 
     /// Whether the shard owns a slot, or ever did.
     pub fn has_had_slots(&self) -> bool {
-        self.ownership() > 0 || self.past().any(|(_, past)| past.taken > Epoch(0))
+        self.ownership() > 0 || !self.owned().is_empty() || self.past().any(|(_, past)| past.taken > Epoch(0))
     }
 
     /// Whether the shard takes no more slots.

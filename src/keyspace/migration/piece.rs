@@ -23,16 +23,13 @@
 //! split the same data at different points. If a new leader's piece does not start where the last accepted piece ended, it could leave a
 //! gap, so it is refused.
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
 use super::super::blocking::Waiter;
 use super::super::value::{StreamPlace, Value};
 use crate::keyspace::apply::reply_cache::{CachedAnswer, Kept, Reply, SessionState};
-use crate::keyspace::commands::keys::SlotHolds;
-use crate::keyspace::fields::{Fault, Fields, KeyHead, put_numbers};
+use crate::keyspace::store::fields::{Fault, Fields, KeyHead, put_numbers};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, LogTime, SessionId, Slot, WriteId};
 
@@ -216,15 +213,4 @@ impl<'a> PieceItem<'a> {
             _ => return Err("an item of unknown kind"),
         })
     }
-}
-
-/// Hashes a record's key and metadata. The value's bytes are not needed, because a slot never reuses a version, so neither end has to read
-/// values. Their integrity is covered by the checksums of the log and of network frames.
-pub fn record_digest(database: Database, record: &Record) -> u64 {
-    const ODD: [u64; 4] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb, 0xd6e8_feb8_6659_fd93];
-    let expire_at = record.expire_at.map_or(0, |at| at.get());
-    let known = [record.version, expire_at, u64::from(record.value.stream_form()), record.value.stream_size()];
-    let seed =
-        known.iter().zip(ODD).fold(0_u64, |seed, (number, odd)| (seed ^ number.wrapping_add(1)).wrapping_mul(odd));
-    xxh3_64_with_seed(record.key.as_bytes(), seed ^ u64::from(database.byte()))
 }

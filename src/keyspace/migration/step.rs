@@ -20,7 +20,7 @@ use std::borrow::Cow;
 
 use super::super::error::EntryError;
 use crate::keyspace::Keyspace;
-use crate::keyspace::fields::{Fault, Fields, put_numbers};
+use crate::keyspace::store::fields::{Fault, Fields, put_numbers};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};

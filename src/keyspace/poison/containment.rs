@@ -9,7 +9,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::{Mutex, PoisonError};
 
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::meter;
 use crate::keyspace::{Keyspace, is_panic_caught, scripts};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::request_body::RequestBody;

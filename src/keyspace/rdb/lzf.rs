@@ -1,6 +1,6 @@
 //! LZF decompression: literal runs and back-references.
 
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::meter;
 
 /// A control byte below this is the length of a literal run, minus one.
 const LITERALS_END: u8 = 1 << 5;

@@ -8,8 +8,8 @@ use super::listpack::Listpack;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
 use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST, SCORE_NONE, form, stream};
-use crate::keyspace::commands::meter::{self, BUILD_STEPS, ITEM_STEPS};
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::call::meter::{self, BUILD_STEPS, ITEM_STEPS};
+use crate::keyspace::value::ExpireAt;
 use crate::topology::Level;
 use crate::topology::gates::STREAMS_FROM;
 

@@ -13,7 +13,7 @@ use super::listpack::{Listpack, ListpackWriter};
 use super::read::charge;
 use super::write::{write_length, write_raw, write_string};
 use super::{EXPANDED_BYTES_MAX, RdbError, form};
-use crate::keyspace::commands::meter::{BUILD_STEPS, ITEM_STEPS, TASK_STEPS, of_bytes};
+use crate::keyspace::call::meter::{BUILD_STEPS, ITEM_STEPS, TASK_STEPS, of_bytes};
 use crate::keyspace::commands::streams::entries_up_to;
 
 const WRONG: RdbError = RdbError::Malformed("an inconsistent stream");

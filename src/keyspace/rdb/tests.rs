@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::super::value::{Collection, End, Hash, List, Set, SortedSet, StreamPlace, Text, Value};
 use super::samples::SAMPLES;
 use super::*;
-use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::store::slot_time::SlotTime;
+use crate::keyspace::value::ExpireAt;
 use crate::topology::Level;
 
 const STRING_BYTES_MAX: usize = 1024 * 1024;

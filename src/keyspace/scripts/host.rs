@@ -6,7 +6,6 @@ use std::cell::Cell;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::apply::context::{Caller, Scope};
 use super::super::apply::{Applied, Read, ReadAt};
 use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
@@ -14,7 +13,10 @@ use super::convert::{error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX, MEMORY_BYTES_ON_FORK};
 use super::work::{self, CommandPrices, PricedCommand};
-use crate::keyspace::stored::{Depth, Needs, WorkingSet};
+use crate::keyspace::call::scope::{Caller, Scope};
+use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
+use crate::keyspace::store::cold::Depth;
+use crate::keyspace::stored::{Needs, WorkingSet};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
@@ -471,7 +473,7 @@ impl<'a> ScriptHost<'a> {
             StateAccess::Logged(apply) => {
                 let caller = Caller { is_script: true, ..apply.scope.caller };
                 let scope = Scope { selection: at.selection, caller, reply_end, reply_spare: 0, ..apply.scope };
-                apply.entry.journal.keep_parts_for(&apply.state.store, at.selection.database, spec, args);
+                keep_changed_bytes(&mut apply.entry.journal, &apply.state.store, at.selection.database, spec, args);
                 let applied = apply.with(scope).apply_command(spec, args, self.seeds.next(), at.resp3, out);
                 apply.entry.journal.end_command();
                 if let Applied::NotOwner(slot) = applied { Some(slot) } else { None }

@@ -48,9 +48,9 @@ use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::pins::PinnedSources;
 use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
-use super::apply::undo::Outcome;
 use super::apply::{Applied, Read, ReadAt};
 use super::fork::TurnWork;
+use crate::keyspace::call::undo::Outcome;
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::Bytecode;
 use crate::planted::{self, Bug};
@@ -102,7 +102,7 @@ pub enum ScriptStop {
 impl ScriptStop {
     pub const fn error(self) -> &'static str {
         match self {
-            Self::Steps => super::commands::meter::CUT_SHORT,
+            Self::Steps => super::call::meter::CUT_SHORT,
             Self::Memory => "ERR Script used more than 64 MiB of memory and was stopped; it has changed nothing",
             Self::MemoryOnFork => "ERR Script used more than 256 MiB of memory and was stopped; it has changed nothing",
             Self::WorkingSet => {

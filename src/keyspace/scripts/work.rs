@@ -5,7 +5,8 @@
 //! feature level 1.
 
 use super::prices::{self, ITEM_STEPS, MATCHED_BYTES, PLACE_STEPS, SEARCH_STEPS, items, of_stored_bytes};
-use crate::keyspace::commands::{meter, streams};
+use crate::keyspace::call::meter;
+use crate::keyspace::commands::streams;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, Stream, Value};
 use crate::keyspace::{Apply, Store};

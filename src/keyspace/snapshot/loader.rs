@@ -13,17 +13,18 @@ use super::{
     KIND_MOVES, KIND_SCRIPTS, KIND_SLOT, KIND_TABLE, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
 use crate::keyspace::Keyspace;
-use crate::keyspace::fields::{Fault, Fields, KeyHead};
 use crate::keyspace::migration::{Aside, MovesLoader};
+use crate::keyspace::store::fields::{Fault, Fields, KeyHead};
 use crate::keyspace::store::full_key::OwnedKey;
 use crate::keyspace::store::recent_removals::RecentRemovals;
-use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
+use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::removals::LastRemovals;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Table, TableSummary};
 use crate::keyspace::stored::Commit;
 use crate::keyspace::stored::ingest::Ingest;
 use crate::keyspace::txn::LedgerLoader;
+use crate::keyspace::value::ExpireAt;
 use crate::topology::gates::CEILINGS_FROM;
 use crate::topology::{Database, Level, Slot};
 
@@ -289,7 +290,7 @@ impl Loading {
         let mut data = SlotData::with_versions(epoch, version, last_removal);
         if !self.keyspace.level().is_first() {
             data.shift_ms = payload.get()?;
-            data.holds = crate::keyspace::commands::keys::SlotHolds::from_le_bytes(payload.array()?);
+            data.holds = crate::keyspace::store::slot_holds::SlotHolds::from_le_bytes(payload.array()?);
         }
         if lags {
             data.lease_lag_ms = payload.get()?;

@@ -21,6 +21,7 @@
 //!
 //! Invariants: allocation is proportional to the bytes received, never to a claimed length; corrupt input gives an error, never a panic.
 
+mod digest;
 pub(super) mod item_stream;
 mod loader;
 pub(super) mod restore;
@@ -35,8 +36,8 @@ use super::scripts::ScriptItems;
 use super::store::StoreHeader;
 use super::store::slot_data::SlotData;
 use super::store::totals::Usage;
-use super::stored::{ReadError, Reader};
 use super::txn::LedgerItems;
+use crate::keyspace::store::cold::{ReadError, Reader};
 use crate::keyspace::{Ceiling, Keyspace};
 use crate::planted::{self, Bug};
 use crate::topology::{LogTime, SLOT_COUNT, Slot};

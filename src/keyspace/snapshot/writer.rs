@@ -10,13 +10,13 @@ use super::{
     KIND_SCRIPTS, KIND_SLOT, KIND_TABLE, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
-use crate::keyspace::fields::KeyHead;
 use crate::keyspace::store::StoreHeader;
+use crate::keyspace::store::cold::{Depth, ReadError, Reader};
+use crate::keyspace::store::fields::KeyHead;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::Table;
-use crate::keyspace::stored::{Depth, ReadError, Reader};
 use crate::protocol::wire::Wire;
 use crate::topology::gates::CEILINGS_FROM;
 use crate::topology::{Database, SLOT_COUNT, Slot};

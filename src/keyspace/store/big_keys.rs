@@ -6,8 +6,8 @@
 
 use std::cmp::{Ordering, Reverse};
 
+use super::Store;
 use super::record::Record;
-use crate::keyspace::{Keyspace, Store};
 use crate::protocol::reports::measures::{BIG_KEY_BYTES_MIN, BigKey, key_text};
 use crate::topology::{Database, ShardId};
 
@@ -39,14 +39,12 @@ impl PartialOrd for Grade {
     }
 }
 
-impl Keyspace {
+impl Store {
     /// The bytes of the biggest key, to within a grade; 0 if none is big.
     pub fn biggest_key_bytes(&self) -> u64 {
         self.big_records(1).first().map_or(0, |(_, record)| record.bytes())
     }
-}
 
-impl Store {
     /// Up to `most` big keys, in descending order of size.
     pub fn big_keys(&self, shard: ShardId, most: usize) -> Vec<BigKey> {
         let told = |(database, record): (Database, &Record)| BigKey {
@@ -81,6 +79,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keyspace::Keyspace;
 
     use crate::keyspace::Loader;
     use crate::keyspace::tests::{apply, tick, whole};

@@ -4,7 +4,6 @@ use std::any::Any;
 use std::sync::Arc;
 
 use super::slot_data::SlotData;
-use crate::keyspace::migration::Changes;
 use crate::keyspace::value::Value;
 
 /// Smaller values are freed at once.
@@ -15,7 +14,6 @@ const VALUE_BYTES_MIN: usize = 64 * 1024;
 pub struct Garbage {
     slots: Vec<Arc<SlotData>>,
     values: Vec<Value>,
-    changes: Vec<Changes>,
     /// Forks, and other things that may hold the last reference to much data.
     others: Vec<Box<dyn Any + Send>>,
     /// Whether removed values are freed at once instead.
@@ -28,7 +26,7 @@ impl Garbage {
     }
 
     pub const fn is_empty(&self) -> bool {
-        self.slots.is_empty() && self.values.is_empty() && self.changes.is_empty() && self.others.is_empty()
+        self.slots.is_empty() && self.values.is_empty() && self.others.is_empty()
     }
 
     pub fn add(&mut self, value: impl Send + 'static) {
@@ -52,9 +50,5 @@ impl Garbage {
         if !self.is_immediate {
             self.slots.extend(slots);
         }
-    }
-
-    pub(in crate::keyspace) fn discard_changes(&mut self, changes: impl IntoIterator<Item = Changes>) {
-        self.changes.extend(changes);
     }
 }

@@ -10,7 +10,7 @@
 //! Snapshots keep the list. A migration or a flush discards it, and the slot's last removal applies again, which is never too old.
 
 use super::record::HashPosition;
-use crate::keyspace::fields::Fields;
+use crate::keyspace::store::fields::Fields;
 use crate::protocol::wire::Wire;
 
 /// Part of the result of apply: changing it needs a feature level.

@@ -5,15 +5,15 @@
 //! 16 bytes for each key that they do not modify.
 
 use std::cmp::Ordering;
-use std::num::NonZeroU64;
 use std::ops::{Deref, DerefMut};
 
 use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
-use crate::keyspace::eviction::LastAccess;
-use crate::keyspace::value::{Collection, Hash, Value};
+use crate::keyspace::store::last_access::LastAccess;
+use crate::keyspace::value::{Collection, ExpireAt, Hash, Value};
+use crate::topology::Database;
 
 /// The longest key stored inline.
 const INLINE_BYTES_MAX: usize = 22;
@@ -69,9 +69,6 @@ impl HashPosition {
         self.0.checked_add(1).map(Self)
     }
 }
-
-/// When a key expires, in milliseconds of its slot's time.
-pub type ExpireAt = NonZeroU64;
 
 /// A key with its value and metadata.
 #[derive(Clone, Debug)]
@@ -183,6 +180,17 @@ impl Record {
     pub fn bytes(&self) -> u64 {
         (COUNTED_BYTES + self.key.heap_bytes() + self.value.heap_bytes()) as u64
     }
+}
+
+/// Hashes a record's key and metadata. The value's bytes are not needed, because a slot never reuses a version, so neither end has to read
+/// values. Their integrity is covered by the checksums of the log and of network frames.
+pub fn record_digest(database: Database, record: &Record) -> u64 {
+    const ODD: [u64; 4] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb, 0xd6e8_feb8_6659_fd93];
+    let expire_at = record.expire_at.map_or(0, |at| at.get());
+    let known = [record.version, expire_at, u64::from(record.value.stream_form()), record.value.stream_size()];
+    let seed =
+        known.iter().zip(ODD).fold(0_u64, |seed, (number, odd)| (seed ^ number.wrapping_add(1)).wrapping_mul(odd));
+    xxh3_64_with_seed(record.key.as_bytes(), seed ^ u64::from(database.byte()))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 
 use super::record::HashPosition;
 use crate::keyspace::collections::chunk_map::ChunkMap;
-use crate::keyspace::fields::Fields;
+use crate::keyspace::store::fields::Fields;
 use crate::topology::SLOT_COUNT;
 
 /// The version of the last removal in each bucket of keys.

@@ -10,12 +10,11 @@ use std::sync::Arc;
 use super::cache_usage::CacheUsage;
 use super::full_key::FullKey;
 use super::recent_removals::RecentRemovals;
-use super::record::{ExpireAt, HashPosition, Key, Record};
+use super::record::{HashPosition, Key, Record};
 use super::removals::LastRemovals;
-use super::slot_time::shifted;
 use super::table::{Sums, Table};
-use crate::keyspace::commands::keys::SlotHolds;
-use crate::keyspace::value::{Collection, Hash, Value};
+use crate::keyspace::store::slot_holds::SlotHolds;
+use crate::keyspace::value::{Collection, ExpireAt, Hash, Value, shifted};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, Epoch, LogTime};
 

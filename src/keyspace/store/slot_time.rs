@@ -8,14 +8,14 @@
 //!
 //! Invariants: no shift is positive, and a slot's clock never goes backward.
 
+use super::Store;
 use super::full_key::FullKey;
-use super::record::ExpireAt;
 use super::slot_data::SlotData;
-use crate::keyspace::{Keyspace, Store};
+use crate::keyspace::value::ExpireAt;
 use crate::topology::{Database, LogTime};
 
 /// A log time jump up to this size is not compensated, so the shard's keys expire that much earlier. Clocks are no more precise than this.
-const RAISED_MS: u64 = 100;
+pub const RAISED_MS: u64 = 100;
 
 /// Log times closer than this count as equal, since another shard's time arrives with a delay. A real difference skews durations by as
 /// much.
@@ -66,11 +66,6 @@ impl SlotTime {
     }
 }
 
-/// Converts an expiry to a clock that is `by_ms` ahead.
-pub fn shifted(at: ExpireAt, by_ms: i64) -> ExpireAt {
-    ExpireAt::new(at.get().saturating_add_signed(by_ms)).unwrap_or(ExpireAt::MIN)
-}
-
 impl SlotData {
     /// The time in one of the slot's databases, given log time and the wall clock's offset from it.
     pub fn time(&self, database: Database, clock: LogTime, wall_distance_ms: i64) -> SlotTime {
@@ -114,29 +109,6 @@ impl Store {
     pub(in crate::keyspace) fn shift_from(&self, other: LogTime) -> i64 {
         let ahead_ms = self.log_time().get().cast_signed() - other.get().cast_signed();
         if ahead_ms.unsigned_abs() < AGREEING_MS { 0 } else { -ahead_ms }
-    }
-}
-
-impl Keyspace {
-    /// Raises log time to that of a migration's source, so that retried writes that follow their slots do not look younger than they are
-    /// (docs/internals/consistency.md: named writes, R9). Local slots are shifted so that their keys do not expire early.
-    pub(in crate::keyspace) fn catch_up_with(&mut self, other: LogTime) {
-        let by_ms = other.get().saturating_sub(self.log_time().get());
-        let distance_ms = self.wall_distance_ms().saturating_sub_unsigned(by_ms);
-        self.store.set_clock(ShardClock { time: self.log_time().max(other), distance_ms });
-        if by_ms > RAISED_MS {
-            let shift_ms = 0_i64.saturating_sub_unsigned(by_ms);
-            self.store.shift_all(shift_ms);
-            self.ledger.shift(shift_ms);
-            self.moves.shift_frozen(shift_ms);
-            self.reply_cache.hear_all(self.store.log_time());
-            self.time_jump_ms = by_ms;
-        }
-    }
-
-    /// Takes the amount by which the last import raised log time and shifted the local slots. No time has elapsed in such a jump.
-    pub fn take_time_jump_ms(&mut self) -> u64 {
-        std::mem::take(&mut self.time_jump_ms)
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::big_keys::Grade;
 use super::holdings::Holdings;
-use super::record::ExpireAt;
 use super::slot_data::SlotData;
 use super::slot_set::SlotSet;
 use super::table::Sums;
+use crate::keyspace::value::ExpireAt;
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::topology::{Database, LogTime, Slot};
 

@@ -3,7 +3,8 @@
 //! Call these methods on a fork, on a thread that may block. The fork reads through the view that it was made with (D12). After an error,
 //! its state and the output are incomplete, and must be discarded.
 
-use super::{Depth, Need, Needs, ReadError, Reader};
+use super::{Need, Needs};
+use crate::keyspace::store::cold::{Depth, ReadError, Reader};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::{Applied, Entry, EntryError, Export, ExportReader, Keyspace, Next, Piece, Read, ReadAt, Victim};
 use crate::protocol::internal::coverage::SlotRuns;

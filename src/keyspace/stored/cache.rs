@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::layout::{Section, read_keys};
-use super::reader::{read_stored_keys, read_value_with, read_values};
-use super::{Depth, Need, ReadError, View};
+use super::Need;
 use crate::keyspace::Keyspace;
-use crate::keyspace::eviction::Stamp;
 use crate::keyspace::store::address::{Address, TableId};
 use crate::keyspace::store::cache_usage::CacheUsage;
+use crate::keyspace::store::cold::layout::{Section, read_keys};
+use crate::keyspace::store::cold::reader::{read_stored_keys, read_value_with, read_values};
+use crate::keyspace::store::cold::{Depth, ReadError, View};
+use crate::keyspace::store::last_access::Stamp;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Table, at_or_after};

@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::layout::{self, Parts, ROOT, Section, StoredKey, damaged};
-use super::reader::{read_address, read_stored_keys, walk_index};
-use super::{Depth, ReadError, View};
 use crate::keyspace::store::address::TableId;
+use crate::keyspace::store::cold::layout::{self, Parts, ROOT, Section, StoredKey, damaged};
+use crate::keyspace::store::cold::reader::{read_address, read_stored_keys, walk_index};
+use crate::keyspace::store::cold::{Depth, ReadError, View};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::table::{Footprint, Table, TableSummary};
 use crate::keyspace::value::StreamPlace;

@@ -1,12 +1,13 @@
 //! Expiry in a tiered shard. A sweep removes a slot's earliest keys, which only a complete table knows. So the leader looks for expired
 //! keys in the resident and the stored index, and logs their addresses.
 
-use super::ReadError;
-use super::layout::{self, Section};
-use super::reader::walk_index;
 use crate::keyspace::store::address::{ADDRESS_BYTES, Address, TableId};
-use crate::keyspace::store::record::{ExpireAt, HashPosition};
+use crate::keyspace::store::cold::ReadError;
+use crate::keyspace::store::cold::layout::{self, Section};
+use crate::keyspace::store::cold::reader::walk_index;
+use crate::keyspace::store::record::HashPosition;
 use crate::keyspace::store::table::Table;
+use crate::keyspace::value::ExpireAt;
 use crate::keyspace::{Apply, Keyspace};
 use crate::topology::LogTime;
 
@@ -19,7 +20,7 @@ pub struct DueKeys {
     /// For [`Entry::Expire`](crate::keyspace::Entry::Expire).
     pub addresses: Vec<Address>,
     /// The view that was searched, by its address in memory. The clone keeps that address from being reused.
-    view: Option<std::sync::Arc<dyn super::View>>,
+    view: Option<std::sync::Arc<dyn crate::keyspace::View>>,
     /// For each table whose stored index was read: the bound on its cold keys' due times, before and after.
     bounds: Vec<(TableId, ExpireAt, Option<ExpireAt>)>,
 }

@@ -4,8 +4,8 @@
 //! into an empty store. They count as parts of its first checkpoint, which then has only the root left to write.
 
 use super::checkpoint::{Commit, TableChanges};
-use crate::keyspace::fields::Fault;
 use crate::keyspace::store::address::TableId;
+use crate::keyspace::store::fields::Fault;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Footprint, Table, TableSummary};

@@ -3,11 +3,11 @@
 //! The answer is a superset: it ignores ownership, locks and cached replies, and covers all commands of a transaction. It does not cover
 //! the keys that a script uses without declaring them.
 
-use super::Depth;
-use super::layout::Section;
-use crate::keyspace::apply::replace::SWAPPED_KEYS_MAX;
+use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
 use crate::keyspace::eviction::Victim;
 use crate::keyspace::store::address::Address;
+use crate::keyspace::store::cold::Depth;
+use crate::keyspace::store::cold::layout::Section;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::table::SMALL_BYTES_MAX;
 use crate::keyspace::txn::take_if_present;

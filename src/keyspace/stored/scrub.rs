@@ -2,11 +2,10 @@
 //!
 //! This finds damage in data that nobody reads, and records that the store has lost or brought back although all checksums are right.
 
-use super::layout::{Section, damaged};
-use super::{Depth, ReadError, Reader};
 use crate::keyspace::Keyspace;
-use crate::keyspace::migration::record_digest;
-use crate::keyspace::store::record::HashPosition;
+use crate::keyspace::store::cold::layout::{Section, damaged};
+use crate::keyspace::store::cold::{Depth, ReadError, Reader};
+use crate::keyspace::store::record::{HashPosition, record_digest};
 use crate::topology::Slot;
 
 impl Keyspace {

@@ -19,7 +19,7 @@ impl Keyspace {
         self.record(FullKey::first(key))
     }
 
-    pub(super) fn put(&mut self, key: &[u8], value: value::Value, expire_at: Option<store::record::ExpireAt>) {
+    pub(super) fn put(&mut self, key: &[u8], value: value::Value, expire_at: Option<value::ExpireAt>) {
         self.with_keys(Database::FIRST, |keys| keys.put(key, value, expire_at));
     }
 

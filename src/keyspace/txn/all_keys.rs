@@ -6,7 +6,7 @@
 use super::commands::{PendingReply, TxnCall};
 use super::parts::{Asked, Halt, Purpose};
 use crate::keyspace::Apply;
-use crate::keyspace::apply::call::NOT_OF_A_SHARD;
+use crate::keyspace::call::NOT_OF_A_SHARD;
 use crate::keyspace::commands::keys::{check_flush, flushed_by};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, Merge};

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use super::parts::{Asked, Halt, Parts, Purpose};
 use super::reduction::{Combination, Reduction, put_result};
-use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::call::ErrorReply;
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, Taking};
 use crate::protocol::errors;
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX, for_one_key, is_nothing};

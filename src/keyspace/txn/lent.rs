@@ -1,9 +1,10 @@
 //! A value copied ("lent") between slots in a cross-shard transaction: a header, then its [stream](super::super::value).
 
 use super::super::value::{StreamPlace, Text, Value, ValueBuilder};
-use crate::keyspace::apply::origin::Origin;
+use crate::keyspace::call::origin::Origin;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::store::record::Record;
+use crate::keyspace::value::ExpireAt;
 use crate::keyspace::{KeyWriter, Store};
 use crate::protocol::wire::{Wire, wire_struct};
 

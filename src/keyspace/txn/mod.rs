@@ -42,10 +42,10 @@ pub(super) use scratch::take_if_present;
 pub use scratch::{ForkedPrepare, Prepared, ScratchKeyspace};
 
 use super::apply::Applied;
-use super::apply::context::Scope;
 use super::error::EntryError;
 use super::store::slot_set::SlotSet;
 use super::store::slot_time::ShardClock;
+use crate::keyspace::call::scope::Scope;
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::LockReport;

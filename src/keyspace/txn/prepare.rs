@@ -2,10 +2,10 @@
 
 use super::scan::ScanStreak;
 use crate::keyspace::Apply;
-use crate::keyspace::apply::events::{EventClass, Recording};
-use crate::keyspace::commands::keys::SlotHolds;
+use crate::keyspace::call::events::{EventClass, Recording};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::protocol::command::resolve;
 use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};

@@ -5,10 +5,9 @@
 
 use super::commands::{PendingReply, TxnCall};
 use super::parts::{Halt, Purpose};
-use crate::keyspace::apply::origin::Origin;
-use crate::keyspace::apply::replace::SWAPPED_KEYS_MAX;
-use crate::keyspace::store::record::ExpireAt;
-use crate::keyspace::value::{StreamPlace, ValueBuilder};
+use crate::keyspace::call::origin::Origin;
+use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
+use crate::keyspace::value::{ExpireAt, StreamPlace, ValueBuilder};
 use crate::keyspace::{KeyWriter, Store};
 use crate::protocol::command::{Route, swapped_databases};
 use crate::protocol::errors;

@@ -14,7 +14,7 @@ use super::{
     Collection, Encoding, Hash, HashEncoding, Head, ItemOrder, List, ListEncoding, Queue, Set, SetEncoding, SortedSet,
     SortedSetEncoding, Stream, Text, Value,
 };
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::value::ExpireAt;
 
 const FORM_INTEGER: u8 = 0;
 const FORM_PLAIN: u8 = 1;

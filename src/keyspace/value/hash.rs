@@ -8,8 +8,7 @@
 
 use super::{ItemOrder, element_position};
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
-use crate::keyspace::store::record::ExpireAt;
-use crate::keyspace::store::slot_time::shifted;
+use crate::keyspace::value::{ExpireAt, shifted};
 
 /// Larger hashes are not a `listpack` (Redis's `hash-max-listpack-entries`).
 const LISTPACK_ENTRIES_MAX: usize = 512;

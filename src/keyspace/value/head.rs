@@ -1,8 +1,7 @@
 //! What stands in for a large value that is on disk (docs/internals/disk.md).
 
 use super::{Hash, Value, ValueType};
-use crate::keyspace::store::record::ExpireAt;
-use crate::keyspace::value::Collection;
+use crate::keyspace::value::{Collection, ExpireAt};
 
 /// Enough of a value to account for it, replace it or remove it. It is never changed in place (D3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@
 //! both part of the stream.
 
 mod codec;
+mod expiry;
 mod hash;
 mod head;
 mod list;
@@ -27,6 +28,7 @@ mod text;
 use std::sync::Arc;
 
 pub use codec::{StreamPlace, ValueBuilder};
+pub use expiry::{ExpireAt, shifted};
 pub use hash::{Field, FieldExpiry, Hash, HashEncoding};
 pub use head::Head;
 pub use list::{End, List, ListEncoding};
@@ -43,8 +45,6 @@ pub use stream::{
     Consumer, ConsumerGroup, LastDelivery, Message, Producers, Stream, StreamEntry, StreamHead, StreamId,
 };
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
-
-use super::store::record::ExpireAt;
 
 #[derive(Clone, Debug)]
 pub enum Value {

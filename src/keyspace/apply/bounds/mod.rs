@@ -6,8 +6,8 @@
 //! Invariant: every count is the same on all replicas, because it decides the result of an entry.
 
 use super::Applied;
-use super::call::CommandResult;
-use super::context::Scope;
+use crate::keyspace::call::CommandResult;
+use crate::keyspace::call::scope::Scope;
 use crate::keyspace::scripts::{ScriptStop, Undoable};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;

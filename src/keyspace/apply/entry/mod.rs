@@ -36,10 +36,10 @@
 use crate::keyspace::blocking::WaiterLink;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::eviction::Victim;
-use crate::keyspace::fields::put_numbers;
 use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
 use crate::keyspace::store::address::Address;
 use crate::keyspace::store::ceiling::Ceiling;
+use crate::keyspace::store::fields::put_numbers;
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};

@@ -10,10 +10,10 @@
 
 use super::Applied;
 use super::bounds::may_repeat_values;
-use super::context::Scope;
 use super::entry::rejected;
 use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
 use crate::keyspace::Apply;
+use crate::keyspace::call::scope::Scope;
 use crate::keyspace::error::EntryError;
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;

@@ -1,10 +1,10 @@
 //! BITFIELD and BITFIELD_RO: integers of 1 to 64 bits anywhere in a string.
 
 use super::offset;
-use crate::keyspace::apply::call::{
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, text_of,
 };
-use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::limits::ValueLimits;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Text;

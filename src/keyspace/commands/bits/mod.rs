@@ -9,6 +9,6 @@ mod single;
 pub use field::{bytes_of_bitfield, reach_of_bitfield};
 pub use single::reach_of_setbit;
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[count::COMMANDS, field::COMMANDS, operation::COMMANDS, single::COMMANDS];

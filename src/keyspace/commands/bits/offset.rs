@@ -1,6 +1,6 @@
 //! Parses bit offsets, and extends strings for writes at those offsets.
 
-use crate::keyspace::apply::call::{ErrorReply, WriteCall};
+use crate::keyspace::call::{ErrorReply, WriteCall};
 use crate::keyspace::store::limits::ValueLimits;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::RangeEditor;

@@ -1,8 +1,8 @@
 //! GETBIT and SETBIT.
 
 use super::offset;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::limits::ValueLimits;
 use crate::keyspace::store::slot_data::Changed;
 use crate::protocol::errors;

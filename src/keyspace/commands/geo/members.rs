@@ -2,7 +2,7 @@
 
 use super::super::sorted_sets::{AddOptions, add_members};
 use super::point::{GeoPoint, parse_unit, write_distance};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Word, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Word, Write, WriteCall};
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 

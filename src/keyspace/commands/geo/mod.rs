@@ -15,6 +15,6 @@ mod shape;
 
 pub use search::candidates;
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[members::COMMANDS, search::COMMANDS];

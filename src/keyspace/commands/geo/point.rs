@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, Write};
 
-use crate::keyspace::apply::call::{ErrorReply, Word};
+use crate::keyspace::call::{ErrorReply, Word};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::reply::ReplyWriter;

@@ -2,7 +2,7 @@
 
 use super::cell::Corners;
 use super::point::{DEGREE, GeoPoint, LATITUDE_MAX};
-use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::call::ErrorReply;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 

@@ -3,7 +3,7 @@
 use super::point::GeoPoint;
 use super::polygon::Polygon;
 use super::shape::Shape;
-use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::keyspace::call::{ErrorReply, Word, integer};
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;

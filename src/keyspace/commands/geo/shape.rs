@@ -3,7 +3,7 @@
 use super::cell::{Cell, Corners, DEPTH_MAX};
 use super::point::{DEGREE, EARTH_RADIUS_M, GeoPoint, parse_unit};
 use super::polygon::Polygon;
-use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::call::ErrorReply;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
 

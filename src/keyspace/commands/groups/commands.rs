@@ -3,12 +3,10 @@
 use super::super::tasks::{milliseconds, within};
 use super::shares::{self, MemberShares, SHARES_MAX};
 use super::{GroupChange, GroupHead, group_of};
-use crate::keyspace::apply::call::{
-    Block, BlockingCommand, CommandResult, Commands, ErrorReply, Read, ReadCall, ReadOrBlock, Word, Write, WriteCall,
-    integer,
+use crate::keyspace::call::{
+    AwaitedType, Block, BlockingCommand, CommandResult, Commands, ErrorReply, Read, ReadCall, ReadOrBlock, Word, Write,
+    WriteCall, integer, meter,
 };
-use crate::keyspace::blocking::AwaitedType;
-use crate::keyspace::commands::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{NAME_BYTES_MAX, Task, TaskId, TaskState};
 use crate::protocol::errors;

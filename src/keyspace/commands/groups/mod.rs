@@ -12,9 +12,8 @@ mod tests;
 
 pub use commands::{COMMANDS, members_max};
 
-use super::tasks::QueueClock;
-use crate::keyspace::apply::call::{ErrorReply, collection_of};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{ErrorReply, collection_of, meter};
 
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::record::Record;

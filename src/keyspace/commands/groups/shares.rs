@@ -6,7 +6,7 @@
 //! Invariant: shares are revoked only when a round begins. Otherwise the holder might already have confirmed the round.
 
 use super::GroupHead;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::meter;
 use crate::keyspace::value::{Queue, Task};
 use crate::planted::{self, Bug};
 

@@ -1,8 +1,8 @@
 //! HSET, HGET and other commands on individual fields.
 
 use super::hash_of;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;

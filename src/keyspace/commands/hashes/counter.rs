@@ -1,7 +1,7 @@
 //! Numbers in fields: HINCRBY and HINCRBYFLOAT. The field keeps its expiry.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, integer};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;

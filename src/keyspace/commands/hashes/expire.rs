@@ -4,9 +4,8 @@ use super::super::keys::{Conditions, ttl_reply};
 use super::super::strings::{GivenTime, TimeUnit};
 use super::options::{FIELD_COUNT, FieldList, deadline, fields_from};
 use super::{edit_fields, hash_of, notify_expiry};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::store::record::ExpireAt;
-use crate::keyspace::value::Hash;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::value::{ExpireAt, Hash};
 use crate::protocol::errors;
 
 pub const COMMANDS: Commands = &[

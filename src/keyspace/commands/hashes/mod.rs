@@ -13,8 +13,8 @@ mod tests;
 mod timed;
 mod whole;
 
-use crate::keyspace::apply::call::{Commands, ErrorReply, ReadCall, WriteCall};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{Commands, ErrorReply, ReadCall, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Hash;
 use crate::protocol::resp::reply::ReplyWriter;

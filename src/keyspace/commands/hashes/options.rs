@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::super::strings::{Condition, ExpiryOption, GivenTime, TimeUnit};
-use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::keyspace::call::{ErrorReply, Word, integer};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;

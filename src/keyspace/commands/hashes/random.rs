@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use super::super::arguments::sample_count;
 use super::hash_of;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, check_repeated, meter};
 use crate::keyspace::value::{Field, Hash};
 use crate::random::Random;
 

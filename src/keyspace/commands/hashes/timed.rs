@@ -3,11 +3,10 @@
 use super::super::strings::{Condition, ExpiryOption};
 use super::options::{FieldList, TimedOptions, deadline, fields_from};
 use super::{edit_fields, notify_expiry};
-use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
-use crate::keyspace::value::{FieldExpiry, Hash};
+use crate::keyspace::value::{ExpireAt, FieldExpiry, Hash};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 

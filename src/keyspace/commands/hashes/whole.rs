@@ -2,7 +2,7 @@
 
 use super::super::element_scan::{ScanOptions, begin_page, scan_cursor};
 use super::hash_of;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{Field, HashEncoding};
 use crate::protocol::resp::reply::ReplyWriter;
 

@@ -2,9 +2,8 @@
 
 use super::registers::{Observation, REGISTERS, Ranks, count_ranks, estimate};
 use super::sketch::{DENSE_BYTES, ESTIMATE_STEPS, PASS_STEPS, Sketch, add_in_place};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, meter};
 use crate::keyspace::value::Text;
 
 pub const COMMANDS: Commands = &[("pfadd", Write(pfadd)), ("pfmerge", Write(pfmerge)), ("pfcount", Read(pfcount))];

@@ -3,7 +3,7 @@
 use super::registers::{Observation, REGISTERS};
 use super::sketch::{DENSE_BYTES, Sketch};
 use super::sparse::RankRun;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
 use crate::topology::gates::QUOTED_WHOLE_FROM;
 
 pub const COMMANDS: Commands = &[("pfdebug", Write(pfdebug))];

@@ -19,6 +19,6 @@ mod tests;
 pub use debug::test_hyperloglog;
 pub use sketch::sparse_bytes;
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[commands::COMMANDS, debug::COMMANDS];

@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use super::dense;
 use super::registers::{Observation, REGISTERS, RankCounts, Ranks, count_ranks, estimate};
 use super::sparse::{self, RankRun, RunStart};
-use crate::keyspace::apply::call::ErrorReply;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{ErrorReply, meter};
 use crate::keyspace::value::{Text, Value};
 
 const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";

@@ -9,7 +9,7 @@
 //! The same registers have many valid encodings. Runs are split and joined exactly as in Redis, so that the bytes match.
 
 use super::registers::{Observation, REGISTERS};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::meter;
 
 /// All registers are empty.
 pub const EMPTY: [u8; 2] = [0x7f, 0xff];

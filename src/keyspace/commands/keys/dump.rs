@@ -1,16 +1,14 @@
 //! DUMP and RESTORE, which transfer values between servers (see `rdb`).
 
-use crate::keyspace::apply::call::{
-    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{
+    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, meter,
 };
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
-use crate::keyspace::eviction::Stamp;
 use crate::keyspace::rdb::file::{Untaken, translate};
 use crate::keyspace::rdb::{RdbError, decode, dump, unseal};
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::store::last_access::Stamp;
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::value::Value;
+use crate::keyspace::value::{ExpireAt, Value};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::gates::NEWER_PAYLOADS_FROM;

@@ -2,11 +2,9 @@
 
 use super::super::strings::TimeUnit;
 use crate::keyspace::SlotTime;
-use crate::keyspace::apply::call::{
-    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
-};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer};
+use crate::keyspace::value::ExpireAt;
 use crate::protocol::errors;
 
 pub const COMMANDS: Commands = &[

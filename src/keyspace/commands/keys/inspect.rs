@@ -1,6 +1,6 @@
 //! Commands that inspect or delete keys: EXISTS, TOUCH, TYPE, OBJECT, MEMORY USAGE, DEL, UNLINK.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Word, Write, WriteCall, integer};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Word, Write, WriteCall, integer};
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::Value;
 use crate::protocol::errors;

@@ -14,9 +14,7 @@ pub use expire::{Conditions, ttl_reply};
 pub use scan::{scan_number, scan_slot};
 pub use whole::{check_flush, flushed_by, keys_of, random_key_of};
 
-pub use hold::SlotHolds;
-
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[
     dump::COMMANDS,

@@ -1,12 +1,9 @@
 //! RENAME, RENAMENX, COPY and MOVE, within one shard.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer, meter};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::ExpireAt;
-use crate::keyspace::store::slot_time::shifted;
-use crate::keyspace::value::Value;
+use crate::keyspace::value::{ExpireAt, Value, shifted};
 use crate::protocol::errors;
 use crate::topology::Database;
 use crate::topology::gates::DATABASES_FROM;

@@ -8,10 +8,9 @@
 use std::borrow::Cow;
 
 use super::super::element_scan::{ScanOptions, begin_page};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, meter};
+use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
-use crate::keyspace::stored::Depth;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, SLOT_COUNT, Slot};

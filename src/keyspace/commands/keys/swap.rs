@@ -1,7 +1,7 @@
 //! SWAPDB of two whole databases within one shard. `txn::swap` handles those of different shards.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, NOT_OF_A_SHARD, Write, WriteCall};
-use crate::keyspace::apply::replace::SWAPPED_KEYS_MAX;
+use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
+use crate::keyspace::call::{CommandResult, Commands, NOT_OF_A_SHARD, Write, WriteCall};
 use crate::protocol::command::swapped_databases;
 use crate::topology::gates::SWAP_FROM;
 

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use crate::keyspace::Store;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
-use crate::keyspace::stored::Depth;
 use crate::protocol::command::CommandId;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};

@@ -4,9 +4,8 @@ use std::ops::Range;
 
 use super::position::offsets_of;
 use super::range::index_in;
-use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall, integer, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 use crate::protocol::errors;

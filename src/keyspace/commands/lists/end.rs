@@ -1,7 +1,7 @@
 //! The LEFT and RIGHT keywords, and the keyspace events for each end of a list.
 
-use crate::keyspace::apply::call::{ErrorReply, WriteCall};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{ErrorReply, WriteCall};
 use crate::keyspace::value::End;
 use crate::protocol::errors;
 

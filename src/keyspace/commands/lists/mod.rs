@@ -14,7 +14,7 @@ mod tests;
 
 pub use end::end_of;
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] =
     &[element::COMMANDS, pop::COMMANDS, position::COMMANDS, push::COMMANDS, range::COMMANDS, relocate::COMMANDS];

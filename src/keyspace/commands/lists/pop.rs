@@ -2,8 +2,7 @@
 
 use super::super::arguments::{count_from, multi_pop};
 use super::end::notify_pop;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 use crate::protocol::errors;

@@ -1,8 +1,7 @@
 //! LPOS: finds the indexes of matching elements.
 
 use super::super::arguments::count_from;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer, meter};
 use crate::keyspace::value::List;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;

@@ -1,7 +1,7 @@
 //! LPUSH, RPUSH, LPUSHX, RPUSHX.
 
 use super::end::notify_push;
-use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 

@@ -1,9 +1,8 @@
 //! Commands on list lengths and index ranges: LLEN, LINDEX, LRANGE, LTRIM.
 
 use super::super::arguments::index_range;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 

@@ -1,7 +1,7 @@
 //! Moves an element between list ends: LMOVE, RPOPLPUSH, and the function that they share with BLMOVE and BRPOPLPUSH.
 
 use super::end::{end_of, notify_pop, notify_push};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 

@@ -1,7 +1,7 @@
 //! memcached's classic commands: `get`, `set` and their variants.
 
 use super::item::{self, CachedString, StoreOutcome, Storing, number};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::protocol::memcached::decimal::DecimalText;
 use crate::protocol::memcached::lines;
 use crate::protocol::resp::reply::ReplyWriter;

@@ -1,8 +1,8 @@
 //! MC.ADD and MC.FLAGS, which give Redis clients access to memcached flags, for importing and comparing memcached data.
 
 use super::super::strings::{GivenTime, TimeUnit};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
 use crate::keyspace::value::{Notes, Text, Value};
 use crate::protocol::errors;
 

@@ -1,12 +1,12 @@
 //! A string as memcached's clients see it, and the changes that classic and meta commands share.
 
 use crate::keyspace::KeyWriter;
-use crate::keyspace::apply::call::{ErrorReply, WriteCall, text_of};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::apply::keys::OtherType;
-use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::keys::OtherType;
+use crate::keyspace::call::{ErrorReply, WriteCall, text_of};
+use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::value::{Notes, Text, Value, ValueType};
+use crate::keyspace::value::{ExpireAt, Notes, Text, Value, ValueType};
 use crate::protocol::memcached::decimal::{self, DecimalText};
 use crate::protocol::memcached::{DURATION_SECONDS_MAX, lines};
 use crate::topology::{Database, SLOT_COUNT};

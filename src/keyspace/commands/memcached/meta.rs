@@ -4,11 +4,10 @@
 //! decide which client wins that right, so the read returns a follow-up request, `MC.WIN`, which carries the reply and completes it.
 
 use super::item::{self, CachedString, StoreOutcome, Storing};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::slot_time::SlotTime;
-use crate::keyspace::value::{Notes, Text, Value};
+use crate::keyspace::value::{ExpireAt, Notes, Text, Value};
 use crate::protocol::memcached::decimal::DecimalText;
 use crate::protocol::memcached::{MetaFlags, around_marks, base64, lines};
 use crate::protocol::resp::reply::ReplyWriter;

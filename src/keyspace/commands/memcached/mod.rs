@@ -13,6 +13,6 @@ mod meta;
 #[cfg(test)]
 mod tests;
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[classic::COMMANDS, flags::COMMANDS, meta::COMMANDS];

@@ -1,7 +1,7 @@
 //! Commands that add, remove, query and move members: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Set;
 

@@ -7,6 +7,6 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[algebra::COMMANDS, members::COMMANDS, random::COMMANDS, scan::COMMANDS];

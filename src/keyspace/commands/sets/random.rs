@@ -2,11 +2,10 @@
 
 use super::super::arguments::count_from;
 use super::algebra::union;
-use crate::keyspace::apply::call::{
-    CommandResult, Commands, Read, ReadCall, Write, WriteCall, check_repeated, collection_of, integer,
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{
+    CommandResult, Commands, Read, ReadCall, Write, WriteCall, check_repeated, collection_of, integer, meter,
 };
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{ItemOrder, Set};
 use crate::protocol::errors;

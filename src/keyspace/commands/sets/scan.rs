@@ -1,7 +1,7 @@
 //! SSCAN.
 
 use super::super::element_scan::{ScanOptions, begin_page, scan_cursor};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{Set, SetEncoding};
 
 pub const COMMANDS: Commands = &[("sscan", Read(sscan))];

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::super::arguments::index_range;
-use crate::keyspace::apply::call::{ErrorReply, integer};
+use crate::keyspace::call::{ErrorReply, integer};
 use crate::keyspace::value::{LexBound, LexRange, ScoreRange, SortedSet};
 use crate::protocol::numbers::parse_bound;
 use crate::protocol::resp::request::Args;

@@ -7,10 +7,9 @@ use std::cmp::Ordering;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use super::range::{reply_members, store};
-use crate::keyspace::apply::call::{
-    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
+use crate::keyspace::call::{
+    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, meter,
 };
-use crate::keyspace::commands::meter;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Set, SortedSet, Value};
 use crate::protocol::errors;

@@ -1,6 +1,6 @@
 //! Queries for the size and for individual members: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 

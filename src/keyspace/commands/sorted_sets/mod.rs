@@ -16,7 +16,7 @@ pub use add::{AddOptions, add_members};
 pub use pop::{PopForm, PopFrom, pop, pop_members};
 pub use range::{selected_count, store};
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[
     add::COMMANDS,

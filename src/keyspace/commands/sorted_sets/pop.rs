@@ -2,9 +2,8 @@
 
 use super::super::arguments::{count_from, multi_pop};
 use crate::keyspace::KeyWriter;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, SortedSet};
 use crate::protocol::errors;

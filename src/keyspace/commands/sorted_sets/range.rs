@@ -3,11 +3,10 @@
 use std::ops::Range;
 
 use super::bounds::{Interval, Measure};
-use crate::keyspace::apply::call::{
-    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{
+    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, meter,
 };
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
 use crate::keyspace::value::{Collection, SortedSet};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;

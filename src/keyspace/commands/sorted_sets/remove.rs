@@ -1,9 +1,8 @@
 //! ZREM and ZREMRANGEBY*.
 
 use super::bounds::{Interval, Measure};
-use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::SortedSet;
 

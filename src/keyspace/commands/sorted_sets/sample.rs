@@ -2,8 +2,7 @@
 
 use super::super::arguments::sample_count;
 use super::range::reply_members;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, check_repeated};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, check_repeated, meter};
 use crate::keyspace::value::SortedSet;
 
 pub const COMMANDS: Commands = &[("zrandmember", Read(zrandmember))];

@@ -1,7 +1,7 @@
 //! ZSCAN.
 
 use super::super::element_scan::{ScanOptions, begin_page, scan_cursor};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{SortedSet, SortedSetEncoding};
 use crate::protocol::numbers::{format_double, format_double_in_full};
 

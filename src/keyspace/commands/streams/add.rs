@@ -3,9 +3,8 @@
 use super::arguments::{self, INVALID_ID};
 use super::references::{REFERENCE_STEPS, References};
 use super::replies::write_id;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Collection, Message, Stream, StreamHead, StreamId};
 use crate::planted::{self, Bug};

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::call::ErrorReply;
 use crate::keyspace::value::{ConsumerGroup, Stream, StreamId};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;

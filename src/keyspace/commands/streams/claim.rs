@@ -3,8 +3,7 @@
 use super::arguments::{self, group_of, integer_or, unknown_option};
 use super::groups::{Visit, visit};
 use super::replies::{write_entry, write_id};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, meter};
 use crate::keyspace::value::{LastDelivery, StreamId};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;

@@ -2,9 +2,8 @@
 
 use super::arguments::{self, no_group, subcommand_syntax};
 use super::release::FATAL_COUNT;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;

@@ -28,7 +28,7 @@ pub use read::with_fixed_ids;
 pub use tests::example;
 pub use work::{certain_searches, listing_steps, searches};
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] = &[
     add::COMMANDS,

@@ -2,8 +2,7 @@
 
 use super::arguments::{self, count_of, group_of};
 use super::replies::write_id;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{ConsumerGroup, Stream};
 use crate::protocol::errors;

@@ -1,8 +1,7 @@
 //! The settings and records of idempotent producers: XCFGSET, XIDMPRECORD. `add` has the options of XADD.
 
 use super::arguments;
-use crate::keyspace::apply::call::{CommandResult, Commands, Word, Write, WriteCall, integer};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::{CommandResult, Commands, Word, Write, WriteCall, integer, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Message, Stream};
 use crate::protocol::errors;

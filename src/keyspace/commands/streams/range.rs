@@ -2,7 +2,7 @@
 
 use super::arguments::{self, count_of};
 use super::replies::write_entries;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, integer};
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, integer};
 use crate::keyspace::value::Stream;
 use crate::protocol::errors;
 

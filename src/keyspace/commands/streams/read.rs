@@ -6,10 +6,10 @@ use super::idle::claimable;
 use super::lag::StreamExtent;
 use super::replies::{write_entries, write_entry, write_entry_with, write_id};
 use crate::keyspace::KeyWriter;
-use crate::keyspace::apply::call::{
-    Block, BlockingCommand, CommandResult, Commands, ErrorReply, ReadCall, ReadOrBlock, WriteCall, collection_of,
+use crate::keyspace::call::{
+    AwaitedType, Block, BlockingCommand, CommandResult, Commands, ErrorReply, ReadCall, ReadOrBlock, WriteCall,
+    collection_of,
 };
-use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::{Collection, LastDelivery, Stream, StreamId};
 use crate::protocol::command::StreamRead;

@@ -1,9 +1,8 @@
 //! Deletion that considers the consumer groups: XDELEX, XACKDEL, and the same options of a trim.
 
 use super::arguments;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{ConsumerGroup, Stream, StreamId};
 use crate::protocol::errors;

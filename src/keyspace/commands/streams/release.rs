@@ -1,7 +1,7 @@
 //! XNACK: a consumer gives up pending entries, so that another can claim them at once.
 
 use super::arguments::{self, group_of, unknown_option};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Stream, StreamId};
 use crate::protocol::numbers::parse_i64;

@@ -1,6 +1,6 @@
 //! Writes stream IDs and entries in replies.
 
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::meter;
 use crate::keyspace::value::{StreamEntry, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;
 

@@ -1,10 +1,10 @@
 //! GET, SET and their variants.
 
 use super::options::{Condition, ExpiryOption, GivenTime, SetOptions, TimeUnit};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, text_of};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::store::record::{ExpireAt, Record};
-use crate::keyspace::value::{Text, Value};
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, text_of};
+use crate::keyspace::store::record::Record;
+use crate::keyspace::value::{ExpireAt, Text, Value};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 

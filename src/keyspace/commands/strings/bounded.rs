@@ -1,9 +1,8 @@
 //! INCREX: a counter with bounds and an expiry, as rate limiters need it.
 
 use super::options::ExpiryOption;
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
-use crate::keyspace::apply::events::EventClass;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, meter};
 use crate::keyspace::value::Text;
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float, parse_i64};

@@ -2,10 +2,9 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::keyspace::apply::call::{
-    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, text_of,
+use crate::keyspace::call::{
+    CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, meter, text_of,
 };
-use crate::keyspace::commands::meter;
 use crate::keyspace::value::Text;
 
 pub const COMMANDS: Commands = &[("digest", Read(digest)), ("delex", Write(delex))];

@@ -1,7 +1,7 @@
 //! Counters in strings: INCR and its variants.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall, integer};
 use crate::keyspace::value::Text;
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float};

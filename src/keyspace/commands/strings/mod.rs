@@ -10,7 +10,7 @@ mod range;
 
 pub use options::{Condition, ExpiryOption, GivenTime, TimeUnit};
 
-use crate::keyspace::apply::call::Commands;
+use crate::keyspace::call::Commands;
 
 pub const COMMANDS: &[Commands] =
     &[basic::COMMANDS, bounded::COMMANDS, comparison::COMMANDS, counter::COMMANDS, lcs::COMMANDS, range::COMMANDS];

@@ -1,9 +1,9 @@
 //! The options that SET, MSETEX and GETEX share.
 
 use super::comparison::Comparison;
-use crate::keyspace::apply::call::{ErrorReply, Word};
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::call::{ErrorReply, Word};
 use crate::keyspace::store::slot_time::SlotTime;
+use crate::keyspace::value::ExpireAt;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;

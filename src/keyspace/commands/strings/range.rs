@@ -1,7 +1,7 @@
 //! Parts of strings: APPEND, STRLEN, GETRANGE, SETRANGE.
 
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
-use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Text;
 use crate::protocol::errors;

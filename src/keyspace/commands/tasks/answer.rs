@@ -1,11 +1,10 @@
 //! Commands with which workers report on taken tasks, and operators manage the others: TASK.ACK, TOUCH, FAIL, RELEASE, RETRY and DEL.
 
-use super::clock::QueueClock;
 use super::ids::QueueIds;
 use super::life::Retry;
 use super::options::{LANE_WITH_DEADLINE, When, milliseconds, within};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, Task, TaskId, TaskLine, TaskState};
 use crate::protocol::errors;

@@ -4,7 +4,7 @@
 //! would stall the node for seconds. So the leader logs [`QueueStep::Advance`](super::QueueStep::Advance), which moves one batch, and holds
 //! back the queue's commands until at most one batch is left.
 
-use super::clock::QueueClock;
+use crate::keyspace::call::clocks::QueueClock;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, TaskSpot};
@@ -22,7 +22,7 @@ impl Queue {
     }
 
     /// Milliseconds until more than one batch is due, unless a command runs first.
-    pub(super) fn backlog_in_ms(&self, clock: QueueClock) -> Option<u64> {
+    pub(in crate::keyspace) fn backlog_in_ms(&self, clock: QueueClock) -> Option<u64> {
         let long = Self::timed_lines(clock).filter(|(line, _)| self.count(*line) > ADVANCED_MAX as u64);
         let waits = long.filter_map(|(line, now_ms)| {
             Some((self.spots_from(TaskSpot::before(line, 0)).nth(ADVANCED_MAX)?.key as u64).saturating_sub(now_ms))

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::clock::QueueClock;
 use crate::keyspace::Store;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::meter;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot, TaskState};
 use crate::protocol::reports::queues::{QueueCounts, QueueReport};

@@ -1,11 +1,10 @@
 //! Commands that read a queue: TASK.GET, READY, INFO and LIST.
 
 use super::census::{PRIORITIES_MAX, ShownState, oldest_ms, spots_behind};
-use super::clock::QueueClock;
 use super::ids::QueueIds;
 use super::options::within;
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall, meter};
 use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot, TaskState};
 use crate::protocol::errors;
 use crate::protocol::queue_parts::split_part;

@@ -4,8 +4,8 @@
 //! - A lane has at most one task that is ready or taken. If it has none, none of its tasks is held.
 //! - A task has at most one valid fencing token. It stays valid until the worker reports a result, or the task is replaced or taken again.
 
-use super::clock::QueueClock;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::meter;
 use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskState};
 use crate::planted::{self, Bug};
 

@@ -21,14 +21,14 @@ mod take;
 pub mod tests;
 mod tubes;
 
+use crate::keyspace::call::clocks::QueueClock;
 #[cfg(test)]
 pub use backlog::ADVANCED_MAX;
-pub use clock::{QueueClock, SlotClocks};
 pub use options::{milliseconds, within};
 pub use orphan::{OrphanCursor, OrphanQueue};
-pub use steps::{QueueAttention, QueueNews, QueueStep};
+pub use steps::{QueueNews, QueueStep};
 
-use crate::keyspace::apply::call::{Commands, ErrorReply, ReadCall, WriteCall};
+use crate::keyspace::call::{Commands, ErrorReply, ReadCall, WriteCall};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, TaskLine};

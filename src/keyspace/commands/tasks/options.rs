@@ -1,7 +1,7 @@
 //! Arguments that several queue commands share.
 
-use super::clock::QueueClock;
-use crate::keyspace::apply::call::{ErrorReply, integer};
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{ErrorReply, integer};
 use crate::keyspace::value::{DATE_MAX_MS, Task};
 use crate::protocol::resp::request::Args;
 

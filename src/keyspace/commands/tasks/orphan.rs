@@ -3,8 +3,8 @@
 //! A result is accepted if its task has not been replaced, and the result has the later deadline. Comparing deadlines alone would let a
 //! token derived from a user's old credentials overwrite the new credentials.
 
-use super::clock::QueueClock;
 use super::ids::QueueIds;
+use crate::keyspace::call::clocks::QueueClock;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskSpot, TaskState};

@@ -1,9 +1,9 @@
 //! TASK.PUT.
 
-use super::clock::QueueClock;
 use super::ids::QueueIds;
 use super::options::{LANE_WITH_DEADLINE, When, milliseconds, within};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{DEFAULT_PRIORITY, NAME_BYTES_MAX, Queue, Task, TaskId, TaskState};
 use crate::protocol::cron::Cron;

@@ -1,7 +1,7 @@
 //! TASK.SET.
 
 use super::options::{milliseconds, within};
-use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
+use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::QueueHead;
 use crate::protocol::errors;

@@ -1,26 +1,20 @@
-//! The entries that a leader logs for queues, and the queries that tell it when to log them.
+//! The entries that a leader logs for queues. `apply::queue_duties` tells it when to log them.
 //!
 //! Nothing is logged when a task becomes due, unless a client is waiting or very many tasks are due at once. The set of queues to check is
 //! not replicated state: a new leader checks all of them.
 
 use std::collections::BTreeSet;
 
-use crate::keyspace::LockLedger;
-use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::error::EntryError;
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};
 use crate::keyspace::store::slot_data::Changed;
-use crate::keyspace::value::{Collection, Queue, Task, TaskId, TaskLine, TaskSpot, TaskState, ValueType};
-use crate::keyspace::{KeyWriter, Keyspace, Store};
-use crate::planted::{self, Bug};
+use crate::keyspace::value::{Collection, Queue, TaskId, TaskState, ValueType};
+use crate::keyspace::{KeyWriter, Store};
 use crate::protocol::wire::{Wire, wire_enum};
-use crate::topology::gates::LOCKED_LEASES_PAUSE_FROM;
 use crate::topology::{Database, LogTime, Slot};
 
 /// The maximum number of changed keys that are remembered until a leader collects them.
 const NEWS_MAX: usize = 16_384;
-/// The maximum number of tasks of one queue that are planned in one batch.
-const PLANNED_MAX: usize = 256;
 
 wire_enum! {
     /// The payload of [`Entry::Queue`](crate::keyspace::Entry::Queue).
@@ -50,6 +44,11 @@ impl QueueNews {
         fork.keys.iter().for_each(|key| self.note(key.as_key()));
     }
 
+    /// The queues that were noted since the last call, or `None` if there were too many to remember.
+    pub fn take(&mut self) -> Option<BTreeSet<OwnedKey>> {
+        Some(std::mem::take(&mut self.keys)).filter(|keys| keys.len() < NEWS_MAX)
+    }
+
     pub fn note(&mut self, key: FullKey<'_>) {
         if self.keys.len() < NEWS_MAX {
             self.keys.insert(key.into());
@@ -57,36 +56,7 @@ impl QueueNews {
     }
 }
 
-/// What a leader has to do for a queue.
-#[derive(Debug, Default)]
-pub struct QueueAttention {
-    /// Milliseconds until waiting clients should be retried, or a member's lease expires.
-    pub wake_in_ms: Option<u64>,
-    /// Milliseconds until the queue has a backlog.
-    pub backlog_in_ms: Option<u64>,
-    /// Tasks whose next run times the leader must compute.
-    pub unplanned: Vec<Task>,
-    /// The current wall-clock time.
-    pub date_ms: u64,
-}
-
 impl Store {
-    /// Pauses leases if the step is `Lead`. Called before the step advances log time to `time`.
-    #[cold]
-    pub(in crate::keyspace) fn pause_leases_until(&mut self, step: &[u8], time: LogTime, ledger: &mut LockLedger) {
-        if planted::is(Bug::LeasesByLogTime) {
-            return;
-        }
-        if QueueStep::decoded(step) != Some(QueueStep::Lead {}) {
-            return;
-        }
-        let by_ms = time.0.saturating_sub(self.log_time().0);
-        self.pause_leases(by_ms, |slot| !ledger.closes(slot));
-        if self.level() >= LOCKED_LEASES_PAUSE_FROM && !planted::is(Bug::LockedLeasesRun) {
-            ledger.defer_lease_pause(by_ms);
-        }
-    }
-
     /// Whether a client that waits for a task of a key may get one now.
     pub(in crate::keyspace) fn may_have_task(&self, key: FullKey<'_>) -> bool {
         let queue = self.queue_at(key, self.log_time());
@@ -117,34 +87,6 @@ impl Store {
 
     pub(in crate::keyspace) fn queue_at(&self, key: FullKey<'_>, clock: LogTime) -> Option<&Queue> {
         Queue::of(&self.live_resident(key, clock)?.value)
-    }
-}
-
-impl Keyspace {
-    /// The queues that need checking since the last call, or `None` if all do.
-    pub fn take_queue_news(&mut self) -> Option<BTreeSet<OwnedKey>> {
-        Some(std::mem::take(&mut self.queue_news.keys)).filter(|keys| keys.len() < NEWS_MAX)
-    }
-
-    /// What the leader has to do for `key` at log time `clock`.
-    pub fn attention_for(&self, key: FullKey<'_>, clock: LogTime) -> QueueAttention {
-        let Some(queue) = self.queue_at(key, clock) else {
-            return QueueAttention { wake_in_ms: self.claim_in_ms(key, clock), ..QueueAttention::default() };
-        };
-        let now = self.slot_clocks(key, clock).of(queue);
-        let spots = queue.spots_from(TaskSpot::before(TaskLine::Unplanned, 0)).take(PLANNED_MAX);
-        QueueAttention {
-            wake_in_ms: (queue.head().is_group || self.blocking.awaits(key, AwaitedType::Task))
-                .then(|| queue.next_chance_ms(now))
-                .flatten(),
-            backlog_in_ms: queue.backlog_in_ms(now).filter(|_| self.is_unbatched() && !queue.head().is_group),
-            unplanned: spots.flat_map(|spot| queue.tasks_at(spot)).collect(),
-            date_ms: now.date_ms,
-        }
-    }
-
-    pub fn has_queues(&self) -> bool {
-        self.usage().by_type.of(ValueType::Queue).keys > 0
     }
 }
 

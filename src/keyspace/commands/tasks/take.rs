@@ -2,13 +2,11 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::clock::QueueClock;
 use super::ids::QueueIds;
 use super::life::PROMOTED_MAX;
 use crate::keyspace::KeyWriter;
-use crate::keyspace::apply::call::{Block, BlockingCommand, Commands, ErrorReply, WriteCall};
-use crate::keyspace::blocking::AwaitedType;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{AwaitedType, Block, BlockingCommand, Commands, ErrorReply, WriteCall, meter};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, Task};
@@ -34,7 +32,7 @@ fn take(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
             (Changed::when(brought || !tasks.is_empty()), tasks)
         })?;
         let record = call.keyspace.peek(key).filter(|_| !tasks.is_empty());
-        if let Some(queue) = record.map(crate::keyspace::apply::call::collection_of::<Queue>).transpose()? {
+        if let Some(queue) = record.map(crate::keyspace::call::collection_of::<Queue>).transpose()? {
             call.reply.array(tasks.len());
             for task in &tasks {
                 let (ids, data) = (QueueIds::of(key), queue.get(&task.id).map_or(&[][..], |(_, data)| data));

@@ -667,7 +667,7 @@ impl World {
 /// The keys of a slot, each with its version and how long it has left.
 fn left_of(keyspace: &Keyspace, slot: Slot, clock: LogTime) -> Vec<(String, u64, Option<i64>)> {
     let data = keyspace.slot(slot).unwrap();
-    let left = |at: crate::keyspace::store::record::ExpireAt| at.get() as i64 - data.now_ms(clock) as i64;
+    let left = |at: crate::keyspace::value::ExpireAt| at.get() as i64 - data.now_ms(clock) as i64;
     let records = data.records().map(|(_, record)| record);
     records
         .map(|record| (record.key.as_bytes().escape_ascii().to_string(), record.version, record.due().map(left)))

@@ -11,9 +11,9 @@ pub use residency::{Footprint, SMALL_BYTES_MAX, TableSummary};
 
 use super::big_keys::Grade;
 use super::holdings::Holdings;
-use super::record::{ExpireAt, HashPosition, Record};
+use super::record::{HashPosition, Record};
 use crate::keyspace::collections::chunk_map::ChunkMap;
-use crate::keyspace::value::ValueType;
+use crate::keyspace::value::{ExpireAt, ValueType};
 use crate::protocol::reports::measures::BIG_KEY_BYTES_MIN;
 
 /// The records of one database in one slot, with their indexes and totals.

@@ -7,13 +7,12 @@
 
 use super::{Contribution, Table};
 use crate::keyspace::collections::chunk_map::ChunkMap;
-use crate::keyspace::migration::record_digest;
 use crate::keyspace::store::address::TableId;
 use crate::keyspace::store::big_keys::Grade;
 use crate::keyspace::store::cache_usage::CacheUsage;
 use crate::keyspace::store::holdings::Holdings;
-use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
-use crate::keyspace::value::{Head, Value, ValueType};
+use crate::keyspace::store::record::{HashPosition, Record, record_digest};
+use crate::keyspace::value::{ExpireAt, Head, Value, ValueType};
 use crate::planted::{self, Bug};
 use crate::topology::Database;
 

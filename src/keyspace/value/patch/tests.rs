@@ -5,7 +5,7 @@ use super::super::{
     StreamHead, StreamId, StreamPlace, Task, TaskId, Text, ValueBuilder,
 };
 use super::*;
-use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::value::ExpireAt;
 use crate::random::Random;
 
 fn stream(value: &Value) -> Vec<u8> {

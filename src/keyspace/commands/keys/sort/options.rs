@@ -2,7 +2,7 @@
 //!
 //! Invariant: a shard accepts only patterns for which it owns every key: they share the sorted key's slot, or the shard has all slots.
 
-use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::keyspace::call::{ErrorReply, Word, integer};
 use crate::protocol::command::SortPattern;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;

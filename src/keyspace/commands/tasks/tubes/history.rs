@@ -1,6 +1,6 @@
 //! The counters behind beanstalkd's job and tube statistics. They are stored in `extra`, which is empty for a job that is simply waiting.
 
-use super::super::clock::QueueClock;
+use crate::keyspace::call::clocks::QueueClock;
 use crate::keyspace::value::{Queue, Task, notes};
 
 /// A job's counters. As stored, they exclude the attempts that the task's `tries` still counts.

@@ -1,10 +1,10 @@
 //! Commands that read jobs and tubes. States that beanstalkd lacks are mapped to its closest equivalent.
 
 use super::super::census::ShownState;
-use super::super::clock::QueueClock;
 use super::history::{JobHistory, TubeHistory};
 use super::{Tube, key_in_space, ttr_ms};
-use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot};
 use crate::protocol::beanstalk::reply::{TubeReport, Yaml};

@@ -13,10 +13,10 @@ mod work;
 pub use look::COMMANDS as READS;
 pub use work::COMMANDS as WRITES;
 
-use super::clock::QueueClock;
 use super::options::within;
 use crate::keyspace::Store;
-use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::call::ErrorReply;
+use crate::keyspace::call::clocks::QueueClock;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Queue, Task, TaskId};
 use crate::protocol::beanstalk::{is_space, tube_name};

@@ -1,16 +1,15 @@
 //! Commands that modify jobs and tubes. IDs have the `TASK.*` format. A nil reply means that the job is missing or in the wrong state.
 
 use super::super::census::ShownState;
-use super::super::clock::QueueClock;
 use super::super::life::Retry;
 use super::super::take::write_row;
 use super::history::{JobHistory, TubeHistory};
 use super::look::first_delayed;
 use super::{key_in_space, number, ttr_ms};
-use crate::keyspace::apply::call::{
-    Block, BlockingCommand, CommandResult, Commands, ErrorReply, Write, WriteCall, integer,
+use crate::keyspace::call::clocks::QueueClock;
+use crate::keyspace::call::{
+    AwaitedType, Block, BlockingCommand, CommandResult, Commands, ErrorReply, Write, WriteCall, integer,
 };
-use crate::keyspace::blocking::AwaitedType;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskState, Text};
 use crate::protocol::beanstalk::reply::TubeReport;

@@ -202,7 +202,7 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("keys", "Keys", |of| of.usage.keys),
     ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
     ("biggest_key_bytes", "Size of the biggest key, including its value; 0 if no key reaches 1 MiB",
-        |of| of.replica.keyspace().map_or(0, Keyspace::biggest_key_bytes)),
+        |of| of.replica.keyspace().map_or(0, |keyspace| keyspace.biggest_key_bytes())),
     ("cold_keys", "Keys that are only on disk", |of| of.tier.cache.cold_keys),
     ("dirty_bytes", "Bytes of changed keys that stay in memory until a checkpoint has written them",
         |of| of.tier.cache.dirty_bytes + of.tier.cache.writing_bytes),

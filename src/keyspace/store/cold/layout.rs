@@ -12,15 +12,15 @@
 //! The key [`ROOT`] sorts last. It holds `u8 format`, the [`Parts`] of the root, and the node's own bytes. The root is a snapshot that
 //! has a [`TableSummary`] in place of each table's keys.
 
-use super::ReadError;
-use crate::keyspace::eviction::Stamp;
-use crate::keyspace::fields::{Fault, Fields, KeyHead, put_numbers};
 use crate::keyspace::store::address::TableId;
+use crate::keyspace::store::cold::ReadError;
+use crate::keyspace::store::fields::{Fault, Fields, KeyHead, put_numbers};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::holdings::{Holding, Holdings};
-use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
+use crate::keyspace::store::last_access::Stamp;
+use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::table::TableSummary;
-use crate::keyspace::value::{Head, StreamPlace, Value, ValueBuilder, ValueType};
+use crate::keyspace::value::{ExpireAt, Head, StreamPlace, Value, ValueBuilder, ValueType};
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::{Database, Slot};
 

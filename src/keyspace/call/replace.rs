@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use super::origin::Origin;
+use crate::keyspace::call::origin::Origin;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::store::record::Record;
 use crate::keyspace::store::table::Table;
-use crate::keyspace::value::Value;
+use crate::keyspace::value::{ExpireAt, Value};
 use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
 use crate::topology::Database;

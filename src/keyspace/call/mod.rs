@@ -1,10 +1,22 @@
-//! The context passed to a command handler (arguments, state and reply writer), and the types that register handlers.
+//! What a command receives: its arguments, its reply writer, and the state, which it changes only through a [`KeyWriter`].
+//!
+//! This file has those contexts, and the types that register handlers. `scope` describes the entry that runs a command, and `meter` counts
+//! its work. `keys` and `replace` change keys, which `undo` and `events` record. `clocks` and `origin` move values between slots.
+
+pub(super) mod clocks;
+pub(super) mod events;
+pub(super) mod keys;
+pub(super) mod meter;
+pub(super) mod origin;
+pub(super) mod replace;
+pub(super) mod scope;
+pub(super) mod undo;
 
 use std::borrow::Cow;
 
-use super::context::Caller;
-use super::keys::OtherType;
-use crate::keyspace::blocking::AwaitedType;
+use keys::OtherType;
+use scope::Caller;
+
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::Changed;
@@ -84,6 +96,19 @@ pub use Handler::{Block, Read, ReadOrBlock, Write};
 
 /// The handlers of one file, by command name. All other command metadata is in the command table (`protocol/command/table`).
 pub type Commands = &'static [(&'static str, Handler)];
+
+/// The type of value that a client waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AwaitedType {
+    List,
+    SortedSet,
+    Stream,
+    Task,
+    /// A place in a group.
+    Place,
+    /// The next round of a group.
+    Round,
+}
 
 /// A command whose client may have to wait.
 #[derive(Debug)]

@@ -3,11 +3,10 @@
 //! Each slot has its own clock. Expiries keep their absolute time if the two wall clocks agree, and otherwise their remaining duration.
 
 use crate::keyspace::Store;
-use crate::keyspace::commands::tasks::SlotClocks;
+use crate::keyspace::call::clocks::SlotClocks;
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::ExpireAt;
-use crate::keyspace::store::slot_time::{AGREEING_MS, SlotTime, shifted};
-use crate::keyspace::value::Value;
+use crate::keyspace::store::slot_time::{AGREEING_MS, SlotTime};
+use crate::keyspace::value::{ExpireAt, Value, shifted};
 use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_struct};
 

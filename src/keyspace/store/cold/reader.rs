@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::layout::{self, Section, StoredKey, damaged};
-use super::{Depth, ReadError, StoredEntry, View};
 use crate::keyspace::store::address::TableId;
+use crate::keyspace::store::cold::layout::{self, Section, StoredKey, damaged};
+use crate::keyspace::store::cold::{Depth, ReadError, StoredEntry, View};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::{Table, at_or_after};
@@ -63,7 +63,7 @@ impl Reader {
     }
 
     /// Runs a read. Returns `None` if it fails, or if an earlier one has failed.
-    pub(super) fn attempt<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
+    pub(in crate::keyspace) fn attempt<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
         let Shared { view, failure, reads } =
             self.0.as_deref().expect("cold keys are read only where blocking is allowed");
         if failure.get().is_some() {
@@ -134,13 +134,13 @@ impl Reader {
 
 impl Table {
     /// How much of a position has to be fetched before it can be used at `depth`, if anything.
-    pub(super) fn lacks(&self, position: HashPosition, depth: Depth) -> Option<Depth> {
+    pub(in crate::keyspace) fn lacks(&self, position: HashPosition, depth: Depth) -> Option<Depth> {
         self.survey(position, depth).0
     }
 
     /// Like [`Self::lacks`], with the size of the known records at the position, other than queues.
     #[inline]
-    pub(super) fn survey(&self, position: HashPosition, depth: Depth) -> (Option<Depth>, u64) {
+    pub(in crate::keyspace) fn survey(&self, position: HashPosition, depth: Depth) -> (Option<Depth>, u64) {
         let (mut is_known, mut lacks_value, mut bytes) = (false, false, 0);
         for record in self.records_at(position) {
             is_known = true;
@@ -153,7 +153,7 @@ impl Table {
     }
 
     /// Fails if a head is left without the value that was fetched for it. Otherwise it would be fetched again and again.
-    pub(super) fn install_fetched(
+    pub(in crate::keyspace) fn install_fetched(
         &mut self,
         id: TableId,
         position: HashPosition,
@@ -168,11 +168,11 @@ impl Table {
     }
 }
 
-pub(super) fn read_stored_keys(view: &dyn View, key: &[u8]) -> Result<Vec<StoredKey>, ReadError> {
+pub(in crate::keyspace) fn read_stored_keys(view: &dyn View, key: &[u8]) -> Result<Vec<StoredKey>, ReadError> {
     layout::read_keys(key, &view.get(key)?.unwrap_or_default())
 }
 
-pub(super) fn read_address(
+pub(in crate::keyspace) fn read_address(
     view: &dyn View,
     id: TableId,
     position: HashPosition,
@@ -182,7 +182,7 @@ pub(super) fn read_address(
     read_values(view, &key, read_stored_keys(view, &key)?, depth)
 }
 
-pub(super) fn read_values(
+pub(in crate::keyspace) fn read_values(
     view: &dyn View,
     key: &[u8],
     stored: Vec<StoredKey>,
@@ -196,7 +196,7 @@ fn read_value(view: &dyn View, key: &[u8], stored: StoredKey, depth: Depth) -> R
 }
 
 /// Replaces a head with its value, if `depth` requires that. `key` is that of its address.
-pub(super) fn read_value_with(
+pub(in crate::keyspace) fn read_value_with(
     get: impl Fn(&[u8]) -> Result<Option<Bytes>, ReadError>,
     key: &[u8],
     stored: StoredKey,
@@ -221,7 +221,7 @@ pub(super) fn read_value_with(
 }
 
 /// Visits the keys of an index from `from` on, until `visit` returns false.
-pub(super) fn walk_index(
+pub(in crate::keyspace) fn walk_index(
     view: &dyn View,
     mut from: Vec<u8>,
     to: &[u8],

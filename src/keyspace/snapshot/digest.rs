@@ -5,11 +5,11 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use super::record::Record;
-use super::slot_data::SlotData;
 use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::Frozen;
-use crate::keyspace::stored::{Depth, Reader};
+use crate::keyspace::store::cold::{Depth, Reader};
+use crate::keyspace::store::record::Record;
+use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::{StreamPlace, Value};
 use crate::protocol::reports::verification::{KeyDigest, SlotDigest, SlotKeys, StateDigest};
 use crate::protocol::wire::Wire;

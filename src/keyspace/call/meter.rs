@@ -8,7 +8,7 @@
 
 use std::cell::Cell;
 
-use crate::keyspace::apply::call::CommandResult;
+use crate::keyspace::call::CommandResult;
 
 /// The cost of copying an item, or of formatting a number.
 pub const ITEM_STEPS: usize = 4;

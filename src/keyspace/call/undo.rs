@@ -12,19 +12,15 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::call::integer;
 use crate::keyspace::Store;
-use crate::keyspace::commands::bits;
 use crate::keyspace::migration::Moves;
+use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::recent_removals::RecentRemovals;
-use crate::keyspace::store::record::{ExpireAt, Key, Record};
+use crate::keyspace::store::record::{Key, Record};
 use crate::keyspace::store::slot_data::SlotData;
-use crate::keyspace::stored::Depth;
-use crate::keyspace::value::Value;
-use crate::protocol::command::{CommandId, CommandSpec};
-use crate::protocol::resp::request::Args;
+use crate::keyspace::value::{ExpireAt, Value};
 use crate::topology::{Database, Slot};
 
 /// For strings of at least this length, only the modified ranges are saved.
@@ -100,7 +96,7 @@ impl Journal {
         self.steps.len()
     }
 
-    /// Ends the command for which [ranges were saved](Self::keep_parts_for).
+    /// Ends the command for which [ranges were saved](Self::keep_ranges).
     pub const fn end_command(&mut self) {
         self.is_covered = false;
     }
@@ -150,19 +146,9 @@ impl Journal {
         }
     }
 
-    /// If a command will modify a few bytes of a long string, saves only those.
-    pub fn keep_parts_for(&mut self, store: &Store, database: Database, spec: &CommandSpec, args: Args<'_>) {
-        let ranges = match spec.id {
-            CommandId::Append => Vec::new(),
-            CommandId::SetBit => Vec::from_iter(bits::reach_of_setbit(args, store.limits()).map(|end| end - 1..end)),
-            CommandId::BitField => bits::bytes_of_bitfield(args, store.limits()),
-            CommandId::SetRange => {
-                let start = integer(args, 2).ok().and_then(|start| u64::try_from(start).ok());
-                Vec::from_iter(start.map(|start| start..start + args.get(3).len() as u64))
-            }
-            _ => return,
-        };
-        self.is_covered = self.keep_parts(store, FullKey::new(database, args.get(1)), &ranges);
+    /// Call before a command that modifies only these bytes of a string, or appends to it. If the string is long, only they are saved.
+    pub fn keep_ranges(&mut self, store: &Store, key: FullKey<'_>, ranges: &[Range<u64>]) {
+        self.is_covered = self.keep_parts(store, key, ranges);
     }
 
     #[inline(never)]

@@ -1,8 +1,7 @@
 //! Reads the [`Wire`] encodings that make up snapshots and migration pieces, with an error message for damaged input.
 
-use super::store::full_key::FullKey;
-use super::store::record::ExpireAt;
-use super::value::Value;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::value::{ExpireAt, Value};
 use crate::protocol::wire::Wire;
 
 /// What is wrong with the input.

@@ -6,15 +6,14 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::context::{Caller, EntryState, Scope};
-use super::events::EventClass;
-use crate::keyspace::blocking::AwaitedType;
-use crate::keyspace::commands::keys::SlotHolds;
-use crate::keyspace::commands::meter;
+use crate::keyspace::call::events::EventClass;
+use crate::keyspace::call::scope::{Caller, EntryState, Scope};
+use crate::keyspace::call::{AwaitedType, meter};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::{Changed, Expired, Removal, SlotData};
-use crate::keyspace::value::{Collection, Hash, RangeEditor, Text, Value};
+use crate::keyspace::store::slot_holds::SlotHolds;
+use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, Text, Value};
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, Selection, Slot};
@@ -44,6 +43,13 @@ impl Deref for KeyWriter<'_> {
     #[inline]
     fn deref(&self) -> &Store {
         &self.state.store
+    }
+}
+
+impl<'a> KeyWriter<'a> {
+    #[inline]
+    pub const fn new(state: &'a mut Keyspace, entry: &'a mut EntryState, scope: Scope<'a>) -> Self {
+        Self { state, entry, scope }
     }
 }
 
@@ -366,7 +372,9 @@ impl KeyWriter<'_> {
                 if planted::is(Bug::FlushNotedForFirst) {
                     database = Database::FIRST;
                 }
-                self.state.garbage.discard_changes(self.state.moves.note_reset(slot, database));
+                if let Some(changes) = self.state.moves.note_reset(slot, database) {
+                    self.state.garbage.add(changes);
+                }
             }
             self.state.garbage.discard_slots([data]);
         }

@@ -4,8 +4,8 @@
 //! so without subscribers each costs one branch. Commands raise events with [`WriteCall::notify`]. The `KeyWriter` records changes
 //! and raises `new`, `expired` and `evicted`. Migrating a slot raises no events.
 
-use super::call::WriteCall;
 use crate::keyspace::Keyspace;
+use crate::keyspace::call::WriteCall;
 use crate::keyspace::store::full_key::FullKey;
 
 use crate::keyspace::value::Value;
