@@ -59,6 +59,12 @@ pub struct LeaderView<'a> {
 
 /// The next safe step towards a voter set equal to `wanted`. `None` if that is reached, or if no step is safe now.
 pub fn next_step(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Option<MembershipStep> {
+    let step = choose_step(now, wanted)?;
+    debug_assert!(now.keeps_invariants(step, wanted), "{step:?} is not safe in {now:?}");
+    Some(step)
+}
+
+fn choose_step(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Option<MembershipStep> {
     if wanted.is_empty() {
         return None;
     }
@@ -139,6 +145,33 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
 }
 
 impl LeaderView<'_> {
+    fn keeps_invariants(&self, step: MembershipStep, wanted: &[ReplicaId]) -> bool {
+        let Members { voters, learners, .. } = self.members;
+        let is_ready = |id| learners.contains(&id) && self.may_vote(id);
+        let may_leave = |id| id != self.me && !wanted.contains(&id);
+        let is_majority_after = |added: Option<ReplicaId>, removed: Option<ReplicaId>| {
+            let staying = voters.iter().copied().filter(|id| Some(*id) != removed);
+            self.is_majority_active(&Vec::from_iter(staying.chain(added)))
+        };
+        let change = match step {
+            MembershipStep::Transfer(to) => return to != self.me && voters.contains(&to) && self.is_active(to),
+            MembershipStep::Change(change) => change,
+        };
+        match change {
+            MemberChange::AddVoter(add) => is_ready(add) && is_majority_after(Some(add), None),
+            MemberChange::Exchange { add, remove } => {
+                is_ready(add) && may_leave(remove) && is_majority_after(Some(add), Some(remove))
+            }
+            MemberChange::Remove(id) if voters.contains(&id) => {
+                may_leave(id) && learners.is_empty() && is_majority_after(None, Some(id))
+            }
+            MemberChange::Remove(id) => may_leave(id),
+            MemberChange::AddLearner(id) => !self.members.contains(id),
+            MemberChange::Confirm(_) => false,
+            MemberChange::LeaveJoint => !self.members.voters_outgoing.is_empty(),
+        }
+    }
+
     /// Promotes a caught-up learner, replacing an outgoing voter if there is one.
     fn promote(&self, add: ReplicaId, surplus: Option<ReplicaId>) -> Option<MembershipStep> {
         let mut voters = self.members.voters.clone();

@@ -38,6 +38,7 @@ impl<B: Backend> Frontend<B> {
     /// Handles the answer to a request. The request must no longer be in any queue.
     #[inline]
     pub fn answer(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+        debug_assert!(!matches!(self.requests[key].state, State::Free | State::Ready), "a request is answered once");
         match self.requests[key].answer {
             Answer::Plain if self.requests[key].delivery.awaited => self.conclude(key, body, large),
             Answer::Plain => self.deliver(key, body, large),
@@ -207,6 +208,7 @@ impl<B: Backend> Frontend<B> {
     pub fn merge_parts(&mut self, whole: RequestKey, counts: impl Fn(&Request<B>) -> bool) -> Merged {
         let answer = std::mem::replace(&mut self.requests[whole].answer, Answer::Plain);
         let Answer::Scatter(scatter) = answer else { unreachable!("only a request in parts has parts") };
+        debug_assert_eq!(scatter.missing, 0, "parts are merged once all are answered");
         let mut merged = Merged { scatter, bytes: self.clients.take_buffer(), replies: 0, is_failed: false };
         let parts = merged.scatter.parts.iter().map(|part| &self.requests[*part]).filter(|part| counts(part));
         if merged.scatter.info {

@@ -214,6 +214,7 @@ impl<B: Backend> Frontend<B> {
         let order = &mut self.clients[id].order;
         order.stage = Stage::Batching;
         let batch = order.batch.get_or_insert_default();
+        debug_assert!(batch.carrier.is_none(), "the items of a carrier never change");
         batch.slots.extend(&slots);
         batch.bytes += body.len();
         batch.one_shard_run = if is_cross_shard { 0 } else { batch.one_shard_run + 1 };
@@ -232,6 +233,7 @@ impl<B: Backend> Frontend<B> {
         while let Some(client) = self.clients.get_mut(id).filter(|client| !client.awaits_answer())
             && let Some(batch) = &mut client.order.batch
         {
+            debug_assert!(batch.carrier.is_none(), "a carrier is its client's only request in flight");
             if let Some((failed, Some(extent))) = batch.single.take() {
                 let error = format!("-{}\r\n", Cause::EarlierFailure.not_executed());
                 self.fail_alike(id, &failed, extent, error.as_bytes());
@@ -280,6 +282,7 @@ impl<B: Backend> Frontend<B> {
             batch.single = Some((Item { key, slots, is_coordinated }, None));
         }
         let request = &mut self.requests[key];
+        debug_assert_eq!(request.state, State::Scattered, "an item is neither in flight nor answered");
         request.state = State::Waiting;
         request.deadline.discount(self.env.now.since(request.born));
         self.await_answer(key);
@@ -322,6 +325,7 @@ impl<B: Backend> Frontend<B> {
         let client = &mut self.clients[id];
         client.end_await();
         if let Some(batch) = &mut client.order.batch {
+            debug_assert_eq!(batch.carrier, Some(carrier), "a batch has one carrier at a time");
             batch.carrier = None;
         }
         match (batch::decode_reply(answer), Outage::of(answer, false)) {

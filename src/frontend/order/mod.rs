@@ -181,6 +181,10 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn wait_for_order(&mut self, id: ClientId) -> Option<Taken> {
+        debug_assert!(
+            !self.clients[id].order.is_batching(),
+            "a batch or run is complete before a request waits for it"
+        );
         self.clients[id].stop_waiting();
         self.clients[id].order.stage = Stage::Waiting;
         self.clients.must_drain(id).then_some(Taken::Later)
@@ -264,6 +268,7 @@ impl<B: Backend> Frontend<B> {
         }
         self.env.stats.unordered_pipelines.add(1);
         let client = &mut self.clients[id];
+        debug_assert_ne!(client.session.order(), OrderLimit::ALL, "no request skips its wait at `all`");
         client.order.stage = Stage::Unordered;
         client.order.has_skipped = true;
         client.draining = false;
@@ -328,6 +333,10 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     pub(super) fn end_ordering(&mut self, id: ClientId, has_accepted: bool) {
         let order = &mut self.clients[id].order;
+        debug_assert!(
+            !(order.has_batch() && order.reads.has_run()),
+            "a client has a batch or a run of reads, not both"
+        );
         match order.stage {
             Stage::Unordered | Stage::Batching | Stage::Reading => order.stage = Stage::Comparing,
             Stage::Released if has_accepted => order.stage = Stage::Comparing,

@@ -286,6 +286,7 @@ impl Coordinator {
 
     fn give_up(&mut self, number: u64, actions: &mut TxnActions) -> TxnAttempt {
         let attempt = self.attempts.remove(&number).expect("it was there a moment ago");
+        debug_assert!(!attempt.is_deciding, "an attempt whose decision is in the log is never aborted");
         attempt.locks().for_each(|(shard, name, _)| actions.send(shard, Addressee::Leader, TxnBody::Withdraw { name }));
         attempt
     }
@@ -503,6 +504,7 @@ impl Coordinator {
     /// Answers the members of a group whose `DecideGroup` has committed.
     pub fn answer_group(&mut self, number: u64, decided: &[u8], mut reply: impl FnMut(Ticket, &[u8])) {
         let Some(attempt) = self.attempts.get_mut(&number) else { return };
+        debug_assert!(attempt.is_deciding && !attempt.is_answered, "a group is answered once, after its decision");
         attempt.is_answered = true;
         for (member, decided) in attempt.group.members.iter().zip(DecidedWrite::all_in(decided)) {
             reply(member.ticket, decided.reply);
@@ -512,6 +514,7 @@ impl Coordinator {
     /// Called when an attempt's decision has been applied, whatever its outcome.
     pub fn decided(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let Some(attempt) = self.attempts.remove(&number) else { return };
+        debug_assert!(attempt.is_deciding, "only an attempt that has logged a decision is decided");
         for (shard, name, lock) in attempt.locks().filter(|(shard, ..)| *shard != context.shard) {
             if !lock.is_some_and(|lock| self.tell(shard, lock, Addressee::Leader, context, actions)) {
                 actions.send(shard, Addressee::Leader, TxnBody::Withdraw { name });

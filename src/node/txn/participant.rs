@@ -93,6 +93,10 @@ impl Tried {
 
     /// The message with the latest answers.
     fn report(&mut self, name: LockName, lock: u64, context: &TxnContext<'_>) -> TxnBody<'_> {
+        debug_assert!(
+            context.keyspace.ledger().locks().contains_key(&lock),
+            "a lock is applied before it is disclosed"
+        );
         self.on_way_until = context.now + time_for(self.answers.len());
         TxnBody::Tried { name, lock, from: self.from, shortage: context.shortage, answers: &self.answers }
     }
@@ -315,6 +319,7 @@ impl Participant {
             let moved = foreign.and_then(|slot| keyspace.location(*slot));
             return actions.send(name.coordinator, asker, TxnBody::Refused { name, moved });
         }
+        debug_assert!(!slots.iter().any(|slot| self.closed.contains_key(slot)), "a slot has one lock at a time");
         self.last_lock += 1;
         actions.log(TxnStep::Lock { lock: self.last_lock, name, slots: SlotList::new(&slots, &mut Vec::new()) }, None);
         let (due, first, ask_at) = (context.lock_due(), Some(request.operations), context.now + PATIENCE);
@@ -504,6 +509,10 @@ impl Participant {
             if context.is_retired(lock.name.coordinator) {
                 orphans.push(*number);
             } else {
+                debug_assert!(
+                    *number <= context.keyspace.ledger().last_lock(),
+                    "a lock is applied before it is disclosed"
+                );
                 actions.send(lock.name.coordinator, Addressee::All, TxnBody::Ask { name: lock.name, lock: *number });
             }
         }

@@ -177,6 +177,7 @@ impl Frontend<RaftShards> {
         client.backend.misplaced.retain(|(_, queue)| *queue != shard || is_held);
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
+        debug_assert_eq!(queue.in_flight(), 0, "requests are rerouted only when none of their queue is in flight");
         queue.set_misplaced(false);
         let (mut next, mut queues, mut parted, mut waits) = (queue.first(), Vec::new(), Vec::new(), Vec::new());
         while let Some(key) = next.filter(|key| !is_held || self.requests[*key].backend.holds) {
@@ -246,6 +247,7 @@ impl Frontend<RaftShards> {
 
     /// Ends the hold of a request that was answered or split.
     pub(super) fn release(&mut self, key: RequestKey) {
+        debug_assert!(self.requests[key].backend.holds, "only a request that holds its client releases it");
         self.requests[key].backend.holds = false;
         let client_id = self.requests[key].client;
         let client = &mut self.clients[client_id];
@@ -295,6 +297,7 @@ impl Frontend<RaftShards> {
         if from == to {
             return;
         }
+        debug_assert_ne!(request.state, State::Handed, "a request in flight stays in its queue");
         (request.shard, request.backend.leader_only, request.backend.has_moved) = (to, false, true);
         let client = &mut self.clients[client_id];
         let at = client.backend.queue_at(from);

@@ -23,6 +23,7 @@ impl WriteIds {
 
     /// Allocates `count` consecutive numbers, and returns the first.
     pub fn take(&mut self, count: usize) -> u64 {
+        debug_assert_ne!(self.open.front(), Some(&false), "the lowest ID is in use");
         let first = self.low + self.open.len() as u64;
         (0..count).for_each(|_| self.open.push_back(true));
         first
@@ -30,6 +31,7 @@ impl WriteIds {
 
     /// Releases `count` numbers, starting at `first`.
     pub fn give_back(&mut self, first: u64, count: usize) {
+        debug_assert!(first + count as u64 <= self.low + self.open.len() as u64, "only allocated IDs are released");
         for number in first..first + count as u64 {
             if let Some(open) = number.checked_sub(self.low).and_then(|at| self.open.get_mut(at as usize)) {
                 *open = false;
