@@ -19,8 +19,8 @@ const PARTS: u64 = 1024;
 const PARTS_MIN: u64 = PARTS / 32;
 /// The minimum rate when clients see high latency but ticks are on time, since the cause may be something else.
 const PARTS_WAITED_FOR_MIN: u64 = PARTS / 4;
-/// The initial rate of a migration. Feedback then shows whether it can rise.
-const PARTS_AT_FIRST: u64 = PARTS * 3 / 4;
+/// The initial rate of a migration. It rises while nobody suffers: a rate that starts too high stalls clients until it has backed off.
+const PARTS_AT_FIRST: u64 = PARTS / 16;
 /// The additive increase for each tick that is on time.
 const PARTS_BACK: u64 = PARTS / 64;
 
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn a_bucket_gives_its_rate_and_a_burst_after_a_pause() {
         let bucket = Bucket::new(10 << 20);
-        assert!((240..320).contains(&a_second(&bucket, 0, IN_TIME, false)), "it begins with three quarters");
+        assert!((100..140).contains(&a_second(&bucket, 0, IN_TIME, false)), "it begins slowly");
         a_second(&bucket, 1000, IN_TIME, false);
         let second = a_second(&bucket, 2000, IN_TIME, false);
         assert!((320 - 2..=320 + 2).contains(&second), "a second's bytes: {second}");
@@ -306,7 +306,7 @@ mod tests {
         bucket.tick(at(14_400));
         assert_eq!(bucket.rate(), 10 << 20, "somebody wanted to send less than a second ago");
         bucket.tick(at(16_600));
-        assert_eq!(bucket.rate(), (10 << 20) * 3 / 4, "the next move begins like the first");
+        assert_eq!(bucket.rate(), (10 << 20) / 16, "the next move begins like the first");
     }
 
     #[test]
