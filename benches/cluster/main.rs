@@ -24,6 +24,7 @@ mod reshard;
 #[allow(dead_code, reason = "shared with the tests")]
 #[path = "../../tests/support/resp.rs"]
 mod resp;
+mod shards;
 mod sizes;
 #[path = "../support/mod.rs"]
 mod support;
@@ -36,7 +37,12 @@ use support::parts::{self, Part};
 const PARTS: &[Part] = &[
     ("proxy", "the proxy, compared with other proxies", || compare::main(&compare::PROXY)),
     ("store", "writes, reads and failover, compared with etcd and NATS", || compare::main(&compare::STORE)),
-    ("one-redis", "a replicated shard, compared with one Redis that syncs every write", one_redis::main),
+    (
+        "one-redis",
+        "a replicated shard, compared with Redis that syncs every write, alone and replicated",
+        one_redis::main,
+    ),
+    ("shards", "64 and 512 shards, compared with one", shards::main),
     ("sizes", "what many keys and a huge value cost other writes", sizes::main),
     ("large", "restarts and snapshots with a million keys", || compare::main(&compare::LARGE)),
     ("memory", "a node's memory, compared with Redis", || compare::main(&compare::MEMORY)),

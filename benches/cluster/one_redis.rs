@@ -1,42 +1,91 @@
-//! A replicated shard behind a proxy, compared with one `redis-server` that syncs every write.
+//! A replicated shard behind a proxy, compared with one `redis-server` that syncs every write, and with the setup that Pontoon replaces: a
+//! primary and two replicas, which all sync every write, behind twemproxy (Debian: `nutcracker`).
 //!
-//! `cargo bench --bench cluster -- one-redis` fails if a ratio misses its floor. The three nodes, or Redis, share the first CPU. The proxy
-//! and `redis-benchmark` share the second. The two systems alternate in each of `ROUNDS` (5).
+//! `cargo bench --bench cluster -- one-redis` fails if a ratio misses its floor. The three nodes, or the Redis servers, share the first
+//! CPU. The proxy and `redis-benchmark` share the second. The three systems alternate in each of `ROUNDS` (5).
 
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use crate::support::cluster::{Cluster, binary};
-use crate::support::processes::{Running, free_port, redis_says, wait};
+use crate::support::processes::{Running, free_port, listens, redis_says, wait};
 use crate::support::table::{Table, Target, alternate};
 
 pub const CPUS: [&str; 2] = ["0", "1"];
-const KEYS: &str = "100000";
+pub const KEYS: &str = "100000";
 
-/// Requests per second of 64 clients, with values of 100 bytes and random keys among `keys`.
+/// Requests per second of 64 clients on the second CPU, with values of 100 bytes and random keys among `keys`.
 pub fn rate(port: u16, command: &str, depth: u32, requests: u32, keys: &str) -> f64 {
+    rate_on(Some(CPUS[1]), port, command, depth, requests, keys)
+}
+
+/// The same on this CPU, or on any.
+pub fn rate_on(cpu: Option<&str>, port: u16, command: &str, depth: u32, requests: u32, keys: &str) -> f64 {
     let [port, depth, requests] = [port.into(), depth, requests].map(|number| number.to_string());
-    let mut benchmark = Command::new("taskset");
-    benchmark.args(["-c", CPUS[1], "redis-benchmark", "--csv", "-c", "64", "-d", "100", "-r", keys]);
+    let mut benchmark = Command::new("env");
+    if let Some(cpu) = cpu {
+        benchmark.args(["taskset", "-c", cpu]);
+    }
+    benchmark.args(["redis-benchmark", "--csv", "-c", "64", "-d", "100", "-r", keys]);
     let output = benchmark.args(["-p", &port, "-t", command, "-P", &depth, "-n", &requests]).output();
-    let text = String::from_utf8(output.expect("taskset is installed").stdout).expect("it prints text");
+    let text = String::from_utf8(output.expect("env is installed").stdout).expect("it prints text");
     let rate = text.lines().last().and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
     rate.unwrap_or_else(|| panic!("redis-benchmark printed no rate: {text}"))
+}
+
+/// Processes that serve one port.
+struct Service {
+    port: u16,
+    _processes: Vec<Running>,
+}
+
+/// Starts a server that syncs every write, in a directory of its own.
+fn start_redis(dir: &Path, port: u16, primary: Option<u16>) -> Running {
+    let dir = dir.join(format!("redis-{port}"));
+    std::fs::create_dir(&dir).expect("a directory");
+    let mut config = format!("port {port}\nbind 127.0.0.1\nsave ''\nappendonly yes\nappendfsync always\n");
+    config += "repl-diskless-sync-delay 0\n";
+    if let Some(primary) = primary {
+        config += &format!("replicaof 127.0.0.1 {primary}\n");
+    }
+    std::fs::write(dir.join("redis.conf"), config).expect("a file");
+    let server = Running::start(CPUS[0], &dir.join("redis.log"), "redis-server", &["redis.conf"]);
+    let server = server.expect("redis-server is installed");
+    wait("Redis", || redis_says(port, &["ping"]).contains("PONG"));
+    server
+}
+
+fn single_redis(dir: &Path) -> Service {
+    let port = free_port();
+    Service { port, _processes: vec![start_redis(dir, port, None)] }
+}
+
+fn replicated_redis(dir: &Path) -> Service {
+    let [port, primary, statistics] = [(); 3].map(|()| free_port());
+    let mut processes = vec![start_redis(dir, primary, None)];
+    processes.extend((0..2).map(|_| start_redis(dir, free_port(), Some(primary))));
+    wait("two replicas", || redis_says(primary, &["info", "replication"]).matches("state=online").count() == 2);
+    let config = format!("alpha:\n  listen: 127.0.0.1:{port}\n  redis: true\n  servers:\n   - 127.0.0.1:{primary}:1\n");
+    std::fs::write(dir.join("twemproxy.yml"), config).expect("a file");
+    let args = ["-c", "twemproxy.yml", "-a", "127.0.0.1", "-s", &statistics.to_string()];
+    let twemproxy = Running::start(CPUS[1], &dir.join("twemproxy.log"), "nutcracker", &args);
+    processes.push(twemproxy.expect("nutcracker is installed"));
+    wait("twemproxy", || listens(port));
+    Service { port, _processes: processes }
 }
 
 pub fn main() -> ExitCode {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start(binary(), dir.path(), &["a"], 3, CPUS, &[]);
     cluster.await_health("a");
-    let redis_port = free_port();
-    let port = redis_port.to_string();
-    let args = ["--port", &port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appendfsync", "always"];
-    let _redis = Running::start(CPUS[0], &dir.path().join("redis.log"), "redis-server", &args)
-        .expect("redis-server is installed");
-    wait("Redis", || redis_says(redis_port, &["ping"]).contains("PONG"));
-    let ports = [cluster.proxy_port, redis_port];
+    let single = single_redis(dir.path());
+    let replicated = replicated_redis(dir.path());
+    let ports = [cluster.proxy_port, single.port, replicated.port];
     // Nearly every key exists after this.
     alternate(0, &ports, |port| rate(*port, "set", 32, 500_000, KEYS));
     let mut table = Table::new(std::env::var("ROUNDS").map_or(5, |text| text.parse().expect("a number")));
+    // This comparison has no floor.
+    let mut of_replicated = table.continuation();
     for (name, command, depth, requests, target) in [
         ("strong GETs/s, pipeline 32", "get", 32, 1_000_000, Target { goal: 1.0, floor: 0.7 }),
         ("durable SETs/s, pipeline 32", "set", 32, 400_000, Target { goal: 1.0, floor: 0.75 }),
@@ -44,9 +93,14 @@ pub fn main() -> ExitCode {
         ("durable SETs/s, pipeline 1", "set", 1, 50_000, Target { goal: 0.7, floor: 0.55 }),
     ] {
         for round in 0..table.rounds() {
-            table.add(name, target, alternate(round, &ports, |port| rate(*port, command, depth, requests, KEYS)));
+            let [pontoon, single, replicated] =
+                alternate(round, &ports, |port| rate(*port, command, depth, requests, KEYS));
+            table.add(name, target, [pontoon, single]);
+            let name = format!("{name}, to replicated Redis behind twemproxy");
+            of_replicated.add(&name, Target { goal: 1.0, floor: 0.0 }, [pontoon, replicated]);
         }
         table.print_rows();
     }
+    of_replicated.print_rows();
     if table.floors_hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

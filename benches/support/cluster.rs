@@ -131,12 +131,29 @@ impl Cluster {
 
     /// Waits until all replicas of a shard are there and have all.
     pub fn await_health(&self, shard: &str) {
-        wait("all replicas in step", || {
-            let found = self.shard(shard).filter(|shard| shard["leader"].is_string());
-            let replicas = found.and_then(|shard| shard["replicas"].as_array().cloned());
-            replicas.is_some_and(|all| all.iter().all(|one| one["alive"] == true && one["lag"] == 0))
-        });
+        wait("all replicas in step", || self.shard(shard).is_some_and(|shard| is_healthy(&shard)));
     }
+
+    /// The same for all shards.
+    pub fn await_all_healthy(&self) {
+        let are_healthy = |status: Value| status["shards"].as_array().is_some_and(|all| all.iter().all(is_healthy));
+        wait("all shards in step", || self.status().is_some_and(are_healthy));
+    }
+
+    /// Waits until no node leads many more shards than another. A new cluster with hundreds of shards takes seconds for that.
+    pub fn await_even_leaders(&self) {
+        let are_even = |status: Value| {
+            let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
+            let count = |node| shards.iter().filter(|shard| shard["leader"] == format!("n{node}")).count();
+            (1..=self.nodes.len()).all(|node| count(node) <= shards.len().div_ceil(self.nodes.len()) + 1)
+        };
+        wait("even leaders", || self.status().is_some_and(are_even));
+    }
+}
+
+fn is_healthy(shard: &Value) -> bool {
+    let is_caught_up = |replica: &Value| replica["alive"] == true && replica["lag"] == 0;
+    shard["leader"].is_string() && shard["replicas"].as_array().is_some_and(|all| all.iter().all(is_caught_up))
 }
 
 fn node(binary: &str, dir: &Path, cores: &str, args: &[String], number: usize) -> Running {

@@ -81,6 +81,13 @@ impl Running {
         TICK * fields.filter_map(|ticks| ticks.parse::<u32>().ok()).sum::<u32>()
     }
 
+    /// The CPU time of its current threads, to the nanosecond.
+    pub fn exact_cpu(&self) -> Duration {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).expect("it runs").flatten();
+        let texts = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("schedstat")).ok());
+        texts.filter_map(|text| text.split(' ').next()?.parse().ok()).map(Duration::from_nanos).sum()
+    }
+
     /// Its resident memory.
     pub fn memory_bytes(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();

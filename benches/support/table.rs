@@ -35,6 +35,11 @@ impl Table {
         Self { rounds, rows: Vec::new(), floors_hold: true }
     }
 
+    /// An empty table whose rows are printed under the same head, but judged separately.
+    pub const fn continuation(&self) -> Self {
+        Self { rounds: self.rounds, rows: Vec::new(), floors_hold: true }
+    }
+
     pub const fn rounds(&self) -> usize {
         self.rounds
     }

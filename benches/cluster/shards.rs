@@ -1,0 +1,117 @@
+//! What many shards cost: the same load on 1, 64 and 512 shards of three nodes, in this build and in an earlier release.
+//!
+//! `RELEASE=0.4.0 cargo bench --bench cluster -- shards` fails if a ratio of this build misses its floor. The nodes have their default
+//! threads, and no process is pinned. In each of `ROUNDS` (3), every cluster is started anew and runs alone.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use crate::one_redis::{KEYS, rate_on};
+use crate::support::cluster::{Cluster, baseline, binary};
+use crate::support::table::{Table, Target};
+
+/// A node sleeps after five seconds without work.
+const UNTIL_ASLEEP: Duration = Duration::from_secs(7);
+const IDLE_SPAN: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy)]
+enum Load {
+    Sets,
+    PipelinedSets,
+    Gets,
+    PipelinedGets,
+}
+
+impl Load {
+    const ALL: [Self; 4] = [Self::Sets, Self::PipelinedSets, Self::Gets, Self::PipelinedGets];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Sets => "durable SETs/s, pipeline 1",
+            Self::PipelinedSets => "durable SETs/s, pipeline 32",
+            Self::Gets => "strong GETs/s, pipeline 1",
+            Self::PipelinedGets => "strong GETs/s, pipeline 32",
+        }
+    }
+
+    fn rate(self, port: u16) -> f64 {
+        let (command, depth, requests) = match self {
+            Self::Sets => ("set", 1, 40_000),
+            Self::PipelinedSets => ("set", 32, 300_000),
+            Self::Gets => ("get", 1, 80_000),
+            Self::PipelinedGets => ("get", 32, 700_000),
+        };
+        rate_on(None, port, command, depth, requests, KEYS)
+    }
+}
+
+/// One cluster's figures.
+struct Figures {
+    /// By load, for those that were measured.
+    rates: [f64; Load::ALL.len()],
+    /// The CPU time of one node, in percent of a CPU.
+    idle_percent: f64,
+}
+
+fn measure(program: &str, shards: usize, loads: &[Load]) -> Figures {
+    let dir = tempfile::tempdir().expect("a directory");
+    let names: Vec<String> = (0..shards).map(|number| format!("s{number}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let cluster = Cluster::start(program.to_owned(), dir.path(), &names, 3, ["", ""], &[]);
+    cluster.await_all_healthy();
+    cluster.await_even_leaders();
+    // Nearly every key exists after this.
+    Load::PipelinedSets.rate(cluster.proxy_port);
+    let mut rates = [0.0; Load::ALL.len()];
+    for load in loads {
+        rates[*load as usize] = load.rate(cluster.proxy_port);
+    }
+    let idle_percent = if shards > 1 { idle_percent(&cluster) } else { 0.0 };
+    Figures { rates, idle_percent }
+}
+
+fn idle_percent(cluster: &Cluster) -> f64 {
+    let used = || cluster.nodes.iter().map(|node| node.exact_cpu()).sum::<Duration>();
+    std::thread::sleep(UNTIL_ASLEEP);
+    let before = used();
+    std::thread::sleep(IDLE_SPAN);
+    100.0 * used().saturating_sub(before).div_duration_f64(IDLE_SPAN) / cluster.nodes.len() as f64
+}
+
+/// Adds one round of a program to its table. Returns the figures of its cluster with one shard.
+fn add_round(table: &mut Table, program: &str) -> Figures {
+    let pipelined = [Load::PipelinedSets, Load::PipelinedGets];
+    let one = measure(program, 1, &Load::ALL);
+    let many = measure(program, 64, &Load::ALL);
+    let most = measure(program, 512, &pipelined);
+    let targets = [(0.8, 0.55), (0.9, 0.65), (0.95, 0.8), (0.9, 0.7)];
+    for (load, (goal, floor)) in Load::ALL.into_iter().zip(targets) {
+        let rates = [many.rates[load as usize], one.rates[load as usize]];
+        table.add(&format!("{}, 64 shards to 1", load.name()), Target { goal, floor }, rates);
+    }
+    for load in pipelined {
+        let rates = [most.rates[load as usize], one.rates[load as usize]];
+        table.add(&format!("{}, 512 shards to 1", load.name()), Target { goal: 0.6, floor: 0.3 }, rates);
+    }
+    let idle = [most.idle_percent, many.idle_percent];
+    table.add("CPU of an idle node (%), 512 shards to 64", Target { goal: 3.0, floor: 8.0 }, idle);
+    one
+}
+
+pub fn main() -> ExitCode {
+    let release = baseline("RELEASE", "0.4.0");
+    let mut table = Table::new(std::env::var("ROUNDS").map_or(3, |text| text.parse().expect("a number")));
+    let mut of_release = table.continuation();
+    for _ in 0..table.rounds() {
+        let before = add_round(&mut of_release, &release);
+        let now = add_round(&mut table, &binary());
+        for load in Load::ALL {
+            let rates = [now.rates[load as usize], before.rates[load as usize]];
+            table.add(&format!("{}, 1 shard, to the release", load.name()), Target { goal: 1.0, floor: 0.95 }, rates);
+        }
+    }
+    table.print_rows();
+    println!("| **the release** | | | | | | |");
+    of_release.print_rows();
+    if table.floors_hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
